@@ -107,6 +107,9 @@ fn origin(key: &Ident, declared: &Type) -> Result<Origin> {
     };
     let ty = match origin {
         Origin::Version | Origin::Position => Type::BigInt,
+        Origin::Time | Origin::RecordTime if matches!(declared, Type::TimestampOf(_)) => {
+            declared.clone()
+        }
         Origin::Time | Origin::RecordTime => Type::Timestamp,
         Origin::Tags => Type::Array(Arc::new(Type::String)),
         Origin::Headers(_) => {
@@ -129,7 +132,10 @@ fn watermark(
 ) -> Result<WatermarkRule> {
     let column = row.find(None, name)?;
     let ty = &row.plan.columns[column].ty;
-    if *ty != Type::Timestamp {
+    if let Type::TimestampOf(4..) = ty {
+        let instead = format!("add a column such as `millis AS CAST({name} AS TIMESTAMP(3))`");
+        return fail(name.span, format!("a watermark has milliseconds, found {ty}; {instead}"));
+    } else if !ty.is_millis() {
         return fail(
             name.span,
             format!("expected a TIMESTAMP column for the watermark, found {ty}"),

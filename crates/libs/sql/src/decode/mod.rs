@@ -14,7 +14,7 @@ use serde::de::{
 use serde_json::value::RawValue;
 
 use self::plain::{Scalar, Scanner};
-use crate::expr::{fit_integer, json_text, map, parse_value, parse_whole};
+use crate::expr::{fit_integer, hex, json_text, map, parse_value, parse_whole};
 use crate::source::{Binary, Field, Origin};
 use crate::value::{Column, Row, Type, Value};
 
@@ -156,9 +156,7 @@ fn metadata(event: &Event<'_>, field: &Field) -> Result<Value, String> {
 fn binary(bytes: Option<&[u8]>, form: Binary, field: &Field) -> Result<Value, String> {
     let Some(bytes) = bytes else { return Ok(Value::Null) };
     if form == Binary::Hex {
-        let halves = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        let hex: String = halves.filter_map(|half| char::from_digit(half.into(), 16)).collect();
-        return Ok(Value::String(hex.as_str().into()));
+        return Ok(Value::String(hex(bytes).into()));
     }
     str::from_utf8(bytes).map(|text| Value::String(text.into())).map_err(|_| {
         let name = &field.column.name;
@@ -285,7 +283,10 @@ impl Member {
             (Scalar::Null, _) => *slot = Value::Null,
             (Scalar::Bool(value), Type::Boolean) => *slot = Value::Bool(value),
             (Scalar::Integer(number, _), Type::BigInt) => *slot = Value::Int(number),
-            (Scalar::Integer(number, _), Type::Int | Type::Timestamp) => {
+            (
+                Scalar::Integer(number, _),
+                Type::Int | Type::Timestamp | Type::TinyInt | Type::SmallInt,
+            ) => {
                 fit_integer(number, ty).ok()?;
                 *slot = Value::Int(number);
             }
@@ -296,7 +297,7 @@ impl Member {
             (Scalar::String(text), _)
             | (
                 Scalar::Integer(_, text) | Scalar::Fraction(text),
-                Type::Double | Type::Decimal(..),
+                Type::Float | Type::Double | Type::Decimal(..),
             ) => *slot = parse_value(text, ty).ok()?,
             _ => return None,
         }
@@ -479,7 +480,8 @@ impl<'de> DeserializeSeed<'de> for Slot<'_> {
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
         let is_whole = match self.shape.ty {
             Type::Int | Type::BigInt | Type::Timestamp => true,
-            Type::String | Type::Double | Type::Decimal(..) => false,
+            Type::TinyInt | Type::SmallInt | Type::TimestampOf(_) => true,
+            Type::String | Type::Float | Type::Double | Type::Decimal(..) => false,
             _ => return json.deserialize_any(self),
         };
         // A STRING takes any JSON as text, and serde_json would round the digits of a number.

@@ -8,10 +8,13 @@ use crate::expr::parse_type;
 use crate::write_row;
 
 const COLUMNS: &str = "i INT, b BOOLEAN, f DOUBLE, d DECIMAL(25, 2), s STRING, t TIMESTAMP(3), \
-    day DATE, a ARRAY<ROW<x BIGINT, y ARRAY<STRING>>>";
+    day DATE, a ARRAY<ROW<x BIGINT, y ARRAY<STRING>>>, tiny TINYINT, short FLOAT, bytes BYTES, \
+    clock TIME, fine TIMESTAMP(6), m MAP<INT, DATE>, bag MULTISET<ROW<x STRING>>";
 const FULL: &str = concat!(
     r#"{"i":-1,"b":true,"f":0.30000000000000004,"d":12345678901234567890123.40,"s":"é\n\"","#,
-    r#""t":"1969-12-31 23:59:59.999","day":"2024-02-29","a":[{"x":9007199254740993,"y":["z"]},null]}"#
+    r#""t":"1969-12-31 23:59:59.999","day":"2024-02-29","a":[{"x":9007199254740993,"y":["z"]},null],"#,
+    r#""tiny":-128,"short":1.1,"bytes":"AP8=","clock":"23:59:59.5","fine":"1969-12-31 23:59:59.9999991","#,
+    r#""m":{"9":null,"10":"2024-02-29"},"bag":{"{\"x\":\"y\"}":2}}"#
 );
 
 /// The field `i` is NOT NULL.
@@ -71,6 +74,10 @@ fn other_spellings_of_a_value_are_read() {
         ("DECIMAL(5, 2)", "1005e-3", "1.01"),
         ("DECIMAL(5, 2)", &format!("0.{}", "9".repeat(100_000)), "1.00"),
         ("STRING", "[1, {}]", r#""[1, {}]""#),
+        ("FLOAT", "16777217", "16777216.0"),
+        ("TIMESTAMP(0)", "1000", r#""1970-01-01 00:00:01""#),
+        ("TIMESTAMP(4)", "1500", r#""1970-01-01 00:00:01.5000""#),
+        ("MAP<STRING, INT>", r#"{"b": 1, "a": 2, "b": 3}"#, r#"{"a":2,"b":3}"#),
         ("TIMESTAMP", "1500", r#""1970-01-01 00:00:01.500""#),
         ("TIMESTAMP", r#""2026-01-01T00:00:00.123999+01:30""#, r#""2025-12-31 22:30:00.123""#),
     ] {
@@ -95,6 +102,11 @@ fn an_event_that_does_not_fit_is_refused_with_field_and_reason() {
         (r#"{"i":1e-400}"#, "field `i`: '1e-400' is not a valid INT"),
         (r#"{"i":[1]}"#, "field `i`: '[1]' is not a valid INT"),
         (r#"{"f":1e999}"#, "field `f`: '1e999' is not a valid DOUBLE"),
+        (r#"{"tiny":128}"#, "field `tiny`: overflow"),
+        (r#"{"bytes":"é"}"#, "field `bytes`: 'é' is not a valid BYTES"),
+        (r#"{"m":{"x":null}}"#, "field `m`: 'x' is not a valid INT"),
+        (r#"{"m":[]}"#, "field `m`: invalid type: array"),
+        (r#"{"bag":{"null":1}}"#, "field `bag`: the key of a MAP cannot be NULL"),
         (r#"{"d":1e23}"#, "field `d`: overflow"),
         (r#"{"s":"\ud800"}"#, "field `s`: the string is not valid Unicode"),
         (r#"{"t":253402300800000}"#, "field `t`: overflow"),

@@ -10,6 +10,14 @@ pub(super) const HOUR: i64 = 60 * MINUTE;
 pub(super) const DAY: i64 = 24 * HOUR;
 pub(super) const WEEK: i64 = 7 * DAY;
 
+/// The nanoseconds of a millisecond.
+pub(super) const MILLI_NANOS: i64 = 1_000_000;
+
+/// The nanoseconds of the last of so many places of a second.
+pub(super) fn unit(places: usize) -> i64 {
+    10_i64.pow(9 - places as u32)
+}
+
 /// The years 0 to 9999.
 pub(crate) const TIMES: RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
 
@@ -104,6 +112,13 @@ pub(super) fn parse(text: &str) -> Option<i64> {
     Some(join(parts)? - offset)
 }
 
+/// The nanoseconds that `parse` leaves out.
+pub(super) fn finer(text: &str) -> i64 {
+    let fraction = text.split_once('.').unwrap_or_default().1;
+    let digits = fraction.bytes().take_while(u8::is_ascii_digit).take(9).enumerate().skip(3);
+    digits.map(|(at, digit)| i64::from(digit - b'0') * unit(at + 1)).sum()
+}
+
 /// Appends a number with leading zeros.
 pub(super) fn push_padded(out: &mut String, number: i64, width: usize) {
     if number < 0 {
@@ -126,4 +141,13 @@ pub(super) fn format(time: i64, parts: usize) -> String {
     }
     out.pop();
     out
+}
+
+/// A timestamp with at least so many places. `nanos` are those within the millisecond.
+pub(super) fn format_places((time, nanos): (i64, i64), places: u8) -> String {
+    let fraction = format!("{:09}", time.rem_euclid(SECOND) * MILLI_NANOS + nanos);
+    match fraction.trim_end_matches('0').len().max(places.into()) {
+        0 => format(time, 6),
+        kept => format!("{}.{}", format(time, 6), &fraction[..kept]),
+    }
 }

@@ -1,11 +1,16 @@
 //! CAST, and values as text.
 
-use super::calendar::{self, DAY};
+use std::fmt;
+
+use base64::Engine;
+
+use super::calendar::{self, DAY, MILLI_NANOS};
 use super::scalar::{
-    Argument, Outcome, excerpt, failure, finite, fit_decimal, fit_integer, map, overflow, string,
+    Argument, BASE64, Outcome, bytes, excerpt, failure, finite, fit_decimal, fit_float,
+    fit_instant, fit_integer, hex, map, overflow, string, utf8,
 };
 use super::tree::{Expr, constant, fold, literal, prepared};
-use super::types::{common_type, is_number};
+use super::types::common_type;
 use crate::decimal::{Decimal, Unreadable};
 use crate::value::{Type, Value};
 
@@ -22,8 +27,12 @@ pub(super) fn cast(expr: Expr, to: &Type, lenient: bool) -> Result<Expr, String>
         return Ok(expr);
     } else if !castable(&from, &to) {
         let hint = match (&from, &to) {
-            (_, Type::Timestamp) if is_number(&from) => "; use TO_TIMESTAMP_LTZ(milliseconds, 3)",
-            (Type::Timestamp, _) if is_number(&to) => "; use EXTRACT(EPOCH FROM ..)",
+            (_, Type::Timestamp | Type::TimestampOf(_)) if from.is_number() => {
+                "; use TO_TIMESTAMP_LTZ(milliseconds, 3)"
+            }
+            (Type::Timestamp | Type::TimestampOf(_), _) if to.is_number() => {
+                "; use EXTRACT(EPOCH FROM ..)"
+            }
             _ => "",
         };
         return Err(format!("cannot cast {from} to {to}{hint}"));
@@ -37,7 +46,7 @@ pub(super) fn cast(expr: Expr, to: &Type, lenient: bool) -> Result<Expr, String>
 
 /// An implicit cast. A constant that does not convert is an error of the query.
 pub(super) fn coerce(expr: &mut Expr, to: &Type) -> Result<(), String> {
-    if let Some(value) = constant(expr) {
+    if let Some(value) = constant(expr).filter(|_| castable(&expr.ty, to)) {
         convert(value, &expr.ty, to).map_err(|error| error.to_string())?;
     }
     *expr = std::mem::replace(expr, literal(Type::Null, Value::Null)).cast(to)?;
@@ -58,15 +67,17 @@ pub(super) fn unify<'a>(exprs: impl IntoIterator<Item = &'a mut Expr>) -> Result
 fn castable(from: &Type, to: &Type) -> bool {
     match (from, to) {
         (Type::Null, _) | (_, Type::String) => true,
-        (Type::String | Type::Date | Type::Timestamp, Type::Date | Type::Timestamp) => true,
-        (Type::String | Type::Int | Type::BigInt, Type::Boolean) => true,
+        (Type::String, Type::Date | Type::Boolean | Type::Bytes) => true,
+        (Type::String, _) if to.places().is_some() => true,
+        _ if from.has_date() && to.has_date() || from.places().and(to.places()).is_some() => true,
+        (_, Type::Boolean) if from.is_integer() => true,
         (Type::Array(from), Type::Array(to)) => castable(from, to),
         (Type::Map(from), Type::Map(to)) => castable(&from.0, &to.0) && castable(&from.1, &to.1),
         (Type::Row(from), Type::Row(to)) => {
             from.len() == to.len()
                 && from.iter().zip(to.iter()).all(|(a, b)| castable(&a.ty, &b.ty))
         }
-        _ if is_number(to) => is_number(from) || matches!(from, Type::String | Type::Boolean),
+        _ if to.is_number() => from.is_number() || matches!(from, Type::String | Type::Boolean),
         _ => from == to,
     }
 }
@@ -75,13 +86,18 @@ fn convert(value: &Value, from: &Type, to: &Type) -> Outcome {
     let whole = |number: i128| fit_integer(number.try_into().map_err(|_| overflow(to))?, to);
     match (value, from, to) {
         _ if value.null() || from == to => Ok(value.clone()),
+        (_, Type::Bytes, Type::String) => utf8(&value.bytes()),
+        (Value::String(text), _, Type::Bytes) => bytes(&**text),
         (_, _, Type::String) => string(value.to_text(from)),
-        (Value::String(text), _, Type::Int | Type::BigInt) => match text.trim().split_once('.') {
+        (Value::String(text), ..) if to.is_integer() => match text.trim().split_once('.') {
             Some((whole, rest)) if rest.bytes().all(|c| c.is_ascii_digit()) => {
                 parse_value(whole, to)
             }
             _ => parse_value(text.trim(), to),
         },
+        (_, _, Type::Time(places) | Type::TimestampOf(places)) => {
+            truncate(value, from, to, *places)
+        }
         (Value::String(text), ..) => parse_value(text.trim(), to),
         (Value::Bool(value), ..) => convert(&Value::Int((*value).into()), &Type::Int, to),
         (Value::List(items), Type::Array(from), Type::Array(to)) => items
@@ -101,10 +117,11 @@ fn convert(value: &Value, from: &Type, to: &Type) -> Outcome {
             fields.collect::<Outcome<_>>().map(Value::List)
         }
         (_, _, Type::Boolean) => Ok(Value::Bool(value.int() != 0)),
-        (_, _, Type::Double) => finite(value.float()),
+        (_, _, Type::Float | Type::Double) => fit_float(value.float(), to),
         (Value::Double(number), _, Type::Decimal(..)) => parse_value(&format!("{number:e}"), to),
         (_, _, Type::Decimal(..)) => fit_decimal(value.exact(), to),
-        (_, _, Type::Date) => fit_integer(calendar::midnight(value.int()), to),
+        (_, _, Type::Date) => fit_integer(calendar::midnight(value.instant().0), to),
+        (_, _, Type::Timestamp) => fit_integer(value.instant().0, to),
         (Value::Double(number), ..) => whole(*number as i128),
         (Value::Decimal(number), ..) => {
             fit_integer(number.truncated().ok_or_else(|| overflow(to))?, to)
@@ -113,7 +130,18 @@ fn convert(value: &Value, from: &Type, to: &Type) -> Outcome {
     }
 }
 
-/// Reads a number, a truth value or a time.
+/// Converts to a time with so many places. Only a lower precision removes digits.
+fn truncate(value: &Value, from: &Type, to: &Type, places: u8) -> Outcome {
+    let (time, nanos) = match value {
+        Value::String(text) => parse_value(text.trim(), to)?.instant(),
+        _ => value.instant(),
+    };
+    let is_kept = from.places().is_some_and(|given| given <= places);
+    let unit = if is_kept { 1 } else { calendar::unit(places.into()) };
+    fit_instant((time - time.rem_euclid((unit / MILLI_NANOS).max(1)), nanos - nanos % unit), to)
+}
+
+/// Reads a number, a truth value, a time, or bytes in Base64.
 pub(crate) fn parse_value(text: &str, ty: &Type) -> Outcome {
     let among = |words: [&str; 5]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
     let invalid = || failure(format!("{} is not a valid {ty}", excerpt(text)));
@@ -122,7 +150,19 @@ pub(crate) fn parse_value(text: &str, ty: &Type) -> Outcome {
         Type::Date => {
             fit_integer(calendar::midnight(calendar::parse(text).ok_or_else(invalid)?), ty)
         }
-        Type::Int | Type::BigInt => fit_integer(text.parse().map_err(|_| invalid())?, ty),
+        Type::TimestampOf(_) => {
+            fit_instant((calendar::parse(text).ok_or_else(invalid)?, calendar::finer(text)), ty)
+        }
+        Type::Time(_) => {
+            fit_integer(calendar::parse(&format!("1970-01-01 {text}")).ok_or_else(invalid)?, ty)
+        }
+        _ if ty.is_integer() => fit_integer(text.parse().map_err(|_| invalid())?, ty),
+        Type::Bytes => bytes(BASE64.decode(text).map_err(|_| invalid())?),
+        Type::Float => text
+            .parse::<f32>()
+            .ok()
+            .and_then(|number| finite(number.into()).ok())
+            .ok_or_else(invalid),
         Type::Double => {
             text.parse().ok().and_then(|number| finite(number).ok()).ok_or_else(invalid)
         }
@@ -152,27 +192,39 @@ pub(crate) fn parse_whole(text: &str, ty: &Type) -> Outcome {
     fit_integer(whole.truncated().ok_or_else(|| overflow(ty))?, ty)
 }
 
+/// As Java's `Double.toString`.
+fn java_text(number: impl Copy + Into<f64> + fmt::Debug + fmt::UpperExp) -> String {
+    let size = number.into().abs();
+    if size == 0.0 || (1e-3..1e7).contains(&size) {
+        return format!("{number:?}");
+    }
+    let text = format!("{number:E}");
+    if text.contains('.') { text } else { text.replace('E', ".0E") }
+}
+
 impl Value {
-    /// The text that `CAST(value AS STRING)` gives for a value of this type; `NULL` for NULL.
+    /// The text that `CAST(value AS STRING)` gives for a value of this type; `NULL` for NULL, and
+    /// `x'6162'` for BYTES.
     pub fn to_text(&self, ty: &Type) -> String {
         match (self, ty) {
             (Self::Bool(value), _) => if *value { "TRUE" } else { "FALSE" }.into(),
             (Self::Int(time), Type::Date) => calendar::format(*time, 3),
             (Self::Int(time), Type::Timestamp) => calendar::format(*time, 7),
+            (Self::Int(_) | Self::Decimal(_), Type::TimestampOf(places)) => {
+                calendar::format_places(self.instant(), *places)
+            }
+            (Self::Int(time), Type::Time(places)) => {
+                calendar::format_places((*time, 0), *places).split_off("1970-01-01 ".len())
+            }
             (Self::Int(span), Type::Interval) => {
                 let sign = if *span < 0 { '-' } else { '+' };
                 let clock = calendar::format((span % DAY).abs(), 7);
                 format!("{sign}{}{}", (span / DAY).abs(), clock.trim_start_matches("1970-01-01"))
             }
             (Self::Int(number), _) => number.to_string(),
-            // As Java's Double.toString.
-            (Self::Double(number), _) if *number == 0.0 || (1e-3..1e7).contains(&number.abs()) => {
-                format!("{number:?}")
-            }
-            (Self::Double(number), _) => {
-                let text = format!("{number:E}");
-                if text.contains('.') { text } else { text.replace('E', ".0E") }
-            }
+            (Self::Double(number), Type::Float) => java_text(*number as f32),
+            (Self::Double(number), _) => java_text(*number),
+            (Self::String(_), Type::Bytes) => format!("x'{}'", hex(&self.bytes())),
             (Self::Decimal(number), _) => number.to_string(),
             (Self::String(text), _) => text.to_string(),
             (Self::List(items), Type::Array(ty)) => {

@@ -3,16 +3,20 @@
 use std::cmp::Ordering;
 use std::f64::consts;
 
+use md5::Md5;
+use sha1::Sha1;
+use sha2::{Sha224, Sha256, Sha384, Sha512};
+
 use self::Rule::{Common, Compare, Custom, Fixed, Math, Part, Test, Text};
 use super::calendar::{SECOND, midnight};
 use super::collections::{arrays, maps, rows};
 use super::convert::{coerce, unify};
 use super::input::Input;
 use super::scalar::{Argument, Outcome, compare, count, finite, string};
+use super::text::{encodings, printf, urls};
 use super::tree::Code::{self, Binary, Lazy, Strict};
 use super::tree::{Expr, Resolved, constant, constant_text, fold, prepared};
-use super::types::is_number;
-use super::{json, logic, numbers, patterns, strings, times};
+use super::{formats, json, logic, numbers, patterns, strings, times};
 use crate::decimal::Rounding::{HalfAwayFromZero, ToZero};
 use crate::error::suggest;
 use crate::value::{Type, Value};
@@ -63,6 +67,7 @@ static TABLE: &[(&str, &str, Rule)] = &[
     (">", "any, any", Compare(Binary(|a, b, _| truth(compare(a, b).is_gt())))),
     (">=", "any, any", Compare(Binary(|a, b, _| truth(compare(a, b).is_ge())))),
     ("BETWEEN", "any, any, any", Compare(Lazy(logic::between))),
+    ("BETWEEN SYMMETRIC", "any, any, any", Compare(Strict(logic::between_symmetric))),
     ("IN", "ROW(..), any, ...", Custom(rows::in_list)),
     ("IN", "any, any, ...", Custom(logic::in_list)),
 
@@ -73,13 +78,18 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("NULLIF", "any, any", Custom(logic::null_if)),
     ("GREATEST", "any, ...", Common(|a, row| logic::extreme(a, row, Ordering::Greater))),
     ("LEAST", "any, ...", Common(|a, row| logic::extreme(a, row, Ordering::Less))),
+    ("ELT", "integer, any, ...", Custom(logic::nth)),
+    ("IS_ALPHA", "any", Custom(|_| strings::test(|text| text.chars().all(char::is_alphabetic), |_| false))),
+    ("IS_DIGIT", "any", Custom(|_| strings::test(|text| text.bytes().all(|c| c.is_ascii_digit()), Type::is_integer))),
+    ("IS_DECIMAL", "any", Custom(|_| strings::test(strings::is_decimal, Type::is_number))),
+    ("TYPEOF", "any, [BOOLEAN]", Fixed(Type::String, Lazy(|a, _| string(a[0].ty.to_string())))),
 
     ("+", "number, number", Custom(numbers::arithmetic::<'+'>)),
-    ("+", "time, INTERVAL", Custom(numbers::shift::<'+'>)),
-    ("+", "INTERVAL, time", Custom(numbers::shift::<'+'>)),
+    ("+", "time, INTERVAL", Custom(times::shift::<'+'>)),
+    ("+", "INTERVAL, time", Custom(times::shift::<'+'>)),
     ("+", "INTERVAL, INTERVAL", Fixed(Type::Interval, Binary(numbers::integers::<'+'>))),
     ("-", "number, number", Custom(numbers::arithmetic::<'-'>)),
-    ("-", "time, INTERVAL", Custom(numbers::shift::<'-'>)),
+    ("-", "time, INTERVAL", Custom(times::shift::<'-'>)),
     ("-", "INTERVAL, INTERVAL", Fixed(Type::Interval, Binary(numbers::integers::<'-'>))),
     ("*", "number, number", Custom(numbers::arithmetic::<'*'>)),
     ("*", "INTERVAL, integer", Fixed(Type::Interval, Binary(numbers::integers::<'*'>))),
@@ -109,6 +119,10 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("SIN", "number", Math(f64::sin)),
     ("COS", "number", Math(f64::cos)),
     ("TAN", "number", Math(f64::tan)),
+    ("COT", "number", Math(|angle| angle.tan().recip())),
+    ("SINH", "number", Math(f64::sinh)),
+    ("COSH", "number", Math(f64::cosh)),
+    ("TANH", "number", Math(f64::tanh)),
     ("ASIN", "number", Math(f64::asin)),
     ("ACOS", "number", Math(f64::acos)),
     ("ATAN", "number", Math(f64::atan)),
@@ -118,6 +132,7 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("PI", "", Fixed(Type::Double, Strict(|_| finite(consts::PI)))),
     ("E", "", Fixed(Type::Double, Strict(|_| finite(consts::E)))),
 
+    ("||", "BYTES, BYTES", Fixed(Type::Bytes, Lazy(strings::concat))),
     ("||", "scalar, scalar", Fixed(Type::String, Lazy(strings::concat))),
     ("CONCAT", "scalar, ...", Fixed(Type::String, Lazy(strings::concat))),
     ("CONCAT_WS", "STRING, scalar, ...", Fixed(Type::String, Lazy(strings::concat_ws))),
@@ -127,10 +142,11 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("LOWER", "STRING", Text(|a| string(a[0].str().to_lowercase()))),
     ("INITCAP", "STRING", Text(strings::initcap)),
     ("SUBSTRING", "STRING, integer, [integer]", Text(strings::substring)),
-    ("LEFT", "STRING, integer", Text(|a| string(strings::cut(a[0].str(), a[1].int()).0))),
+    ("LEFT", "STRING, integer", Text(strings::left)),
+    ("LEFT", "BYTES, integer", Fixed(Type::Bytes, Strict(strings::left))),
     ("RIGHT", "STRING, integer", Text(strings::right)),
     ("OVERLAY", "STRING, STRING, integer, [integer]", Text(strings::overlay)),
-    ("POSITION", "STRING, STRING", Fixed(Type::Int, Strict(strings::locate))),
+    ("POSITION", "STRING, STRING, [integer]", Fixed(Type::Int, Strict(strings::locate))),
     ("LOCATE", "STRING, STRING, [integer]", Fixed(Type::Int, Strict(strings::locate))),
     ("INSTR", "STRING, STRING", Fixed(Type::Int, Binary(|a, b, _| strings::locate(&[b, a])))),
     ("STARTSWITH", "STRING, STRING", Fixed(Type::Boolean, Binary(|a, b, _| truth(a.str().starts_with(b.str()))))),
@@ -141,20 +157,59 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("RTRIM", "STRING, [STRING]", Text(strings::trim::<false, true>)),
     ("LPAD", "STRING, integer, STRING", Text(strings::pad::<true>)),
     ("RPAD", "STRING, integer, STRING", Text(strings::pad::<false>)),
+    ("RPAD", "BYTES, integer, BYTES", Fixed(Type::Bytes, Strict(strings::pad::<false>))),
     ("REPEAT", "STRING, integer", Text(strings::repeat)),
     ("REPLACE", "STRING, STRING, STRING", Text(strings::replace)),
     ("REVERSE", "STRING", Text(|a| string(a[0].str().chars().rev().collect::<String>()))),
     ("SPLIT_INDEX", "STRING, STRING, integer", Text(strings::split_index)),
     ("ASCII", "STRING", Fixed(Type::Int, Strict(|a| count(a[0].str().bytes().next().map_or(0, usize::from))))),
     ("CHR", "integer", Text(strings::chr)),
+    ("TRANSLATE", "STRING, STRING, STRING", Fixed(Type::String, Lazy(strings::translate))),
+    ("PRINTF", "STRING, [any], ...", Fixed(Type::String, Lazy(printf::printf))),
+    ("SPLIT", "STRING, STRING", Custom(arrays::split)),
+    ("STR_TO_MAP", "STRING, [STRING], [STRING]", Custom(maps::from_text)),
     ("LIKE", "STRING, STRING, [STRING]", Custom(patterns::like)),
-    ("REGEXP", "STRING, constant STRING", Custom(patterns::regexp)),
-    ("REGEXP_EXTRACT", "STRING, constant STRING, [integer]", Custom(patterns::regexp_extract)),
-    ("REGEXP_REPLACE", "STRING, constant STRING, STRING", Custom(patterns::regexp_replace)),
-    ("JSON_VALUE", "STRING, constant STRING", Custom(json::read::json_value)),
-    ("JSON_STRING", "any", Custom(json::write::json_string)),
+    ("SIMILAR TO", "STRING, STRING, [STRING]", Custom(patterns::similar)),
+    ("REGEXP", "STRING, STRING", Custom(patterns::regexp)),
+    ("REGEXP_COUNT", "STRING, STRING", Custom(patterns::regexp_count)),
+    ("REGEXP_INSTR", "STRING, STRING", Custom(patterns::regexp_instr)),
+    ("REGEXP_SUBSTR", "STRING, STRING", Custom(patterns::regexp_substr)),
+    ("REGEXP_EXTRACT", "STRING, STRING, [integer]", Custom(patterns::regexp_extract)),
+    ("REGEXP_EXTRACT_ALL", "STRING, STRING, [integer]", Custom(patterns::regexp_extract_all)),
+    ("REGEXP_REPLACE", "STRING, STRING, STRING", Custom(patterns::regexp_replace)),
 
-    ("EXTRACT", "unit, time", Custom(|a| times::extract(constant_text(&a[0])))),
+    ("BIN", "integer", Text(|a| string(format!("{:b}", a[0].int())))),
+    ("HEX", "integer", Text(|a| string(format!("{:X}", a[0].int())))),
+    ("HEX", "STRING or BYTES", Custom(encodings::to_hex)),
+    ("UNHEX", "STRING", Fixed(Type::Bytes, Strict(encodings::from_hex))),
+    ("TO_BASE64", "STRING or BYTES", Custom(encodings::to_base64)),
+    ("FROM_BASE64", "STRING", Text(encodings::from_base64)),
+    ("ENCODE", "STRING, STRING", Fixed(Type::Bytes, Strict(encodings::encode))),
+    ("DECODE", "BYTES, STRING", Text(encodings::decode)),
+    ("URL_ENCODE", "STRING", Text(urls::encode)),
+    ("URL_DECODE", "STRING", Text(urls::decode)),
+    ("PARSE_URL", "STRING, STRING, [STRING]", Text(urls::parse)),
+    ("MD5", "STRING or BYTES", Custom(encodings::hash::<Md5>)),
+    ("SHA1", "STRING or BYTES", Custom(encodings::hash::<Sha1>)),
+    ("SHA224", "STRING or BYTES", Custom(encodings::hash::<Sha224>)),
+    ("SHA256", "STRING or BYTES", Custom(encodings::hash::<Sha256>)),
+    ("SHA384", "STRING or BYTES", Custom(encodings::hash::<Sha384>)),
+    ("SHA512", "STRING or BYTES", Custom(encodings::hash::<Sha512>)),
+    ("SHA2", "STRING or BYTES, integer", Custom(encodings::sha2)),
+
+    ("IS JSON", "STRING, constant STRING", Test(json::read::is_json)),
+    ("JSON_EXISTS", "STRING, constant STRING, [clause]", Custom(json::read::json_exists)),
+    ("JSON_VALUE", "STRING, constant STRING, [clause], ...", Custom(json::read::json_value)),
+    ("JSON_QUERY", "STRING, constant STRING, [clause], ...", Custom(json::read::json_query)),
+    ("JSON", "STRING", Custom(json::read::json)),
+    ("JSON_STRING", "any", Custom(json::write::json_string)),
+    ("JSON_OBJECT", "clause, ...", Fixed(Type::String, Lazy(json::write::json_object))),
+    ("JSON_ARRAY", "clause, ...", Fixed(Type::String, Lazy(json::write::json_array))),
+    ("JSON_QUOTE", "STRING", Text(json::write::quote)),
+    ("JSON_UNQUOTE", "STRING", Text(json::read::unquote)),
+
+    ("EXTRACT", "unit, time", Custom(|a| times::extract(constant_text(&a[0]), a))),
+    ("EXTRACT", "unit, INTERVAL", Custom(times::field)),
     ("YEAR", "time", Part("YEAR")),
     ("QUARTER", "time", Part("QUARTER")),
     ("MONTH", "time", Part("MONTH")),
@@ -169,26 +224,48 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("CEIL", "time, unit", Custom(times::whole::<true>)),
     ("TIMESTAMPADD", "unit, integer, time", Custom(times::add)),
     ("TIMESTAMPDIFF", "unit, time, time", Custom(times::difference)),
-    ("DATE_FORMAT", "time, constant STRING", Custom(|a| times::format(a, 1))),
-    ("FROM_UNIXTIME", "integer, [constant STRING]", Custom(|a| times::format(a, SECOND))),
+    ("OVERLAPS", "time, time or INTERVAL, time, time or INTERVAL", Custom(times::overlaps)),
+    ("DATE_FORMAT", "STRING, STRING", Custom(|a| coerce(&mut a[0], &Type::Timestamp).and(formats::format(a, 1, true)))),
+    ("DATE_FORMAT", "time, STRING", Custom(|a| formats::format(a, 1, false))),
+    ("FROM_UNIXTIME", "integer, [STRING]", Custom(|a| formats::format(a, SECOND, true))),
     ("CONVERT_TZ", "STRING, STRING, STRING", Custom(super::zones::convert)),
     ("CONVERT_TZ", "time, STRING, STRING", Custom(super::zones::convert)),
     ("TO_TIMESTAMP_LTZ", "number, [integer]", Custom(times::from_number)),
-    ("TO_TIMESTAMP", "STRING, [constant STRING]", Custom(|a| times::parse(a, Type::Timestamp, |time| time))),
-    ("TO_DATE", "STRING, [constant STRING]", Custom(|a| times::parse(a, Type::Date, midnight))),
-    ("UNIX_TIMESTAMP", "STRING, [constant STRING]", Custom(|a| times::parse(a, Type::BigInt, |time| time.div_euclid(SECOND)))),
+    ("TO_TIMESTAMP_LTZ", "STRING, [STRING]", Custom(|a| formats::parse(a, Type::Timestamp, |time| time))),
+    ("TO_TIMESTAMP", "STRING, [STRING]", Custom(|a| formats::parse(a, Type::Timestamp, |time| time))),
+    ("TO_DATE", "STRING, [STRING]", Custom(|a| formats::parse(a, Type::Date, midnight))),
+    ("UNIX_TIMESTAMP", "STRING, [STRING]", Custom(|a| formats::parse(a, Type::BigInt, |time| time.div_euclid(SECOND)))),
 
     ("ARRAY", "any, ...", Custom(arrays::array)),
     ("[]", "ARRAY, integer", Custom(arrays::element)),
     ("CARDINALITY", "ARRAY", Fixed(Type::Int, Strict(|a| count(a[0].items().len())))),
     ("ARRAY_CONTAINS", "ARRAY, any", Custom(arrays::contains)),
     ("ARRAY_JOIN", "ARRAY, STRING, [STRING]", Custom(arrays::join)),
+    ("ARRAY_POSITION", "ARRAY, any", Custom(arrays::position)),
+    ("ARRAY_APPEND", "ARRAY, any", Custom(arrays::add::<false>)),
+    ("ARRAY_PREPEND", "ARRAY, any", Custom(arrays::add::<true>)),
+    ("ARRAY_REMOVE", "ARRAY, any", Custom(arrays::remove)),
+    ("ARRAY_REVERSE", "ARRAY", Custom(arrays::reverse)),
+    ("ARRAY_SLICE", "ARRAY, integer, [integer]", Custom(arrays::slice)),
+    ("ARRAY_SORT", "ARRAY, [BOOLEAN], [BOOLEAN]", Custom(arrays::sort)),
+    ("ARRAY_MAX", "ARRAY", Custom(|a| arrays::extreme(a, Ordering::Greater))),
+    ("ARRAY_MIN", "ARRAY", Custom(|a| arrays::extreme(a, Ordering::Less))),
+    ("ARRAY_CONCAT", "ARRAY, ...", Common(arrays::concat)),
+    ("ARRAY_DISTINCT", "ARRAY", Custom(|a| arrays::set(a, arrays::union))),
+    ("ARRAY_UNION", "ARRAY, ARRAY", Custom(|a| arrays::set(a, arrays::union))),
+    ("ARRAY_INTERSECT", "ARRAY, ARRAY", Custom(|a| arrays::set(a, arrays::intersect))),
+    ("ARRAY_EXCEPT", "ARRAY, ARRAY", Custom(|a| arrays::set(a, arrays::except))),
+    ("ELEMENT", "ARRAY", Custom(arrays::only_element)),
 
     ("ROW", "any, ...", Custom(rows::construct)),
     ("MAP", "any, any, ...", Custom(maps::construct)),
     ("[]", "MAP, any", Custom(maps::element)),
     ("CARDINALITY", "MAP", Fixed(Type::Int, Strict(|a| count(a[0].items().len())))),
     ("MAP_FROM_ARRAYS", "ARRAY, ARRAY", Custom(maps::from_arrays)),
+    ("MAP_KEYS", "MAP", Custom(maps::parts::<0>)),
+    ("MAP_VALUES", "MAP", Custom(maps::parts::<1>)),
+    ("MAP_ENTRIES", "MAP", Custom(maps::entries)),
+    ("MAP_UNION", "MAP, ...", Custom(maps::union)),
 ];
 
 /// The functions that `bind` checks, because they need an operator.
@@ -242,20 +319,23 @@ fn accepts(kind: &str, argument: &Expr) -> Option<Type> {
         ("unit" | "constant STRING", _) => {
             matches!(constant(argument), Some(Value::String(_))).then_some(Type::String)
         }
-        ("any", _)
-        | ("integer", Type::Int | Type::BigInt)
-        | ("time", Type::Date | Type::Timestamp)
+        ("any" | "clause", _)
+        | ("integer", Type::TinyInt | Type::SmallInt | Type::Int | Type::BigInt)
+        | ("time", Type::Date | Type::Time(_) | Type::Timestamp | Type::TimestampOf(_))
+        | ("BYTES", Type::Bytes)
         | ("MAP", Type::Map(_) | Type::Null)
         | ("ARRAY", Type::Array(_) | Type::Null) => Some(ty.clone()),
         ("number" | "integer", Type::Null) => Some(Type::Int),
-        ("number", _) if is_number(ty) => Some(ty.clone()),
+        ("number", _) if ty.is_number() => Some(ty.clone()),
         ("time", Type::String | Type::Null) => Some(Type::Timestamp),
         ("ROW(..)", _) => rows::fields(argument).map(|_| ty.clone()),
         ("scalar", _) if ty.is_nested() => None,
         ("scalar", _) | ("STRING", Type::String | Type::Null) => Some(Type::String),
         ("BOOLEAN", Type::Boolean | Type::Null) => Some(Type::Boolean),
         ("INTERVAL", Type::Interval | Type::Null) => Some(Type::Interval),
-        _ => None,
+        _ => {
+            kind.split_once(" or ").and_then(|(a, b)| accepts(a, argument).or(accepts(b, argument)))
+        }
     }
 }
 
@@ -295,7 +375,7 @@ impl Expr {
             }
             Common(code) => (unify(&mut arguments)?, Lazy(*code)),
             Math(code) => prepared(Type::Double, move |a| finite(code(a[0].float())))?,
-            Part(part) => times::extract(part)?,
+            Part(part) => times::extract(part, &arguments)?,
             Custom(resolve) => resolve(&mut arguments)?,
         };
         Ok(fold(name, resolved, arguments))
@@ -324,16 +404,30 @@ fn refusal(name: &str, arguments: &[Expr]) -> String {
         ("RAND" | "RANDOM" | "RAND_INTEGER" | "UUID", _) => {
             unrepeatable("derive the value from the event's position")
         }
+        ("PARSE_JSON" | "TRY_PARSE_JSON", _) => {
+            format!(
+                "{name} is not supported, because there is no VARIANT; use JSON_VALUE or JSON_QUERY"
+            )
+        }
+        ("OBJECT_OF" | "OBJECT_UPDATE", _) => {
+            format!("{name} is not supported, because its types are classes of Java; use ROW")
+        }
+        ("CURRENT_DATABASE" | "CURRENT_CATALOG", _) => {
+            format!("{name} is not supported, because all names share one catalog; use a constant")
+        }
         ("LENGTH" | "LEN", _) => format!("unknown function `{name}`; did you mean `CHAR_LENGTH`?"),
-        ("-", [a, b]) if a.ty == Type::Timestamp && b.ty == a.ty => {
+        ("-", [a, b]) if a.ty.places().and(b.ty.places()).is_some() => {
             "cannot subtract timestamps; use TIMESTAMPDIFF(SECOND, from, to)".into()
         }
         _ if forms.is_empty() => {
             let others = [AGGREGATES, WINDOW_FUNCTIONS, &["PROCTIME", "GROUPING", "NOW"]].concat();
-            format!(
-                "unknown function `{name}`{}",
-                suggest(name, others.into_iter().chain(function_names()))
-            )
+            let mut hint = suggest(name, others.into_iter().chain(function_names()));
+            if hint.is_empty() {
+                hint = "; user-defined functions are not supported; see docs/reference/sql-functions.md".into();
+            } else {
+                hint += " User-defined functions are not supported";
+            }
+            format!("unknown function `{name}`{hint}")
         }
         _ => {
             let found: Vec<_> =

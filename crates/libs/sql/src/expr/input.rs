@@ -64,9 +64,9 @@ impl<'a> Input<'a> {
     /// Counts the comparisons that sorting or searching these values takes.
     pub(super) fn spend_on_sorting<'v>(
         &self,
-        values: impl ExactSizeIterator<Item = &'v Value>,
+        values: impl Iterator<Item = &'v Value> + Clone,
     ) -> Outcome<()> {
-        let rounds = values.len().max(1).ilog2() as usize;
+        let rounds = values.clone().count().max(1).ilog2() as usize;
         self.spend(values.map(weight).sum::<usize>() * rounds)
     }
 

@@ -1,16 +1,17 @@
 //! Literals, and the types that expressions name.
 
-use sqlparser::ast::{self, ArrayElemTypeDef, DataType};
+use sqlparser::ast::{self, DataType};
 use sqlparser::dialect::GenericDialect;
+use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::calendar::{self, DAY, HOUR, MINUTE, SECOND};
 use super::convert::parse_value;
-use super::scalar::excerpt;
+use super::scalar::{bytes, excerpt, unhex};
 use super::times::{Unit, unit};
 use super::tree::{Expr, literal, text_literal};
-use super::types::parse_type;
+use super::types::{Length, parse_sized_type};
 use crate::decimal::MAX_PRECISION;
 use crate::value::{Type, Value};
 
@@ -22,6 +23,11 @@ pub(super) fn value(value: &ast::Value) -> Result<Expr, String> {
         ast::Value::SingleQuotedString(text) | ast::Value::UnicodeStringLiteral(text) => {
             Ok(text_literal(text))
         }
+        ast::Value::HexStringLiteral(text) => (unhex(text).and_then(|data| bytes(data).ok()))
+            .map(|value| literal(Type::Bytes, value))
+            .ok_or_else(|| {
+                format!("expected pairs of hexadecimal digits, found {}", excerpt(text))
+            }),
         other => Err(format!("expected a number, a 'string' or a `name`, found {other}")),
     }
 }
@@ -55,38 +61,37 @@ fn parsed(text: &str, ty: Type) -> Result<Expr, String> {
     parse_value(text, &ty).map(|value| literal(ty, value)).map_err(|error| error.to_string())
 }
 
+/// The precision of a time is that of its text, but at least that of its type.
 pub(super) fn typed(typed: &ast::TypedString) -> Result<Expr, String> {
-    match (data_type(&typed.data_type)?, &typed.value.value) {
-        (ty @ (Type::Date | Type::Timestamp), ast::Value::SingleQuotedString(text)) => {
-            let fraction = text.split_once('.').map_or("", |(_, fraction)| fraction);
-            let mut finer = fraction.bytes().take_while(u8::is_ascii_digit).skip(3);
-            if finer.any(|digit| digit != b'0') || ty == Type::Date && text.contains(':') {
-                return Err(format!("{} has more digits than {ty}; use CAST", excerpt(text)));
-            }
-            parsed(text, ty)
-        }
-        _ => Err("expected DATE '..' or TIMESTAMP '..'; use CAST for other types".into()),
+    let expected = "expected DATE '..', TIME '..' or TIMESTAMP '..'; use CAST for other types";
+    let ast::Value::SingleQuotedString(text) = &typed.value.value else {
+        return Err(expected.into());
+    };
+    let fraction = text.split_once('.').unwrap_or_default().1;
+    let places = fraction.bytes().take_while(u8::is_ascii_digit).count();
+    let needed = fraction[..places].trim_end_matches('0').len();
+    let finer = |ty| Err(format!("{} has more digits than {ty}; use CAST", excerpt(text)));
+    match data_type(&typed.data_type)?.0 {
+        Type::Date if text.contains(':') => finer(Type::Date),
+        Type::Date => parsed(text, Type::Date),
+        Type::Time(_) if needed > 3 => finer(Type::Time(3)),
+        Type::Time(least) => parsed(text, Type::Time(least.max(places.min(3) as u8))),
+        ty => match ty.places() {
+            Some(_) if needed > 9 => finer(Type::timestamp(9)),
+            Some(least) => parsed(text, Type::timestamp(least.max(places.min(9) as u8))),
+            None => Err(expected.into()),
+        },
     }
 }
 
 /// Reads the type's text again, so that CAST and CREATE SOURCE know the same names.
-pub(super) fn data_type(ty: &DataType) -> Result<Type, String> {
-    let mut element = ty;
-    while let DataType::Array(array) = element {
-        element = match array {
-            ArrayElemTypeDef::AngleBracket(inner)
-                if !matches!(**inner, DataType::Varchar(Some(_))) =>
-            {
-                inner
-            }
-            _ => return Err("expected an array type such as ARRAY<STRING>".into()),
-        };
-    }
+pub(super) fn data_type(ty: &DataType) -> Result<(Type, Option<Length>), String> {
     let text = ty.to_string();
     let unsupported = || format!("the type {text} is not supported");
     let mut parser = Parser::new(&GenericDialect).try_with_sql(&text).map_err(|_| unsupported())?;
-    let ty = parse_type(&mut parser).map_err(|error| error.message)?;
-    if parser.peek_token_ref().token == Token::EOF { Ok(ty) } else { Err(unsupported()) }
+    let sized = parse_sized_type(&mut parser).map_err(|error| error.message)?;
+    let _ = parser.parse_keywords(&[Keyword::NOT, Keyword::NULL]);
+    if parser.peek_token_ref().token == Token::EOF { Ok(sized) } else { Err(unsupported()) }
 }
 
 /// The length of an interval.

@@ -6,7 +6,7 @@ use super::convert::{coerce, unify};
 use super::input::Input;
 use super::scalar::{Argument, Outcome, compare, failure};
 use super::tree::{Code, Expr, ExprKind, Resolved, constant, fold};
-use super::types::{common_type, is_number};
+use super::types::common_type;
 use crate::value::{Type, Value};
 
 /// Gives expressions one representation. Exact numbers are never rounded for it, and a string is
@@ -14,15 +14,26 @@ use crate::value::{Type, Value};
 pub(super) fn comparable<'a>(exprs: impl IntoIterator<Item = &'a mut Expr>) -> Result<(), String> {
     let exprs: Vec<_> = exprs.into_iter().collect();
     let ty = exprs.iter().try_fold(Type::Null, |ty, expr| match (&ty, &expr.ty) {
-        (Type::String, Type::Date | Type::Timestamp)
-        | (Type::Date | Type::Timestamp, Type::String) => Ok(Type::Timestamp),
+        (Type::String, time) | (time, Type::String)
+            if time.has_date() || time.places().is_some() =>
+        {
+            Ok(match time {
+                Type::Time(_) => Type::Time(3),
+                Type::TimestampOf(4..) => Type::timestamp(9),
+                _ => Type::Timestamp,
+            })
+        }
+        (Type::Float, other) | (other, Type::Float) if other.is_integer() => Ok(Type::Double),
         (a, b) => common_type(a, b).ok_or_else(|| format!("cannot compare {a} with {b}; use CAST")),
     })?;
     exprs.into_iter().try_for_each(|expr| match (&expr.ty, &ty) {
-        (Type::Int, Type::BigInt)
-        | (Type::Date, Type::Timestamp)
+        (from, to) if from.is_integer() && to.is_integer() => Ok(()),
+        (from, to) if to.is_millis() && from.has_date() => Ok(()),
+        (Type::Float, Type::Double)
+        | (Type::Time(_), Type::Time(_))
+        | (Type::TimestampOf(4..), Type::TimestampOf(_))
         | (Type::Decimal(..), Type::Decimal(..)) => Ok(()),
-        (Type::Int | Type::BigInt, Type::Decimal(..)) => coerce(expr, &Type::Decimal(19, 0)),
+        (from, Type::Decimal(..)) if from.is_integer() => coerce(expr, &Type::Decimal(19, 0)),
         _ => coerce(expr, &ty),
     })
 }
@@ -51,6 +62,11 @@ pub(super) fn between(a: &[Expr], row: &Input<'_>) -> Outcome {
     } else {
         Value::Bool(true)
     })
+}
+
+pub(super) fn between_symmetric(a: &[&Value]) -> Outcome {
+    let (first, second) = (compare(a[0], a[1]), compare(a[0], a[2]));
+    Ok(Value::Bool(first != second || first.is_eq()))
 }
 
 pub(super) fn in_list(a: &mut [Expr]) -> Resolved {
@@ -118,7 +134,7 @@ pub(super) fn coalesce(a: &[Expr], row: &Input<'_>) -> Outcome {
 pub(super) fn null_if(a: &mut [Expr]) -> Resolved {
     let mut first = Expr { ty: a[0].ty.clone(), kind: ExprKind::Column(0) };
     comparable([&mut first, &mut a[1]])?;
-    if !is_number(&a[0].ty) {
+    if !a[0].ty.is_number() {
         coerce(&mut a[0], &first.ty)?;
     }
     let code = Code::Lazy(|a, row| {
@@ -144,6 +160,15 @@ pub(super) fn extreme(a: &[Expr], row: &Input<'_>, side: Ordering) -> Outcome {
         }
     }
     Ok(best.into_owned())
+}
+
+/// ELT: the argument with the number that the first one gives.
+pub(super) fn nth(a: &mut [Expr]) -> Resolved {
+    let code = Code::Lazy(|a, row| {
+        let index = usize::try_from(a[0].peek(row)?.int()).ok().filter(|index| *index > 0);
+        index.and_then(|index| a.get(index)).map_or(Ok(Value::Null), |chosen| chosen.eval(row))
+    });
+    Ok((unify(&mut a[1..])?, code))
 }
 
 impl Expr {

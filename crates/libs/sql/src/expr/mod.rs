@@ -8,6 +8,7 @@
 mod calendar;
 mod collections;
 mod convert;
+mod formats;
 mod functions;
 mod input;
 mod json;
@@ -21,6 +22,7 @@ mod strings;
 mod syntax;
 #[cfg(test)]
 mod tests;
+mod text;
 mod times;
 mod tree;
 mod types;
@@ -32,7 +34,7 @@ pub(crate) use functions::{AGGREGATES, WINDOW_FUNCTIONS, function_names};
 pub(crate) use input::Input;
 pub(crate) use json::read::json_text;
 pub use json::write::write_row;
-pub(crate) use scalar::{EvalError, fit_decimal, fit_integer, map};
+pub(crate) use scalar::{EvalError, fit_decimal, fit_integer, hex, map};
 pub(crate) use syntax::{Scope, bind, cost, position};
 pub(crate) use tree::{Expr, ExprKind};
 pub(crate) use types::{common_type, exact_digits, is_number, parse_type};

@@ -3,8 +3,9 @@
 //! The types of results are those of Flink's `LogicalTypeMerging` while 38 digits suffice. Beyond that,
 //! Flink shortens the fraction. Here only a quotient is rounded; any other result is exact or an error.
 
-use super::calendar::DAY;
-use super::scalar::{Argument, Outcome, failure, finite, fit_decimal, fit_integer, overflow};
+use super::scalar::{
+    Argument, Outcome, failure, finite, fit_decimal, fit_float, fit_integer, overflow,
+};
 use super::tree::{Code, Expr, Resolved, constant, prepared};
 use super::types::{common_type, exact_digits};
 use crate::decimal::{Decimal, MAX_PRECISION, Rounding};
@@ -24,6 +25,7 @@ pub(super) fn arithmetic<const OP: char>(a: &mut [Expr]) -> Resolved {
             (decimal_type(OP, left, right), Code::Binary(decimals::<OP>))
         }
         (Some(Type::Double), _) => (Type::Double, Code::Binary(doubles::<OP>)),
+        (Some(Type::Float), _) => (Type::Float, Code::Binary(floats::<OP>)),
         _ if OP == '%' => (right.clone(), Code::Binary(integers::<OP>)),
         (ty, _) => (ty.unwrap_or(Type::BigInt), Code::Binary(integers::<OP>)),
     })
@@ -76,6 +78,12 @@ fn doubles<const OP: char>(a: &Value, b: &Value, _: &Type) -> Outcome {
     })
 }
 
+/// A DOUBLE has so many more digits that rounding twice gives the result of 32-bit arithmetic.
+fn floats<const OP: char>(a: &Value, b: &Value, ty: &Type) -> Outcome {
+    let (a, b) = (fit_float(a.float(), ty)?, fit_float(b.float(), ty)?);
+    fit_float(doubles::<OP>(&a, &b, ty)?.float(), ty)
+}
+
 fn decimals<const OP: char>(a: &Value, b: &Value, ty: &Type) -> Outcome {
     let (a, b) = (a.exact(), b.exact());
     let &Type::Decimal(_, scale) = ty else { return Err(overflow(ty)) };
@@ -93,16 +101,6 @@ fn decimals<const OP: char>(a: &Value, b: &Value, ty: &Type) -> Outcome {
         )));
     }
     fit_decimal(result, ty)
-}
-
-/// A time plus or minus an interval. A DATE stays one if it moves by constant, whole days.
-pub(super) fn shift<const OP: char>(a: &mut [Expr]) -> Resolved {
-    let is_days = |expr: &Expr| match expr.ty {
-        Type::Interval => constant(expr).is_some_and(|span| span.int() % DAY == 0),
-        _ => expr.ty == Type::Date,
-    };
-    let ty = if a.iter().all(is_days) { Type::Date } else { Type::Timestamp };
-    Ok((ty, Code::Binary(integers::<OP>)))
 }
 
 /// A function whose result has the type of its argument.
@@ -138,7 +136,7 @@ pub(super) fn sign(a: &mut [Expr]) -> Resolved {
     prepared(ty.clone(), move |a| {
         let sign = signum(a[0]);
         match ty {
-            Type::Double => finite(sign as f64),
+            Type::Float | Type::Double => finite(sign as f64),
             Type::Decimal(..) => fit_decimal(sign.into(), &ty),
             _ => Ok(Value::Int(sign)),
         }
@@ -174,7 +172,7 @@ pub(super) fn round(a: &[Expr], rounding: Rounding) -> Resolved {
     prepared(ty.clone(), move |a| {
         let places = a.get(1).map_or(0, |places| places.int().clamp(-400, 400));
         if let Value::Double(number) = a[0] {
-            return finite(round_double(*number, places, rounding).unwrap_or(*number));
+            return fit_float(round_double(*number, places, rounding).unwrap_or(*number), &ty);
         }
         let rounded = a[0].exact().rounded(places, rounding);
         match ty {

@@ -1,13 +1,19 @@
-//! LIKE and regular expressions, with bounded work for each call.
+//! LIKE, SIMILAR TO and regular expressions, with bounded work for each call.
 
+use std::ops::Range;
+
+use regex_automata::Input as Haystack;
 use regex_automata::meta::Regex;
 use regex_automata::nfa::thompson::{NFA, WhichCaptures};
 use regex_syntax::ast::{self, Ast, ClassSetItem, Flag};
 
+use super::collections::arrays::list;
 use super::input::Input;
-use super::scalar::{Argument, Outcome, excerpt, failure, string, string_or_null};
+use super::scalar::{
+    Argument, Outcome, check_size, count, excerpt, failure, string, string_or_null,
+};
 use super::strings::append;
-use super::tree::{Expr, Resolved, constant, constant_text, metered};
+use super::tree::{Expr, Resolved, compiling};
 use crate::value::{Type, Value};
 
 const MAX_PATTERN_BYTES: usize = 1024;
@@ -27,6 +33,9 @@ const MAX_CAPTURE_SLOTS: usize = 16 << 10;
 /// The most steps of one call in the worst case: bytes of the text times the size of the pattern.
 const MAX_STEPS: usize = 1 << 26;
 
+/// The work of compiling a regular expression: for each byte, for each state, and for a Unicode class.
+const COMPILE_TICKS: [usize; 3] = [1 << 10, 1 << 10, 1 << 18];
+
 fn check_steps(text_bytes: usize, pattern_size: usize) -> Outcome<()> {
     if text_bytes.saturating_mul(pattern_size) > MAX_STEPS {
         return Err(failure("matching takes too many steps; shorten the text or the pattern"));
@@ -43,25 +52,23 @@ fn spend(row: &Input<'_>, text_bytes: usize, pattern_size: usize) -> Outcome<()>
 type Segment = Vec<String>;
 
 pub(super) fn like(a: &mut [Expr]) -> Resolved {
-    let constants: Option<Vec<_>> =
-        a[1..].iter().map(|expr| constant(expr).filter(|value| !value.null())).collect();
-    let Some(constants) = constants else {
-        return metered(Type::Boolean, |a, row| {
-            row.spend(8 * a[1].str().len())?;
-            is_like(a[0].str(), &segments(&a[1..])?, row).map(Value::Bool)
-        });
-    };
-    let pattern = segments(&constants).map_err(|error| error.to_string())?;
-    metered(Type::Boolean, move |a, row| is_like(a[0].str(), &pattern, row).map(Value::Bool))
+    compiling(a, 1..3, Type::Boolean, segments, |pattern, a, row| {
+        is_like(a[0].str(), pattern, row).map(Value::Bool)
+    })
 }
 
-/// Takes the pattern and its optional escape character.
-fn segments(a: &[&Value]) -> Outcome<Vec<Segment>> {
+/// Takes the pattern and its optional escape character, checks the one and returns the other.
+fn escape(a: &[&Value]) -> Outcome<Option<char>> {
     if a[0].str().len() > MAX_PATTERN_BYTES {
         return Err(failure(format!("the pattern has more than {MAX_PATTERN_BYTES} bytes")));
     }
     let escape = a.get(1).map(|escape| escape.str().parse::<char>()).transpose();
-    let escape = escape.map_err(|_| failure("ESCAPE expects one character"))?;
+    escape.map_err(|_| failure("ESCAPE expects one character"))
+}
+
+fn segments(a: &[&Value], row: &Input<'_>) -> Outcome<Vec<Segment>> {
+    let escape = escape(a)?;
+    row.spend(8 * a[0].str().len())?;
     let (mut all, mut segment, mut text) = (Vec::new(), Vec::new(), String::new());
     let mut pattern = a[0].str().chars();
     while let Some(c) = pattern.next() {
@@ -152,7 +159,8 @@ struct Classes {
 }
 
 impl ast::Visitor for Classes {
-    type Output = ();
+    /// The number of Unicode classes.
+    type Output = usize;
     type Err = String;
 
     fn visit_pre(&mut self, node: &Ast) -> Result<(), String> {
@@ -179,89 +187,245 @@ impl ast::Visitor for Classes {
         Ok(())
     }
 
-    fn finish(self) -> Result<(), String> {
+    fn finish(self) -> Result<usize, String> {
         if self.ignores_case && (self.unicode > 0 || self.characters > MAX_FOLDED_CHARACTERS) {
             return Err("ignores the case of a Unicode class or a large class; use LOWER".into());
         } else if self.unicode > MAX_UNICODE_CLASSES {
             return Err(format!("has more than {MAX_UNICODE_CLASSES} Unicode classes"));
         }
-        Ok(())
+        Ok(self.unicode)
     }
 }
 
-/// A regular expression, and its work for one byte of text. It finds its groups only if it `extracts`.
-fn compile(pattern: &Expr, extracts: bool) -> Result<(Regex, usize), String> {
-    let pattern = constant_text(pattern);
-    let refuse = |why: &str| format!("the pattern {} {why}", excerpt(pattern));
-    if pattern.len() > MAX_PATTERN_BYTES {
-        return Err(refuse(&format!("has more than {MAX_PATTERN_BYTES} bytes")));
-    }
-    let translated = translate(pattern);
-    let malformed = |why: String| refuse(&format!("is malformed: {why}"));
-    let syntax =
-        ast::parse::ParserBuilder::new().nest_limit(MAX_NESTING).build().parse(&translated);
-    let syntax = syntax.map_err(|error| malformed(error.kind().to_string()))?;
-    ast::visit(&syntax, Classes::default()).map_err(|why| refuse(&why))?;
-    let tree = regex_syntax::hir::translate::Translator::new().translate(&translated, &syntax);
-    let tree = tree.map_err(|error| malformed(error.kind().to_string()))?;
-    let groups = tree.properties().explicit_captures_len();
-    if groups > MAX_GROUPS {
-        return Err(refuse(&format!("has more than {MAX_GROUPS} groups")));
-    }
-    let limit = Some(MAX_AUTOMATON_BYTES);
-    let automaton =
-        NFA::compiler().configure(NFA::config().nfa_size_limit(limit)).build_from_hir(&tree);
-    let groups = if extracts { groups } else { 0 };
-    let config = Regex::config()
-        .which_captures(if extracts { WhichCaptures::All } else { WhichCaptures::Implicit })
-        // A query changes its thread, and must not leave a cache on each.
-        .pool_capacity(1)
-        .nfa_size_limit(limit)
-        .onepass_size_limit(limit)
-        .hybrid_cache_capacity(MAX_AUTOMATON_BYTES);
-    match (Regex::builder().configure(config).build_from_hir(&tree), automaton) {
-        (Ok(regex), Ok(automaton)) if automaton.states().len() * groups <= MAX_CAPTURE_SLOTS => {
-            Ok((regex, automaton.states().len() * (1 + groups / 4)))
+/// A compiled regular expression.
+pub(super) struct Pattern {
+    regex: Regex,
+    /// The work for one byte of text.
+    states: usize,
+    /// Whether it is plain text, so that a search reads nothing beyond its match.
+    is_literal: bool,
+}
+
+impl Pattern {
+    /// It finds its groups only if it `extracts`.
+    pub(super) fn new(pattern: &str, extracts: bool, row: &Input<'_>) -> Outcome<Self> {
+        let refuse = |why: &str| failure(format!("the pattern {} {why}", excerpt(pattern)));
+        if pattern.len() > MAX_PATTERN_BYTES {
+            return Err(refuse(&format!("has more than {MAX_PATTERN_BYTES} bytes")));
         }
-        _ => Err(refuse("is too large; use fewer repetitions")),
+        let translated = translate(pattern);
+        let malformed = |why: String| refuse(&format!("is malformed: {why}"));
+        let syntax =
+            ast::parse::ParserBuilder::new().nest_limit(MAX_NESTING).build().parse(&translated);
+        let syntax = syntax.map_err(|error| malformed(error.kind().to_string()))?;
+        let classes = ast::visit(&syntax, Classes::default()).map_err(|why| refuse(&why))?;
+        let [byte_ticks, state_ticks, class_ticks] = COMPILE_TICKS;
+        row.spend((16 + pattern.len()) * byte_ticks + classes * class_ticks)?;
+        let tree = regex_syntax::hir::translate::Translator::new().translate(&translated, &syntax);
+        let tree = tree.map_err(|error| malformed(error.kind().to_string()))?;
+        let groups = tree.properties().explicit_captures_len();
+        if groups > MAX_GROUPS {
+            return Err(refuse(&format!("has more than {MAX_GROUPS} groups")));
+        }
+        let limit = Some(MAX_AUTOMATON_BYTES);
+        let automaton =
+            NFA::compiler().configure(NFA::config().nfa_size_limit(limit)).build_from_hir(&tree);
+        let groups = if extracts { groups } else { 0 };
+        let config = Regex::config()
+            .which_captures(if extracts { WhichCaptures::All } else { WhichCaptures::Implicit })
+            // A query changes its thread, and must not leave a cache on each.
+            .pool_capacity(1)
+            .nfa_size_limit(limit)
+            .onepass_size_limit(limit)
+            .hybrid_cache_capacity(MAX_AUTOMATON_BYTES);
+        match (Regex::builder().configure(config).build_from_hir(&tree), automaton) {
+            (Ok(regex), Ok(automaton))
+                if automaton.states().len() * groups <= MAX_CAPTURE_SLOTS =>
+            {
+                row.spend(automaton.states().len() * state_ticks)?;
+                let states = automaton.states().len() * (1 + groups / 4);
+                Ok(Self { regex, states, is_literal: tree.properties().is_literal() })
+            }
+            _ => Err(refuse("is too large; use fewer repetitions")),
+        }
     }
+
+    fn first(&self, text: &str, row: &Input<'_>) -> Outcome<Option<Range<usize>>> {
+        spend(row, text.len(), self.states)?;
+        Ok(self.regex.find(text).map(|found| found.range()))
+    }
+
+    /// Visits the matches while `visit` returns true. As in Java, an empty match can directly follow
+    /// another match.
+    fn each(
+        &self,
+        text: &str,
+        row: &Input<'_>,
+        mut visit: impl FnMut(Range<usize>) -> Outcome<bool>,
+    ) -> Outcome<()> {
+        let (mut start, mut searched) = (0, 0);
+        while start <= text.len() {
+            // Each search can read to the end of the text, however early its match is.
+            let rest = if self.is_literal && start > 0 { 1 } else { text.len() - start };
+            searched += rest;
+            check_steps(searched, self.states)?;
+            row.spend(16 + rest * self.states)?;
+            let Some(found) = self.regex.find(Haystack::new(text).range(start..)) else { break };
+            let next = text[found.end()..].chars().next().map_or(1, char::len_utf8);
+            start = found.end() + if found.is_empty() { next } else { 0 };
+            if !visit(found.range())? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// A group of the first match within the range.
+    fn group(&self, text: &str, range: Range<usize>, index: i64) -> Outcome {
+        let mut groups = self.regex.create_captures();
+        self.regex.captures(Haystack::new(text).range(range), &mut groups);
+        let index = u8::try_from(index).ok();
+        string_or_null(index.and_then(|index| text.get(groups.get_group(index.into())?.range())))
+    }
+
+    /// At most so many texts between the matches.
+    pub(super) fn split<'a>(
+        &self,
+        text: &'a str,
+        most: usize,
+        row: &Input<'_>,
+    ) -> Outcome<Vec<&'a str>> {
+        let (mut parts, mut copied) = (Vec::new(), 0);
+        self.each(text, row, |found| {
+            parts.extend((found.end > 0).then(|| &text[copied..found.start]));
+            copied = found.end;
+            check_size(8 * parts.len()).map(|()| parts.len() + 1 < most)
+        })?;
+        parts.push(&text[copied..]);
+        Ok(parts)
+    }
+}
+
+/// A function of a text and a regular expression.
+fn matching(
+    a: &[Expr],
+    ty: Type,
+    extracts: bool,
+    code: fn(&Pattern, &[&Value], &Input<'_>) -> Outcome,
+) -> Resolved {
+    compiling(a, 1..2, ty, move |given, row| Pattern::new(given[0].str(), extracts, row), code)
+}
+
+fn is_match(pattern: &Pattern, a: &[&Value], row: &Input<'_>) -> Outcome {
+    spend(row, a[0].str().len(), pattern.states)?;
+    Ok(Value::Bool(pattern.regex.is_match(a[0].str())))
 }
 
 pub(super) fn regexp(a: &mut [Expr]) -> Resolved {
-    let (regex, states) = compile(&a[1], false)?;
-    metered(Type::Boolean, move |a, row| {
-        spend(row, a[0].str().len(), states)?;
-        Ok(Value::Bool(regex.is_match(a[0].str())))
-    })
+    matching(a, Type::Boolean, false, is_match)
 }
 
 pub(super) fn regexp_extract(a: &mut [Expr]) -> Resolved {
-    let (regex, states) = compile(&a[1], true)?;
-    metered(Type::String, move |a, row| {
+    matching(a, Type::String, true, |pattern, a, row| {
         let text = a[0].str();
-        spend(row, text.len(), states)?;
-        let mut groups = regex.create_captures();
-        regex.captures(text, &mut groups);
-        let index = u8::try_from(a.get(2).map_or(0, |index| index.int())).ok();
-        string_or_null(index.and_then(|index| text.get(groups.get_group(index.into())?.range())))
+        spend(row, text.len(), pattern.states)?;
+        pattern.group(text, 0..text.len(), a.get(2).map_or(0, |index| index.int()))
+    })
+}
+
+/// NULL if the pattern lacks the group, which is 1 by default.
+pub(super) fn regexp_extract_all(a: &mut [Expr]) -> Resolved {
+    matching(a, Type::Array(Type::String.into()), true, |pattern, a, row| {
+        let (text, index) = (a[0].str(), a.get(2).map_or(1, |index| index.int()));
+        if !(0..pattern.regex.captures_len() as i64).contains(&index) {
+            return Ok(Value::Null);
+        }
+        let mut groups = Vec::new();
+        pattern.each(text, row, |found| {
+            row.spend(64 + found.len() * pattern.states)?;
+            groups.push(pattern.group(text, found, index));
+            check_size(8 * groups.len()).map(|()| true)
+        })?;
+        list(groups)
+    })
+}
+
+pub(super) fn regexp_count(a: &mut [Expr]) -> Resolved {
+    matching(a, Type::Int, false, |pattern, a, row| {
+        let mut matches = 0;
+        pattern.each(a[0].str(), row, |_| {
+            matches += 1;
+            Ok(true)
+        })?;
+        count(matches)
+    })
+}
+
+pub(super) fn regexp_instr(a: &mut [Expr]) -> Resolved {
+    matching(a, Type::Int, false, |pattern, a, row| {
+        let text = a[0].str();
+        count(pattern.first(text, row)?.map_or(0, |found| text[..found.start].chars().count() + 1))
+    })
+}
+
+pub(super) fn regexp_substr(a: &mut [Expr]) -> Resolved {
+    matching(a, Type::String, false, |pattern, a, row| {
+        string_or_null(pattern.first(a[0].str(), row)?.map(|found| &a[0].str()[found]))
     })
 }
 
 pub(super) fn regexp_replace(a: &mut [Expr]) -> Resolved {
-    let (regex, states) = compile(&a[1], false)?;
-    metered(Type::String, move |a, row| {
-        let text = a[0].str();
-        let (mut out, mut copied, mut searched) = (String::new(), 0, text.len());
-        spend(row, searched, states)?;
-        for found in regex.find_iter(text) {
-            append(&mut out, &text[copied..found.start()])?;
-            append(&mut out, a[2].str())?;
-            copied = found.end();
-            // Each search can read to the end of the text, however early its match is.
-            searched += text.len() - copied;
-            check_steps(searched, states)?;
-            row.spend((text.len() - copied) * states)?;
-        }
+    matching(a, Type::String, false, |pattern, a, row| {
+        let (text, mut out, mut copied) = (a[0].str(), String::new(), 0);
+        pattern.each(text, row, |found| {
+            append(&mut out, &text[copied..found.start])?;
+            copied = found.end;
+            append(&mut out, a[2].str()).map(|()| true)
+        })?;
         string(out + &text[copied..])
     })
+}
+
+pub(super) fn similar(a: &mut [Expr]) -> Resolved {
+    let compile = |given: &[&Value], row: &Input<'_>| Pattern::new(&as_regex(given)?, false, row);
+    compiling(a, 1..3, Type::Boolean, compile, is_match)
+}
+
+/// The pattern of SIMILAR TO (SQL:2016 §8.6). As in Flink, a period stands for any character too.
+fn as_regex(a: &[&Value]) -> Outcome<String> {
+    let escape = escape(a)?;
+    let (mut out, mut rest, mut in_class) = (String::new(), a[0].str(), false);
+    while let Some(mut c) = rest.chars().next() {
+        rest = &rest[c.len_utf8()..];
+        let is_escaped = Some(c) == escape;
+        if is_escaped {
+            c = rest
+                .chars()
+                .next()
+                .ok_or_else(|| failure(format!("expected a character after {c}")))?;
+            rest = &rest[c.len_utf8()..];
+        }
+        let named = rest.strip_prefix(':').and_then(|it| it.split_once(":]"));
+        match (c, in_class, named) {
+            _ if is_escaped => regex_syntax::escape_into(&c.to_string(), &mut out),
+            ('[', true, Some((name, after))) => {
+                out += &match name.to_lowercase().as_str() {
+                    "space" => " ".into(),
+                    "whitespace" => "[:space:]".into(),
+                    name => format!("[:{name}:]"),
+                };
+                rest = after;
+            }
+            ('\\' | '$', ..) | ('^', false, _) | ('[' | '&' | '~', true, _) => {
+                out.extend(['\\', c])
+            }
+            ('%', false, _) => out += ".*",
+            ('_', false, _) => out.push('.'),
+            _ => {
+                in_class = c == '[' || in_class && c != ']';
+                out.push(c);
+            }
+        }
+    }
+    Ok(format!("(?s)^(?:{out})$"))
 }

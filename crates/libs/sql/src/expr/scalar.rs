@@ -2,12 +2,20 @@
 
 use std::cmp::Ordering;
 
-use super::calendar::TIMES;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+
+use super::calendar::{DAY, MILLI_NANOS, TIMES};
 use crate::decimal::{Decimal, Rounding};
 use crate::value::{Type, Value};
 
 /// The largest string or array that a function makes.
 pub(super) const MAX_VALUE_BYTES: usize = 1 << 20;
+
+/// Padding is written, but not required.
+pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
 
 /// Why an expression has no value, such as a division by zero.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,9 +50,40 @@ pub(crate) fn fit_integer(number: i64, ty: &Type) -> Outcome {
     let fits = match ty {
         Type::Int => i32::try_from(number).is_ok(),
         Type::Date | Type::Timestamp => TIMES.contains(&number),
-        _ => true,
+        Type::BigInt | Type::Interval => true,
+        _ => return fit_rare(number, ty),
     };
     if fits { Ok(Value::Int(number)) } else { Err(overflow(ty)) }
+}
+
+fn fit_rare(number: i64, ty: &Type) -> Outcome {
+    match ty {
+        Type::TinyInt if i8::try_from(number).is_err() => Err(overflow(ty)),
+        Type::SmallInt if i16::try_from(number).is_err() => Err(overflow(ty)),
+        Type::Time(_) | Type::TimestampOf(_) => fit_instant((number, 0), ty),
+        _ => Ok(Value::Int(number)),
+    }
+}
+
+/// A time from milliseconds and the nanoseconds within the last. A TIME wraps around midnight.
+pub(super) fn fit_instant((time, nanos): (i64, i64), ty: &Type) -> Outcome {
+    match ty {
+        Type::Time(_) => Ok(Value::Int(time.rem_euclid(DAY))),
+        _ if !TIMES.contains(&time) => Err(overflow(ty)),
+        Type::TimestampOf(4..) => {
+            let nanos = i128::from(time) * i128::from(MILLI_NANOS) + i128::from(nanos);
+            Ok(Value::Decimal(Decimal::new(nanos, 6)))
+        }
+        _ => Ok(Value::Int(time)),
+    }
+}
+
+/// A DOUBLE, or the nearest FLOAT.
+pub(crate) fn fit_float(number: f64, ty: &Type) -> Outcome {
+    match ty {
+        Type::Float => finite((number as f32).into()).map_err(|_| overflow(ty)),
+        _ => finite(number),
+    }
 }
 
 /// A DOUBLE, unless it is infinite or NaN.
@@ -81,6 +120,27 @@ pub(super) fn string_or_null(text: Option<impl AsRef<str>>) -> Outcome {
     text.map_or(Ok(Value::Null), string)
 }
 
+pub(super) fn bytes(data: impl AsRef<[u8]>) -> Outcome {
+    check_size(data.as_ref().len())?;
+    Ok(Value::String(data.as_ref().iter().copied().map(char::from).collect::<String>().into()))
+}
+
+pub(super) fn utf8(data: &[u8]) -> Outcome {
+    string(str::from_utf8(data).map_err(|_| failure("the bytes are not UTF-8"))?)
+}
+
+pub(crate) fn hex(data: &[u8]) -> String {
+    let halves = data.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    halves.filter_map(|half| char::from_digit(half.into(), 16)).collect()
+}
+
+/// None unless the text consists of pairs of hexadecimal digits.
+pub(super) fn unhex(text: &str) -> Option<Vec<u8>> {
+    let (pairs, []) = text.as_bytes().as_chunks() else { return None };
+    let digit = |c: &u8| char::from(*c).to_digit(16);
+    pairs.iter().map(|[high, low]| Some((digit(high)? * 16 + digit(low)?) as u8)).collect()
+}
+
 pub(super) fn count(count: usize) -> Outcome {
     Ok(Value::Int(count as i64))
 }
@@ -106,6 +166,9 @@ pub(super) trait Argument {
     fn int(&self) -> i64;
     fn float(&self) -> f64;
     fn exact(&self) -> Decimal;
+    /// The milliseconds of a time, and the nanoseconds within the last.
+    fn instant(&self) -> (i64, i64);
+    fn bytes(&self) -> Vec<u8>;
     fn str(&self) -> &str;
     fn items(&self) -> &[Value];
     fn null(&self) -> bool;
@@ -126,6 +189,16 @@ impl Argument for Value {
 
     fn exact(&self) -> Decimal {
         if let Self::Decimal(number) = self { number.clone() } else { self.int().into() }
+    }
+
+    fn instant(&self) -> (i64, i64) {
+        let Self::Decimal(time) = self else { return (self.int(), 0) };
+        let (nanos, unit) = (time.unscaled().as_i128(), MILLI_NANOS.into());
+        (nanos.div_euclid(unit) as i64, nanos.rem_euclid(unit) as i64)
+    }
+
+    fn bytes(&self) -> Vec<u8> {
+        self.str().chars().map(|c| c as u8).collect()
     }
 
     fn str(&self) -> &str {

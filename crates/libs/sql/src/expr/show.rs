@@ -43,6 +43,7 @@ fn precedence(expr: &Expr) -> Option<u8> {
         "AND" => 2,
         "NOT" => 3,
         "=" | "<>" | "<" | "<=" | ">" | ">=" | "IN" | "LIKE" | "BETWEEN" => COMPARISON,
+        "SIMILAR TO" | "BETWEEN SYMMETRIC" => COMPARISON,
         name if name.starts_with("IS ") => COMPARISON,
         "+" | "-" | "||" if arguments.len() == 2 => 5,
         "*" | "/" | "%" => 6,
@@ -61,8 +62,34 @@ fn call(expr: &Expr, name: &str, arguments: &[Expr], shown: &[String]) -> String
         ("[]", [a, index]) => format!("{a}[{index}]"),
         ("ARRAY" | "MAP", _) => format!("{name}[{}]", shown.join(", ")),
         ("IN", [a, list @ ..]) => format!("{a} IN ({})", list.join(", ")),
-        ("BETWEEN", [a, low, high]) => format!("{a} BETWEEN {low} AND {high}"),
-        ("LIKE", [a, pattern, escape]) => format!("{a} LIKE {pattern} ESCAPE {escape}"),
+        ("BETWEEN" | "BETWEEN SYMMETRIC", [a, low, high]) => format!("{a} {name} {low} AND {high}"),
+        ("LIKE" | "SIMILAR TO", [a, pattern, escape]) => {
+            format!("{a} {name} {pattern} ESCAPE {escape}")
+        }
+        ("OVERLAPS", [a, b, c, d]) => format!("({a}, {b}) OVERLAPS ({c}, {d})"),
+        ("IS JSON", [a, _]) => format!("{a} IS JSON {}", word(1)),
+        ("JSON_EXISTS", [a, path, _]) => format!("{name}({a}, {path} {} ON ERROR)", word(2)),
+        ("JSON_QUERY", [a, path, _, _, _, _]) => {
+            let (ty, [wrapper, empty, error]) = (&expr.ty, [3, 4, 5].map(word));
+            format!(
+                "{name}({a}, {path} RETURNING {ty} {wrapper} WRAPPER {empty} ON EMPTY {error} ON ERROR)"
+            )
+        }
+        ("JSON_VALUE", [a, path, _, _, _, _, _]) => {
+            let [empty, error] = [3, 5].map(|at| match word(at) {
+                "DEFAULT" => format!("DEFAULT {}", shown[at + 1]),
+                other => other.into(),
+            });
+            format!("{name}({a}, {path} RETURNING {} {empty} ON EMPTY {error} ON ERROR)", expr.ty)
+        }
+        ("JSON_OBJECT" | "JSON_ARRAY", [keeps_null, items @ ..]) => {
+            let items = items.chunks_exact(if name == "JSON_OBJECT" { 3 } else { 2 }).map(|item| {
+                let (parts, is_json) = item.split_at(item.len() - 1);
+                parts.join(" VALUE ") + if is_json == ["TRUE"] { " FORMAT JSON" } else { "" }
+            });
+            let nulls = if keeps_null == "TRUE" { "NULL" } else { "ABSENT" };
+            format!("{name}({} {nulls} ON NULL)", items.collect::<Vec<_>>().join(", "))
+        }
         ("EXTRACT", [_, a]) => format!("EXTRACT({} FROM {a})", word(0)),
         ("FLOOR" | "CEIL", [a, _]) => format!("{name}({a} TO {})", word(1)),
         ("TIMESTAMPADD" | "TIMESTAMPDIFF", [_, a, b]) => format!("{name}({}, {a}, {b})", word(0)),
@@ -80,10 +107,14 @@ fn call(expr: &Expr, name: &str, arguments: &[Expr], shown: &[String]) -> String
 
 fn literal(value: &Value, ty: &Type) -> String {
     match (value, ty) {
-        (Value::String(text), _) => format!("'{}'", text.replace('\'', "''")),
+        (Value::String(text), Type::String) => format!("'{}'", text.replace('\'', "''")),
+        (Value::Double(_), Type::Float) => format!("CAST({} AS FLOAT)", value.to_text(ty)),
         (Value::Double(number), _) => format!("{number:E}"),
         (Value::Int(_), Type::Date) => format!("DATE '{}'", value.to_text(ty)),
-        (Value::Int(_), Type::Timestamp) => format!("TIMESTAMP '{}'", value.to_text(ty)),
+        (Value::Int(_), Type::Time(_)) => format!("TIME '{}'", value.to_text(ty)),
+        (Value::Int(_) | Value::Decimal(_), Type::Timestamp | Type::TimestampOf(_)) => {
+            format!("TIMESTAMP '{}'", value.to_text(ty))
+        }
         (Value::Int(span), Type::Interval) => {
             let units = [(DAY, "DAY"), (HOUR, "HOUR"), (MINUTE, "MINUTE"), (SECOND, "SECOND")];
             match units.iter().find(|(unit, _)| span % unit == 0) {

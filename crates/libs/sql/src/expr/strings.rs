@@ -1,11 +1,12 @@
 //! Functions of strings. Positions count characters from 1, and the time is linear in the sizes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::input::Input;
 use super::scalar::{Argument, Outcome, check_size, count, string, string_or_null};
-use super::tree::Expr;
-use crate::value::Value;
+use super::tree::{Expr, Resolved, lazy};
+use crate::decimal::{Decimal, Unreadable};
+use crate::value::{Type, Value};
 
 pub(super) fn length(text: &str) -> i64 {
     text.chars().count() as i64
@@ -55,6 +56,10 @@ pub(super) fn substring(a: &[&Value]) -> Outcome {
         Some(..0) => Ok(Value::Null),
         Some(length) => string(cut(rest, length).0),
     }
+}
+
+pub(super) fn left(a: &[&Value]) -> Outcome {
+    string(cut(a[0].str(), a[1].int()).0)
 }
 
 pub(super) fn right(a: &[&Value]) -> Outcome {
@@ -132,4 +137,31 @@ pub(super) fn initcap(a: &[&Value]) -> Outcome {
 pub(super) fn chr(a: &[&Value]) -> Outcome {
     let code = a[0].int();
     if code < 0 { string("") } else { string(char::from(code as u8).to_string()) }
+}
+
+/// Characters without a replacement are removed. Only the text makes the result NULL.
+pub(super) fn translate(a: &[Expr], row: &Input<'_>) -> Outcome {
+    let Value::String(text) = &*a[0].peek(row)? else { return Ok(Value::Null) };
+    let (from, to) = (a[1].peek(row)?, a[2].peek(row)?);
+    row.spend(8 * (text.len() + from.str().len()))?;
+    let (mut table, mut replacements) = (BTreeMap::new(), to.str().chars());
+    for c in from.str().chars() {
+        table.entry(c).or_insert(replacements.next());
+    }
+    string(text.chars().filter_map(|c| *table.get(&c).unwrap_or(&Some(c))).collect::<String>())
+}
+
+/// IS_ALPHA and its like: FALSE for NULL and the empty string. A value that is no string passes if its
+/// type does.
+pub(super) fn test(text: fn(&str) -> bool, other: fn(&Type) -> bool) -> Resolved {
+    lazy(Type::Boolean, move |a, row| {
+        Ok(Value::Bool(match &*a[0].peek(row)? {
+            Value::String(value) if a[0].ty == Type::String => !value.is_empty() && text(value),
+            value => !value.null() && other(&a[0].ty),
+        }))
+    })
+}
+
+pub(super) fn is_decimal(text: &str) -> bool {
+    Decimal::parse(text.trim(), 0, false) != Err(Unreadable::Malformed)
 }

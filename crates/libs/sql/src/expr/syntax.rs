@@ -4,9 +4,9 @@
 //! frames, and no subtree is printed or cloned, because the parser's tree can be very deep.
 
 use sqlparser::ast::{
-    self, AccessExpr, BinaryOperator, CastKind, CeilFloorKind, CharacterLength, DataType,
-    DateTimeField, Expr as Ast, FunctionArg, FunctionArgExpr, FunctionArguments, InTarget, Spanned,
-    Subscript, TrimWhereField, UnaryOperator,
+    self, AccessExpr, BinaryOperator, CastKind, CeilFloorKind, DateTimeField, Expr as Ast,
+    FunctionArg, FunctionArgExpr, FunctionArguments, InTarget, Spanned, Subscript, TrimWhereField,
+    UnaryOperator,
 };
 use sqlparser::tokenizer::Span;
 
@@ -15,6 +15,7 @@ use super::functions::signatures;
 use super::literals;
 use super::times::Unit;
 use super::tree::{Expr, ExprKind, literal, text_literal};
+use super::types::Length;
 use crate::error::{SqlError, suggest};
 use crate::value::{Type, Value};
 
@@ -23,6 +24,9 @@ pub(super) const MAX_DEPTH: usize = 128;
 
 /// BETWEEN becomes two comparisons if its operand, which is then copied, has at most so many nodes.
 const MAX_COPIED_NODES: usize = 8;
+
+/// The longest CHAR or BINARY of a CAST.
+const MAX_PADDED_LENGTH: u64 = 65_535;
 
 /// What the surrounding query knows.
 pub(crate) trait Scope {
@@ -37,11 +41,17 @@ pub(crate) fn bind(ast: &Ast, scope: &mut dyn Scope) -> Result<Expr, SqlError> {
 
 /// The time and memory that binding this node takes, in ordinary nodes.
 pub(crate) fn cost(ast: &Ast) -> usize {
-    let Ast::Function(call) = ast else { return 1 };
+    const PATTERN: usize = 4000;
+    let call = match ast {
+        Ast::Function(call) => call,
+        Ast::SimilarTo { .. } => return PATTERN,
+        _ => return 1,
+    };
     match name_of(call).as_str() {
-        name if name.starts_with("REGEXP") => 4000,
+        name if name.starts_with("REGEXP") || name == "SIMILAR TO" => PATTERN,
+        "STR_TO_MAP" => 2 * PATTERN,
         // Folding can build a megabyte from short arguments.
-        "REPEAT" | "LPAD" | "RPAD" | "REPLACE" | "CONCAT_WS" => 100,
+        "REPEAT" | "LPAD" | "RPAD" | "REPLACE" | "CONCAT_WS" | "ARRAY_JOIN" | "PRINTF" => 100,
         _ => 1,
     }
 }
@@ -180,7 +190,7 @@ enum Action {
     Cast {
         to: Type,
         lenient: bool,
-        length: Option<u64>,
+        length: Option<Length>,
     },
 }
 
@@ -190,10 +200,7 @@ impl Action {
             Self::Pass => Ok(arguments.remove(0)),
             Self::Cast { to, lenient, length } => {
                 let expr = cast(arguments.remove(0), &to, lenient)?;
-                match length.and_then(|length| length.try_into().ok()) {
-                    Some(length) => Expr::call("LEFT", vec![expr, literals::integer(length)]),
-                    None => Ok(expr),
-                }
+                length.into_iter().try_fold(expr, resize)
             }
             Self::Call { name, negated } => {
                 let expr = if name == "BETWEEN"
@@ -202,11 +209,34 @@ impl Action {
                 {
                     let lower = Expr::call(">=", vec![arguments[0].clone(), arguments.remove(1)])?;
                     Expr::call("AND", vec![lower, Expr::call("<=", arguments)?])?
+                } else if name == "ILIKE" {
+                    let lower = arguments.into_iter().map(|it| Expr::call("LOWER", vec![it]));
+                    Expr::call("LIKE", lower.collect::<Result<_, _>>()?)?
                 } else {
                     Expr::call(&name, arguments)?
                 };
                 if negated { Expr::call("NOT", vec![expr]) } else { Ok(expr) }
             }
+        }
+    }
+}
+
+/// Cuts or pads the result of a CAST.
+fn resize(expr: Expr, Length { most, pads }: Length) -> Result<Expr, String> {
+    let length = literals::integer(most.try_into().unwrap_or(i64::MAX));
+    match &expr.ty {
+        Type::Array(element) if !element.is_nested() => {
+            Err("CAST applies no length to elements; use a type such as ARRAY<STRING>".into())
+        }
+        ty if ty.is_nested() => Ok(expr),
+        _ if !pads => Expr::call("LEFT", vec![expr, length]),
+        _ if most > MAX_PADDED_LENGTH => {
+            Err(format!("CAST pads to a length of at most {MAX_PADDED_LENGTH}; use RPAD"))
+        }
+        ty => {
+            let filler = Value::String(if *ty == Type::Bytes { "\0" } else { " " }.into());
+            let filler = literal(ty.clone(), filler);
+            Expr::call("RPAD", vec![expr, length, filler])
         }
     }
 }
@@ -281,8 +311,20 @@ fn form(ast: &Ast) -> Result<Form<'_>, String> {
         Ast::Like { negated, any: false, expr, pattern, escape_char } => {
             Form::call("LIKE", &[expr, pattern]).and(escape_char.as_deref()).negated(*negated)
         }
+        Ast::ILike { negated, any: false, expr, pattern, escape_char } => {
+            Form::call("ILIKE", &[expr, pattern]).and(escape_char.as_deref()).negated(*negated)
+        }
+        Ast::SimilarTo { negated, expr, pattern, escape_char } => {
+            Form::call("SIMILAR TO", &[expr, pattern]).and(escape_char.as_deref()).negated(*negated)
+        }
+        Ast::IsJson { expr, kind, unique_keys: None, negated } => {
+            let kind = kind.as_ref().map_or("VALUE".into(), ToString::to_string);
+            Form::call("IS JSON", &[expr]).with_unit(&kind).negated(*negated)
+        }
         Ast::Case { operand, conditions, else_result, .. } => {
-            let branches = conditions.iter().flat_map(|when| [&when.condition, &when.result]);
+            let branches = conditions.iter().flat_map(|when| {
+                alternatives(&when.condition).into_iter().flat_map(|value| [value, &when.result])
+            });
             let case = Form::call("CASE", &[]).and(operand.as_deref()).and(branches);
             match else_result {
                 Some(otherwise) => case.and([&**otherwise]),
@@ -296,6 +338,22 @@ fn form(ast: &Ast) -> Result<Form<'_>, String> {
     })
 }
 
+/// The values of `WHEN 1, 2`.
+fn alternatives(when: &Ast) -> Vec<&Ast> {
+    match when {
+        Ast::Function(call @ ast::Function { args: FunctionArguments::List(list), .. })
+            if call.name.to_string() == "WHEN" =>
+        {
+            list.args.iter().filter_map(unnamed).collect()
+        }
+        _ => vec![when],
+    }
+}
+
+const fn unnamed(argument: &FunctionArg) -> Option<&Ast> {
+    if let FunctionArg::Unnamed(FunctionArgExpr::Expr(ast)) = argument { Some(ast) } else { None }
+}
+
 /// The functions that have keywords between their arguments.
 fn keyword_function(ast: &Ast) -> Result<Form<'_>, String> {
     Ok(match ast {
@@ -305,13 +363,7 @@ fn keyword_function(ast: &Ast) -> Result<Form<'_>, String> {
             data_type,
             format: None,
         } => {
-            let length = match data_type {
-                DataType::Varchar(Some(CharacterLength::IntegerLength { length, .. })) => {
-                    Some(*length)
-                }
-                _ => None,
-            };
-            let to = literals::data_type(data_type)?;
+            let (to, length) = literals::data_type(data_type)?;
             let action = Action::Cast { to, lenient: *kind == CastKind::TryCast, length };
             Form { action, operands: vec![Operand::Syntax(expr)] }
         }
@@ -327,7 +379,6 @@ fn keyword_function(ast: &Ast) -> Result<Form<'_>, String> {
         Ast::AtTimeZone { timestamp, time_zone } => {
             Form::call("CONVERT_TZ", &[timestamp]).with(text_literal("UTC")).and([&**time_zone])
         }
-        Ast::Position { expr, r#in } => Form::call("POSITION", &[expr, r#in]),
         Ast::Substring { expr, substring_from, substring_for, .. } => {
             let call = match substring_from {
                 Some(start) => Form::call("SUBSTRING", &[expr, start]),
@@ -358,10 +409,8 @@ fn unsupported(ast: &Ast) -> &'static str {
         Ast::Subquery(_) | Ast::Exists { .. } | Ast::In { target: InTarget::Subquery(_), .. } => {
             "a subquery in an expression is not supported; use a join"
         }
-        Ast::ILike { .. } => "ILIKE is not supported; use LOWER(text) LIKE pattern",
-        Ast::RLike { .. } | Ast::SimilarTo { .. } => {
-            "this operator is not supported; use REGEXP(text, pattern)"
-        }
+        Ast::RLike { .. } => "this operator is not supported; use REGEXP(text, pattern)",
+        Ast::IsJson { .. } => "UNIQUE KEYS is not supported; of equal names, the last counts",
         Ast::Cast { .. } | Ast::Convert { .. } => {
             "this conversion is not supported; use CAST(value AS type)"
         }
@@ -400,6 +449,12 @@ fn binary<'a>(left: &'a Ast, op: &BinaryOperator, right: &'a Ast) -> Result<Form
         return Ok(Form::call("TIMESTAMPADD", &[]).with_unit(&"MONTH").with(months).and([time]));
     }
     match op {
+        BinaryOperator::Overlaps => match (left, right) {
+            (Ast::Tuple(a), Ast::Tuple(b)) if a.len() == 2 && b.len() == 2 => {
+                Ok(Form::call("OVERLAPS", &[]).and(a).and(b))
+            }
+            _ => Err("expected (start, end) OVERLAPS (start, end)".into()),
+        },
         And | Or | Eq | NotEq | Lt | LtEq | Gt | GtEq | Plus | Minus | Multiply | Divide
         | Modulo | StringConcat => Ok(Form::call(&op.to_string(), &[left, right])),
         _ => Err(format!("the operator {op} is not supported")),
@@ -443,7 +498,7 @@ fn function(call: &ast::Function) -> Result<Form<'_>, String> {
     }
     let has_unit = signatures().any(|row| row.0 == name && row.1.starts_with("unit"));
     for argument in arguments {
-        let FunctionArg::Unnamed(FunctionArgExpr::Expr(argument)) = argument else {
+        let Some(argument) = unnamed(argument) else {
             return Err(format!("{name} does not take * or named arguments"));
         };
         form = match argument {

@@ -1,5 +1,7 @@
 //! The examples of the guide and of `edges.txt`, and every function with extreme arguments.
 
+use std::collections::BTreeMap;
+
 use sqlparser::ast::Expr as Ast;
 use sqlparser::dialect::GenericDialect;
 use sqlparser::parser::Parser;
@@ -79,6 +81,47 @@ fn the_examples_of_the_guide_give_the_printed_results() {
     check(GUIDE);
 }
 
+/// An outcome as a cell of the guide's table.
+fn cell(outcome: &str) -> String {
+    match outcome.split_once(": ") {
+        Some(("refused", _)) => "refused".into(),
+        Some(("error", _)) => "an error".into(),
+        _ => format!("`{}`", outcome.replace('|', "\\|")),
+    }
+}
+
+#[test]
+fn the_guide_lists_the_differences_from_the_recorded_outcomes_of_flink() {
+    const HEAD: &str = "| Expression | Quorate | Flink |\n|---|---|---|\n";
+    let recorded: BTreeMap<_, _> =
+        examples(include_str!("../../tests/engines/flink/examples")).collect();
+    let known = include_str!("../../tests/engines/flink/differences").lines().skip(1);
+    let mut table = String::new();
+    for (sql, printed) in known.map(|sql| (sql, "")).chain(examples(GUIDE)) {
+        let sql = sql.trim();
+        let theirs = *recorded.get(sql).unwrap_or_else(|| panic!("run record-examples for {sql}"));
+        // Types are compared if the example names one.
+        let (ours, theirs) = match run(sql) {
+            Ok((text, ty)) if printed == format!("{text} as {ty}") => (cell(printed), theirs),
+            Ok((text, _)) => (cell(&text), theirs.rsplit_once(" as ").map_or(theirs, |it| it.0)),
+            Err(error) if error.is::<SqlError>() => {
+                (cell("refused: "), theirs.split(" as ").next().unwrap())
+            }
+            Err(_) => (cell("error: "), theirs.split(" as ").next().unwrap()),
+        };
+        let theirs = cell(theirs);
+        if ours != theirs && (ours.starts_with('`') || theirs.starts_with('`')) {
+            table += &format!("| {} | {ours} | {theirs} |\n", cell(sql));
+        }
+    }
+    let (before, listed) = GUIDE.split_once(HEAD).unwrap();
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/sql-functions.md");
+        return std::fs::write(path, [before, HEAD, &table].concat()).unwrap();
+    }
+    assert!(listed == table, "run this test with UPDATE_EXPECT=1; the table should be:\n{table}");
+}
+
 #[test]
 fn edge_cases_give_their_values_or_errors() {
     check(include_str!("edges.txt"));
@@ -101,6 +144,8 @@ fn constants_are_folded_and_the_rest_is_shown_as_sql() {
         "CASE n WHEN 1 THEN 'it''s' ELSE CAST(n AS STRING) END",
         "FLOOR(TO_TIMESTAMP_LTZ(n) TO DAY) + INTERVAL '90' SECOND",
         "REPEAT('a', 100000)",
+        "CHR(n) SIMILAR TO 'a' ESCAPE '!' OR CHR(n) IS JSON ARRAY",
+        "ROW(n, TIME '12:00:00', x'00', CAST(1.1 AS FLOAT))",
     ] {
         assert_eq!(show(sql), sql);
     }
@@ -134,6 +179,7 @@ fn the_work_of_expressions_counts_against_the_limits() {
         ),
         (&format!(", c AS {}", heavy("n")), "SELECT n FROM t".into()),
         ("", patterns("REGEXP(REPEAT('a', 999000), '^b{50}'), ", 20)),
+        ("", patterns("JSON_EXISTS(REPEAT('[', 30000) || REPEAT(']', 30000), 'lax $..a'), ", 1)),
     ] {
         let error = query(computed, &sql).unwrap_err();
         assert!(matches!(error.downcast_ref(), Some(RunError::WorkLimit { .. })), "{error}");
@@ -146,6 +192,18 @@ fn the_work_of_expressions_counts_against_the_limits() {
         let error = query("", &sql).unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
     }
+}
+
+#[test]
+fn a_pattern_that_is_not_constant_counts_the_work_of_compiling_it() {
+    let steps = |pattern: &str| {
+        let (call, row) = (bound(&format!("REGEXP(CHR(n), {pattern})")).unwrap(), [Value::Int(97)]);
+        let input = Input::new(&row, u64::MAX);
+        assert_eq!(call.eval(&input), Ok(Value::Bool(true)));
+        input.steps()
+    };
+    assert!(steps("'a'") < 10 && steps("CHR(n)") > 500);
+    assert!(steps(r"CHR(n) || '\pL?'") > 10_000);
 }
 
 #[test]
@@ -229,8 +287,17 @@ fn is_valid(value: &Value, ty: &Type) -> bool {
         (Value::Int(time), Type::Date) => {
             calendar::TIMES.contains(time) && time % calendar::DAY == 0
         }
-        (Value::Int(number), Type::Int | Type::BigInt | Type::Timestamp | Type::Interval) => {
-            fit_integer(*number, ty).is_ok()
+        (Value::String(text), Type::Bytes) => text.chars().all(|c| c <= '\u{ff}'),
+        (Value::Int(number), _)
+            if ty.is_integer() || ty.places().is_some() || *ty == Type::Interval =>
+        {
+            fit_integer(*number, ty).as_ref() == Ok(value)
+        }
+        (Value::Decimal(time), Type::TimestampOf(4..)) => {
+            time.scale() == 6 && calendar::TIMES.contains(&value.instant().0)
+        }
+        (Value::Double(number), Type::Float) => {
+            f64::from(*number as f32) == *number && is_valid(value, &Type::Double)
         }
         (Value::Double(number), Type::Double) => number.is_finite() && number.to_bits() != 1 << 63,
         (Value::Decimal(number), _) => {
@@ -258,7 +325,9 @@ fn extreme_arguments_give_a_valid_value_or_an_error() {
         DATE '0000-01-01'; TIMESTAMP '9999-12-31 23:59:59.999'; 'WEEK'; TRUE; 0; -1; -28; -2147483648; \
         1.7e308; -5e-324; 99999999999999999999999999999999999999; \
         -0.00000000000000000000000000000000000001; CAST(0.9 AS DECIMAL(38, 38)); CAST(-9 AS DECIMAL(38, 0)); '1e2147483647'; ARRAY[1, NULL]; \
-        INTERVAL '0.001' SECOND * -9223372036854775808";
+        INTERVAL '0.001' SECOND * -9223372036854775808; CAST(-128 AS TINYINT); CAST(3.4e38 AS FLOAT); \
+        x'00ff'; TIME '23:59:59.999'; TIMESTAMP '9999-12-31 23:59:59.999999999'; \
+        CAST(DATE '0000-01-01' AS TIMESTAMP(0)); MAP(1, 'a', -1, NULL); ROW(1, NULL); '$..*'; '[{}]'";
     let extremes: Vec<_> = extremes.split(';').map(|sql| bound(sql).unwrap()).collect();
     let mut values = 0;
     let mut check = |name: &str, arguments: &[Expr], call: Result<Expr, String>| {
@@ -266,13 +335,17 @@ fn extreme_arguments_give_a_valid_value_or_an_error() {
             && let Ok(value) = eval(&call, &[])
         {
             assert!(is_valid(&value, &call.ty), "{name} {arguments:?} gave {call:?}");
+            call.show(&[]);
             values += 1;
         }
     };
+    // These suit the functions that take no integer first.
+    let others = [5, 6, 1, 22, 23, 27, 28].map(|index| extremes[index].clone());
     for (name, parameters) in signatures() {
         for length in 0..=parameters.split(',').count() {
             let taken = [0, extremes.len(), extremes.len(), 11, 6][length];
-            for arguments in tuples(&extremes[..taken], length as u32) {
+            let others = tuples(&others, length as u32);
+            for arguments in tuples(&extremes[..taken], length as u32).chain(others) {
                 check(name, &arguments, Expr::call(name, arguments.clone()));
             }
         }

@@ -1,12 +1,16 @@
-//! Functions of dates and timestamps, all in UTC.
+//! Functions of dates, times and timestamps, all in UTC.
 
-use super::calendar::{self, DAY, HOUR, MINUTE, SECOND, WEEK, day_in_cycle, join, split};
-use super::scalar::{Argument, Outcome, excerpt, fit_integer, overflow, string};
-use super::tree::{Expr, Resolved, constant, constant_text, prepared};
-use crate::decimal::Decimal;
+use std::cmp::{max, min};
+
+use super::calendar::{
+    self, DAY, HOUR, MILLI_NANOS, MINUTE, SECOND, WEEK, day_in_cycle, join, split,
+};
+use super::numbers::integers;
+use super::scalar::{Argument, Outcome, fit_instant, fit_integer, overflow};
+use super::tree::{Code, Expr, Resolved, constant, constant_text, prepared};
+use super::types::common_type;
+use crate::decimal::{Decimal, Rounding};
 use crate::value::{Type, Value};
-
-const MAX_FORMAT_BYTES: usize = 256;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Unit {
@@ -26,6 +30,9 @@ pub(super) fn unit(name: &str) -> Result<Unit, String> {
         "MONTH" => Unit::Months(1),
         "QUARTER" => Unit::Months(3),
         "YEAR" => Unit::Months(12),
+        "DECADE" => Unit::Months(120),
+        "CENTURY" => Unit::Months(1200),
+        "MILLENNIUM" => Unit::Months(12_000),
         _ => {
             return Err(format!(
                 "expected MILLISECOND, SECOND, MINUTE, HOUR, DAY, WEEK, MONTH, QUARTER or YEAR, found {name}"
@@ -34,9 +41,34 @@ pub(super) fn unit(name: &str) -> Result<Unit, String> {
     })
 }
 
+/// The unit of a function of this type.
+fn unit_of(name: &Expr, ty: &Type) -> Result<Unit, String> {
+    match unit(constant_text(name))? {
+        Unit::Months(_) | Unit::Millis(DAY..) if !ty.has_date() => Err(no_date(ty)),
+        unit => Ok(unit),
+    }
+}
+
+fn no_date(ty: &Type) -> String {
+    format!("{ty} has no date; use a unit such as HOUR, MINUTE or SECOND")
+}
+
 /// A part of the last argument.
-pub(super) fn extract(part: &str) -> Resolved {
+pub(super) fn extract(part: &str, a: &[Expr]) -> Resolved {
+    let ty = &a[a.len() - 1].ty;
+    if let "MICROSECOND" | "NANOSECOND" = part {
+        let unit = calendar::unit(if part == "MICROSECOND" { 6 } else { 9 });
+        return prepared(Type::BigInt, move |a| {
+            let (time, nanos) = a[1].instant();
+            Ok(Value::Int((time.rem_euclid(SECOND) * MILLI_NANOS + nanos) / unit))
+        });
+    }
     let read: fn(i64) -> i64 = match part {
+        "MILLENNIUM" => |time| (split(time)[0] + 999) / 1000,
+        "CENTURY" => |time| (split(time)[0] + 99) / 100,
+        "DECADE" => |time| split(time)[0] / 10,
+        // A week belongs to the year of its Thursday, and 1970 began on one.
+        "ISOYEAR" => |time| split(time + 3 * DAY - (time + 3 * DAY).rem_euclid(WEEK))[0],
         "YEAR" => |time| split(time)[0],
         "QUARTER" => |time| (split(time)[1] + 2) / 3,
         "MONTH" => |time| split(time)[1],
@@ -52,12 +84,63 @@ pub(super) fn extract(part: &str) -> Resolved {
         "EPOCH" => |time| time.div_euclid(SECOND),
         _ => {
             return Err(format!(
-                "expected YEAR, QUARTER, MONTH, WEEK, DAY, DOY, DOW, ISODOW, HOUR, MINUTE, SECOND, \
-                 MILLISECOND or EPOCH, found {part}"
+                "expected MILLENNIUM, CENTURY, DECADE, YEAR, ISOYEAR, QUARTER, MONTH, WEEK, DAY, DOY, \
+                 DOW, ISODOW, HOUR, MINUTE, SECOND, MILLISECOND, MICROSECOND, NANOSECOND or EPOCH, found {part}"
             ));
         }
     };
-    prepared(Type::BigInt, move |a| Ok(Value::Int(read(a[a.len() - 1].int()))))
+    if !ty.has_date() && !matches!(part, "HOUR" | "MINUTE" | "SECOND" | "MILLISECOND" | "EPOCH") {
+        return Err(no_date(ty));
+    }
+    prepared(Type::BigInt, move |a| Ok(Value::Int(read(a[a.len() - 1].instant().0))))
+}
+
+/// A field of an interval, with its sign.
+pub(super) fn field(a: &mut [Expr]) -> Resolved {
+    let (size, larger) = match constant_text(&a[0]) {
+        "DAY" => (DAY, i64::MAX),
+        "HOUR" => (HOUR, DAY),
+        "MINUTE" => (MINUTE, HOUR),
+        "SECOND" => (SECOND, MINUTE),
+        part => return Err(format!("expected DAY, HOUR, MINUTE or SECOND, found {part}")),
+    };
+    prepared(Type::BigInt, move |a| Ok(Value::Int(a[1].int() / size % (larger / size))))
+}
+
+/// A time plus or minus an interval. A DATE stays one if it moves by constant, whole days.
+pub(super) fn shift<const OP: char>(a: &mut [Expr]) -> Resolved {
+    let (time, span) = if a[0].ty == Type::Interval { (&a[1], &a[0]) } else { (&a[0], &a[1]) };
+    let ty = match &time.ty {
+        Type::Date if constant(span).is_none_or(|span| span.int() % DAY != 0) => Type::Timestamp,
+        ty => ty.clone(),
+    };
+    let precise = Code::Binary(|a, b, ty| {
+        let (a, b) = (a.instant(), b.instant());
+        let time = if OP == '+' { a.0.checked_add(b.0) } else { a.0.checked_sub(b.0) };
+        fit_instant((time.ok_or_else(|| overflow(ty))?, a.1 + b.1), ty)
+    });
+    let is_precise = matches!(ty, Type::TimestampOf(4..));
+    Ok((ty, if is_precise { precise } else { Code::Binary(integers::<OP>) }))
+}
+
+fn check_comparable(a: &Type, b: &Type) -> Result<(), String> {
+    common_type(a, b).map(drop).ok_or_else(|| format!("cannot compare {a} with {b}; use CAST"))
+}
+
+/// Two periods, each with a start and an end or a length. As in Flink, they include their ends.
+pub(super) fn overlaps(a: &mut [Expr]) -> Resolved {
+    let is_length = [1, 3].map(|index| a[index].ty == Type::Interval);
+    (a.iter().filter(|it| it.ty != Type::Interval))
+        .try_for_each(|other| check_comparable(&a[0].ty, &other.ty))?;
+    prepared(Type::Boolean, move |a| {
+        let [first, second] = [0, 1].map(|period| {
+            let (start, end) = (a[2 * period].instant(), a[2 * period + 1].instant());
+            let end =
+                if is_length[period] { (start.0.saturating_add(end.0), start.1) } else { end };
+            (min(start, end), max(start, end))
+        });
+        Ok(Value::Bool(first.0 <= second.1 && second.0 <= first.1))
+    })
 }
 
 fn fit(number: Option<i64>, ty: &Type) -> Outcome {
@@ -88,19 +171,24 @@ impl Unit {
             // Weeks start on Sunday, which was four days before 1970.
             Self::Millis(size) => time.checked_sub(time.checked_add(4 * DAY)?.rem_euclid(size)),
             Self::Months(size) => {
-                let [year, month, ..] = split(time);
-                join([year, month - (month - 1) % size, 1, 0, 0, 0, 0])
+                // Centuries and millennia start with the year 1.
+                let months = months_since_year_0(time);
+                let months = months - (months - if size > 120 { 12 } else { 0 }).rem_euclid(size);
+                join([months.div_euclid(12), months.rem_euclid(12) + 1, 1, 0, 0, 0, 0])
             }
         }
     }
 
-    fn between(self, from: i64, to: i64) -> Option<i64> {
+    fn between(self, from: (i64, i64), to: (i64, i64)) -> Option<i64> {
         match self {
-            Self::Millis(size) => Some(to.checked_sub(from)? / size),
-            Self::Months(_) if to < from => Some(-self.between(to, from)?),
+            _ if to < from => Some(-self.between(to, from)?),
+            Self::Millis(size) => {
+                Some((to.0.checked_sub(from.0)? - i64::from(to.1 < from.1)) / size)
+            }
             Self::Months(size) => {
-                let months = months_since_year_0(to) - months_since_year_0(from);
-                Some((months - i64::from(Self::Months(1).add(from, months)? > to)) / size)
+                let months = months_since_year_0(to.0) - months_since_year_0(from.0);
+                let is_short = (Self::Months(1).add(from.0, months)?, from.1) > to;
+                Some((months - i64::from(is_short)) / size)
             }
         }
     }
@@ -108,157 +196,60 @@ impl Unit {
 
 /// CEIL if `UP`, else FLOOR.
 pub(super) fn whole<const UP: bool>(a: &mut [Expr]) -> Resolved {
-    let (ty, unit) = (a[0].ty.clone(), unit(constant_text(&a[1]))?);
-    prepared(ty.clone(), move |a| match unit.floor(a[0].int()) {
-        Some(floor) if UP && floor < a[0].int() => fit(unit.add(floor, 1), &ty),
-        floor => fit(floor, &ty),
+    let (ty, unit) = (a[0].ty.clone(), unit_of(&a[1], &a[0].ty)?);
+    prepared(ty.clone(), move |a| {
+        let time = a[0].instant();
+        match unit.floor(time.0) {
+            Some(floor) if UP && (floor, 0) < time => fit(unit.add(floor, 1), &ty),
+            floor => fit(floor, &ty),
+        }
     })
 }
 
 pub(super) fn add(a: &mut [Expr]) -> Resolved {
-    let unit = unit(constant_text(&a[0]))?;
-    let ty = if matches!(unit, Unit::Millis(..DAY)) { Type::Timestamp } else { a[2].ty.clone() };
-    prepared(ty.clone(), move |a| fit(unit.add(a[2].int(), a[1].int()), &ty))
+    let unit = unit_of(&a[0], &a[2].ty)?;
+    let ty = match (unit, &a[2].ty) {
+        (Unit::Millis(..DAY), Type::Date) => Type::Timestamp,
+        (_, ty) => ty.clone(),
+    };
+    prepared(ty.clone(), move |a| {
+        let (time, nanos) = a[2].instant();
+        fit_instant((unit.add(time, a[1].int()).ok_or_else(|| overflow(&ty))?, nanos), &ty)
+    })
 }
 
 pub(super) fn difference(a: &mut [Expr]) -> Resolved {
-    let unit = unit(constant_text(&a[0]))?;
+    check_comparable(&a[1].ty, &a[2].ty)?;
+    let unit = unit_of(&a[0], &a[1].ty)?;
     let ty = if unit == Unit::Millis(1) { Type::BigInt } else { Type::Int };
-    prepared(ty.clone(), move |a| fit(unit.between(a[1].int(), a[2].int()), &ty))
+    prepared(ty.clone(), move |a| fit(unit.between(a[1].instant(), a[2].instant()), &ty))
 }
 
 pub(super) fn from_number(a: &mut [Expr]) -> Resolved {
-    let size = match a.get(1).map(constant) {
-        None | Some(Some(Value::Int(3))) => 1,
-        Some(Some(Value::Int(0))) => SECOND,
-        _ => return Err("expected the precision 0 for seconds or 3 for milliseconds".into()),
+    let places = match a.get(1).map(constant) {
+        None => 3,
+        Some(Some(Value::Int(places @ 0..=9))) => *places as u8,
+        _ => return Err("expected a precision from 0 for seconds to 9 for nanoseconds".into()),
     };
-    prepared(Type::Timestamp, move |a| {
-        let time = match a[0] {
-            // Its printed digits count: 1.001 times 1000 is below 1001.
-            Value::Double(number) => (Decimal::parse(&format!("{number:e}"), 3, false).ok())
-                .and_then(|number| number.times(&size.into()).truncated()),
-            Value::Decimal(number) => number.times(&size.into()).truncated(),
-            number => number.int().checked_mul(size),
-        };
-        Ok(fit(time, &Type::Timestamp).unwrap_or_default())
-    })
-}
-
-/// A piece of a format of Java's `DateTimeFormatter`.
-#[derive(Clone, Copy)]
-enum Piece {
-    Text(char),
-    /// An index of `calendar::Parts`, and the least number of digits.
-    Part(usize, usize),
-    ShortYear,
-    Fraction(usize),
-    /// A letter that can only be written, and how often it is repeated.
-    Derived(char, usize),
-}
-
-fn pieces(format: Option<&Expr>) -> Result<Vec<Piece>, String> {
-    let format = format.map_or("yyyy-MM-dd HH:mm:ss", constant_text);
-    if format.len() > MAX_FORMAT_BYTES {
-        return Err(format!("the format has more than {MAX_FORMAT_BYTES} bytes"));
-    }
-    let mut pieces = Vec::new();
-    let mut quoted = false;
-    let mut chars = format.chars().peekable();
-    while let Some(c) = chars.next() {
-        if c == '\'' && chars.next_if_eq(&c).is_none() {
-            quoted = !quoted;
-        } else if quoted || !(c.is_ascii_alphabetic() || "[]".contains(c)) {
-            pieces.push(Piece::Text(c));
-        } else {
-            let width = 1 + std::iter::from_fn(|| chars.next_if_eq(&c)).count();
-            pieces.push(match (c, width, "yMdHms".find(c)) {
-                ('y', 2, _) => Piece::ShortYear,
-                ('y', 4, Some(part)) | (_, ..=2, Some(part)) => Piece::Part(part, width),
-                ('S', ..=9, _) => Piece::Fraction(width),
-                ('M' | 'E', ..=4, _) | ('D', ..=3, _) | ('h', ..=2, _) | ('a', 1, _) => {
-                    Piece::Derived(c, width)
-                }
-                _ => {
-                    let found = c.to_string().repeat(width);
-                    return Err(format!(
-                        "expected a format such as 'yyyy-MM-dd HH:mm:ss.SSS', found {found} in it"
-                    ));
-                }
-            });
-        }
-    }
-    if quoted {
-        Err(format!("the format {} has an open quote", excerpt(format)))
-    } else {
-        Ok(pieces)
-    }
-}
-
-fn write(time: i64, pieces: &[Piece]) -> String {
-    let parts = split(time);
-    let mut out = String::with_capacity(32);
-    for piece in pieces {
-        let mut number = |number, width| calendar::push_padded(&mut out, number, width);
-        match *piece {
-            Piece::Text(c) => out.push(c),
-            Piece::Part(part, width) => number(parts[part], width),
-            Piece::ShortYear => number(parts[0] % 100, 2),
-            Piece::Fraction(width) => number(parts[6] * 10_i64.pow(width as u32) / SECOND, width),
-            Piece::Derived('D', width) => number(day_in_cycle(time).ordinal().into(), width),
-            Piece::Derived('h', width) => number((parts[3] + 11) % 12 + 1, width),
-            Piece::Derived('a', _) => out += if parts[3] < 12 { "AM" } else { "PM" },
-            Piece::Derived(letter, width) => {
-                let day = day_in_cycle(time);
-                let name =
-                    if letter == 'M' { day.month().to_string() } else { day.weekday().to_string() };
-                out += if width < 4 { &name[..3] } else { &name };
-            }
-        }
-    }
-    out
-}
-
-fn read(mut text: &str, pieces: &[Piece]) -> Option<i64> {
-    let mut parts = [1970, 1, 1, 0, 0, 0, 0];
-    for piece in pieces {
-        let mut number = |least: usize, most: usize| {
-            let digits;
-            (digits, text) =
-                text.split_at(text.bytes().take(most).take_while(u8::is_ascii_digit).count());
-            calendar::digits(digits.as_bytes()).filter(|_| digits.len() >= least)
-        };
-        match *piece {
-            Piece::Text(c) => text = text.strip_prefix(c)?,
-            Piece::Part(part, width) => parts[part] = number(width, if part == 0 { 4 } else { 2 })?,
-            Piece::ShortYear => parts[0] = 2000 + number(2, 2)?,
-            Piece::Fraction(width) => {
-                parts[6] = number(width, width)? * SECOND / 10_i64.pow(width as u32)
-            }
-            Piece::Derived(..) => return None,
-        }
-    }
-    join(parts).filter(|_| text.is_empty())
-}
-
-/// Writes a time that is given in units of so many milliseconds.
-pub(super) fn format(a: &[Expr], size: i64) -> Resolved {
-    let pieces = pieces(a.get(1))?;
-    prepared(Type::String, move |a| {
-        string(write(fit(a[0].int().checked_mul(size), &Type::Timestamp)?.int(), &pieces))
-    })
-}
-
-/// Reads a time, from which `finish` makes a value of the type. Other text gives NULL.
-pub(super) fn parse(a: &[Expr], ty: Type, finish: fn(i64) -> i64) -> Resolved {
-    let pieces = a.get(1).map(|format| pieces(Some(format))).transpose()?;
-    if pieces.iter().flatten().any(|piece| matches!(piece, Piece::Derived(..))) {
-        return Err("a format for reading may only have yyyy, yy, MM, dd, HH, mm, ss and S".into());
-    }
+    let ty = Type::timestamp(places.max(3));
+    let size = Decimal::new(calendar::unit(places.into()).into(), 6);
     prepared(ty.clone(), move |a| {
-        let text = a[0].str();
-        let time =
-            pieces.as_ref().map_or_else(|| calendar::parse(text), |pieces| read(text, pieces));
-        Ok(fit(time.map(finish), &ty).unwrap_or_default())
+        let number = match a[0] {
+            Value::Int(time) if places == 3 => {
+                return Ok(fit_integer(*time, &ty).unwrap_or_default());
+            }
+            // Its printed digits count: 1.001 times 1000 is below 1001.
+            Value::Double(number) => Decimal::parse(&format!("{number:e}"), 9, false).ok(),
+            number => Some(number.exact()),
+        };
+        let time = number.and_then(|number| {
+            let millis = number.times(&size);
+            let whole = millis.truncated()?;
+            match places {
+                ..=3 => Some((whole, 0)),
+                _ => Some(Value::Decimal(millis.rescaled(6, Rounding::ToZero)?).instant()),
+            }
+        });
+        Ok(time.and_then(|time| fit_instant(time, &ty).ok()).unwrap_or_default())
     })
 }

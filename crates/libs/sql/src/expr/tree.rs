@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::input::Input;
@@ -56,8 +57,9 @@ impl fmt::Debug for Function {
 }
 
 type Closure = dyn Fn(&[&Value], &Input<'_>) -> Outcome + Send + Sync;
+type LazyClosure = dyn Fn(&[Expr], &Input<'_>) -> Outcome + Send + Sync;
 
-/// How a call is evaluated. Except with `Lazy`, a NULL argument makes the result NULL.
+/// How a call is evaluated. Unless it is lazy, a NULL argument makes the result NULL.
 #[derive(Clone)]
 pub(super) enum Code {
     /// Takes up to four values.
@@ -68,6 +70,8 @@ pub(super) enum Code {
     Binary(fn(&Value, &Value, &Type) -> Outcome),
     /// Takes the arguments and the row, and evaluates what it needs.
     Lazy(fn(&[Expr], &Input<'_>) -> Outcome),
+    /// The same with something that was prepared once.
+    PreparedLazy(Arc<LazyClosure>),
     /// A field of a ROW.
     Field(usize),
 }
@@ -88,6 +92,31 @@ pub(super) fn metered(
     code: impl Fn(&[&Value], &Input<'_>) -> Outcome + Send + Sync + 'static,
 ) -> Resolved {
     Ok((ty, Code::Prepared(Arc::new(code))))
+}
+
+pub(super) fn lazy(
+    ty: Type,
+    code: impl Fn(&[Expr], &Input<'_>) -> Outcome + Send + Sync + 'static,
+) -> Resolved {
+    Ok((ty, Code::PreparedLazy(Arc::new(code))))
+}
+
+/// For code that compiles some arguments, such as a pattern: once if they are constant, and else for
+/// each row. `compile` gets those of the `range` that the call has, and reports its work.
+pub(super) fn compiling<T: Send + Sync + 'static>(
+    arguments: &[Expr],
+    range: Range<usize>,
+    ty: Type,
+    compile: impl Fn(&[&Value], &Input<'_>) -> Outcome<T> + Send + Sync + 'static,
+    code: impl Fn(&T, &[&Value], &Input<'_>) -> Outcome + Send + Sync + 'static,
+) -> Resolved {
+    let range = range.start..range.end.min(arguments.len());
+    let known = arguments[range.clone()].iter().map(|it| constant(it).filter(|it| !it.null()));
+    let Some(known) = known.collect::<Option<Vec<_>>>() else {
+        return metered(ty, move |a, row| code(&compile(&a[range.clone()], row)?, a, row));
+    };
+    let compiled = compile(&known, &Input::new(&[], u64::MAX)).map_err(|it| it.to_string())?;
+    metered(ty, move |a, row| code(&compiled, a, row))
 }
 
 pub(super) fn literal(ty: Type, value: Value) -> Expr {
@@ -206,6 +235,7 @@ impl Code {
             Self::Strict(code) => run_strict(|a, _| code(a), arguments, row),
             Self::Prepared(code) => run_strict(&**code, arguments, row),
             Self::Lazy(code) => code(arguments, row),
+            Self::PreparedLazy(code) => code(arguments, row),
             Self::Field(index) => {
                 let whole = match arguments[0].kind {
                     ExprKind::Column(column) => &row.values[column],

@@ -1,5 +1,6 @@
 //! The names of types, and the type that two others have in common.
 
+use std::cmp::max_by_key;
 use std::collections::BTreeSet;
 
 use sqlparser::keywords::Keyword;
@@ -29,13 +30,11 @@ pub(super) fn check_nesting(ty: Type) -> Result<Type, String> {
     Ok(ty)
 }
 
-pub(crate) fn is_number(ty: &Type) -> bool {
-    matches!(ty, Type::Int | Type::BigInt | Type::Double | Type::Decimal(..))
-}
-
 /// The digits of an exact number before and after the point.
 pub(crate) fn exact_digits(ty: &Type) -> Option<(u8, u8)> {
     match ty {
+        Type::TinyInt => Some((3, 0)),
+        Type::SmallInt => Some((5, 0)),
         Type::Int => Some((10, 0)),
         Type::BigInt => Some((19, 0)),
         Type::Decimal(precision, scale) => Some((precision - scale, *scale)),
@@ -48,9 +47,13 @@ pub(crate) fn common_type(a: &Type, b: &Type) -> Option<Type> {
     Some(match (a, b) {
         _ if a == b => a.clone(),
         (Type::Null, other) | (other, Type::Null) => other.clone(),
-        (Type::Int | Type::BigInt, Type::Int | Type::BigInt) => Type::BigInt,
-        (Type::Double, other) | (other, Type::Double) if is_number(other) => Type::Double,
-        (Type::Date | Type::Timestamp, Type::Date | Type::Timestamp) => Type::Timestamp,
+        _ if a.is_integer() && b.is_integer() => max_by_key(a, b, |ty| ty.integer_bits()).clone(),
+        (Type::Float, other) | (other, Type::Float) if other.is_integer() => Type::Float,
+        (Type::Float | Type::Double, other) | (other, Type::Float | Type::Double) => {
+            other.is_number().then_some(Type::Double)?
+        }
+        _ if a.has_date() && b.has_date() => Type::timestamp(a.places().max(b.places())?),
+        (Type::Time(a), Type::Time(b)) => Type::Time(*a.max(b)),
         (Type::Array(a), Type::Array(b)) => Type::Array(common_type(a, b)?.into()),
         (Type::Map(a), Type::Map(b)) => {
             Type::Map((common_type(&a.0, &b.0)?, common_type(&a.1, &b.1)?).into())
@@ -69,14 +72,28 @@ pub(crate) fn common_type(a: &Type, b: &Type) -> Option<Type> {
     })
 }
 
-/// Parses a type, with ARRAY<..> and ROW<..>.
+/// The length of a CHAR, VARCHAR, BINARY or VARBINARY. As in Flink, only CAST applies it.
+#[derive(Clone, Copy)]
+pub(super) struct Length {
+    pub(super) most: u64,
+    pub(super) pads: bool,
+}
+
+/// Parses a type. NOT NULL after it is left to the caller.
 pub(crate) fn parse_type(parser: &mut Parser<'_>) -> Result<Type, SqlError> {
-    let mut reader = Reader { parser, half_closed: false };
+    parse_sized_type(parser).map(|(ty, _)| ty)
+}
+
+/// Also returns the last length in the type.
+pub(super) fn parse_sized_type(
+    parser: &mut Parser<'_>,
+) -> Result<(Type, Option<Length>), SqlError> {
+    let mut reader = Reader { parser, half_closed: false, length: None };
     let ty = reader.any(0)?;
     if reader.half_closed {
         return Err(expected(">", reader.parser.peek_token_ref()));
     }
-    Ok(ty)
+    Ok((ty, reader.length))
 }
 
 fn expected(what: &str, found: &TokenWithSpan) -> SqlError {
@@ -87,10 +104,29 @@ struct Reader<'a, 'b> {
     parser: &'a mut Parser<'b>,
     /// Whether the next token is `>>`, and its first half is consumed.
     half_closed: bool,
+    length: Option<Length>,
 }
 
 impl Reader<'_, '_> {
+    /// Also reads `INT ARRAY` for `ARRAY<INT>`. As in Flink, NOT NULL inside a type is not checked.
     fn any(&mut self, depth: usize) -> Result<Type, SqlError> {
+        let mut ty = self.named(depth)?;
+        loop {
+            if depth > 0 && !self.parser.parse_keyword(Keyword::NULL) {
+                let _ = self.parser.parse_keywords(&[Keyword::NOT, Keyword::NULL]);
+            }
+            let span = self.parser.peek_token_ref().span;
+            let outer =
+                match self.parser.parse_one_of_keywords(&[Keyword::ARRAY, Keyword::MULTISET]) {
+                    Some(Keyword::ARRAY) => Type::Array(ty.into()),
+                    Some(_) => Type::Map((ty, Type::Int).into()),
+                    None => return Ok(ty),
+                };
+            ty = check_nesting(outer).map_err(|message| SqlError::at(span, message))?;
+        }
+    }
+
+    fn named(&mut self, depth: usize) -> Result<Type, SqlError> {
         let token = self.parser.next_token();
         let Token::Word(word) = &token.token else { return Err(expected("a type", &token)) };
         if depth > MAX_NESTING {
@@ -121,15 +157,23 @@ impl Reader<'_, '_> {
             "ROW" => self.row(depth),
             name => {
                 let numbers = self.numbers()?;
-                let _ = match name {
-                    "DOUBLE" => self.parser.parse_keyword(Keyword::PRECISION),
-                    "TIMESTAMP" => {
-                        use Keyword::{LOCAL, TIME, WITH, WITHOUT, ZONE};
-                        self.parser.parse_keywords(&[WITHOUT, TIME, ZONE])
-                            || self.parser.parse_keywords(&[WITH, LOCAL, TIME, ZONE])
-                    }
-                    _ => false,
-                };
+                use Keyword::{LOCAL, PRECISION, TIME, WITH, WITHOUT, ZONE};
+                if name == "DOUBLE" {
+                    let _ = self.parser.parse_keyword(PRECISION);
+                } else if name.starts_with("TIME")
+                    && !self.parser.parse_keywords(&[WITHOUT, TIME, ZONE])
+                    && !self.parser.parse_keywords(&[WITH, LOCAL, TIME, ZONE])
+                    && self.parser.parse_keywords(&[WITH, TIME, ZONE])
+                {
+                    let message =
+                        "WITH TIME ZONE is not supported; use TIMESTAMP_LTZ, which is in UTC";
+                    return Err(SqlError::at(token.span, message));
+                }
+                let pads = matches!(name, "CHAR" | "CHARACTER" | "BINARY");
+                if pads || name.starts_with("VAR") {
+                    let most = numbers.first().copied().or(pads.then_some(1));
+                    self.length = most.map(|most| Length { most, pads });
+                }
                 scalar(name, &numbers).map_err(|message| SqlError::at(token.span, message))
             }
         }
@@ -155,6 +199,10 @@ impl Reader<'_, '_> {
                 ));
             }
             fields.push(Column { name, ty: self.any(depth + 1)? });
+            // The description of the field.
+            if matches!(self.parser.peek_token_ref().token, Token::SingleQuotedString(_)) {
+                self.parser.advance_token();
+            }
         }
         self.take(if round { &Token::RParen } else { &Token::Gt })?;
         Ok(Type::Row(fields.into()))
@@ -187,32 +235,28 @@ impl Reader<'_, '_> {
 }
 
 fn scalar(name: &str, numbers: &[u64]) -> Result<Type, String> {
-    const NAMES: [&str; 12] = [
-        "BOOLEAN",
-        "INT",
-        "INTEGER",
-        "BIGINT",
-        "DOUBLE",
-        "DECIMAL",
-        "STRING",
-        "VARCHAR",
-        "DATE",
-        "TIMESTAMP",
-        "ARRAY",
-        "ROW",
-    ];
+    const NAMES: &str = "BOOLEAN TINYINT SMALLINT INT INTEGER BIGINT FLOAT DOUBLE DECIMAL STRING \
+        VARCHAR CHAR BYTES VARBINARY BINARY DATE TIME TIMESTAMP TIMESTAMP_LTZ ARRAY MAP MULTISET ROW";
     let instead = |other: &str| Err(format!("the type {name} is not supported; use {other}"));
     match (name, numbers) {
         ("BOOLEAN", []) => Ok(Type::Boolean),
         ("INT" | "INTEGER", []) => Ok(Type::Int),
         ("BIGINT", []) => Ok(Type::BigInt),
+        ("TINYINT", []) => Ok(Type::TinyInt),
+        ("SMALLINT", []) => Ok(Type::SmallInt),
+        ("FLOAT" | "REAL", []) => Ok(Type::Float),
         ("DOUBLE", []) => Ok(Type::Double),
-        ("STRING", []) | ("VARCHAR", [] | [1..=u64::MAX]) => Ok(Type::String),
-        ("DATE", []) => Ok(Type::Date),
-        ("TIMESTAMP" | "TIMESTAMP_LTZ", [] | [3]) => Ok(Type::Timestamp),
-        ("TIMESTAMP" | "TIMESTAMP_LTZ", _) => {
-            Err(format!("timestamps have milliseconds; use {name}(3)"))
+        ("STRING", []) | ("VARCHAR" | "CHAR" | "CHARACTER", [] | [1..=u64::MAX]) => {
+            Ok(Type::String)
         }
+        ("BYTES", []) | ("VARBINARY" | "BINARY", [] | [1..=u64::MAX]) => Ok(Type::Bytes),
+        ("DATE", []) => Ok(Type::Date),
+        ("TIME", []) => Ok(Type::Time(0)),
+        ("TIME", [places @ ..=3]) => Ok(Type::Time(*places as u8)),
+        ("TIME", _) => Err("a TIME has at most milliseconds; use TIME(3)".into()),
+        ("TIMESTAMP" | "TIMESTAMP_LTZ", []) => Ok(Type::Timestamp),
+        ("TIMESTAMP" | "TIMESTAMP_LTZ", [places @ ..=9]) => Ok(Type::timestamp(*places as u8)),
+        ("TIMESTAMP" | "TIMESTAMP_LTZ", _) => Err(format!("{name} needs a precision of 0 to 9")),
         ("DECIMAL" | "DEC" | "NUMERIC", _) => match *numbers {
             [] => Ok(Type::Decimal(10, 0)),
             [precision @ 1..=38] => Ok(Type::Decimal(precision as u8, 0)),
@@ -224,11 +268,14 @@ fn scalar(name: &str, numbers: &[u64]) -> Result<Type, String> {
                     .into())
             }
         },
-        ("TINYINT" | "SMALLINT", _) => instead("INT"),
-        ("FLOAT" | "REAL", _) => instead("DOUBLE"),
-        ("CHAR" | "TEXT" | "TIME" | "BYTES" | "BINARY" | "VARBINARY", _) => instead("STRING"),
-        ("JSON", _) => instead("ROW<..>, or STRING with JSON_VALUE"),
-        _ if NAMES.contains(&name) => Err(format!("the type {name} does not take this length")),
-        _ => Err(format!("unknown type {name}{}", suggest(name, NAMES))),
+        ("TEXT", _) => instead("STRING"),
+        ("INTERVAL", _) => instead("BIGINT, and multiply it by an interval"),
+        ("JSON" | "VARIANT" | "RAW" | "STRUCTURED", _) => {
+            instead("ROW<..>, or STRING with JSON_VALUE")
+        }
+        _ if NAMES.split(' ').any(|it| it == name) => {
+            Err(format!("the type {name} does not take this length"))
+        }
+        _ => Err(format!("unknown type {name}{}", suggest(name, NAMES.split(' ')))),
     }
 }

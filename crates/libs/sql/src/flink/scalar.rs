@@ -55,6 +55,17 @@ pub(super) fn column_type(ty: &Type) -> Result<String> {
         Type::Map(_) => {
             return refuse(format!("the type {ty}"), "Flink orders and reads its keys differently");
         }
+        Type::TinyInt
+        | Type::SmallInt
+        | Type::Float
+        | Type::Bytes
+        | Type::Time(_)
+        | Type::TimestampOf(_) => {
+            return refuse(
+                format!("the type {ty}"),
+                "it is not known to give the same values; use INT, DOUBLE, STRING or TIMESTAMP(3)",
+            );
+        }
         Type::Array(element) => format!("ARRAY<{}>", inner(element)?),
         Type::Row(fields) => {
             let fields =

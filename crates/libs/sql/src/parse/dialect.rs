@@ -6,13 +6,14 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
 
-use sqlparser::ast::{CastKind, DataType, Expr, Ident};
+use sqlparser::ast::Expr;
 use sqlparser::dialect::Dialect;
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
 use super::forms;
+pub(super) use super::forms::is_among;
 use crate::error::SqlError;
 
 /// The longest path in the tree of an expression, in nodes.
@@ -34,12 +35,6 @@ pub(crate) const KEYWORDS: &str = "ALL ARRAY ASC AVG BETWEEN BIGINT BOOLEAN CASE
     LIKE MAX METADATA MIN MINUTE NOT NULL NULLS OF OVER PARTITION PAUSE PRECEDING PREFIX PRIMARY \
     PROCTIME QUERIES QUERY RANGE RESUME ROW ROWS ROW_NUMBER SECOND SESSION SHOW SOURCE SOURCES \
     STREAM STRING SUM SYSTEM_TIME TABLE TIMESTAMP TRUE TUMBLE UNBOUNDED VALUES VIEW VIEWS WATERMARK";
-
-/// Whether the token is one of the space-separated `words`, without backticks.
-pub(super) fn is_among(token: &Token, words: &str) -> bool {
-    matches!(token, Token::Word(word) if word.quote_style.is_none()
-        && words.split(' ').any(|other| other.eq_ignore_ascii_case(&word.value)))
-}
 
 /// The dialect for one statement.
 #[derive(Debug, Default)]
@@ -112,34 +107,6 @@ impl Flink {
         }
         parsed
     }
-}
-
-/// `sqlparser` does not know `ROW<..>`, so a type that contains it is passed on as text.
-fn cast(parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
-    let is_strict = is_among(&parser.next_token().token, "CAST");
-    parser.advance_token();
-    let expr = Box::new(parser.parse_expr()?);
-    parser.expect_keyword_is(Keyword::AS)?;
-    let mut ahead = (parser.index()..).step_by(2).map(|at| &parser.token_at(at).token);
-    let data_type = if ahead
-        .find(|it| !is_among(it, "ARRAY"))
-        .is_some_and(|it| is_among(it, "ROW MAP MULTISET"))
-    {
-        let (mut words, mut depth) = (Vec::new(), 0);
-        loop {
-            let token = &parser.peek_token_ref().token;
-            depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
-            if depth < 0 || *token == Token::EOF {
-                break DataType::Custom(Ident::new(words.join(" ")).into(), Vec::new());
-            }
-            words.push(parser.next_token().to_string());
-        }
-    } else {
-        parser.parse_data_type()?
-    };
-    parser.expect_token(&Token::RParen)?;
-    let kind = if is_strict { CastKind::Cast } else { CastKind::TryCast };
-    Ok(Expr::Cast { kind, expr, data_type, format: None })
 }
 
 /// The index of the parenthesis that closes the one before `start`, or else of the end.
@@ -217,18 +184,7 @@ impl Dialect for Flink {
         if *before == Token::LParen && starts_query(parser, parser.index()) {
             return Some(self.skip_subquery(parser));
         }
-        if is_among(before, "BETWEEN") && is_among(&next.token, "SYMMETRIC") {
-            let message = "BETWEEN SYMMETRIC is not supported; use LEAST and GREATEST";
-            return Some(self.refuse(parser, message));
-        }
-        let own: Option<fn(&mut Parser<'_>) -> _> = match after.token {
-            Token::LParen if is_among(&next.token, "CAST TRY_CAST") => Some(cast),
-            Token::LBracket if is_among(&next.token, "MAP") && forms::lists_pairs(parser) => {
-                Some(forms::map)
-            }
-            Token::Word(_) if forms::sees_semantics(parser) => Some(forms::semantics),
-            _ => None,
-        };
+        let own = forms::prefix(parser);
         let call = after.token == Token::LParen && is_among(&next.token, "LEFT RIGHT");
         // After a period the parser recurses without counting, so only a plain name may follow.
         if *before == Token::Period || is_among(&next.token, RESERVED) && !call {
@@ -253,7 +209,13 @@ impl Dialect for Flink {
         precedence: u8,
     ) -> Option<Result<Expr, ParserError>> {
         (!self.reentered.take()).then(|| {
-            let parse = |parser: &mut Parser<'_>| parser.parse_infix(left.clone(), precedence);
+            let parse = |parser: &mut Parser<'_>| {
+                if forms::sees_between(parser) {
+                    self.reentered.set(false);
+                    return forms::between(parser, left.clone());
+                }
+                parser.parse_infix(left.clone(), precedence)
+            };
             self.measure(parser, self.last.get(), 55, parse)
         })
     }

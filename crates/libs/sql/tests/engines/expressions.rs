@@ -61,7 +61,10 @@ impl Ty {
                 "($I + $I); ($I - $I * 2); ($I % 50 * MOD($I, 7)); ($I / NULLIF($I, 0)); (- $I); ABS($I); \
                  MOD($I, NULLIF($I, 0)); SIGN($I)«¦::INT»; CHAR_LENGTH($S); POSITION($S IN $S); \
                  CAST(«¦trunc»($D) AS BIGINT); CAST(«¦trunc»($F) AS INT); CAST($B AS INT); \
-                 EXTRACT(SECOND FROM $T); EXTRACT(DOY FROM $T); MONTH($T); WEEK($T); HOUR($T)"
+                 EXTRACT(SECOND FROM $T); EXTRACT(DOY FROM $T); MONTH($T); WEEK($T); HOUR($T); \
+                 EXTRACT(ISOYEAR FROM $T); EXTRACT(DECADE FROM $T); CAST(CAST(MOD($I, 99) AS TINYINT) AS INT); \
+                 «ARRAY_MAX(ARRAY¦list_max(»[$I, $I]); «CARDINALITY(SPLIT¦len(string_split»('x' || $S, 'a')); \
+                 «REGEXP_COUNT¦len(regexp_extract_all»($S, '[ab]')«¦)»; «ARRAY_SORT(ARRAY¦list_sort(»[$I, $I, $I])[2]"
             }
             Self::Decimal => {
                 "($D + $D); ($D - $I); CAST($D * 0.35 AS DECIMAL(16, 2)); ($D * $N); (- $D); ABS($D); \
@@ -69,21 +72,25 @@ impl Ty {
             }
             Self::Double => {
                 "($F + $F); ($F - $I); ($F * MOD($I, 5)); ($F / 4); (- $F); ABS($F); FLOOR($F); CEIL($F); \
-                 ROUND($F, 0); CAST($I AS DOUBLE); FLOOR(SQRT(ABS($F))); POWER(MOD($I, 9), 2)"
+                 ROUND($F, 0); CAST($I AS DOUBLE); FLOOR(SQRT(ABS($F))); POWER(MOD($I, 9), 2); \
+                 CAST(CAST($F AS FLOAT) AS DOUBLE)"
             }
             Self::String => {
                 "($S || $S); «¦flink_»CONCAT($S, $S); CONCAT_WS('-', $S, $S); UPPER($S); LOWER($S); TRIM($S); \
                  LTRIM($S); RTRIM($S); SUBSTRING($S FROM $N FOR $N); SUBSTR($S, $N); LEFT($S, $N); \
                  RIGHT($S, $N); REPLACE($S, 'a', $S); REVERSE($S); LPAD($S, $N, 'xy'); RPAD($S, $N, '.'); \
                  CAST($I AS STRING); CAST(CAST($D AS DECIMAL(16, 1)) AS STRING); \
-                 CAST(CAST($T AS DATE) AS STRING); REGEXP_REPLACE($S, '[ab]n?', '_'«¦, 'g'»)"
+                 CAST(CAST($T AS DATE) AS STRING); REGEXP_REPLACE($S, '[ab]n?', '_'«¦, 'g'»); \
+                 MD5($S); SHA1($S); SHA256($S); HEX($S); TO_BASE64(«¦encode»($S)); TRANSLATE($S, 'abé', 'xy'); \
+                 «ARRAY_JOIN(ARRAY¦array_to_string(»[$S, 'x', $S], '+'); «MAP['a', ¦MAP{'a': »$S«, 'b', ¦, 'b': »$S«]¦}»[$S]"
             }
             Self::Bool => {
                 "($Y $C $Y); ($Y $C $Y); ($I $C $I); ($I $C $D); ($F $C $I); ($B AND $B); ($B OR $B); \
                  ($B OR $B AND NOT $B); (NOT $B); ($Y IS NULL); ($Y IS NOT NULL); ($B IS NOT TRUE); \
                  ($B IS FALSE); ($Y IS DISTINCT FROM $Y); ($Y NOT BETWEEN $Y AND $Y); ($I BETWEEN 0 AND $I); \
                  ($Y IN ($Y, $Y)); ($I NOT IN ($N, $I)); ($I IN ($N, 0, NULL)); ($S LIKE '%a%'); \
-                 ($S NOT LIKE '_b%'); ($S LIKE $S)"
+                 ($S NOT LIKE '_b%'); ($S LIKE $S); ($S ILIKE 'A%'); ($S SIMILAR TO '(a|b)«%¦.*»'); \
+                 REGEXP«¦_matches»($S, '^' || LEFT(MD5($S), 1) || '|b'); («(¦»$I«, ¦ = 1 AND »$S«) = (1, 'a')¦ = 'a'»)"
             }
             Self::Time => {
                 "($T + INTERVAL '$N' DAY); ($T - INTERVAL '$N' MINUTE); \

@@ -50,6 +50,11 @@ fn functions_and_casts_equal_those_of_flink() {
 }
 
 #[test]
+fn functions_of_patterns_collections_and_json_and_the_rarer_types_equal_those_of_flink() {
+    check_file(include_str!("flink/functions.txt"));
+}
+
+#[test]
 fn the_examples_of_the_reference_run_on_flink_unless_they_say_otherwise() {
     let recorded: BTreeMap<_, _> = cases(include_str!("flink/examples.txt")).collect();
     let blocks = REFERENCE.split("```sql\n").skip(1).filter_map(|rest| rest.split("```").next());

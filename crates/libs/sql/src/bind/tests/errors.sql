@@ -47,7 +47,7 @@ SELECT * FROM a, a;
 SELECT * FROM a t (x, y);
 --| line 1, column 20: expected 5 column names, found 2
 SELECT CONUT(*) FROM a;
---| line 1, column 8: unknown function `CONUT`; did you mean `COUNT`?
+--| line 1, column 8: unknown function `CONUT`; did you mean `COUNT`? User-defined functions are not supported
 SELECT SUM(note) FROM a;
 --| line 1, column 8: SUM takes a number, found STRING
 SELECT * FROM a WHERE v;

@@ -1,10 +1,13 @@
 //! The constructor and the functions of arrays. Positions count from 1.
 
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
 use crate::expr::convert::{coerce, unify};
 use crate::expr::input::Input;
-use crate::expr::scalar::{Argument, Outcome, check_size, string, weight};
+use crate::expr::scalar::{Argument, Outcome, check_size, compare, count, failure, string, weight};
 use crate::expr::strings::append;
-use crate::expr::tree::{Code, Expr, Resolved, constant};
+use crate::expr::tree::{Code, Expr, Resolved, constant, metered, prepared};
 use crate::expr::types::{check_nesting, common_type};
 use crate::value::{Type, Value};
 
@@ -77,4 +80,141 @@ pub(in crate::expr) fn join(a: &mut [Expr]) -> Resolved {
         string(out)
     });
     Ok((Type::String, code))
+}
+
+/// ARRAY_APPEND, or ARRAY_PREPEND if `FIRST`.
+pub(in crate::expr) fn add<const FIRST: bool>(a: &mut [Expr]) -> Resolved {
+    let code = Code::Lazy(|a, row| {
+        let Value::List(items) = &*a[0].peek(row)? else { return Ok(Value::Null) };
+        let new = [a[1].eval(row)?];
+        copy(if FIRST { new.iter().chain(&**items) } else { items.iter().chain(&new) })
+    });
+    Ok((with_element(a)?, code))
+}
+
+pub(super) fn copy<'a>(items: impl IntoIterator<Item = &'a Value>) -> Outcome {
+    list(items.into_iter().cloned().map(Ok))
+}
+
+pub(in crate::expr) fn remove(a: &mut [Expr]) -> Resolved {
+    let code = Code::Lazy(|a, row| {
+        let Value::List(items) = &*a[0].peek(row)? else { return Ok(Value::Null) };
+        let unwanted = a[1].peek(row)?;
+        copy(items.iter().filter(|item| **item != *unwanted))
+    });
+    Ok((with_element(a)?, code))
+}
+
+pub(in crate::expr) fn position(a: &mut [Expr]) -> Resolved {
+    with_element(a)?;
+    let code = Code::Binary(|array, wanted, _| {
+        count(array.items().iter().position(|item| item == wanted).map_or(0, |at| at + 1))
+    });
+    Ok((Type::Int, code))
+}
+
+pub(in crate::expr) fn reverse(a: &mut [Expr]) -> Resolved {
+    prepared(a[0].ty.clone(), |a| copy(a[0].items().iter().rev()))
+}
+
+/// Both bounds are included. A negative one counts from the end, and 0 is the first element.
+pub(in crate::expr) fn slice(a: &mut [Expr]) -> Resolved {
+    prepared(a[0].ty.clone(), |a| {
+        let length = a[0].items().len() as i64;
+        let position = |at: i64| if at < 0 { at + length + 1 } else { at.max(1) };
+        let end = a.get(2).map_or(length, |end| position(end.int())).max(0);
+        copy(a[0].items().iter().take(end as usize).skip(position(a[1].int()).max(1) as usize - 1))
+    })
+}
+
+/// The options are whether it ascends, and whether NULL comes first.
+pub(in crate::expr) fn sort(a: &mut [Expr]) -> Resolved {
+    metered(a[0].ty.clone(), |a, row| {
+        row.spend_on_sorting(a[0].items().iter())?;
+        let option = |index: usize| a.get(index).map(|it| **it == Value::Bool(true));
+        let ascends = option(1).unwrap_or(true);
+        let nulls_first = option(2).unwrap_or(ascends);
+        let mut items: Vec<_> = a[0].items().iter().collect();
+        items.sort_by(|a, b| if ascends { compare(a, b) } else { compare(b, a) });
+        items.sort_by_key(|item| item.null() != nulls_first);
+        copy(items)
+    })
+}
+
+/// ARRAY_MAX or ARRAY_MIN, which ignore NULL.
+pub(in crate::expr) fn extreme(a: &[Expr], side: Ordering) -> Resolved {
+    prepared(element_type(&a[0]).clone(), move |a| {
+        let items = a[0].items().iter().filter(|item| !item.null());
+        let best = items.reduce(|best, item| if compare(item, best) == side { item } else { best });
+        Ok(best.cloned().unwrap_or_default())
+    })
+}
+
+pub(in crate::expr) fn only_element(a: &mut [Expr]) -> Resolved {
+    prepared(element_type(&a[0]).clone(), |a| match a[0].items() {
+        [] => Ok(Value::Null),
+        [only] => Ok(only.clone()),
+        all => Err(failure(format!("ELEMENT expects at most one element, found {}", all.len()))),
+    })
+}
+
+/// The items of all arguments; NULL if one of them is.
+pub(in crate::expr) fn concat(a: &[Expr], row: &Input<'_>) -> Outcome {
+    let lists = gather(a, row)?;
+    if lists.items().contains(&Value::Null) {
+        return Ok(Value::Null);
+    }
+    copy(lists.items().iter().flat_map(Argument::items))
+}
+
+/// An element of a set.
+#[derive(PartialEq)]
+struct Member<'a>(&'a Value);
+
+impl Eq for Member<'_> {}
+
+impl Ord for Member<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        compare(self.0, other.0)
+    }
+}
+
+impl PartialOrd for Member<'_> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// A function that searches the elements of its arguments, and keeps their order.
+pub(in crate::expr) fn set(a: &mut [Expr], code: fn(&[Value], &[Value]) -> Outcome) -> Resolved {
+    metered(unify(a)?, move |a, row| {
+        let (first, second) = (a[0].items(), a.get(1).map_or(&[][..], |it| it.items()));
+        row.spend_on_sorting(first.iter().chain(second))?;
+        code(first, second)
+    })
+}
+
+pub(in crate::expr) fn union(first: &[Value], second: &[Value]) -> Outcome {
+    let mut seen = BTreeSet::new();
+    copy(first.iter().chain(second).filter(|item| seen.insert(Member(item))))
+}
+
+pub(in crate::expr) fn intersect(first: &[Value], second: &[Value]) -> Outcome {
+    let mut wanted: BTreeSet<_> = second.iter().map(Member).collect();
+    copy(first.iter().filter(|item| wanted.remove(&Member(item))))
+}
+
+/// As in Flink, the result has no duplicates.
+pub(in crate::expr) fn except(first: &[Value], second: &[Value]) -> Outcome {
+    let mut seen: BTreeSet<_> = second.iter().map(Member).collect();
+    copy(first.iter().filter(|item| seen.insert(Member(item))))
+}
+
+/// An empty separator splits into characters.
+pub(in crate::expr) fn split(_: &mut [Expr]) -> Resolved {
+    prepared(Type::Array(Type::String.into()), |a| match (a[0].str(), a[1].str()) {
+        ("", _) => list([]),
+        (text, "") => list(text.split_inclusive(|_| true).map(string)),
+        (text, separator) => list(text.split(separator).map(string)),
+    })
 }

@@ -1,7 +1,17 @@
 //! Values as JSON: the rows of a result, and the functions that build JSON text.
 
-use crate::expr::scalar::{Argument, MAX_VALUE_BYTES, Outcome, check_size, string};
-use crate::expr::tree::{Expr, Resolved, prepared};
+use std::collections::BTreeMap;
+
+use base64::Engine;
+
+use super::read::normalised;
+use crate::expr::calendar::format_places;
+use crate::expr::input::Input;
+use crate::expr::scalar::{
+    Argument, BASE64, MAX_VALUE_BYTES, Outcome, check_size, failure, string,
+};
+use crate::expr::strings::append;
+use crate::expr::tree::{Expr, Resolved, constant, prepared};
 use crate::value::{Column, Type, Value};
 
 /// Appends a row as a JSON object, which a source with the same columns reads back.
@@ -12,12 +22,14 @@ use crate::value::{Column, Type, Value};
 /// Field names can make the JSON far larger than the row. So it is left incomplete once `out` has more
 /// than `bytes_max` bytes; the caller checks the length.
 pub fn write_row(columns: &[Column], row: &[Value], out: &mut Vec<u8>, bytes_max: usize) {
-    Writer { out, bytes_max }.fields(columns.iter().zip(row));
+    Writer { out, bytes_max, is_function: false }.fields(columns.iter().zip(row));
 }
 
 struct Writer<'a> {
     out: &'a mut Vec<u8>,
     bytes_max: usize,
+    /// Flink's functions sort the fields of a row, and write timestamps as in ISO 8601.
+    is_function: bool,
 }
 
 impl Writer<'_> {
@@ -51,7 +63,22 @@ impl Writer<'_> {
     fn value(&mut self, value: &Value, ty: &Type) {
         match (value, ty) {
             (Value::Bool(value), _) => self.scalar(value),
-            (Value::Int(_), Type::Date | Type::Timestamp) => self.scalar(&value.to_text(ty)),
+            (Value::Int(_) | Value::Decimal(_), Type::Timestamp | Type::TimestampOf(_))
+                if self.is_function =>
+            {
+                self.scalar(&format_places(value.instant(), 0).replace(' ', "T"));
+            }
+            (
+                Value::Int(_) | Value::Decimal(_),
+                Type::Date | Type::Time(_) | Type::Timestamp | Type::TimestampOf(_),
+            ) => self.scalar(&value.to_text(ty)),
+            (Value::Double(number), Type::Float) => self.scalar(&(*number as f32)),
+            (Value::String(_), Type::Bytes) => self.scalar(&BASE64.encode(value.bytes())),
+            (Value::List(fields), Type::Row(columns)) if self.is_function => {
+                let mut fields: Vec<_> = columns.iter().zip(&**fields).collect();
+                fields.sort_by_key(|(column, _)| &column.name);
+                self.fields(fields);
+            }
             (Value::Int(number), _) => self.scalar(number),
             (Value::Double(number), _) => self.scalar(number),
             (Value::Decimal(_), _) => self.out.extend_from_slice(value.to_text(ty).as_bytes()),
@@ -89,7 +116,7 @@ impl Writer<'_> {
 /// The text that `write` appends.
 fn text(write: impl FnOnce(&mut Writer<'_>)) -> Outcome {
     let mut out = Vec::new();
-    write(&mut Writer { out: &mut out, bytes_max: MAX_VALUE_BYTES });
+    write(&mut Writer { out: &mut out, bytes_max: MAX_VALUE_BYTES, is_function: true });
     check_size(out.len())?;
     string(String::from_utf8_lossy(&out))
 }
@@ -97,4 +124,66 @@ fn text(write: impl FnOnce(&mut Writer<'_>)) -> Outcome {
 pub(in crate::expr) fn json_string(a: &mut [Expr]) -> Resolved {
     let ty = a[0].ty.clone();
     prepared(Type::String, move |a| text(|writer| writer.value(a[0], &ty)))
+}
+
+/// The arguments are whether NULL is kept, and for each member its name, its value, and whether that
+/// is JSON text. Of members with the same name, the last counts.
+pub(in crate::expr) fn json_object(a: &[Expr], row: &Input<'_>) -> Outcome {
+    let (mut members, mut bytes) = (BTreeMap::new(), 0);
+    for [name, value, is_json] in a[1..].as_chunks().0 {
+        let Value::String(name) = name.eval(row)? else {
+            return Err(failure("JSON_OBJECT expects a name that is a STRING and not NULL"));
+        };
+        if let Some(json) = item(value, is_json, &a[0], row)? {
+            bytes += name.len() + json.len();
+            check_size(bytes)?;
+            members.insert(name, json);
+        }
+    }
+    text(|writer| {
+        writer.list(b"{}", members, |writer, (name, json)| {
+            writer.scalar(&name);
+            writer.out.push(b':');
+            writer.out.extend(json.as_bytes());
+        });
+    })
+}
+
+/// The same without names.
+pub(in crate::expr) fn json_array(a: &[Expr], row: &Input<'_>) -> Outcome {
+    let mut out = String::from("[");
+    for [value, is_json] in a[1..].as_chunks().0 {
+        if let Some(json) = item(value, is_json, &a[0], row)? {
+            out += if out.len() > 1 { "," } else { "" };
+            append(&mut out, &json)?;
+        }
+    }
+    string(out + "]")
+}
+
+/// None if the value is left out.
+fn item(of: &Expr, is_json: &Expr, keeps_null: &Expr, row: &Input<'_>) -> Outcome<Option<String>> {
+    let is_true = |flag| constant(flag) == Some(&Value::Bool(true));
+    Ok(match &*of.peek(row)? {
+        Value::Null if !is_true(keeps_null) => None,
+        Value::String(json) if is_true(is_json) => Some(normalised(json, row)?),
+        value => {
+            let json = text(|writer| writer.value(value, &of.ty))?;
+            row.touch(&json);
+            Some(json.str().into())
+        }
+    })
+}
+
+/// As in Flink, the result is ASCII, and `/` is escaped.
+pub(in crate::expr) fn quote(a: &[&Value]) -> Outcome {
+    let mut out = String::new();
+    for unit in serde_json::Value::from(a[0].str()).to_string().encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(b'/') => out += "\\/",
+            Ok(ascii @ ..0x80) => out.push(ascii.into()),
+            _ => append(&mut out, &format!("\\u{unit:04x}"))?,
+        }
+    }
+    string(out)
 }

@@ -25,3 +25,7 @@ CREATE VIEW minutes AS
 SELECT product, window_start AS since, window_end AS until, window_time AS ts, SUM(amount) AS total
 FROM TABLE(TUMBLE(TABLE purchases, DESCRIPTOR(ts), INTERVAL '1' MINUTE))
 GROUP BY product, window_start, window_end, window_time;
+
+CREATE SOURCE kinds (id INT, tiny TINYINT, small SMALLINT, f FLOAT, c CHAR(3), bin BYTES, clock TIME(3), sec TIMESTAMP(0),
+  fine TIMESTAMP(9), m MAP<STRING, INT>, bag MULTISET<STRING>, xs ARRAY<INT>, ys ARRAY<INT NOT NULL>, s STRING, re STRING,
+  url STRING, doc STRING, WATERMARK FOR sec AS sec - INTERVAL '5' SECOND) FROM STREAM 'kinds';
