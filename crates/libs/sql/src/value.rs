@@ -62,7 +62,7 @@ impl Type {
         }
     }
 
-    /// Whether it is a TIMESTAMP in milliseconds, as a time attribute is.
+    /// Whether it is a TIMESTAMP that holds milliseconds.
     pub(crate) const fn is_millis(&self) -> bool {
         matches!(self, Self::Timestamp | Self::TimestampOf(..3))
     }

@@ -167,21 +167,29 @@ impl Caller<'_, '_> {
                 let empty = literal(Value::List([].into()), ty.clone());
                 Ok(call("COALESCE", [self.emit(Collect, Some(a), ty)?, empty]))
             }
-            ("JSON_ARRAYAGG", [a, nulls]) => {
+            ("JSON_ARRAYAGG", [a, is_json, nulls]) => {
                 let array = self.array(a, is_true(nulls))?;
                 Ok(call(
                     "COALESCE",
-                    [self.typed(Expr::call("JSON_STRING", vec![array]))?, text("[]")],
+                    [
+                        self.typed(Expr::call("JSON_STRING", vec![array, is_json.clone()]))?,
+                        text("[]"),
+                    ],
                 ))
             }
-            ("JSON_OBJECTAGG", [key, value, nulls]) if key.ty == Type::String && !self.distinct => {
+            ("JSON_OBJECTAGG", [key, value, is_json, nulls])
+                if key.ty == Type::String && !self.distinct =>
+            {
                 self.conditions
                     .extend((!is_true(nulls)).then(|| call("IS NOT NULL", [value.clone()])));
                 let arrays = vec![self.array(key, true)?, self.array(value, true)?];
                 let map = self.typed(Expr::call("MAP_FROM_ARRAYS", arrays))?;
                 Ok(call(
                     "COALESCE",
-                    [self.typed(Expr::call("JSON_STRING", vec![map]))?, text("{}")],
+                    [
+                        self.typed(Expr::call("JSON_STRING", vec![map, is_json.clone()]))?,
+                        text("{}"),
+                    ],
                 ))
             }
             _ => {
@@ -204,7 +212,7 @@ impl Caller<'_, '_> {
     fn widened(&self, number: &Expr, places: u8) -> Result<Type> {
         match &number.ty {
             Type::Decimal(_, scale) => Ok(Type::Decimal(38, places.max(*scale))),
-            ty if *ty == Type::Double || exact_digits(ty).is_some() => Ok(ty.clone()),
+            ty if ty.is_number() => Ok(ty.clone()),
             ty => fail(self.span, format!("{} takes a number, found {ty}", self.name)),
         }
     }

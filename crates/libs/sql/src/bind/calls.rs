@@ -157,7 +157,7 @@ impl Scope<'_> {
         };
         match name {
             "CURRENT_DATE" => now.cast(&Type::Date),
-            "CURRENT_TIME" | "LOCALTIME" => now.cast(&Type::Date /*TIME*/),
+            "CURRENT_TIME" | "LOCALTIME" => now.cast(&Type::Time(0)),
             "UNIX_TIMESTAMP" => {
                 Ok(call("EXTRACT", [literal(Value::String("EPOCH".into()), Type::String), now]))
             }

@@ -10,7 +10,7 @@ use super::calls::arguments;
 use super::relation::{Budget, check_time, constant, unknown};
 use super::scope::{DEFERRED, Deferred, Found, Level, Over, Places, Scope, sort_key};
 use crate::error::{Result, fail, suggest};
-use crate::expr::{AGGREGATES, Expr, WINDOW_FUNCTIONS, common_type, exact_digits, position};
+use crate::expr::{AGGREGATES, Expr, WINDOW_FUNCTIONS, common_type, position};
 use crate::plan::{Extent, OverCall, Plan, SortKey, Step, Unit};
 use crate::rewrite::build::intern;
 use crate::rewrite::group::window_end;
@@ -178,8 +178,12 @@ impl Scope<'_> {
                 Following(Some(ast)) => (ast, 1),
             };
             let length = match (unit, &key) {
-                (Unit::Range, Some(Type::Timestamp | Type::Date)) => self.interval(ast, 0)?,
-                (Unit::Range, Some(ty)) if *ty == Type::Double || exact_digits(ty).is_some() => {
+                (Unit::Range, Some(ty))
+                    if ty.is_millis() || matches!(ty, Type::Date | Type::Time(_)) =>
+                {
+                    self.interval(ast, 0)?
+                }
+                (Unit::Range, Some(ty)) if ty.is_number() => {
                     self.rows(ast, i64::MAX)?.cast_signed()
                 }
                 (Unit::Range, _) => {

@@ -15,7 +15,7 @@ use super::calls::name_of;
 use super::relation::{Budget, Name, Relation, check_width, timed, unknown};
 use super::scope::{Scope, sort_key};
 use crate::error::{Result, fail};
-use crate::expr::{self, AGGREGATES, Expr, ExprKind, is_number, position};
+use crate::expr::{self, AGGREGATES, Expr, ExprKind, position};
 use crate::parse::pattern::{AfterMatch, Recognize};
 use crate::plan::{Aggregation, Call, Fold, Pattern, Plan, Register, Skip, SortKey, Step};
 use crate::rewrite::build::intern;
@@ -380,7 +380,7 @@ impl<'a> Navigator<'a> {
             (Min | Max, ty) if !ty.is_nested() => ty.clone(),
             (Sum, Type::Decimal(_, scale)) => Type::Decimal(38, *scale),
             (_, Type::Decimal(_, scale)) => Type::Decimal(38, (*scale).max(6)),
-            (_, ty) if is_number(ty) => ty.clone(),
+            (_, ty) if ty.is_number() => ty.clone(),
             (_, ty) => return fail(span, format!("{name} does not take {ty}")),
         };
         self.fold(variable, expr, Fold::Aggregate(Call::new(function, Some(0), ty)), span)

@@ -252,7 +252,7 @@ pub(super) fn timed(
     match check_time(&plan, time, operator, span) {
         Ok(()) => Ok(plan.driven_by(time)),
         Err(error) if !budget.ends => Err(error),
-        Err(_) if plan.columns[time].ty == Type::Timestamp => {
+        Err(_) if plan.columns[time].ty.is_millis() => {
             let is_known = call("IS NOT NULL", [plan.column(time)]);
             Ok(plan.filter(Some(is_known)).then(Step::Settle { time }))
         }
@@ -276,7 +276,7 @@ pub(super) fn check_time(plan: &Plan, time: usize, operator: &str, span: Span) -
     let mut message = format!(
         "{operator} needs a time attribute: a column with a WATERMARK, window_time or PROCTIME()"
     );
-    if plan.columns[time].ty == Type::Timestamp && !plan.inputs.is_empty() {
+    if plan.columns[time].ty.is_millis() && !plan.inputs.is_empty() {
         message += "; such a column becomes a plain timestamp after a computation, a regular join, GROUP BY or LEAD, and beside PROCTIME()";
     }
     fail(span, message)

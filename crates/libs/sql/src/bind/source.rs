@@ -37,6 +37,11 @@ pub(super) fn source(
     budget: &mut Budget,
 ) -> Result<Relation> {
     check_width(schema.columns.len(), name.span)?;
+    // As in Flink, every time attribute has three places.
+    let widened = |name: &Ident, ty: &Type| match &schema.watermark {
+        Some((time, _)) if time.value == name.value && ty.is_millis() => Type::Timestamp,
+        _ => ty.clone(),
+    };
     let mut fields = Vec::new();
     let mut formulas = Vec::new();
     for (index, (name, content)) in schema.columns.iter().enumerate() {
@@ -56,7 +61,7 @@ pub(super) fn source(
                 continue;
             }
         };
-        let column = Column { name: name.value.clone(), ty: ty.clone() };
+        let column = Column { name: name.value.clone(), ty: widened(name, ty) };
         fields.push(Field { column, origin, not_null });
     }
     let mut row = Relation::unit();
@@ -64,7 +69,11 @@ pub(super) fn source(
     row.names.extend(fields.iter().map(|field| Name::new(&field.column.name)));
     let mut scope = Scope::new(&row, budget);
     scope.now = Some(column(fields.len(), &Type::Timestamp));
-    let computed = formulas.iter().map(|(_, ast)| scope.bind(ast, Level::Columns));
+    let computed = formulas.iter().map(|(name, ast)| {
+        let expr = scope.bind(ast, Level::Columns)?;
+        let ty = widened(name, &expr.ty);
+        expr.cast(&ty).or_else(|message| fail(name.span, message))
+    });
     let computed = computed.collect::<Result<Vec<_>>>()?;
     if computed.iter().flat_map(Expr::reads).any(|n| n == fields.len()) {
         let column = Column { name: "CURRENT_TIMESTAMP".into(), ty: Type::Timestamp };
@@ -135,7 +144,7 @@ fn watermark(
     if let Type::TimestampOf(4..) = ty {
         let instead = format!("add a column such as `millis AS CAST({name} AS TIMESTAMP(3))`");
         return fail(name.span, format!("a watermark has milliseconds, found {ty}; {instead}"));
-    } else if !ty.is_millis() {
+    } else if *ty != Type::Timestamp {
         return fail(
             name.span,
             format!("expected a TIMESTAMP column for the watermark, found {ty}"),

@@ -15,7 +15,7 @@ use super::key::{Key, KeyWriter, compare};
 use super::moments;
 use super::stage::{Out, Stop, steps};
 use crate::decimal::Decimal;
-use crate::expr::{EvalError, fit_decimal};
+use crate::expr::{EvalError, fit_decimal, fit_float, fit_integer};
 use crate::pace::{Pace, REPORT_STEPS};
 use crate::plan::{Aggregation, Call, SortKey};
 use crate::value::{Row, Type, Value};
@@ -329,10 +329,7 @@ pub(super) fn finish(call: &Call, (count, value): &Cell) -> Option<Value> {
         _ => return Some(value.clone()),
     };
     let whole = match (value, &call.ty) {
-        // Adding zero removes the sign of a negative zero.
-        (Value::Double(sum), _) => {
-            return sum.is_finite().then(|| Value::Double(sum / divisor as f64 + 0.0));
-        }
+        (Value::Double(sum), _) => return fit_float(sum / divisor as f64, &call.ty).ok(),
         (_, Type::Decimal(_, scale)) => {
             let mean = match divisor {
                 1 => exact(value),
@@ -343,7 +340,7 @@ pub(super) fn finish(call: &Call, (count, value): &Cell) -> Option<Value> {
         (Value::Int(sum), _) => sum / divisor,
         _ => (exact(value).unscaled() / i128::from(divisor)).try_into().ok()?,
     };
-    (call.ty != Type::Int || i32::try_from(whole).is_ok()).then_some(Value::Int(whole))
+    fit_integer(whole, &call.ty).ok()
 }
 
 impl Aggregate<Row> for Calls {
@@ -412,7 +409,7 @@ impl Aggregate<Row> for Calls {
             row.push(finish(call, cell).ok_or_else(|| {
                 let ty = &call.ty;
                 let advice = match ty {
-                    Type::Int | Type::BigInt => "; CAST the argument to a larger type",
+                    ref ty if ty.is_integer() => "; CAST the argument to a larger type",
                     _ => "",
                 };
                 let what =

@@ -7,7 +7,7 @@
 use ethnum::I256;
 
 use crate::decimal::Decimal;
-use crate::expr::{fit_decimal, fit_integer};
+use crate::expr::{fit_decimal, fit_float, fit_integer};
 use crate::value::{Type, Value};
 
 /// The unevaluated sum of a double and a much smaller one.
@@ -110,9 +110,8 @@ pub(super) fn spread(
         (Moments::Rounded(sum, squares), _) => {
             let scatter = squares.times(Pair(count as f64, 0.0)).plus(sum.times(sum), -1.0).0;
             let variance = scatter.max(0.0) / (count as f64 * freedom as f64) + 0.0;
-            scatter
-                .is_finite()
-                .then(|| Value::Double(if root { variance.sqrt() } else { variance }))
+            let spread = fit_float(if root { variance.sqrt() } else { variance }, ty);
+            spread.ok().filter(|_| scatter.is_finite())
         }
         (Moments::Exact(sum, squares, scale), _) => {
             let scatter = squares.checked_mul(count.into())?.checked_sub(sum.checked_mul(sum)?)?;

@@ -214,7 +214,7 @@ impl Value {
                 calendar::format_places(self.instant(), *places)
             }
             (Self::Int(time), Type::Time(places)) => {
-                calendar::format_places((*time, 0), *places).split_off("1970-01-01 ".len())
+                calendar::format_places((*time, 0), 1.min(*places)).split_off("1970-01-01 ".len())
             }
             (Self::Int(span), Type::Interval) => {
                 let sign = if *span < 0 { '-' } else { '+' };

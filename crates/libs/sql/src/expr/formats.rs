@@ -201,6 +201,15 @@ fn readable(format: &str, row: &Input<'_>) -> Outcome<Vec<Piece>> {
 
 /// Reads a time, from which `finish` makes a value of the type. Other text gives NULL.
 pub(super) fn parse(a: &[Expr], ty: Type, finish: fn(i64) -> i64) -> Resolved {
+    parse_then(a, ty, move |time, _, _| Ok(finish(time)))
+}
+
+/// The same if `finish` needs the arguments.
+pub(super) fn parse_then(
+    a: &[Expr],
+    ty: Type,
+    finish: impl Fn(i64, &[&Value], &Input<'_>) -> Outcome<i64> + Send + Sync + 'static,
+) -> Resolved {
     let compile = |given: &[&Value], row: &Input<'_>| {
         given.first().map(|it| readable(it.str(), row)).transpose()
     };
@@ -208,6 +217,7 @@ pub(super) fn parse(a: &[Expr], ty: Type, finish: fn(i64) -> i64) -> Resolved {
         let text = a[0].str();
         row.spend(pieces.as_ref().map_or(0, |pieces| 8 * pieces.len()))?;
         let time = pieces.as_ref().map_or_else(|| calendar::parse(text), |it| read(text, it));
-        Ok(time.and_then(|time| fit_integer(finish(time), &ty).ok()).unwrap_or_default())
+        let time = time.map(|time| finish(time, a, row)).transpose()?;
+        Ok(time.and_then(|time| fit_integer(time, &ty).ok()).unwrap_or_default())
     })
 }

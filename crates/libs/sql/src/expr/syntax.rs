@@ -5,8 +5,8 @@
 
 use sqlparser::ast::{
     self, AccessExpr, BinaryOperator, CastKind, CeilFloorKind, DateTimeField, Expr as Ast,
-    FunctionArg, FunctionArgExpr, FunctionArguments, InTarget, Spanned, Subscript, TrimWhereField,
-    UnaryOperator,
+    FunctionArg, FunctionArgExpr, FunctionArguments, InTarget, JsonKeyUniqueness, Spanned,
+    Subscript, TrimWhereField, UnaryOperator,
 };
 use sqlparser::tokenizer::Span;
 
@@ -317,7 +317,12 @@ fn form(ast: &Ast) -> Result<Form<'_>, String> {
         Ast::SimilarTo { negated, expr, pattern, escape_char } => {
             Form::call("SIMILAR TO", &[expr, pattern]).and(escape_char.as_deref()).negated(*negated)
         }
-        Ast::IsJson { expr, kind, unique_keys: None, negated } => {
+        Ast::IsJson {
+            expr,
+            kind,
+            unique_keys: None | Some(JsonKeyUniqueness::WithoutUniqueKeys),
+            negated,
+        } => {
             let kind = kind.as_ref().map_or("VALUE".into(), ToString::to_string);
             Form::call("IS JSON", &[expr]).with_unit(&kind).negated(*negated)
         }
@@ -410,7 +415,6 @@ fn unsupported(ast: &Ast) -> &'static str {
             "a subquery in an expression is not supported; use a join"
         }
         Ast::RLike { .. } => "this operator is not supported; use REGEXP(text, pattern)",
-        Ast::IsJson { .. } => "UNIQUE KEYS is not supported; of equal names, the last counts",
         Ast::Cast { .. } | Ast::Convert { .. } => {
             "this conversion is not supported; use CAST(value AS type)"
         }

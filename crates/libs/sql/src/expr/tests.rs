@@ -94,12 +94,13 @@ fn cell(outcome: &str) -> String {
 fn the_guide_lists_the_differences_from_the_recorded_outcomes_of_flink() {
     const HEAD: &str = "| Expression | Quorate | Flink |\n|---|---|---|\n";
     let recorded: BTreeMap<_, _> =
-        examples(include_str!("../../tests/engines/flink/examples")).collect();
-    let known = include_str!("../../tests/engines/flink/differences").lines().skip(1);
+        examples(include_str!("../../tests/engines/flink/expressions.recorded")).collect();
+    let known = include_str!("../../tests/engines/flink/expressions.differing").lines().skip(1);
     let mut table = String::new();
     for (sql, printed) in known.map(|sql| (sql, "")).chain(examples(GUIDE)) {
         let sql = sql.trim();
-        let theirs = *recorded.get(sql).unwrap_or_else(|| panic!("run record-examples for {sql}"));
+        let theirs =
+            *recorded.get(sql).unwrap_or_else(|| panic!("run record-expressions for {sql}"));
         // Types are compared if the example names one.
         let (ours, theirs) = match run(sql) {
             Ok((text, ty)) if printed == format!("{text} as {ty}") => (cell(printed), theirs),

@@ -104,6 +104,13 @@ fn a_refusal_names_the_construct() {
         SELECT d * d FROM a → * of (DECIMAL(38, 10), DECIMAL(38, 10))
         SELECT k LIKE 'a_' FROM a → LIKE of
         SELECT SUBSTRING(k, n) FROM a → SUBSTRING of
+        SELECT CAST(f AS FLOAT) FROM a → CAST of (DOUBLE) to FLOAT
+        SELECT CAST(ts AS TIMESTAMP(0)) FROM a → CAST of (TIMESTAMP(3)) to TIMESTAMP(0)
+        SELECT TIME '12:00:00' FROM a → the type TIME(0)
+        SELECT MAP[k, n]['x'] FROM a → [] of (MAP<STRING, INT>, STRING)
+        SELECT (n, k) IN ((1, 'x')) FROM a → IN of (ROW<
+        SELECT k SIMILAR TO 'x' FROM a → SIMILAR TO of
+        SELECT TO_TIMESTAMP_LTZ(k) FROM a → TO_TIMESTAMP_LTZ of (STRING)
         SELECT pos FROM a → the column `pos` of `a`
         SELECT PROCTIME() FROM a → PROCTIME()
         SELECT NOW() FROM a → CURRENT_TIMESTAMP, NOW()

@@ -214,7 +214,12 @@ impl Dialect for Flink {
                     self.reentered.set(false);
                     return forms::between(parser, left.clone());
                 }
-                parser.parse_infix(left.clone(), precedence)
+                let parsed = parser.parse_infix(left.clone(), precedence)?;
+                if matches!(parsed, Expr::IsJson { .. }) && forms::sees(parser, "WITH UNIQUE") {
+                    return self
+                        .refuse(parser, "UNIQUE KEYS is not supported; the last key counts");
+                }
+                Ok(parsed)
             };
             self.measure(parser, self.last.get(), 55, parse)
         })

@@ -26,6 +26,7 @@ pub(super) fn prefix(parser: &Parser<'_>) -> Option<fn(&mut Parser<'_>) -> Parse
         Token::LParen if is_among(next, "CAST TRY_CAST") => cast,
         Token::LParen if is_among(next, "POSITION") => position,
         Token::LParen if is_among(next, "JSON_EXISTS JSON_VALUE JSON_QUERY") => json_search,
+        Token::LParen if is_among(next, "JSON_STRING") => json_string,
         Token::LParen if is_among(next, "JSON_OBJECT JSON_ARRAY") => json_constructor,
         Token::LParen if is_among(next, "JSON_OBJECTAGG JSON_ARRAYAGG") => json_aggregate,
         Token::Word(_) if sees_semantics(parser) => semantics,
@@ -33,7 +34,7 @@ pub(super) fn prefix(parser: &Parser<'_>) -> Option<fn(&mut Parser<'_>) -> Parse
     })
 }
 
-fn sees(parser: &Parser<'_>, phrase: &str) -> bool {
+pub(super) fn sees(parser: &Parser<'_>, phrase: &str) -> bool {
     let mut words = phrase.split(' ').enumerate();
     words.all(|(ahead, word)| is_among(&parser.peek_nth_token_ref(ahead).token, word))
 }
@@ -85,15 +86,14 @@ fn call(name: Ident, arguments: Vec<Expr>) -> Function {
 }
 
 /// Whether RUNNING or FINAL comes next, before a call of MATCH_RECOGNIZE.
-pub(super) fn sees_semantics(parser: &Parser<'_>) -> bool {
-    let is = |token: &Token, words: &[&str]| matches!(token, Token::Word(word) if words.iter().any(|it| it.eq_ignore_ascii_case(&word.value)));
+fn sees_semantics(parser: &Parser<'_>) -> bool {
     let [prefix, name, open] = parser.peek_tokens_ref().map(|it| &it.token);
-    is(prefix, &["RUNNING", "FINAL"])
-        && is(name, &["FIRST", "LAST", "COUNT", "SUM", "AVG", "MIN", "MAX"])
+    is_among(prefix, "RUNNING FINAL")
+        && is_among(name, "FIRST LAST COUNT SUM AVG MIN MAX")
         && *open == Token::LParen
 }
 
-pub(super) fn semantics(parser: &mut Parser<'_>) -> Parsed {
+fn semantics(parser: &mut Parser<'_>) -> Parsed {
     let prefix = parser.parse_identifier()?;
     Ok(Expr::Prefixed { prefix, value: Box::new(parser.parse_prefix()?) })
 }
@@ -284,6 +284,21 @@ fn json_name(parser: &mut Parser<'_>) -> Parsed {
     Ok(name)
 }
 
+/// A value, and whether it is JSON text already.
+fn json_value(parser: &mut Parser<'_>) -> Parsed<[Expr; 2]> {
+    let is_call = is_among(&parser.peek_token_ref().token, "JSON JSON_OBJECT JSON_ARRAY");
+    let value = parser.parse_expr()?;
+    let is_json = eat(parser, "FORMAT JSON") || is_call && matches!(value, Expr::Function(_));
+    Ok([value, flag(is_json)])
+}
+
+fn json_string(parser: &mut Parser<'_>) -> Parsed {
+    let name = open(parser);
+    let [value, is_json] = json_value(parser)?;
+    let name = if is_json == flag(true) { Ident::with_span(name.span, "JSON") } else { name };
+    close(parser, name, vec![value])
+}
+
 /// Whether NULL is kept, which is the default for objects.
 fn keeps_null(parser: &mut Parser<'_>, is_object: bool) -> Expr {
     flag(eat(parser, "NULL ON NULL") || !eat(parser, "ABSENT ON NULL") && is_object)
@@ -300,22 +315,19 @@ fn json_constructor(parser: &mut Parser<'_>) -> Parsed {
         if is_object {
             arguments.push(json_name(parser)?);
         }
-        let is_call = is_among(&parser.peek_token_ref().token, "JSON JSON_OBJECT JSON_ARRAY");
-        let value = parser.parse_expr()?;
-        let is_json = eat(parser, "FORMAT JSON") || is_call && matches!(value, Expr::Function(_));
-        arguments.extend([value, flag(is_json)]);
+        arguments.extend(json_value(parser)?);
         continues = parser.consume_token(&Token::Comma);
     }
     arguments.insert(0, keeps_null(parser, is_object));
     close(parser, name, arguments)
 }
 
-/// Becomes `JSON_OBJECTAGG(name, value, keeps NULL)` or `JSON_ARRAYAGG(value, keeps NULL)`.
+/// Becomes `JSON_OBJECTAGG(name, value, is JSON, keeps NULL)`, or JSON_ARRAYAGG without the name.
 fn json_aggregate(parser: &mut Parser<'_>) -> Parsed {
     let name = open(parser);
     let is_object = name.value == "JSON_OBJECTAGG";
     let mut arguments = Vec::from_iter(is_object.then(|| json_name(parser)).transpose()?);
-    arguments.push(parser.parse_expr()?);
+    arguments.extend(json_value(parser)?);
     arguments.push(keeps_null(parser, is_object));
     parser.expect_token(&Token::RParen)?;
     let mut function = call(name, arguments);

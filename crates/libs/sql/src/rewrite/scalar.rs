@@ -52,7 +52,7 @@ impl Expr {
     /// A timestamp column plus a constant number of milliseconds.
     pub(crate) fn as_shifted(&self) -> Option<(usize, i64)> {
         let (time, shift) = match self.as_binary() {
-            _ if !self.ty.is_millis() => return None,
+            _ if self.ty != Type::Timestamp => return None,
             Some(("+", a, b)) if a.ty == Type::Interval => (b, a.as_integer()?),
             Some(("+", a, b)) if b.ty == Type::Interval => (a, b.as_integer()?),
             Some(("-", a, b)) if b.ty == Type::Interval => (a, b.as_integer()?.checked_neg()?),

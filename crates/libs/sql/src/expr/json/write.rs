@@ -1,6 +1,7 @@
 //! Values as JSON: the rows of a result, and the functions that build JSON text.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use base64::Engine;
 
@@ -11,7 +12,7 @@ use crate::expr::scalar::{
     Argument, BASE64, MAX_VALUE_BYTES, Outcome, check_size, failure, string,
 };
 use crate::expr::strings::append;
-use crate::expr::tree::{Expr, Resolved, constant, prepared};
+use crate::expr::tree::{Expr, Resolved, constant, metered};
 use crate::value::{Column, Type, Value};
 
 /// Appends a row as a JSON object, which a source with the same columns reads back.
@@ -121,9 +122,40 @@ fn text(write: impl FnOnce(&mut Writer<'_>)) -> Outcome {
     string(String::from_utf8_lossy(&out))
 }
 
+/// The JSON aggregates add whether the strings in their array or map are JSON text.
 pub(in crate::expr) fn json_string(a: &mut [Expr]) -> Resolved {
     let ty = a[0].ty.clone();
-    prepared(Type::String, move |a| text(|writer| writer.value(a[0], &ty)))
+    let has_json = a.get(1).and_then(constant) == Some(&Value::Bool(true));
+    metered(Type::String, move |a, row| match &ty {
+        Type::Array(_) if has_json => {
+            let items = a[0].items().iter().map(|item| nested(item, row));
+            array(items.collect::<Outcome<_>>()?)
+        }
+        Type::Map(_) if has_json => {
+            let entries = a[0].items().iter().map(Argument::items);
+            let members = entries.map(|entry| Ok((entry[0].str().into(), nested(&entry[1], row)?)));
+            object(members.collect::<Outcome<_>>()?)
+        }
+        _ => text(|writer| writer.value(a[0], &ty)),
+    })
+}
+
+fn nested(json: &Value, row: &Input<'_>) -> Outcome<String> {
+    if json.null() { Ok("null".into()) } else { normalised(json.str(), row) }
+}
+
+fn array(items: Vec<String>) -> Outcome {
+    string(format!("[{}]", items.join(",")))
+}
+
+fn object(members: BTreeMap<Arc<str>, String>) -> Outcome {
+    text(|writer| {
+        writer.list(b"{}", members, |writer, (name, json)| {
+            writer.scalar(&name);
+            writer.out.push(b':');
+            writer.out.extend(json.as_bytes());
+        });
+    })
 }
 
 /// The arguments are whether NULL is kept, and for each member its name, its value, and whether that
@@ -140,25 +172,20 @@ pub(in crate::expr) fn json_object(a: &[Expr], row: &Input<'_>) -> Outcome {
             members.insert(name, json);
         }
     }
-    text(|writer| {
-        writer.list(b"{}", members, |writer, (name, json)| {
-            writer.scalar(&name);
-            writer.out.push(b':');
-            writer.out.extend(json.as_bytes());
-        });
-    })
+    object(members)
 }
 
 /// The same without names.
 pub(in crate::expr) fn json_array(a: &[Expr], row: &Input<'_>) -> Outcome {
-    let mut out = String::from("[");
+    let (mut items, mut bytes) = (Vec::new(), 0);
     for [value, is_json] in a[1..].as_chunks().0 {
         if let Some(json) = item(value, is_json, &a[0], row)? {
-            out += if out.len() > 1 { "," } else { "" };
-            append(&mut out, &json)?;
+            bytes += json.len();
+            check_size(bytes)?;
+            items.push(json);
         }
     }
-    string(out + "]")
+    array(items)
 }
 
 /// None if the value is left out.
@@ -166,7 +193,7 @@ fn item(of: &Expr, is_json: &Expr, keeps_null: &Expr, row: &Input<'_>) -> Outcom
     let is_true = |flag| constant(flag) == Some(&Value::Bool(true));
     Ok(match &*of.peek(row)? {
         Value::Null if !is_true(keeps_null) => None,
-        Value::String(json) if is_true(is_json) => Some(normalised(json, row)?),
+        json if is_true(is_json) => Some(nested(json, row)?),
         value => {
             let json = text(|writer| writer.value(value, &of.ty))?;
             row.touch(&json);

@@ -5,10 +5,10 @@ import org.apache.flink.table.api.internal.TableResultInternal;
 import org.apache.flink.util.ExceptionUtils;
 
 /**
- * Writes Flink's outcome of expressions; see crates/libs/sql/tests/engines/flink/record-examples.
+ * Writes Flink's outcome of expressions; see crates/libs/sql/tests/engines/flink/record-expressions.
  * The arguments are the file to write, and files whose lines have an expression before an arrow.
  */
-public class Examples {
+public class Expressions {
     static final String ARROW = " \u2192 ";
     static final int BATCH = 40;
     static final TableEnvironment TABLES = TableEnvironment.create(EnvironmentSettings.inStreamingMode());
