@@ -409,7 +409,7 @@ impl Aggregate<Row> for Calls {
             row.push(finish(call, cell).ok_or_else(|| {
                 let ty = &call.ty;
                 let advice = match ty {
-                    ref ty if ty.is_integer() => "; CAST the argument to a larger type",
+                    ty if ty.is_integer() => "; CAST the argument to a larger type",
                     _ => "",
                 };
                 let what =

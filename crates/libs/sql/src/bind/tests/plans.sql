@@ -385,3 +385,12 @@ SELECT b.w, a.v FROM b JOIN a FOR SYSTEM_TIME AS OF b.p ON a.k = b.w EMIT CHANGE
 --|         Scan b [w, ts] watermark=[ts - 5s]
 --|       Project [k, v]
 --|         Scan a [k, v, ts] watermark=[ts - 5s]
+
+-- The clauses of the JSON functions, and other forms with keywords.
+SELECT JSON_VALUE(CHR(k), 'lax $.a[0]' RETURNING INT DEFAULT v ON EMPTY ERROR ON ERROR), JSON_EXISTS(CHR(k), '$[?(@.b > 1)]' TRUE ON ERROR),
+  JSON_QUERY(CHR(k), '$..a' WITH ARRAY WRAPPER), JSON_OBJECT(KEY 'a' VALUE JSON_ARRAY(v NULL ON NULL) ABSENT ON NULL)
+FROM a WHERE (v, k) = (1, 2) AND v BETWEEN SYMMETRIC 2 AND MAP[k, v][3] AND (ts, INTERVAL '1' DAY) OVERLAPS (ts, ts);
+--| Final rows [EXPR$0, EXPR$1, EXPR$2, EXPR$3]
+--|   Project [JSON_VALUE(CHR(k), 'lax $.a[0]' RETURNING INT DEFAULT CAST(v AS INT) ON EMPTY ERROR ON ERROR) AS $0, JSON_EXISTS(CHR(k), '$[?(@.b > 1)]' TRUE ON ERROR), JSON_QUERY(CHR(k), '$..a' RETURNING STRING WITH WRAPPER NULL ON EMPTY NULL ON ERROR) AS $2, JSON_OBJECT('a' VALUE JSON_ARRAY(v NULL ON NULL) FORMAT JSON ABSENT ON NULL) AS $3]
+--|     Filter [v = 1 AND k = 2 AND (v BETWEEN SYMMETRIC 2 AND MAP[k, v][3] AND (ts, INTERVAL '1' DAY) OVERLAPS (ts, ts))]
+--|       Scan a [k, v, ts] watermark=[ts - 5s]
