@@ -4,7 +4,7 @@ use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::calls::is_proctime;
-use super::relation::{Budget, Name, Relation, check_time, check_width, constant, timed};
+use super::relation::{Budget, Name, Relation, check_time, check_width, constant, windowed};
 use super::scope::{INNER, Level, Scope};
 use crate::error::{Result, fail};
 use crate::expr::{Expr, common_type, position};
@@ -94,15 +94,16 @@ pub(super) fn windows(input: Relation, call: &Windows, budget: &mut Budget) -> R
         name.hidden |= WINDOW_COLUMNS.contains(&name.column.as_str());
     }
     names.extend(WINDOW_COLUMNS.map(Name::new));
-    let plan = timed(input.plan, time, "a window", call.time.span, budget)?;
-    let Some(zone) = &call.zone else {
-        return Ok(Relation { plan: plan.then(Step::Windows { time, window, partition }), names });
-    };
-    Zones::default().get(&zone.value).or_else(|message| fail(zone.span, message))?;
-    let local = plan.columns.len();
-    let plan = plan.then(Step::LocalTime { time, zone: zone.value.clone() });
-    let plan = plan.then(Step::Windows { time: local, window, partition });
-    Ok(Relation { plan: plan.pick((0..=names.len()).filter(|n| *n != local)), names })
+    let width = input.plan.columns.len();
+    let (mut plan, mut time) = windowed(input.plan, time, call.time.span, budget)?;
+    if let Some(zone) = &call.zone {
+        Zones::default().get(&zone.value).or_else(|message| fail(zone.span, message))?;
+        plan = plan.then(Step::LocalTime { time, zone: zone.value.clone() });
+        time = plan.columns.len() - 1;
+    }
+    let bounds = plan.columns.len();
+    let plan = plan.then(Step::Windows { time, window, partition });
+    Ok(Relation { plan: plan.pick((0..width).chain(bounds..bounds + WINDOW_COLUMNS.len())), names })
 }
 
 /// Joins each row with the elements of its own array or map.

@@ -10,7 +10,7 @@ use sqlparser::tokenizer::Span;
 
 use super::calls::AFTER_GROUPING;
 use super::correlation::Link;
-use super::relation::{Budget, Name, timed};
+use super::relation::{Budget, Name, windowed};
 use super::scope::{Attached, DEFERRED, Deferred, Found, Grouping, Level, Located, Places, Scope};
 use crate::error::{Result, fail};
 use crate::expr::{Expr, position};
@@ -172,12 +172,10 @@ pub(super) fn aggregate(
     if let Some((time, window, span)) = grouping.window {
         let is_session = matches!(window, Window::Session { .. });
         let partition = keys.iter().copied().filter(|key| is_session && in_all(key)).collect();
-        plan = timed(plan, time, "a window", span, budget)?.then(Step::Windows {
-            time,
-            window,
-            partition,
-        });
-        keys.extend(operands.len()..plan.columns.len());
+        let (input, time) = windowed(plan, time, span, budget)?;
+        let bounds = input.columns.len();
+        plan = input.then(Step::Windows { time, window, partition });
+        keys.extend(bounds..plan.columns.len());
     }
     let grouped = grouping.window.map(|(time, window, _)| (&operands[time], window));
     let has_sets = grouping.sets.len() > 1;

@@ -256,10 +256,30 @@ pub(super) fn timed(
             let is_known = call("IS NOT NULL", [plan.column(time)]);
             Ok(plan.filter(Some(is_known)).then(Step::Settle { time }))
         }
-        Err(_) => {
-            fail(span, format!("{operator} needs a TIMESTAMP(3), found {}", plan.columns[time].ty))
-        }
+        Err(_) => fail(
+            span,
+            format!("{operator} needs a TIMESTAMP(3), found {}; use CAST", plan.columns[time].ty),
+        ),
     }
+}
+
+/// As [`timed`], for windows. They need only the milliseconds of a DATE or a finer TIMESTAMP, which may
+/// therefore be appended. Also returns the column to use.
+pub(super) fn windowed(
+    plan: Plan,
+    time: usize,
+    span: Span,
+    budget: &Budget,
+) -> Result<(Plan, usize)> {
+    let Column { ty, .. } = &plan.columns[time];
+    let (plan, time) = match plan.column(time).cast(&Type::Timestamp) {
+        Ok(millis) if budget.ends && ty.has_date() && !ty.is_millis() => {
+            let width = plan.columns.len();
+            (plan.append(millis), width)
+        }
+        _ => (plan, time),
+    };
+    Ok((timed(plan, time, "a window", span, budget)?, time))
 }
 
 /// Checks that a column can serve as the time of `operator`.

@@ -201,3 +201,19 @@ fn a_variance_survives_a_large_mean_and_a_value_that_has_left() {
         "0, 25, 306, 56",
     );
 }
+
+#[test]
+fn a_query_that_ends_has_windows_over_dates_and_timestamps_of_any_precision() {
+    let fine = "(SELECT CAST(ts AS TIMESTAMP(9)) AS t, CAST(ts AS DATE) AS d FROM a)";
+    let windows = format!("TUMBLE({fine}, DESCRIPTOR(t), INTERVAL '10' SECOND)");
+    gives(
+        &format!("SELECT window_end, COUNT(*) FROM {windows} GROUP BY window_start, window_end"),
+        "10000 4, 20000 1",
+    );
+    gives(
+        &format!(
+            "SELECT COUNT(*), TUMBLE_END(d, INTERVAL '1' DAY) FROM {fine} GROUP BY TUMBLE(d, INTERVAL '1' DAY)"
+        ),
+        "5 86400000",
+    );
+}
