@@ -21,8 +21,9 @@ impl Generator<'_> {
             7 | 8 if self.may_join() => self.lateral(&input, depth),
             9 => self.set_operation(&input, depth),
             10 => self.unnest(&input),
-            11 | 12 => self.ranks(&input),
-            13 | 14 => self.frames(&input),
+            // A change can change all rows, as in a join.
+            11 | 12 if self.may_join() => self.ranks(&input),
+            11..=14 => self.frames(&input),
             _ => self.plain_windows(&input),
         }
     }
