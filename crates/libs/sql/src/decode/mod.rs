@@ -185,7 +185,7 @@ impl Members {
     fn read_plain(&self, text: &str, row: &mut [Value]) -> Option<()> {
         let mut json = Scanner::open(text)?;
         self.read_members(&mut json, row, &mut 0)?;
-        json.rest().is_empty().then_some(())
+        json.is_at_end().then_some(())
     }
 
     /// Reads from the first key to the closing brace. `nested` counts as `Progress::nested_values`.
@@ -199,8 +199,13 @@ impl Members {
         loop {
             let guess = successor.get();
             let guessed = self.declared.get(guess).is_some_and(|next| json.word(&next.key));
-            let found = if guessed { Some(guess) } else { self.find(json.string()?) };
-            json.punctuation(b':').then_some(())?;
+            let mut found = Some(guess);
+            if guessed {
+                json.skip_spaces();
+            } else {
+                found = self.find(json.string()?);
+                json.punctuation(b':').then_some(())?;
+            }
             if let Some(index) = found {
                 successor.set(index);
                 successor = &self.successors[index + 1];
@@ -233,7 +238,7 @@ fn sort_key(name: &str) -> (usize, &str) {
 #[derive(Debug)]
 struct Member {
     name: String,
-    /// The name as JSON.
+    /// The name as JSON, with the colon.
     key: Vec<u8>,
     column: usize,
     stored: bool,
@@ -244,7 +249,7 @@ impl Member {
     fn new(index: usize, column: &Column, used: bool) -> Self {
         Self {
             name: column.name.clone(),
-            key: serde_json::to_vec(&column.name).expect("it is a string"),
+            key: format!("{}:", serde_json::Value::from(&*column.name)).into_bytes(),
             column: index,
             stored: used,
             shape: Shape::new(&column.ty, used),

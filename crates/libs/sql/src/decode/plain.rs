@@ -27,7 +27,8 @@ fn equal(a: &[u8], b: &[u8]) -> bool {
 
 pub(super) struct Scanner<'a> {
     text: &'a str,
-    at: usize,
+    /// The end of `text` that is not read yet.
+    rest: &'a [u8],
 }
 
 impl<'a> Scanner<'a> {
@@ -42,51 +43,61 @@ impl<'a> Scanner<'a> {
             Some(last) => special(last) | special(bytes.as_chunks::<32>().0.as_flattened()),
             None => special(bytes),
         };
-        let mut scanner = Self { text, at: 0 };
+        let mut scanner = Self { text, rest: bytes };
         (!refused && scanner.punctuation(b'{')).then_some(scanner)
     }
 
     #[inline]
-    pub(super) fn rest(&self) -> &'a [u8] {
-        &self.text.as_bytes()[self.at..]
+    pub(super) const fn is_at_end(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    /// The text between two moments, at which so many bytes were left.
+    #[inline]
+    fn between(&self, from: usize, to: usize) -> Option<&'a str> {
+        self.text.get(self.text.len() - from..self.text.len() - to)
     }
 
     #[inline]
     fn take(&mut self, byte: u8) -> bool {
-        let found = self.text.as_bytes().get(self.at) == Some(&byte);
-        if found {
-            self.at += 1;
+        let [first, rest @ ..] = self.rest else { return false };
+        if *first == byte {
+            self.rest = rest;
         }
-        found
+        *first == byte
+    }
+
+    #[inline]
+    pub(super) fn skip_spaces(&mut self) {
+        while self.take(b' ') {}
     }
 
     /// Takes this byte and the spaces after it.
     #[inline]
     pub(super) fn punctuation(&mut self, byte: u8) -> bool {
         let found = self.take(byte);
-        while self.take(b' ') {}
-        found
-    }
-
-    #[inline]
-    pub(super) fn word(&mut self, word: &[u8]) -> bool {
-        let found = self.rest().get(..word.len()).is_some_and(|start| equal(start, word));
         if found {
-            self.at += word.len();
+            self.skip_spaces();
         }
         found
     }
 
     #[inline]
+    pub(super) fn word(&mut self, word: &[u8]) -> bool {
+        let found = self.rest.split_at_checked(word.len()).filter(|(start, _)| equal(start, word));
+        found.map(|(_, rest)| self.rest = rest).is_some()
+    }
+
+    #[inline]
     pub(super) fn string(&mut self) -> Option<&'a str> {
-        let start = self.take(b'"').then_some(self.at)?;
-        self.at += memchr::memchr(b'"', self.rest())? + 1;
-        self.text.get(start..self.at - 1)
+        let left = self.take(b'"').then_some(self.rest.len())?;
+        self.rest = self.rest.get(memchr::memchr(b'"', self.rest)? + 1..)?;
+        self.between(left, self.rest.len() + 1)
     }
 
     #[inline(always)]
     pub(super) fn scalar(&mut self) -> Option<Scalar<'a>> {
-        match self.rest().first()? {
+        match self.rest.first()? {
             b'"' => self.string().map(Scalar::String),
             ..=b'9' => self.number(),
             b't' => self.word(b"true").then_some(Scalar::Bool(true)),
@@ -97,23 +108,23 @@ impl<'a> Scanner<'a> {
 
     #[inline(always)]
     fn number(&mut self) -> Option<Scalar<'a>> {
-        let start = self.at;
+        let left = self.rest.len();
         let sign = if self.take(b'-') { -1 } else { 1 };
         let whole = if self.take(b'0') { 0 } else { self.digits()? };
         if self.take(b'.') {
             self.digits()?;
-            return self.text.get(start..self.at).map(Scalar::Fraction);
+            return self.between(left, self.rest.len()).map(Scalar::Fraction);
         }
-        Some(Scalar::Integer(sign * whole, self.text.get(start..self.at)?))
+        Some(Scalar::Integer(sign * whole, self.between(left, self.rest.len())?))
     }
 
     /// Takes 1 to 18 digits, which cannot overflow.
     #[inline(always)]
     fn digits(&mut self) -> Option<i64> {
-        let digits = self.rest().iter().take(18).take_while(|c| c.is_ascii_digit());
+        let digits = self.rest.iter().take(18).take_while(|c| c.is_ascii_digit());
         let (count, number) =
             digits.fold((0, 0), |(count, sum), c| (count + 1, sum * 10 + i64::from(c - b'0')));
-        self.at += count;
+        self.rest = &self.rest[count..];
         (count > 0).then_some(number)
     }
 }

@@ -318,6 +318,7 @@ fn exact(value: &Value) -> Decimal {
 }
 
 /// The result of a call; None if it does not fit its type.
+#[inline]
 pub(super) fn finish(call: &Call, (count, value): &Cell) -> Option<Value> {
     let divisor = match call.function {
         Aggregation::Count => return Some(Value::Int(*count)),
