@@ -174,7 +174,7 @@ fn recognize(pattern: &Pattern) -> String {
     let skip = match pattern.skip {
         Skip::PastLastRow => "PAST LAST ROW".into(),
         Skip::ToNextRow => "TO NEXT ROW".into(),
-        Skip::ToRow(register) => format!("TO {}", pattern.register(register).name),
+        Skip::ToRegister(register) => format!("TO {}", pattern.register(register).name),
     };
     let conditions = (automaton.variables.iter().zip(&pattern.exprs).rev())
         .map(|(variable, condition)| format!("{variable} AS {}", condition.label(columns)));

@@ -292,7 +292,7 @@ pub(crate) enum Skip {
     PastLastRow,
     ToNextRow,
     /// At the row whose number is in this register.
-    ToRow(usize),
+    ToRegister(usize),
 }
 
 /// Sizes are positive; `size` is a multiple of `step`, and at most 10,000 times `slide` or `step`.

@@ -214,7 +214,7 @@ impl<'a> Navigator<'a> {
             AfterMatch::ToLast(name) => (name, Fold::Last(0)),
         };
         let register = (self.variable(name)?, column(NUMBER, &Type::BigInt), fold);
-        Ok(Skip::ToRow(intern(&mut self.registers, register)))
+        Ok(Skip::ToRegister(intern(&mut self.registers, register)))
     }
 
     /// Moves the registers into the pattern, and numbers its columns. Returns those of the input.

@@ -55,7 +55,7 @@ impl Partition {
                 if !branches.is_empty() && (!ended || automaton.is_simple && found.is_some()) {
                     break;
                 } else if let Some(cells) = found {
-                    if let Skip::ToRow(register) = skip {
+                    if let Skip::ToRegister(register) = skip {
                         resume = resumed(&matcher.value(*register, cells)?, *start)?;
                     }
                     let mut row = self.keys.clone();

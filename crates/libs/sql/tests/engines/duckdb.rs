@@ -9,6 +9,8 @@ use crate::expressions::{Dice, dialects};
 use crate::queries::{Generated, generate};
 use crate::run::{Checked, Log, Table, report, rounded, same_rows};
 
+const SEEDS: u64 = 600;
+
 /// So many consecutive seeds share their events.
 const QUERIES_PER_LOG: u64 = 25;
 
@@ -22,7 +24,7 @@ fn generated_queries_give_the_results_of_duckdb() {
     };
     let setting = |name, default| env::var(name).map_or(default, |n| n.parse().expect("a number"));
     let first = setting("QUORATE_SQL_FIRST", 0);
-    let seeds: Vec<u64> = (first..first + setting("QUORATE_SQL_SEEDS", 600)).collect();
+    let seeds: Vec<u64> = (first..first + setting("QUORATE_SQL_SEEDS", SEEDS)).collect();
     let mut failures = Vec::new();
     let mut sizes = Vec::new();
     for seeds in seeds.chunk_by(|a, b| a / QUERIES_PER_LOG == b / QUERIES_PER_LOG) {
@@ -45,6 +47,27 @@ fn generated_queries_give_the_results_of_duckdb() {
     let empty = sizes.iter().filter(|rows| **rows == 0).count();
     println!("{} queries, {empty} empty, {} rows", sizes.len(), sizes.iter().sum::<usize>());
     assert!(empty <= 5 + sizes.len() / 6, "{empty} results are empty, which proves little");
+}
+
+#[test]
+fn the_default_seeds_have_each_construct() {
+    const CONSTRUCTS: &str = "UNNEST, LATERAL, GROUPING SETS, ROLLUP, CUBE, NOT IN (SELECT, NOT EXISTS, ALL (SELECT, \
+        ANY (SELECT, INTERSECT ALL, INTERSECT SELECT, EXCEPT ALL, EXCEPT SELECT, DENSE_RANK, NTILE, PERCENT_RANK, \
+        CUME_DIST, FIRST_VALUE, LAST_VALUE, STDDEV, VAR_, PERCENTILE(, PERCENTILE_DISC, LISTAGG, ARRAY_AGG, COLLECT, \
+        FOLLOWING, GROUPS, SIMILAR TO, CURRENT_TIMESTAMP, CURRENT_WATERMARK, b FOR SYSTEM_TIME";
+    let ours = |seed| dialects(&generate(&Dice::new(seed), false).select)[0].clone();
+    let all: String = (0..SEEDS).map(ours).collect();
+    let missing: Vec<_> = CONSTRUCTS.split(", ").filter(|it| !all.contains(it)).collect();
+    assert!(missing.is_empty(), "{missing:?}");
+}
+
+#[test]
+fn a_row_that_updates_is_retracted_with_the_time_that_it_was_given() {
+    let log = Events::generate(0).log;
+    let rows = |time| {
+        log.folded_changes(&format!("SELECT k, COUNT(*), {time} FROM a GROUP BY k")).unwrap()
+    };
+    assert_eq!(rows("NOW()"), rows("MAX(pt)"));
 }
 
 /// Returns the number of rows.

@@ -227,7 +227,9 @@ impl<'a> Search<'a> {
             Some(done) != *most && search.matches(body, &|it| it.repeat(node, done + 1, rest))
         };
         let leave = |search: &mut Self| done >= *least && rest(search);
-        if *greedy { again(self) || leave(self) } else { leave(self) || again(self) }
+        [*greedy, !*greedy]
+            .into_iter()
+            .any(|repeats| if repeats { again(self) } else { leave(self) })
     }
 }
 

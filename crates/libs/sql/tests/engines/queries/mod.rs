@@ -211,7 +211,7 @@ impl Generator<'_> {
     /// An operator that needs a particular source: for allowed lateness, or for log time.
     fn leaf(&mut self) -> Relation {
         let a = Relation::source("a", &[]);
-        let result = match self.dice.between(0, 6) {
+        let result = match self.dice.between(0, 8) {
             0 | 1 => self.window_aggregate(
                 &Relation::source("lenient", &["a"]),
                 self.window(false),
@@ -229,6 +229,23 @@ impl Generator<'_> {
             }
             3 => self.window_aggregate(&a, self.window(false), "pt", 0),
             4 => self.temporal_join(&a, "pt"),
+            5 => {
+                let from = format!(
+                    "a l {} JOIN b «FOR SYSTEM_TIME AS OF l.pt¦» AS r ON l.k = r.k«¦ AND r.pos < l.pos»",
+                    self.dice.pick(&["INNER", "LEFT"])
+                );
+                self.joined(&a, &Relation::source("b", &[]), None, &from)
+            }
+            6 => {
+                let mark = "(SELECT epoch_ms(nullif(mark, -9999999)) FROM marks WHERE mark_pos = pos AND name = 'a')";
+                let times = [
+                    "«CURRENT_TIMESTAMP¦pt»".to_owned(),
+                    format!("«CURRENT_WATERMARK(ts)¦{mark}»"),
+                ];
+                let outputs =
+                    [self.outputs(&a.columns, 0), times.map(|it| (it, Ty::Time)).into()].concat();
+                self.add("", &outputs, None, "a")
+            }
             _ => {
                 let (time, direction) =
                     (self.dice.pick(&["pt", "ts"]), self.dice.pick(&["ASC", "DESC"]));
