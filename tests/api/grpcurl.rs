@@ -158,7 +158,8 @@ async fn sql(grpcurl: &Grpcurl, cli: &Cli) {
     let method = |name| format!("quorate.sql.v1.SqlService/{name}");
     let create = "CREATE SOURCE numbers (n INT) FROM STREAM 'numbers'";
     let created = grpcurl.call(&method("Execute"), json!({"sql": create})).await;
-    assert_eq!(created, json!({"message": "created source numbers"}));
+    let note = "the stream `numbers` does not exist yet";
+    assert_eq!(created, json!({"message": "created source numbers", "notes": [note]}));
     cli.run_with(&["events", "append", "numbers"], r#"{"type":"N","data":{"n":7}}"#).await;
     let select = "SELECT n FROM numbers";
     let (code, mut parts) = grpcurl.messages(&[], &method("Execute"), json!({"sql": select})).await;

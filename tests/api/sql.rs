@@ -1,6 +1,9 @@
 //! Tests of interactive SQL: the service, the client, and scripts of `quorate sql`.
 
+mod catalog;
+mod first_look;
 mod permissions;
+mod resume;
 
 use quorate::{
     client::{Append, Client, Error, Reason, SqlResult},
@@ -11,7 +14,7 @@ use quorate::{
     testing::Cluster,
 };
 use serde_json::{Value, json};
-use tokio::time::timeout;
+use tokio::time::{Duration, timeout};
 use tonic::Code;
 
 use crate::{
@@ -194,16 +197,17 @@ async fn a_select_fails_exactly_if_removed_events_belong_to_its_result() {
 }
 
 #[tokio::test]
-async fn a_live_query_ends_if_its_node_has_no_leader() {
+async fn a_live_query_ends_if_no_node_has_a_leader() {
     let mut cluster = settled().await;
-    let client = cluster.client_at(1);
+    let builder = Client::builder().endpoints([cluster.endpoint(1)]);
+    let client = builder.patience(Duration::from_secs(1)).build().unwrap();
     client.sql(SOURCE).await.unwrap();
     let mut result = client.sql("SELECT n FROM t EMIT CHANGES").await.unwrap();
     caught_up(&mut result).await;
     cluster.kill(2).await;
     cluster.kill(3).await;
     let ended = timeout(LIMIT, result.next_row()).await.expect("in time").unwrap_err();
-    assert_eq!(ended.reason_name(), "NO_QUORUM", "{ended}");
+    assert_eq!(ended.code(), Code::Unavailable, "{ended}");
 }
 
 #[tokio::test]
@@ -276,23 +280,17 @@ async fn a_decimal_keeps_38_digits_from_the_event_to_the_command_line() {
 }
 
 #[tokio::test]
-async fn a_result_ends_with_an_error_and_repeats_no_row_if_its_node_stops() {
+async fn a_final_result_ends_with_an_error_and_repeats_no_row_if_its_node_stops() {
     let mut cluster = one("").await;
     let client = cluster.client().with_timeout(LIMIT);
     client.sql(SOURCE).await.unwrap();
-    append(&client, "t", [json!({"n": 1})]).await;
-    for reason in [Some(Reason::Draining), None] {
-        let mut result = client.sql("SELECT n FROM t EMIT CHANGES").await.unwrap();
-        next(&mut result).await.unwrap();
-        if reason.is_some() {
-            cluster.stop(1).await
-        } else {
-            cluster.kill(1).await
-        }
-        cluster.restart(1).await;
-        let error = next(&mut result).await.unwrap_err();
-        assert_eq!((error.code(), error.reason()), (Code::Unavailable, reason), "{error}");
-    }
+    fill(&client, 0..600).await;
+    let mut result = client.sql("SELECT text, text AS again FROM t").await.unwrap();
+    next(&mut result).await.unwrap();
+    cluster.kill(1).await;
+    cluster.restart(1).await;
+    let error = result.rows::<Value>().await.map(|rows| rows.len()).unwrap_err();
+    assert_eq!(error.code(), Code::Unavailable, "{error}");
 }
 
 #[tokio::test]
@@ -314,7 +312,7 @@ async fn statements_change_and_show_the_catalog_and_retries_are_safe() {
     let client = cluster.client();
     let twice = async |sql: &str| {
         let request_id = uuid::Uuid::now_v7().to_string();
-        let request = ExecuteRequest { sql: sql.into(), request_id, include_late: false };
+        let request = ExecuteRequest { sql: sql.into(), request_id, ..Default::default() };
         let first = client.sql_with(request.clone()).await.unwrap();
         assert_eq!(client.sql_with(request).await.unwrap().text(), first.text());
     };

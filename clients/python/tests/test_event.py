@@ -212,24 +212,41 @@ def test_sql_rows_have_the_types_of_their_columns(client: quorate.Client) -> Non
     nested = {"a b": [date(2026, 1, 31), None], "n": {"x": 0.1}}
     assert full == {"d": Decimal(exact), "f": 2, "t": NOON, "r": nested, "i": timedelta(1)}
     assert type(full["f"]) is float and empty["r"] is None
+    [more] = client.sql(
+        "SELECT MAP[1, CAST(0.5 AS FLOAT)] AS m, MAP['k', CAST(1 AS TINYINT)] AS s, CAST('a' AS BYTES) AS b, "
+        "TIME '12:00:00.5' AS t, TIMESTAMP '2026-01-31 12:00:00.500000001' AS fine"
+    )
+    assert more == {"m": {1: 0.5}, "s": {"k": 1}, "b": b"a", "t": NOON.time(), "fine": NOON}
     assert any(row["name"] == "typed" for row in client.sql("SHOW SOURCES"))
     with pytest.raises(quorate.InvalidSql):
         client.sql("SELECT FROM")
 
 
-def test_a_continuous_query_reports_its_changes_and_fails_instead_of_repeating_rows(
-    cluster: Cluster, proxy: Proxy
-) -> None:
-    with cluster.client(endpoints=proxy.address) as far:
-        far.sql("CREATE SOURCE live (n INT) FROM STREAM 'live'")
-        far.events.append("live", Event("T", {"n": 1}))
-        rows = far.sql("SELECT SUM(n) AS total FROM live EMIT CHANGES")
-        assert rows.next(60) == {"total": 1}
-        far.events.append("live", Event("T", {"n": 2}))
-        assert [rows.next(60).kind for _ in range(2)] == ["update_before", "update_after"]
+def test_a_continuous_query_reports_its_changes_and_survives_a_lost_connection(cluster: Cluster, proxy: Proxy) -> None:
+    with cluster.client(endpoints=proxy.address) as far, cluster.client() as near:
+        near.events.append("live", Event("T", {"n": 1}))
+        rows = far.sql("SELECT SUM(n) AS total FROM live WHERE n > 0 EMIT CHANGES")
+        while rows.next(60) != {"total": 1}:
+            pass
+        for total in (2, 3):
+            proxy.cut()
+            near.events.append("live", Event("T", {"n": 1, "later": True}))
+            changes = [(row.kind, row["total"]) for row in (rows.next(60), rows.next(60))]
+            assert changes == [("update_before", total - 1), ("update_after", total)]
+        near.events.delete("live")
         proxy.cut()
-        with pytest.raises(quorate.Unavailable, match="interrupted"):
+        with pytest.raises(quorate.QueryFailed, match="cannot continue"):
             rows.next(60)
+
+
+def test_a_script_keeps_its_temporary_views_and_reports_notes(client: quorate.Client) -> None:
+    client.events.append("noted", Event("T", {"fare": 2}))
+    script = client.sql_script()
+    assert "`noted`" in script.sql("CREATE TEMPORARY SOURCE wrong (fare INT) FROM STREAM 'notd'").notes[0]
+    script.sql("CREATE TEMPORARY VIEW doubled AS SELECT fare * 2 AS n FROM noted")
+    assert list(script.sql("SELECT n FROM doubled")) == [{"n": 4}]
+    with pytest.raises(quorate.InvalidSql):
+        client.sql("SELECT n FROM doubled")
 
 
 def test_an_event_goes_to_the_stream_of_the_append_or_is_refused(client: quorate.Client) -> None:

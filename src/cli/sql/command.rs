@@ -24,7 +24,7 @@ const SCRIPT_BYTES_MAX: u64 = 64 << 20;
 /// Flags of `sql`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate sql\n  quorate sql report.sql\n  quorate sql -e \"CREATE SOURCE clicks (page STRING) FROM STREAM 'clicks'\"\n  quorate sql -e 'SELECT page, COUNT(*) AS n FROM clicks GROUP BY page EMIT CHANGES'\n  quorate sql --to-flink report.sql > flink.sql\n\nA terminal gets a table, a pipe one JSON object per row; -o table also gives a pipe a table,\nand -o csv prints CSV.\nA script stops at its first error."
+    after_help = "Examples:\n  quorate sql\n  quorate sql report.sql\n  quorate sql -e 'SELECT * FROM clicks LIMIT 10'\n  quorate sql -e \"CREATE SOURCE clicks (page STRING) FROM STREAM 'clicks'\"\n  quorate sql -e 'SELECT page, COUNT(*) AS n FROM clicks GROUP BY page EMIT CHANGES'\n  quorate sql --to-flink report.sql > flink.sql\n\nA terminal gets a table, a pipe one JSON object per row; -o table also gives a pipe a table,\nand -o csv prints CSV.\nA script stops at its first error."
 )]
 pub struct SqlArgs {
     /// Statements, separated by semicolons; - is standard input [default: a shell on a terminal,
@@ -54,7 +54,8 @@ impl SqlArgs {
             }
             OutputFormat::Table => Style::Lines,
         };
-        let runner = Runner { context, style, show_late: self.show_late };
+        let statements = context.client.sql_script();
+        let mut runner = Runner { context, style, show_late: self.show_late, statements };
         let (name, script) = match (self.execute, self.file) {
             (Some(script), _) => (None, Ok(script)),
             (None, None) if io::stdin().is_terminal() && !self.flink.to_flink => {

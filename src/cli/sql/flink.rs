@@ -6,7 +6,7 @@ use crate::cli::{Error, program::context::Context, sql::shell::definitions};
 use quorate_proto::{
     KAFKA_ADDRESS_KEY, NODE_SERVICE, discovery::v1::ResolveRequest, sql::v1::ObjectKind,
 };
-use quorate_sql::{Catalog, Statement, split};
+use quorate_sql::{Catalog, SqlError, Statement, split};
 
 /// The property of Kafka's clients that lists the brokers.
 const SERVERS: &str = "bootstrap.servers";
@@ -45,13 +45,24 @@ impl FlinkArgs {
         }
         let pieces = split(script);
         for (number, piece) in (1..).zip(&pieces) {
-            let statement = catalog.statement(piece.text);
+            let mut statement = catalog.statement(piece.text);
+            while let Err(SqlError { missing: Some(name), .. }) = &statement
+                && let Some(source) = inferred(context, name).await
+            {
+                catalog.insert(name, &source);
+                statement = catalog.statement(piece.text);
+            }
             let translated = match statement
                 .map_err(|error| Error::Usage(format!("statement {number}, {error}")))?
             {
                 Statement::Create { name, .. } => {
                     catalog.insert(&name, piece.text);
                     continue;
+                }
+                Statement::Set(_) => {
+                    let message =
+                        "--to-flink does not translate a STATEMENT SET; pass each INSERT alone";
+                    return Err(Error::Usage(message.into()));
                 }
                 _ if number < pieces.len() => break,
                 Statement::Select(query) => query.to_flink(None, &options),
@@ -67,6 +78,12 @@ impl FlinkArgs {
                 .into(),
         ))
     }
+}
+
+/// The CREATE SOURCE that the cluster infers for a stream.
+async fn inferred(context: &Context, stream: &str) -> Option<String> {
+    let described = context.client.sql(format!("DESCRIBE `{}`", stream.replace('`', "``"))).await;
+    described.ok()?.text().map(str::to_owned)
 }
 
 /// The Kafka addresses of the nodes, with commas between them.

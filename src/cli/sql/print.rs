@@ -49,6 +49,7 @@ pub(super) struct Printer {
     live: Option<LiveRows>,
     rows: u64,
     progress: Option<Progress>,
+    notes: Vec<String>,
     /// The number of lines of the frame; the cursor is in its last.
     drawn: usize,
     /// The size of the window, if the frame is up to date.
@@ -70,16 +71,32 @@ impl Printer {
             live: None,
             rows: 0,
             progress: None,
+            notes: Vec::new(),
             drawn: 0,
             drawn_for: None,
         }
     }
 
-    pub(super) fn print(&mut self, part: Part) -> Result<(), Error> {
+    pub(super) fn print(&mut self, mut response: ExecuteResponse) -> Result<(), Error> {
         self.drawn_for = None;
         if self.style == Style::Messages {
-            return self.show.line(&json::line(&ExecuteResponse { part: Some(part) })?);
+            return self.show.line(&json::line(&response)?);
         }
+        self.notes.append(&mut response.notes);
+        response.part.map_or(Ok(()), |part| self.part(part))?;
+        // Below a table that ends, they are not scrolled away.
+        if self.is_continuous() { self.print_notes() } else { Ok(()) }
+    }
+
+    fn print_notes(&mut self) -> Result<(), Error> {
+        for note in mem::take(&mut self.notes) {
+            self.write("")?;
+            say(&format!("note: {}", printable(&note)));
+        }
+        Ok(())
+    }
+
+    fn part(&mut self, part: Part) -> Result<(), Error> {
         match part {
             Part::Message(message) => say(&printable(&message)),
             Part::Text(text) if self.show.is_json() => {
@@ -234,7 +251,7 @@ impl Printer {
         if !last_skipped.is_empty() {
             say(&format!("last skipped: {}", printable(&last_skipped)));
         }
-        Ok(())
+        self.print_notes()
     }
 
     fn counts(&self) -> String {

@@ -12,6 +12,7 @@ use crate::cli::{
     program::context::Context,
     sql::print::{Printer, Style},
 };
+use quorate_client::SqlScript;
 use quorate_proto::sql::v1::ExecuteRequest;
 use quorate_sql::{Piece, split};
 
@@ -30,11 +31,13 @@ pub(super) struct Runner<'a> {
     pub(super) context: &'a Context,
     pub(super) style: Style,
     pub(super) show_late: bool,
+    /// Keeps the temporary definitions.
+    pub(super) statements: SqlScript,
 }
 
 impl Runner<'_> {
     /// Runs a script until its end, its first error or Ctrl-C, and returns the exit code.
-    pub(super) async fn script(&self, file: Option<&str>, script: &str) -> Result<u8, Error> {
+    pub(super) async fn script(&mut self, file: Option<&str>, script: &str) -> Result<u8, Error> {
         let mut interrupts = signal(SignalKind::interrupt())
             .map_err(|error| Error::failed(format!("cannot handle Ctrl-C: {error}")))?;
         let pieces = split(script);
@@ -74,18 +77,18 @@ impl Runner<'_> {
         Ok(0)
     }
 
-    async fn statement(&self, sql: &str, printer: &mut Printer) -> Result<(), Error> {
+    async fn statement(&mut self, sql: &str, printer: &mut Printer) -> Result<(), Error> {
         let request =
             ExecuteRequest { sql: sql.into(), include_late: self.show_late, ..Default::default() };
-        let mut result = self.context.client.sql_with(request).await?;
+        let mut result = self.statements.sql_with(request).await?;
         let mut frames = interval(FRAME);
         frames.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 _ = frames.tick() => printer.draw()?,
-                part = result.next() => match part.map_err(broken)? {
-                    Some(part) => printer.print(part)?,
+                response = result.next_response() => match response.map_err(broken)? {
+                    Some(response) => printer.print(response)?,
                     None => return Ok(()),
                 },
             }

@@ -26,11 +26,12 @@ const REFRESH_LIMIT: Duration = Duration::from_secs(1);
 
 const HELP: &str = "\
 A statement ends with a semicolon and may have several lines.
+  SHOW STREAMS;  SELECT * FROM stream;   a first look; the columns are inferred
   CREATE SOURCE orders (item STRING, ts TIMESTAMP(3),
     WATERMARK FOR ts AS ts - INTERVAL '5' SECOND) FROM STREAM 'orders';
   SELECT ...;                            the result up to now
   SELECT ... EMIT CHANGES;               also follows new events
-  CREATE VIEW name AS SELECT ...;
+  CREATE [OR REPLACE] [TEMPORARY] VIEW name AS SELECT ...;
   INSERT INTO STREAM 'name' SELECT ...;  keeps running in the cluster
   SHOW SOURCES|VIEWS|QUERIES;  DESCRIBE name;  EXPLAIN SELECT ...;
   PAUSE|RESUME QUERY name;  DROP SOURCE|VIEW|QUERY name;

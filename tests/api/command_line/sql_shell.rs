@@ -106,14 +106,15 @@ async fn the_shell_completes_updates_in_place_survives_ctrl_c_and_remembers() {
     let visit = async |pages: &[&str]| {
         append(&client, "v", pages.iter().map(|page| serde_json::json!({"page": page}))).await;
     };
+    let note = "note: the stream `v` does not exist yet";
     let footer = |counts| format!("{counts}, 0 late, 0 skipped\nlive; {FOOTER}");
     visit(&["a", "b"]).await;
     terminal
-        .shows(&format!("{query}\npage  n\na     1\nb     1\n{}", footer("2 rows from 2 events")))
+        .shows(&format!("{note}\npage  n\na     1\nb     1\n{}", footer("2 rows from 2 events")))
         .await;
     visit(&["a"]).await;
     terminal
-        .shows(&format!("{query}\npage  n\na     2\nb     1\n{}", footer("2 rows from 3 events")))
+        .shows(&format!("{note}\npage  n\na     2\nb     1\n{}", footer("2 rows from 3 events")))
         .await;
     visit(&["\x1b[2J", &"漢".repeat(60)]).await;
     let screen = terminal

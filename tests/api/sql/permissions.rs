@@ -126,6 +126,7 @@ async fn sql_shows_and_uses_only_what_its_caller_may_read() {
     names_in_a_namespace_work(&ada).await;
     forbidden_names_are_denied_whether_they_exist_or_not(&ada).await;
     no_list_or_error_has_a_foreign_name(&admin, &ada).await;
+    a_first_look_needs_read_on_the_stream(&mut tenants, &admin, &ada).await;
     the_audit_log_is_an_input_only(&admin).await;
     queries_end_or_pause_at_a_revocation(&mut tenants, &admin, &ada).await;
 
@@ -197,6 +198,36 @@ async fn forbidden_names_are_denied_whether_they_exist_or_not(ada: &Client) {
     ] {
         assert_denied(ada, sql, grant).await;
     }
+}
+
+async fn a_first_look_needs_read_on_the_stream(
+    tenants: &mut Tenants,
+    admin: &Client,
+    ada: &Client,
+) {
+    append(admin, "bank/marker-s", json!({MARKER: 1})).await;
+    assert_eq!(rows(ada, "SELECT * FROM `shop/order-1`").await.expect("rows"), [json!({"n": 7})]);
+    tenants.set_read(Kind::Sql, "bank/marker-s", true).await;
+    tenants.set_read(Kind::Sql, "bank/marcer-s", true).await;
+    for sql in ["SHOW STREAMS", "SELECT * FROM `bank/marcer-s`", "DESCRIBE `bank/marcer-s`"] {
+        let (all, own) = (rows(admin, sql).await, rows(ada, sql).await);
+        assert!(format!("{all:?}").contains(MARKER), "{sql}: {all:?}");
+        assert!(!format!("{own:?}").contains(MARKER), "{sql}: {own:?}");
+    }
+    let unknown = rows(ada, "SELECT * FROM `bank/marker-s`").await.expect_err("it is unreadable");
+    assert!(unknown.message().contains("unknown source"), "{unknown}");
+    let replace = "CREATE OR REPLACE VIEW `shop/all` AS SELECT 1 AS n";
+    let refused = ada.sql(replace).await.expect_err("a foreign view reads it");
+    assert!(refused.message().contains("another user") && !refused.message().contains(MARKER));
+
+    // The stream with the name of a hidden source must not take its place in a view.
+    tenants.set_read(Kind::Stream, "bank/t", true).await;
+    assert_eq!(rows(ada, "SELECT * FROM `bank/t`").await.expect("rows"), [json!({"n": 1})]);
+    assert_denied(ada, "SELECT * FROM `shop/lent`", r#"read sql "bank/t""#).await;
+    let mut running = ada.sql("SELECT * FROM `bank/t` EMIT CHANGES").await.expect("it runs");
+    running.next_row().await.expect("a row");
+    tenants.set_read(Kind::Stream, "bank/t", false).await;
+    assert_ends_denied(running).await;
 }
 
 async fn no_list_or_error_has_a_foreign_name(admin: &Client, ada: &Client) {

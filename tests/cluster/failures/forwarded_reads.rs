@@ -28,7 +28,7 @@ const LEASE: Duration = Duration::from_secs(120);
 const READ_LIMIT: Duration = Duration::from_secs(20);
 
 /// Cuts all connections between two nodes, on both sides.
-async fn cut(cluster: &Cluster, one: u64, other: u64) {
+pub(crate) async fn cut(cluster: &Cluster, one: u64, other: u64) {
     for (id, peer_id) in [(one, other), (other, one)] {
         for direction in [Direction::ToPeer, Direction::FromPeer] {
             let direction = direction.into();

@@ -129,7 +129,8 @@ fn choices(class: &str, field: &FieldDescriptor, old: &Value, victim: &Guesses) 
         "list-prefix" => edges(&["election/", "shard/", "vault"]),
         "page-token" => edges(&["shop/~", "vault/key", "0", &victim["session"]]),
         "statement" => {
-            let sql = old.as_str().expect("it is text");
+            let first = old.as_list().map_or(Some(old), <[Value]>::first);
+            let sql = first.and_then(Value::as_str).unwrap_or_default();
             let names =
                 sql.match_indices("shop/").map(|(at, own)| (&sql[..at], &sql[at + own.len()..]));
             let both = names.flat_map(|(before, after)| {

@@ -3,6 +3,7 @@
 pub(crate) mod bank;
 pub(crate) mod events;
 pub(crate) mod guards;
+pub(crate) mod live_queries;
 pub(crate) mod locks;
 pub(crate) mod put_streams;
 pub(crate) mod queries;

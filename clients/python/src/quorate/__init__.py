@@ -66,7 +66,7 @@ from .shard import (
     ShardSet,
     shard_of,
 )
-from .sql import Result, Row
+from .sql import Result, Row, Script
 from .transaction import Barrier, Resource, Step, Transaction, WriteResult
 
 __all__ = [
@@ -132,6 +132,7 @@ __all__ = [
     "SagaEntry",
     "SagaNotFound",
     "SagaStep",
+    "Script",
     "Session",
     "Shard",
     "ShardGrant",

@@ -9,7 +9,7 @@ import asyncio
 import functools
 import math
 import random
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar
@@ -107,14 +107,14 @@ class Core:
         response: type[R],
         *,
         ends: bool = False,
-        resumes: bool = True,
+        resumes: bool | Callable[[QuorateError], bool] = True,
         has_snapshot: bool = False,
     ) -> AsyncGenerator[tuple[R, bool]]:
         """Yields each response, and whether it is the first of its connection.
 
         After an interruption `request` is sent again, so the caller keeps its position in it. A stream
         that `has_snapshot` also starts again if its reader has fallen behind the stored history. Unless
-        it `resumes`, it is retried only until its first response.
+        it `resumes`, always or after the error at hand, it is retried only until its first response.
         """
         path = method_of(request)[0]
         patience, failures, faults = self.timeout, 0, 0
@@ -139,7 +139,7 @@ class Core:
                     raise
                 if node:
                     self.nodes.failed(node, error)
-                if not resumes and not is_first:
+                if not is_first and not (resumes(error) if callable(resumes) else resumes):
                     message = f"the stream was interrupted, and cannot be resumed: {error}"
                     raise Unavailable(message, code=error.code, reason=error.reason) from None
                 if outage_began is None:

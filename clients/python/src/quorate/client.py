@@ -27,7 +27,7 @@ from .kv import Kv
 from .lock import Elections, Leadership, Lock, Session
 from .saga import Sagas
 from .shard import Shards
-from .sql import Result
+from .sql import Result, Script
 from .transaction import Coordinator, Observer, Transaction, Transactions
 
 C = TypeVar("C", bound="BaseClient[Any]")
@@ -268,8 +268,13 @@ class BaseClient(Handle[F]):
         """Runs one statement, and returns an iterator over its rows.
 
         Raises `InvalidSql`. The iterator raises `QueryFailed`, or `Unavailable` if the query's node fails.
+        A query with EMIT CHANGES then continues on any node, without a gap or a repeated row.
         """
-        return await Result(self, statement, as_uuid(request_id))._opened()
+        return await Result(self, pb.sql.ExecuteRequest(sql=statement, request_id=as_uuid(request_id)))._opened()
+
+    def sql_script(self) -> Script[F]:
+        """Begins a sequence of statements that share temporary sources and views."""
+        return Script(self)
 
     @operation
     async def call(self, request: Message) -> Any:

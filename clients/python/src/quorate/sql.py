@@ -1,35 +1,51 @@
 """SQL over event streams, as an iterator of dicts with Python's types.
 
-A statement is retried until a node has accepted it. A result is never resumed, because the state of its
-query is lost with the node: it ends with an error, and repeats no row.
+A statement is retried until a node has accepted it. A query with EMIT CHANGES then survives the loss of
+its node: another one continues it from the last token. Any other result ends with an error.
 """
 
+import base64
 import json
 import re
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
-from datetime import date, datetime, timedelta, timezone
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from typing import Any, Literal
 
+from grpc import StatusCode
+
 from . import pb
 from ._core import Core
-from ._flavor import F, Handle, Stream
+from ._flavor import F, Handle, Stream, operation
+from ._values import as_uuid
 from .errors import QuorateError
 
 Kind = Literal["insert", "update_before", "update_after", "delete"]
 _Convert = Callable[[Any], Any]
 
 _KINDS: dict[int, Kind] = {1: "insert", 2: "update_before", 3: "update_after", 4: "delete"}
-_CHANGING = re.compile(r"(\s|--[^\n]*\n|/\*(?:(?!\*/).)*\*/)*(CREATE|DROP|INSERT|PAUSE|RESUME)\b", re.I | re.S)
+_CHANGING = re.compile(
+    r"(\s|--[^\n]*\n|/\*(?:(?!\*/).)*\*/)*(BEGIN|CREATE|DROP|EXECUTE|INSERT|PAUSE|RESUME)\b", re.I | re.S
+)
 _SCALARS: dict[str, _Convert] = {
+    "BYTES": base64.b64decode,
     "DATE": date.fromisoformat,
     "DECIMAL": Decimal,
     "DOUBLE": float,
+    "FLOAT": float,
     "INTERVAL": lambda millis: timedelta(milliseconds=millis),
-    "TIMESTAMP": lambda text: datetime.fromisoformat(text).replace(tzinfo=timezone.utc),
+    "TIME": lambda text: time.fromisoformat(_microseconds(text)),
+    "TIMESTAMP": lambda text: datetime.fromisoformat(_microseconds(text)).replace(tzinfo=timezone.utc),
 }
-_TYPE = r"ARRAY<|ROW<|(BOOLEAN|INTERVAL|INT|BIGINT|DOUBLE|DECIMAL|STRING|DATE|TIMESTAMP|NULL)(?:\([\d, ]+\))?(?=, |>|$)"
+_NAMES = "BOOLEAN|INTERVAL|TINYINT|SMALLINT|INT|BIGINT|FLOAT|DOUBLE|DECIMAL|STRING|BYTES|DATE|TIMESTAMP|TIME|NULL"
+_TYPE = rf"ARRAY<|MAP<|ROW<|({_NAMES})(?:\([\d, ]+\))?(?=, |>|$)"
+
+
+def _microseconds(text: str) -> str:
+    """A time with six places, which is all that Python holds, and one of two forms that 3.10 reads."""
+    whole, _, fraction = text.partition(".")
+    return f"{whole}.{fraction:0<6.6}"
 
 
 class Row(dict[str, Any]):
@@ -48,6 +64,17 @@ def _converter(text: str) -> tuple[_Convert, str]:
     if match[0] == "ARRAY<":
         item, rest = _converter(rest)
         convert, rest = lambda items: [item(it) for it in items], rest[1:]
+    elif match[0] == "MAP<":
+        # JSON has only strings as keys; any other key is its JSON text.
+        is_text = rest.startswith(("STRING", "BYTES", "DATE", "TIME"))
+        is_nested = rest.startswith(("ARRAY<", "MAP<", "ROW<"))
+        key, rest = _converter(rest)
+        item, rest = _converter(rest[2:])
+
+        def read(name: str) -> Any:
+            return name if is_nested else key(name if is_text else json.loads(name, parse_float=str))
+
+        convert, rest = lambda entries: {read(name): item(it) for name, it in entries.items()}, rest[1:]
     elif match[0] == "ROW<":
         fields: dict[str, _Convert] = {}
         # Names are not quoted, so one ends where a type begins.
@@ -62,9 +89,9 @@ def _converter(text: str) -> tuple[_Convert, str]:
 class Result(Stream[F, Row]):
     """The rows of a statement. See `Client.sql`."""
 
-    def __init__(self, parent: Handle[F], statement: str, request_id: str) -> None:
+    def __init__(self, parent: Handle[F], request: pb.sql.ExecuteRequest) -> None:
         # The generator must not refer to this object, or dropping the object would not end the query.
-        self._state = _Query(parent._core, statement, request_id)
+        self._state = _Query(parent._core, request)
         super().__init__(parent, self._state.batches())
 
     @property
@@ -82,32 +109,69 @@ class Result(Stream[F, Row]):
         """How far the query has read, and how many events were late or skipped."""
         return self._state.progress
 
+    @property
+    def notes(self) -> list[str]:
+        """The notes so far, such as on a misspelt stream or column. They are no errors."""
+        return list(self._state.notes)
+
+
+class Script(Handle[F]):
+    """Statements that share temporary sources and views. Those are kept here, not in the cluster."""
+
+    def __init__(self, parent: Handle[F]) -> None:
+        super().__init__(parent)
+        self._temporaries = pb.sql.Temporaries()
+
+    @operation
+    async def sql(self, statement: str, *, request_id: str | None = None) -> Result[F]:
+        """As `Client.sql`."""
+        request = pb.sql.ExecuteRequest(sql=statement, request_id=as_uuid(request_id), temporaries=self._temporaries)
+        result = await Result(self, request)._opened()
+        if result._state.temporaries is not None:
+            self._temporaries = result._state.temporaries
+        return result
+
 
 class _Query:
-    def __init__(self, core: Core, statement: str, request_id: str) -> None:
+    def __init__(self, core: Core, request: pb.sql.ExecuteRequest) -> None:
         self.columns: dict[str, str] = {}
         self.text = ""
         self.progress = pb.sql.Progress()
+        self.notes: list[str] = []
+        self.temporaries: pb.sql.Temporaries | None = None
         self._core = core
-        self._request = pb.sql.ExecuteRequest(sql=statement, request_id=request_id)
+        self._request = request
 
     async def batches(self) -> AsyncGenerator[Iterable[Row]]:
         if _CHANGING.match(self._request.sql):
             # It has one response, so on the wire it is a unary call.
-            self.text = (await self._core.call(self._request, pb.sql.ExecuteResponse)).message
+            self._take(await self._core.call(self._request, pb.sql.ExecuteResponse))
             return
         # With an id, a retry is safe even for a change that the pattern has missed.
         self._request.request_id = self._request.request_id or self._core.ids.draw()
         converters: dict[str, _Convert] = {}
-        async with aclosing(self._core.stream(self._request, pb.sql.ExecuteResponse, resumes=False)) as parts:
+        parts = self._core.stream(self._request, pb.sql.ExecuteResponse, ends=True, resumes=self._survives)
+        async with aclosing(parts):
             async for part, _ in parts:
                 if part.HasField("header"):
                     self.columns = {it.name: it.type for it in part.header.columns}
                     converters = {name: _converter(kind)[0] for name, kind in self.columns.items()}
-                if part.HasField("progress"):
-                    self.progress = part.progress
-                self.text = part.message or part.text or self.text
+                    self._request.inferred[:] = part.header.inferred
+                self._take(part)
                 yield [_row(it, converters) for it in part.rows.rows]
+
+    def _take(self, part: pb.sql.ExecuteResponse) -> None:
+        if part.HasField("progress"):
+            self.progress = part.progress
+        if part.HasField("temporaries"):
+            self.temporaries = part.temporaries
+        self.text = part.message or part.text or self.text
+        self.notes += part.notes
+        self._request.resume_token = part.resume_token or self._request.resume_token
+
+    def _survives(self, error: QuorateError) -> bool:
+        # A query that has filled its node's memory would fill that of each other node in turn.
+        return bool(self._request.resume_token) and error.code != StatusCode.RESOURCE_EXHAUSTED
 
 
 def _row(change: pb.sql.Row, converters: dict[str, _Convert]) -> Row:

@@ -15,7 +15,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 145, 146, 147, 148, 149, 150, 151"
+        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 145, 146, 147, 148, 149, 150, 151"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -174,6 +174,9 @@ pub mod command {
         /// Stores the work of a query's owner.
         #[prost(message, tag = "75")]
         CommitQuery(super::CommitQuery),
+        /// Creates several persistent queries, or replaces a source or view.
+        #[prost(message, tag = "76")]
+        CreateDefinitions(super::CreateDefinitions),
         /// Reserves an id for a new member.
         #[prost(message, tag = "80")]
         AddMember(super::super::super::cluster::v1::AddMemberRequest),
@@ -558,6 +561,30 @@ impl ::prost::Name for CreateDefinition {
         "/quorate.command.v1.CreateDefinition".into()
     }
 }
+/// Creates all of its definitions, or none.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateDefinitions {
+    /// They have no request ids, and their `used_ids` are those before this command.
+    #[prost(message, repeated, tag = "1")]
+    pub members: ::prost::alloc::vec::Vec<CreateDefinition>,
+    /// The client's request id.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Whether the first member replaces the source or view with its name. The others are then the views
+    /// that read it, with their new columns, and with the ids that they had when they were checked.
+    #[prost(bool, tag = "3")]
+    pub or_replace: bool,
+}
+impl ::prost::Name for CreateDefinitions {
+    const NAME: &'static str = "CreateDefinitions";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.CreateDefinitions".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.CreateDefinitions".into()
+    }
+}
 /// The streams that a persistent query reads and writes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueryStreams {
@@ -665,6 +692,9 @@ pub struct CatalogChanged {
     /// False if everything already was as requested.
     #[prost(bool, tag = "1")]
     pub changed: bool,
+    /// Whether a definition was replaced.
+    #[prost(bool, tag = "2")]
+    pub replaced: bool,
 }
 impl ::prost::Name for CatalogChanged {
     const NAME: &'static str = "CatalogChanged";

@@ -11,6 +11,17 @@ pub struct ExecuteRequest {
     /// Also sends the events that the query drops as late.
     #[prost(bool, tag = "3")]
     pub include_late: bool,
+    /// The temporary sources and views of the caller's script. If unset, none can be created.
+    #[prost(message, optional, tag = "4")]
+    pub temporaries: ::core::option::Option<Temporaries>,
+    /// Continues an interrupted EMIT CHANGES after the response that had this token, on any node. Repeat
+    /// the other fields. A header is sent again, but no row or late event. The call fails with
+    /// FAILED_PRECONDITION or OUT_OF_RANGE if the result could have a gap or a repeated row.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub resume_token: ::prost::bytes::Bytes,
+    /// With `resume_token`: `inferred` of the first header.
+    #[prost(string, repeated, tag = "6")]
+    pub inferred: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ExecuteRequest {
     const NAME: &'static str = "ExecuteRequest";
@@ -22,9 +33,35 @@ impl ::prost::Name for ExecuteRequest {
         "/quorate.sql.v1.ExecuteRequest".into()
     }
 }
+/// Temporary sources and views. The cluster does not keep them: the caller sends them with each statement.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Temporaries {
+    /// Their CREATE statements; at most 100, with 128 KiB together.
+    #[prost(string, repeated, tag = "1")]
+    pub statements: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for Temporaries {
+    const NAME: &'static str = "Temporaries";
+    const PACKAGE: &'static str = "quorate.sql.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.sql.v1.Temporaries".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.sql.v1.Temporaries".into()
+    }
+}
 /// A part of a statement's result.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExecuteResponse {
+    /// What the author of the statement should know although it is no error, such as a misspelt stream.
+    #[prost(string, repeated, tag = "7")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For a continuous query: where to resume after this response. If empty, the previous token holds.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub resume_token: ::prost::bytes::Bytes,
+    /// After CREATE TEMPORARY or DROP TEMPORARY: what to send with later statements.
+    #[prost(message, optional, tag = "9")]
+    pub temporaries: ::core::option::Option<Temporaries>,
     /// The part.
     #[prost(oneof = "execute_response::Part", tags = "1, 2, 3, 4, 5, 6")]
     pub part: ::core::option::Option<execute_response::Part>,
@@ -49,7 +86,7 @@ pub mod execute_response {
         /// What a statement without rows has done.
         #[prost(string, tag = "5")]
         Message(::prost::alloc::string::String),
-        /// The result of EXPLAIN or SHOW CREATE.
+        /// The result of EXPLAIN or SHOW CREATE, or of DESCRIBE for a stream without a source.
         #[prost(string, tag = "6")]
         Text(::prost::alloc::string::String),
     }
@@ -76,6 +113,9 @@ pub struct Header {
     /// Whether the result can have other changes than inserts.
     #[prost(bool, tag = "3")]
     pub updating: bool,
+    /// The CREATE SOURCE of each stream that the query reads without a source.
+    #[prost(string, repeated, tag = "4")]
+    pub inferred: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for Header {
     const NAME: &'static str = "Header";
@@ -226,6 +266,9 @@ pub struct Definition {
     /// When it was created.
     #[prost(message, optional, tag = "7")]
     pub create_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// For a persistent query: the CREATE statements of the temporary sources and views that it reads.
+    #[prost(string, repeated, tag = "8")]
+    pub temporaries: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for Definition {
     const NAME: &'static str = "Definition";

@@ -230,6 +230,10 @@ pub enum Planted {
     OutdatedStatementCounts,
     /// A source is dropped although a view reads it.
     UsedDefinitionDropped,
+    /// A source is replaced although a query reads it.
+    UsedDefinitionReplaced,
+    /// A statement set skips a query whose name exists, and creates the others.
+    StatementSetInPart,
     /// A member campaigns without a pre-vote (thesis §9.6).
     NoPreVote,
     /// A leader stays although it hears no quorum (thesis §6.2).

@@ -108,6 +108,7 @@ function resultView({ columns, continuous }) {
 export function sqlView() {
   const input = sourceField({ rows: 5, 'aria-label': 'SQL statement', placeholder: 'SHOW SOURCES' }, run);
   const status = statusLine();
+  const notes = h('div', { class: 'sql-notes', role: 'status' });
   const result = h('div', { class: 'sql-result stack' });
   const stopButton = enable(button('stop', 'Stop', () => running.abort('The query was stopped, so the result is incomplete.')), false);
   let running;
@@ -131,6 +132,7 @@ export function sqlView() {
     enable(stopButton, true);
     status.say('Running…');
     fill(result);
+    fill(notes);
     try {
       for await (const part of stream('/api/sql', { sql }, own.signal)) {
         if (part.header) {
@@ -140,6 +142,7 @@ export function sqlView() {
           if (view.continuous) status.say('Live: the result follows new events.', 'good');
         }
         if (part.text ?? part.message) fill(result, h('pre', { class: 'scroll', tabindex: 0 }, part.text ?? part.message));
+        for (const note of part.notes ?? []) notes.append(h('p', { class: 'muted' }, `note: ${note}`));
         progress = part.progress ?? progress;
         for (const change of part.rows?.rows ?? []) view.rows.apply(change);
         if (view?.continuous) view.rows.dropOldest();
@@ -175,6 +178,7 @@ export function sqlView() {
         h('span', { class: 'muted grow' }, h('kbd', {}, 'Ctrl'), ' ', h('kbd', {}, 'Enter'), ' runs one statement that only reads. A time and a number make a chart; ',
           h('code', {}, 'EMIT CHANGES'), ' keeps it live.')),
       status,
+      notes,
       result),
     listing.element);
   return { element, open: () => [listing], follow };

@@ -6,7 +6,7 @@
 use std::{sync::LazyLock, time::Duration};
 
 use axum::http::StatusCode;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, stream};
 use prost::Name;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use serde_json::Value;
@@ -99,14 +99,19 @@ async fn start(client: &Client, request: ExecuteRequest) -> Result<SqlResult, Fa
     Ok(client.sql_with(request).await?)
 }
 
+fn responses(result: SqlResult) -> impl Stream<Item = Result<ExecuteResponse, Error>> + Unpin {
+    Box::pin(stream::try_unfold(result, |mut result| async move {
+        Ok(result.next_response().await?.map(|response| (response, result)))
+    }))
+}
+
 /// The whole result of a statement that reads, as JSON: its parts, an error if it fails, and
 /// `{"end": true}`. It reads no faster than the browser does.
 pub(crate) async fn follow(
     client: &Client,
     body: Value,
 ) -> Result<impl Stream<Item = String> + Send + use<>, Failure> {
-    let parts = start(client, parse(body)?).await?.map(|part| {
-        let response = part.map(|part| ExecuteResponse { part: Some(part) });
+    let parts = responses(start(client, parse(body)?).await?).map(|response| {
         match response.map_err(Failure::from).and_then(|response| print(&response)) {
             Ok(json) => String::from_utf8(json).expect("JSON is UTF-8"),
             Err(failure) => failure.to_json(),
@@ -119,7 +124,7 @@ async fn query(client: &Client, request: ExecuteRequest) -> Result<Vec<u8>, Fail
     let result = start(client, request).await?;
     let continuous = result.header().is_some_and(|header| header.continuous);
     let limit = if continuous { CONTINUOUS_LIMIT } else { FINITE_LIMIT };
-    collect(result.map_ok(|part| ExecuteResponse { part: Some(part) }), limit).await
+    collect(responses(result), limit).await
 }
 
 /// The beginning of a stream, as `{"messages": [...], "truncated": false}`.

@@ -87,7 +87,7 @@ pub use requests::{Append, Condition, Delete, EventsOf, Filter, Put, Range, Txn,
 pub use session::Sessions;
 pub use session::guard::{SessionGuard, SessionRequest};
 pub use shard::{ShardUpdate, ShardWatch, Shards};
-pub use sql::{SqlResult, SqlRow};
+pub use sql::{SqlResult, SqlRow, SqlScript};
 pub use tls::Tls;
 pub use transaction::{Transactions, Write};
 

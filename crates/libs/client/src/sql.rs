@@ -1,7 +1,7 @@
 //! SQL: statements, their results, and the catalog.
 //!
-//! A statement is retried until a node has accepted it. A result is never resumed, because the
-//! state of its query is lost with the node: it ends with an error, and repeats no row.
+//! A statement is retried until a node has accepted it. A query with EMIT CHANGES then survives the
+//! loss of its node: another one continues it from the last token. Any other result ends with an error.
 
 use std::{
     collections::VecDeque,
@@ -9,21 +9,27 @@ use std::{
     future::poll_fn,
     mem,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::Stream;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use crate::{
     Client, Error,
-    call::{ANSWER_BYTES_MAX, Attempts, Limit, router::Effect, stack::Node},
+    call::{
+        ANSWER_BYTES_MAX, Attempts, Limit,
+        resume::{Disposition, Resume, Resuming},
+        router::Effect,
+        stack::Node,
+    },
 };
 use quorate_proto::sql::v1::{
     ChangeKind, ExecuteRequest, ExecuteResponse, Header, ListDefinitionsRequest,
     ListDefinitionsResponse, ListQueriesRequest, ListQueriesResponse, Progress, Row, Rows,
-    execute_response::Part, sql_service_client::SqlServiceClient,
+    Temporaries, execute_response::Part, sql_service_client::SqlServiceClient,
 };
 
 /// Every statement that changes something has one of these words.
@@ -56,6 +62,11 @@ impl Client {
             Err(error) if self.ids.may_draw_again(&error) => self.open_sql(identified()).await,
             settled => settled,
         }
+    }
+
+    /// Begins a sequence of statements that share temporary sources and views.
+    pub fn sql_script(&self) -> SqlScript {
+        SqlScript { client: self.clone(), temporaries: Temporaries::default() }
     }
 
     /// Lists one page of the sources, views and persistent queries, with their columns.
@@ -101,7 +112,11 @@ impl Client {
                     continue;
                 }
             };
-            let opening = SqlResult::open(Node::Right(node.clone()), request.clone());
+            let opening = Execution(request.clone()).start(
+                self,
+                Node::Right(node.clone()),
+                node.address().into(),
+            );
             match timeout_at(deadline, opening).await {
                 Ok(Ok(result)) => return Ok(result),
                 Ok(Err(status)) => {
@@ -113,17 +128,115 @@ impl Client {
     }
 }
 
+/// Statements that share temporary sources and views. Those are kept here, not in the cluster.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), quorate_client::Error> {
+/// # let cluster = quorate::testing::Cluster::start(1).await;
+/// # let client = cluster.client();
+/// let mut script = client.sql_script();
+/// script.sql("CREATE TEMPORARY VIEW answers AS SELECT 42 AS n").await?;
+/// assert!(script.sql("SELECT n FROM answers").await?.next_row().await?.is_some());
+/// assert!(client.sql("SELECT n FROM answers").await.is_err());
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "it runs nothing by itself"]
+pub struct SqlScript {
+    client: Client,
+    temporaries: Temporaries,
+}
+
+impl SqlScript {
+    /// As [`Client::sql`].
+    ///
+    /// # Errors
+    /// As [`Client::sql`].
+    pub async fn sql(&mut self, statement: impl Into<String>) -> Result<SqlResult, Error> {
+        self.sql_with(ExecuteRequest { sql: statement.into(), ..Default::default() }).await
+    }
+
+    /// As [`Client::sql_with`]; sets the request's `temporaries`.
+    ///
+    /// # Errors
+    /// As [`Client::sql`].
+    pub async fn sql_with(&mut self, request: ExecuteRequest) -> Result<SqlResult, Error> {
+        let temporaries = Some(self.temporaries.clone());
+        let result = self.client.sql_with(ExecuteRequest { temporaries, ..request }).await?;
+        if let Some(changed) = &result.first.temporaries {
+            self.temporaries.clone_from(changed);
+        }
+        Ok(result)
+    }
+}
+
+/// The request of a statement, with the last token of its result.
+#[derive(Clone)]
+struct Execution(ExecuteRequest);
+
+impl Execution {
+    async fn start(
+        mut self,
+        client: &Client,
+        node: Node,
+        at: Arc<str>,
+    ) -> Result<SqlResult, Status> {
+        let mut responses = self.clone().open(node).await?;
+        let first = responses.message().await?.filter(|response| response.part.is_some());
+        let first = first.ok_or_else(|| Status::internal("malformed response: it is empty"))?;
+        let responses = if let Some(Part::Header(header)) = &first.part {
+            self.0.inferred.clone_from(&header.inferred);
+            self.0.resume_token.clone_from(&first.resume_token);
+            Some(Box::new(Resuming::opened(client.clone(), self, at, responses)))
+        } else {
+            None
+        };
+        let (notes, rows) = (first.notes.clone(), VecDeque::new());
+        Ok(SqlResult { first, first_is_read: false, responses, rows, progress: None, notes })
+    }
+}
+
+impl Resume for Execution {
+    type Response = ExecuteResponse;
+
+    const ENDS: bool = true;
+
+    async fn open(self, node: Node) -> Result<Streaming<ExecuteResponse>, Status> {
+        let mut stub = SqlServiceClient::new(node).max_decoding_message_size(ANSWER_BYTES_MAX);
+        Ok(stub.execute(self.0).await?.into_inner())
+    }
+
+    fn survives(&self, error: &Error) -> bool {
+        // A query that has filled its node's memory would fill that of each other node in turn.
+        !self.0.resume_token.is_empty() && error.code() != Code::ResourceExhausted
+    }
+
+    fn advance(&mut self, response: &mut ExecuteResponse) -> Disposition {
+        if !response.resume_token.is_empty() {
+            self.0.resume_token.clone_from(&response.resume_token);
+        }
+        match response.part {
+            // A part of a later version, or the header of a resumed query.
+            None | Some(Part::Header(_)) => Disposition::Skip,
+            Some(_) => Disposition::Deliver,
+        }
+    }
+}
+
 /// The result of a statement. Dropping it ends its query.
 ///
 /// As a [`Stream`] it has all parts, including late events and progress; [`SqlResult::next_row`]
 /// returns only the rows. The query runs no faster than they are read.
 pub struct SqlResult {
-    first: Part,
+    first: ExecuteResponse,
     first_is_read: bool,
     /// `None` after the end.
-    responses: Option<Box<Streaming<ExecuteResponse>>>,
+    responses: Option<Box<Resuming<Execution>>>,
     rows: VecDeque<Row>,
     progress: Option<Progress>,
+    notes: Vec<String>,
 }
 
 /// A change of a result.
@@ -149,25 +262,20 @@ impl SqlRow {
 }
 
 impl SqlResult {
-    async fn open(node: Node, request: ExecuteRequest) -> Result<Self, Status> {
-        let mut stub = SqlServiceClient::new(node).max_decoding_message_size(ANSWER_BYTES_MAX);
-        let mut responses = stub.execute(request).await?.into_inner();
-        let first = responses.message().await?.and_then(|response| response.part);
-        let first = first.ok_or_else(|| Status::internal("malformed response: it is empty"))?;
-        let responses = matches!(first, Part::Header(_)).then(|| Box::new(responses));
-        Ok(Self { first, first_is_read: false, responses, rows: VecDeque::new(), progress: None })
-    }
-
     /// The columns and the kind of the result; `None` for a statement without rows.
     #[must_use]
     pub const fn header(&self) -> Option<&Header> {
-        if let Part::Header(header) = &self.first { Some(header) } else { None }
+        if let Some(Part::Header(header)) = &self.first.part { Some(header) } else { None }
     }
 
     /// What a change has done, or the result of EXPLAIN or SHOW CREATE; `None` if there are rows.
     #[must_use]
     pub fn text(&self) -> Option<&str> {
-        if let Part::Message(text) | Part::Text(text) = &self.first { Some(text) } else { None }
+        if let Some(Part::Message(text) | Part::Text(text)) = &self.first.part {
+            Some(text)
+        } else {
+            None
+        }
     }
 
     /// The last progress that was read, with the numbers of late and skipped events. It is final
@@ -177,13 +285,53 @@ impl SqlResult {
         self.progress.as_ref()
     }
 
+    /// The notes that were read so far, such as on a misspelt stream or column. They are no errors.
+    #[must_use]
+    pub fn notes(&self) -> &[String] {
+        &self.notes
+    }
+
+    /// The next part with its notes. Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`SqlResult::next`].
+    pub async fn next_response(&mut self) -> Result<Option<ExecuteResponse>, Error> {
+        poll_fn(|context| self.poll_response(context)).await
+    }
+
+    fn poll_response(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Option<ExecuteResponse>, Error>> {
+        if !mem::replace(&mut self.first_is_read, true) {
+            return Poll::Ready(Ok(Some(self.first.clone())));
+        }
+        if !self.rows.is_empty() {
+            let part = Some(Part::Rows(Rows { rows: mem::take(&mut self.rows).into() }));
+            return Poll::Ready(Ok(Some(ExecuteResponse { part, ..Default::default() })));
+        }
+        let Some(responses) = &mut self.responses else { return Poll::Ready(Ok(None)) };
+        let next = ready!(Pin::new(responses).poll_next(context)).transpose();
+        match &next {
+            Ok(Some(response)) => {
+                self.notes.extend_from_slice(&response.notes);
+                if let Some(Part::Progress(progress)) = &response.part {
+                    self.progress = Some(progress.clone());
+                }
+            }
+            Ok(None) | Err(_) => self.responses = None,
+        }
+        Poll::Ready(next.map_err(Error::of_query))
+    }
+
     /// The next part; `None` at the end, and after an error. Cancel-safe.
     ///
     /// # Errors
     /// FAILED_PRECONDITION if the query fails on an event or exceeds its limit; RESOURCE_EXHAUSTED
     /// if the node's memory for queries is full; OUT_OF_RANGE if events were removed before it read
-    /// them; UNAVAILABLE if its node stopped or cannot serve. A new query starts with the first row
-    /// again.
+    /// them; UNAVAILABLE if its node stopped or cannot serve. EMIT CHANGES then continues on any node
+    /// within the client's patience, and fails only if that could omit or repeat a row. A new query
+    /// starts with the first row again.
     pub async fn next(&mut self) -> Result<Option<Part>, Error> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await.transpose()
     }
@@ -228,32 +376,8 @@ impl Stream for SqlResult {
     type Item = Result<Part, Error>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let this = self.get_mut();
-        if !mem::replace(&mut this.first_is_read, true) {
-            return Poll::Ready(Some(Ok(this.first.clone())));
-        }
-        if !this.rows.is_empty() {
-            let rows = mem::take(&mut this.rows).into();
-            return Poll::Ready(Some(Ok(Part::Rows(Rows { rows }))));
-        }
-        while let Some(responses) = &mut this.responses {
-            match ready!(Pin::new(responses).poll_next(context)) {
-                Some(Ok(ExecuteResponse { part: Some(part) })) => {
-                    if let Part::Progress(progress) = &part {
-                        this.progress = Some(progress.clone());
-                    }
-                    return Poll::Ready(Some(Ok(part)));
-                }
-                // A part of a later version.
-                Some(Ok(_)) => {}
-                Some(Err(status)) => {
-                    this.responses = None;
-                    return Poll::Ready(Some(Err(Error::from(status).of_query())));
-                }
-                None => this.responses = None,
-            }
-        }
-        Poll::Ready(None)
+        let next = ready!(self.get_mut().poll_response(context));
+        Poll::Ready(next.map(|response| response?.part).transpose())
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn fail<T>(span: Span, message: impl Into<String>) -> Result<T> {
 }
 
 /// The end of a message that proposes the candidate nearest to `name`; empty if none is near.
-pub(crate) fn suggest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
+pub fn suggest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
     // The distance takes quadratic time.
     const MAX_BYTES: usize = 64;
     let name = name.to_lowercase();

@@ -49,6 +49,14 @@ impl Query {
         self.is_continuous() && self.plan.updating
     }
 
+    /// Whether its rows for an event depend on no other event, so that it can start at any position.
+    pub fn is_stateless(&self) -> bool {
+        use Step::{Filter, Project, Scan, Union};
+        let mut steps = self.plan.operators().map(|plan| &plan.step);
+        self.is_continuous()
+            && steps.all(|it| matches!(it, Scan { .. } | Filter(_) | Project(_) | Union))
+    }
+
     /// What the author of the statement should know, although it is no error.
     pub fn notes(&self) -> &[String] {
         &self.notes

@@ -1,6 +1,7 @@
 //! Checks statements against the replicated catalog, and turns those that change it into commands.
 //!
 //! Whether a name is free or in use is left to the state machine, which also recognizes retries.
+//! Temporary and inferred definitions are *local*: only one statement sees them, and they hide stored ones.
 
 use crate::{
     convert::{columns, invalid_sql},
@@ -8,20 +9,21 @@ use crate::{
 };
 use quorate_proto::{
     command::v1::{
-        CreateDefinition, DropDefinition, PauseQuery, QueryStreams, Reason, Refusal, ResumeQuery,
-        command::Op,
+        CatalogChanged, CreateDefinition, CreateDefinitions, DropDefinition, PauseQuery,
+        QueryStreams, Reason, Refusal, ResumeQuery, command::Op,
     },
     refusal,
     sql::v1::{Definition, ListDefinitionsRequest, ObjectKind},
 };
-use quorate_sql::{Catalog, Column, Object, Pace, Query, Statement};
-use quorate_state_machine::{SQL_BYTES_MAX, View, kind_name, validate};
+use quorate_sql::{Catalog, Column, Object, Pace, Query, SqlError, Statement, defined_by};
+use quorate_state_machine::{MEMBERS_MAX, SQL_BYTES_MAX, View, kind_name, validate};
 use quorate_store::StoreError;
 
 /// The sources, views and persistent queries of one state.
 #[derive(Debug, Default)]
 pub struct Definitions {
     all: Vec<Definition>,
+    local: Vec<Definition>,
     catalog: Catalog,
 }
 
@@ -55,13 +57,68 @@ impl Definitions {
         self
     }
 
-    /// All definitions, ordered by name.
+    /// Sets the present time for queries that end, in milliseconds since 1970.
+    pub const fn set_now(&mut self, millis: i64) {
+        self.catalog.set_now(millis);
+    }
+
+    /// Adds a local definition, and returns its name.
+    ///
+    /// # Errors
+    /// If it is no CREATE SOURCE or CREATE VIEW.
+    pub fn add_local(&mut self, sql: &str) -> Result<String, SqlError> {
+        let (object, name) = defined_by(sql)?;
+        self.catalog.insert(&name, sql);
+        self.local.retain(|it| it.name != name);
+        let (kind, sql) = (kind(object).into(), sql.to_owned());
+        self.local.push(Definition { name: name.clone(), kind, sql, ..Definition::default() });
+        Ok(name)
+    }
+
+    /// The local definitions, with only their names, kinds and statements.
+    #[must_use]
+    pub fn locals(&self) -> &[Definition] {
+        &self.local
+    }
+
+    /// The local definition with this name.
+    #[must_use]
+    pub fn local(&self, name: &str) -> Option<&Definition> {
+        self.local.iter().find(|definition| definition.name == name)
+    }
+
+    /// Checks that no local definition changes the meaning of a stored view among `uses`.
+    ///
+    /// # Errors
+    /// With the hidden name as the missing one.
+    pub fn check_hiding(&self, uses: &[String]) -> Result<(), SqlError> {
+        let stored = uses.iter().filter(|name| self.local(name).is_none());
+        for view in stored.filter_map(|name| self.get(name)) {
+            if let Some(name) = view.uses.iter().find(|name| self.local(name).is_some()) {
+                let message = format!(
+                    "`{}` reads the stored `{name}`, which a temporary definition hides; drop that",
+                    view.name
+                );
+                return Err(SqlError { missing: Some(name.as_str().into()), ..at_start(message) });
+            }
+        }
+        Ok(())
+    }
+
+    /// Plans a persistent query with the temporary definitions that it was created with.
+    pub(crate) fn into_query(mut self, name: &str) -> Result<Query, SqlError> {
+        let Definition { sql, temporaries, .. } = self.get(name).cloned().unwrap_or_default();
+        temporaries.iter().try_for_each(|sql| self.add_local(sql).map(drop))?;
+        self.catalog.query(&sql)
+    }
+
+    /// All stored definitions, ordered by name.
     #[must_use]
     pub fn all(&self) -> &[Definition] {
         &self.all
     }
 
-    /// The definition with this name.
+    /// The stored definition with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Definition> {
         self.all.iter().find(|definition| definition.name == name)
@@ -98,7 +155,7 @@ impl Definitions {
     /// The command for the `statement` that `sql` contains; `None` if it changes nothing.
     ///
     /// # Errors
-    /// If an option, a name or the request id is wrong.
+    /// If an option, a name or the request id is wrong, or a replacement would break a view.
     pub fn change(
         &self,
         sql: &str,
@@ -107,28 +164,47 @@ impl Definitions {
     ) -> Result<Option<Op>, Refusal> {
         let request_id = request_id.to_owned();
         let op = match statement {
-            Statement::Create { object, name, if_not_exists, columns, uses, .. } => {
-                let create = self.create(sql, *object, name, columns, uses);
-                let if_not_exists = *if_not_exists;
-                Op::CreateDefinition(CreateDefinition { if_not_exists, request_id, ..create })
+            Statement::Create { temporary: true, .. } | Statement::Drop { temporary: true, .. } => {
+                return Ok(None);
             }
-            Statement::Insert { name, if_not_exists, stream, options, query, uses } => {
-                let mut streams = streams(query, stream);
-                let options =
-                    options::parse(sql, options, Some(&mut streams.late)).map_err(invalid_sql)?;
-                if streams.late == streams.output && !stream.is_empty() {
-                    let message = "'late-stream' is the stream of the results; expected another";
-                    return Err(invalid_sql(options::error_at(sql, "late-stream", message.into())));
+            Statement::Create {
+                object, name, if_not_exists, or_replace, columns, uses, ..
+            } => {
+                if let Some(used) = uses.iter().find(|name| self.local(name).is_some()) {
+                    return Err(invalid_sql(at_start(format!(
+                        "a stored view cannot read the temporary `{used}`; use CREATE TEMPORARY VIEW, \
+                         or store both"
+                    ))));
                 }
-                Op::CreateDefinition(CreateDefinition {
-                    if_not_exists: *if_not_exists,
-                    request_id,
-                    streams: Some(streams),
-                    options: Some(options),
-                    ..self.create(sql, Object::Query, name, query.columns(), uses)
-                })
+                let create = self.create(sql, *object, name, columns, uses);
+                if *or_replace {
+                    let members = self.replacing(sql, name, create)?;
+                    Op::CreateDefinitions(CreateDefinitions {
+                        members,
+                        request_id,
+                        or_replace: true,
+                    })
+                } else {
+                    let if_not_exists = *if_not_exists;
+                    Op::CreateDefinition(CreateDefinition { if_not_exists, request_id, ..create })
+                }
             }
-            Statement::Drop { object, name, if_exists } => Op::DropDefinition(DropDefinition {
+            Statement::Insert { name, .. } => {
+                let create = self.insert(sql, sql, name, statement)?;
+                Op::CreateDefinition(CreateDefinition { request_id, ..create })
+            }
+            Statement::Set(inserts) => {
+                let member = |(name, text): &(String, String)| {
+                    self.insert(sql, text, name, &self.statement(text)?)
+                };
+                let members = inserts.iter().map(member).collect::<Result<_, _>>()?;
+                Op::CreateDefinitions(CreateDefinitions { members, request_id, or_replace: false })
+            }
+            Statement::Drop { name, .. } if self.local(name).is_some() => {
+                let message = format!("`{name}` is temporary; use DROP TEMPORARY first");
+                return Err(invalid_sql(at_start(message)));
+            }
+            Statement::Drop { object, name, if_exists, .. } => Op::DropDefinition(DropDefinition {
                 name: name.clone(),
                 kind: kind(*object).into(),
                 if_exists: *if_exists,
@@ -148,6 +224,78 @@ impl Definitions {
         Ok(Some(op))
     }
 
+    /// The query of an INSERT. `sql` is its text, which is all or a part of `whole`.
+    fn insert(
+        &self,
+        whole: &str,
+        sql: &str,
+        name: &str,
+        statement: &Statement,
+    ) -> Result<CreateDefinition, Refusal> {
+        let Statement::Insert { if_not_exists, stream, options, query, uses, .. } = statement
+        else {
+            return Err(invalid_sql(at_start("expected INSERT".into())));
+        };
+        self.check_hiding(uses).map_err(invalid_sql)?;
+        let mut streams = streams(query, stream);
+        let options =
+            options::parse(whole, options, Some(&mut streams.late)).map_err(invalid_sql)?;
+        if streams.late == streams.output && !stream.is_empty() {
+            let message = "'late-stream' is the stream of the results; expected another";
+            return Err(invalid_sql(options::error_at(whole, "late-stream", message.into())));
+        }
+        Ok(CreateDefinition {
+            if_not_exists: *if_not_exists,
+            streams: Some(streams),
+            options: Some(options),
+            ..self.create(sql, Object::Query, name, query.columns(), uses)
+        })
+    }
+
+    /// A new definition, and the views that read the old one, planned again.
+    fn replacing(
+        &self,
+        sql: &str,
+        name: &str,
+        new: CreateDefinition,
+    ) -> Result<Vec<CreateDefinition>, Refusal> {
+        let mut stored =
+            Self { all: self.all.clone(), local: Vec::new(), catalog: self.catalog.clone() };
+        for hidden in self.local.iter().filter_map(|local| self.get(&local.name)) {
+            stored.catalog.insert(&hidden.name, &hidden.sql);
+        }
+        stored.catalog.insert(name, sql);
+        let mut members = vec![new];
+        let reads = |it: &&Definition| it.uses.iter().any(|used| used == name);
+        for view in self.all.iter().filter(|it| it.kind() == ObjectKind::View).filter(reads) {
+            let refuse = |why: String| {
+                let message = format!("view \"{}\" reads \"{name}\", {why}", view.name);
+                refusal(Reason::DefinitionInUse, message)
+                    .with("name", name)
+                    .with("used_by", &view.name)
+            };
+            if members.len() == MEMBERS_MAX {
+                return Err(refuse(format!(
+                    "and at most {} views may: drop some",
+                    MEMBERS_MAX - 1
+                )));
+            }
+            let planned = stored.catalog.statement(&view.sql).map_err(|error| {
+                refuse(format!(
+                    "and would break ({}): replace or drop that view first",
+                    error.message
+                ))
+            })?;
+            if let Statement::Create { columns, uses, .. } = planned {
+                let mut member =
+                    stored.create(&view.sql, Object::View, &view.name, &columns, &uses);
+                member.definition.get_or_insert_default().id = view.id;
+                members.push(member);
+            }
+        }
+        Ok(members)
+    }
+
     fn create(
         &self,
         sql: &str,
@@ -156,20 +304,30 @@ impl Definitions {
         result: &[Column],
         uses: &[String],
     ) -> CreateDefinition {
+        let stored = uses.iter().filter(|name| self.local(name).is_none());
         let definition = Definition {
             name: name.to_owned(),
             kind: kind(object).into(),
             sql: sql.trim().to_owned(),
             columns: columns(result),
-            uses: uses.to_vec(),
+            uses: stored.clone().cloned().collect(),
+            temporaries: uses.iter().filter_map(|it| Some(self.local(it)?.sql.clone())).collect(),
             ..Definition::default()
         };
-        let used_ids = uses.iter().map(|name| self.get(name).map_or(0, |used| used.id)).collect();
+        let used_ids = stored.map(|name| self.get(name).map_or(0, |used| used.id)).collect();
         CreateDefinition { definition: Some(definition), used_ids, ..CreateDefinition::default() }
     }
 }
 
-const fn kind(object: Object) -> ObjectKind {
+/// An error that concerns the whole statement.
+#[must_use]
+pub const fn at_start(message: String) -> SqlError {
+    SqlError { line: 1, column: 1, message, missing: None }
+}
+
+/// The kind of an object in the protocol.
+#[must_use]
+pub const fn kind(object: Object) -> ObjectKind {
     match object {
         Object::Source => ObjectKind::Source,
         Object::View => ObjectKind::View,
@@ -188,12 +346,28 @@ fn streams(query: &Query, output: &str) -> QueryStreams {
     streams
 }
 
-/// What a command of [`Definitions::change`] has done, for people. `changed` is from its outcome.
+/// What a command of [`Definitions::change`] has done, for people.
 #[must_use]
-pub fn message(op: &Op, changed: bool) -> String {
+pub fn message(op: &Op, CatalogChanged { changed, replaced }: CatalogChanged) -> String {
     let (kind, name, done, needless) = match op {
         Op::CreateDefinition(CreateDefinition { definition: Some(new), .. }) => {
             (new.kind(), &new.name, "created", "exists already")
+        }
+        Op::CreateDefinitions(CreateDefinitions { members, or_replace, .. }) => {
+            let all = members.iter().filter_map(|member| member.definition.as_ref());
+            let Some(new) = all.clone().next().filter(|_| *or_replace || members.len() == 1) else {
+                let names = Vec::from_iter(all.map(|it| it.name.as_str())).join(", ");
+                let some = members.iter().any(|it| it.if_not_exists);
+                return match changed {
+                    true => format!(
+                        "created {}queries {names}",
+                        if some { "the missing ones of the " } else { "" }
+                    ),
+                    false => format!("queries {names} exist already"),
+                };
+            };
+            let needless = if *or_replace { "is unchanged" } else { "exists already" };
+            (new.kind(), &new.name, if replaced { "replaced" } else { "created" }, needless)
         }
         Op::DropDefinition(drop) => (drop.kind(), &drop.name, "dropped", "does not exist"),
         Op::PauseQuery(pause) => (ObjectKind::Query, &pause.name, "paused", "is paused already"),

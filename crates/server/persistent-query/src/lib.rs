@@ -15,7 +15,7 @@ mod run;
 mod tests;
 
 pub use convert::{columns, event, headers, invalid_sql, progress};
-pub use definitions::{Definitions, message};
+pub use definitions::{Definitions, at_start, kind, message};
 pub use outbox::EntrySize;
 pub use owner::{Owner, Step};
 pub use run::Batch;

@@ -202,9 +202,7 @@ impl Owner {
     }
 
     fn plan(&mut self, view: &View, row: &QueryRow) -> Result<(), StoreError> {
-        let definitions = Definitions::read(view)?.paced(self.pace.clone());
-        let sql = definitions.get(&self.of.name).map_or("", |definition| &definition.sql);
-        match definitions.catalog().query(sql) {
+        match Definitions::read(view)?.paced(self.pace.clone()).into_query(&self.of.name) {
             Ok(query) => self.run = Some(Run::new(self.of.clone(), query, row, self.pace.clone())),
             Err(error) => {
                 let reason = format!("this version of Quorate cannot run the statement: {error}");

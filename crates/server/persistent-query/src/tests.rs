@@ -43,7 +43,7 @@ impl Node {
     fn sql(&mut self, sql: &str) -> Result<(), Refusal> {
         let definitions = Definitions::read(&self.h.view()).unwrap();
         let op = definitions.change(sql, &definitions.statement(sql)?, "")?.unwrap();
-        assert_eq!(self.h.outcome(op), CatalogChanged { changed: true }.into());
+        assert_eq!(self.h.outcome(op), CatalogChanged { changed: true, replaced: false }.into());
         self.restart();
         Ok(())
     }

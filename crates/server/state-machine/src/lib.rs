@@ -76,7 +76,7 @@ pub use snapshot::restore::restore;
 pub use snapshot::scrub::skip_newer_rows;
 pub use snapshot::{SnapshotError, SnapshotLoader, SnapshotWriter};
 pub use sql::{
-    Assignment, OFFER_TTL, QueryRow, REASON_BYTES_MAX, SQL_BYTES_MAX, Share, definition_not_found,
-    kind_name,
+    Assignment, MEMBERS_MAX, OFFER_TTL, QueryRow, REASON_BYTES_MAX, SQL_BYTES_MAX, Share,
+    definition_not_found, kind_name,
 };
 pub use transaction::TransactionCounts;

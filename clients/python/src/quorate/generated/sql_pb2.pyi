@@ -118,22 +118,62 @@ class ExecuteRequest(google.protobuf.message.Message):
     SQL_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
     INCLUDE_LATE_FIELD_NUMBER: builtins.int
+    TEMPORARIES_FIELD_NUMBER: builtins.int
+    RESUME_TOKEN_FIELD_NUMBER: builtins.int
+    INFERRED_FIELD_NUMBER: builtins.int
     sql: builtins.str
     """One statement; at most 64 KiB."""
     request_id: builtins.str
     """Makes retries of a statement that changes something safe; as in event.v1.AppendRequest."""
     include_late: builtins.bool
     """Also sends the events that the query drops as late."""
+    resume_token: builtins.bytes
+    """Continues an interrupted EMIT CHANGES after the response that had this token, on any node. Repeat
+    the other fields. A header is sent again, but no row or late event. The call fails with
+    FAILED_PRECONDITION or OUT_OF_RANGE if the result could have a gap or a repeated row.
+    """
+    @property
+    def temporaries(self) -> global___Temporaries:
+        """The temporary sources and views of the caller's script. If unset, none can be created."""
+
+    @property
+    def inferred(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """With `resume_token`: `inferred` of the first header."""
+
     def __init__(
         self,
         *,
         sql: builtins.str = ...,
         request_id: builtins.str = ...,
         include_late: builtins.bool = ...,
+        temporaries: global___Temporaries | None = ...,
+        resume_token: builtins.bytes = ...,
+        inferred: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["include_late", b"include_late", "request_id", b"request_id", "sql", b"sql"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["temporaries", b"temporaries"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["include_late", b"include_late", "inferred", b"inferred", "request_id", b"request_id", "resume_token", b"resume_token", "sql", b"sql", "temporaries", b"temporaries"]) -> None: ...
 
 global___ExecuteRequest = ExecuteRequest
+
+@typing.final
+class Temporaries(google.protobuf.message.Message):
+    """Temporary sources and views. The cluster does not keep them: the caller sends them with each statement."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STATEMENTS_FIELD_NUMBER: builtins.int
+    @property
+    def statements(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Their CREATE statements; at most 100, with 128 KiB together."""
+
+    def __init__(
+        self,
+        *,
+        statements: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["statements", b"statements"]) -> None: ...
+
+global___Temporaries = Temporaries
 
 @typing.final
 class ExecuteResponse(google.protobuf.message.Message):
@@ -147,10 +187,15 @@ class ExecuteResponse(google.protobuf.message.Message):
     PROGRESS_FIELD_NUMBER: builtins.int
     MESSAGE_FIELD_NUMBER: builtins.int
     TEXT_FIELD_NUMBER: builtins.int
+    NOTES_FIELD_NUMBER: builtins.int
+    RESUME_TOKEN_FIELD_NUMBER: builtins.int
+    TEMPORARIES_FIELD_NUMBER: builtins.int
     message: builtins.str
     """What a statement without rows has done."""
     text: builtins.str
-    """The result of EXPLAIN or SHOW CREATE."""
+    """The result of EXPLAIN or SHOW CREATE, or of DESCRIBE for a stream without a source."""
+    resume_token: builtins.bytes
+    """For a continuous query: where to resume after this response. If empty, the previous token holds."""
     @property
     def header(self) -> global___Header:
         """Describes the rows that follow."""
@@ -167,6 +212,14 @@ class ExecuteResponse(google.protobuf.message.Message):
     def progress(self) -> global___Progress:
         """How far the query has read."""
 
+    @property
+    def notes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """What the author of the statement should know although it is no error, such as a misspelt stream."""
+
+    @property
+    def temporaries(self) -> global___Temporaries:
+        """After CREATE TEMPORARY or DROP TEMPORARY: what to send with later statements."""
+
     def __init__(
         self,
         *,
@@ -176,9 +229,12 @@ class ExecuteResponse(google.protobuf.message.Message):
         progress: global___Progress | None = ...,
         message: builtins.str = ...,
         text: builtins.str = ...,
+        notes: collections.abc.Iterable[builtins.str] | None = ...,
+        resume_token: builtins.bytes = ...,
+        temporaries: global___Temporaries | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["header", b"header", "late", b"late", "message", b"message", "part", b"part", "progress", b"progress", "rows", b"rows", "text", b"text"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["header", b"header", "late", b"late", "message", b"message", "part", b"part", "progress", b"progress", "rows", b"rows", "text", b"text"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["header", b"header", "late", b"late", "message", b"message", "part", b"part", "progress", b"progress", "rows", b"rows", "temporaries", b"temporaries", "text", b"text"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["header", b"header", "late", b"late", "message", b"message", "notes", b"notes", "part", b"part", "progress", b"progress", "resume_token", b"resume_token", "rows", b"rows", "temporaries", b"temporaries", "text", b"text"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["part", b"part"]) -> typing.Literal["header", "rows", "late", "progress", "message", "text"] | None: ...
 
 global___ExecuteResponse = ExecuteResponse
@@ -192,6 +248,7 @@ class Header(google.protobuf.message.Message):
     COLUMNS_FIELD_NUMBER: builtins.int
     CONTINUOUS_FIELD_NUMBER: builtins.int
     UPDATING_FIELD_NUMBER: builtins.int
+    INFERRED_FIELD_NUMBER: builtins.int
     continuous: builtins.bool
     """Whether the query follows new events until it is cancelled."""
     updating: builtins.bool
@@ -200,14 +257,19 @@ class Header(google.protobuf.message.Message):
     def columns(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Column]:
         """The columns, in order."""
 
+    @property
+    def inferred(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The CREATE SOURCE of each stream that the query reads without a source."""
+
     def __init__(
         self,
         *,
         columns: collections.abc.Iterable[global___Column] | None = ...,
         continuous: builtins.bool = ...,
         updating: builtins.bool = ...,
+        inferred: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["columns", b"columns", "continuous", b"continuous", "updating", b"updating"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["columns", b"columns", "continuous", b"continuous", "inferred", b"inferred", "updating", b"updating"]) -> None: ...
 
 global___Header = Header
 
@@ -361,6 +423,7 @@ class Definition(google.protobuf.message.Message):
     USES_FIELD_NUMBER: builtins.int
     ID_FIELD_NUMBER: builtins.int
     CREATE_TIME_FIELD_NUMBER: builtins.int
+    TEMPORARIES_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The name; 1 to 512 bytes."""
     kind: global___ObjectKind.ValueType
@@ -381,6 +444,10 @@ class Definition(google.protobuf.message.Message):
     def create_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
         """When it was created."""
 
+    @property
+    def temporaries(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """For a persistent query: the CREATE statements of the temporary sources and views that it reads."""
+
     def __init__(
         self,
         *,
@@ -391,9 +458,10 @@ class Definition(google.protobuf.message.Message):
         uses: collections.abc.Iterable[builtins.str] | None = ...,
         id: builtins.int = ...,
         create_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        temporaries: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["create_time", b"create_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["columns", b"columns", "create_time", b"create_time", "id", b"id", "kind", b"kind", "name", b"name", "sql", b"sql", "uses", b"uses"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["columns", b"columns", "create_time", b"create_time", "id", b"id", "kind", b"kind", "name", b"name", "sql", b"sql", "temporaries", b"temporaries", "uses", b"uses"]) -> None: ...
 
 global___Definition = Definition
 

@@ -9,7 +9,7 @@ use crate::invariants::Broken;
 use quorate_persistent_query::Definitions;
 use quorate_proto::{
     event::v1::RecordedEvent,
-    sql::v1::{ListQueriesRequest, QueryState, QueryStatus},
+    sql::v1::{ListQueriesRequest, ObjectKind, QueryState, QueryStatus},
 };
 use quorate_state_machine::View;
 
@@ -18,19 +18,20 @@ const READABLE: &str = "memory is readable";
 /// The stream that the queries read.
 pub(crate) const SALES: &str = "sales";
 
-/// The names and statements of the source and the queries.
-pub(crate) const DEFINITIONS: [(&str, &str); 3] = [
+/// The names and statements of the source and the queries. One statement creates both queries.
+pub(crate) const DEFINITIONS: [(&str, &str); 2] = [
     (
         SALES,
         "CREATE SOURCE sales (k BIGINT, v BIGINT NOT NULL, ts TIMESTAMP(3), \
          WATERMARK FOR ts AS ts - INTERVAL '1' SECOND) FROM STREAM 'sales'",
     ),
-    ("totals", "INSERT INTO STREAM 'totals' SELECT k, SUM(v) AS v FROM sales GROUP BY k"),
     (
-        "windows",
-        "CREATE QUERY `windows` WITH ('late-stream' = 'late') AS INSERT INTO STREAM 'windows' \
+        "totals",
+        "EXECUTE STATEMENT SET BEGIN \
+         INSERT INTO STREAM 'totals' SELECT k, SUM(v) AS v FROM sales GROUP BY k; \
+         CREATE QUERY `windows` WITH ('late-stream' = 'late') AS INSERT INTO STREAM 'windows' \
          SELECT k, SUM(v) AS v FROM TABLE(TUMBLE(TABLE sales, DESCRIPTOR(ts), INTERVAL '2' SECOND)) \
-         GROUP BY k, window_start, window_end",
+         GROUP BY k, window_start, window_end; END",
     ),
 ];
 
@@ -83,7 +84,7 @@ pub(crate) fn check_output(view: &View) -> Result<bool, Broken> {
         }
         finished += usize::from(complete && read == input.len());
     }
-    Ok(finished == DEFINITIONS.len() - 1)
+    Ok(finished == 2)
 }
 
 /// Compares a stream with groups of results; those of one group may come in any order.
@@ -142,12 +143,27 @@ fn windows(
     (closed.map(|sums| sums.map(|(k, v)| ("INSERT", *k, Some(*v))).collect()).collect(), late)
 }
 
-/// Checks that no definition has outlived one that it uses.
+/// Checks that no definition has outlived one that it uses, that views have their current columns, and
+/// that no statement set took effect in part.
 pub(crate) fn check_catalog(definitions: &Definitions) -> Result<(), Broken> {
+    let exists = |name| definitions.get(name).is_some();
+    if exists("partial") || exists("totals") != exists("windows") {
+        return Err(Broken::new(
+            "statement-set-atomic",
+            "a set has created only some queries".to_owned(),
+        ));
+    }
     for user in definitions.all() {
         for name in &user.uses {
             if definitions.get(name).is_none_or(|used| used.id > user.id) {
-                let message = format!("{} reads {name}, which was dropped", user.name);
+                let message = format!("{} reads {name}, which was dropped or replaced", user.name);
+                return Err(Broken::new("catalog-complete", message));
+            }
+        }
+        if user.kind() == ObjectKind::View {
+            let planned = definitions.catalog().describe(&user.name).unwrap_or_default();
+            if !planned.iter().map(|(it, _)| &it.name).eq(user.columns.iter().map(|it| &it.name)) {
+                let message = format!("{} is broken, or has outdated columns", user.name);
                 return Err(Broken::new("catalog-complete", message));
             }
         }

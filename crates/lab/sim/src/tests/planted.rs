@@ -324,6 +324,17 @@ fn a_query_that_was_checked_against_a_dropped_source() {
 }
 
 #[test]
+fn a_source_that_is_replaced_while_a_query_reads_it() {
+    let rules = ["catalog-complete", "query-runs", "query-exactly-once"];
+    finds(Planted::UsedDefinitionReplaced, QUERIES_FROM, 80, &rules);
+}
+
+#[test]
+fn a_statement_set_that_takes_effect_in_part() {
+    finds(Planted::StatementSetInPart, QUERIES_FROM, 80, &["statement-set-atomic"]);
+}
+
+#[test]
 fn a_source_that_is_dropped_while_a_query_reads_it() {
     finds(Planted::UsedDefinitionDropped, QUERIES_FROM, 80, &["catalog-complete", "query-runs"]);
 }

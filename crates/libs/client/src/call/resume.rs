@@ -57,6 +57,11 @@ pub trait Resume: Clone + Send + Unpin + 'static {
         false
     }
 
+    /// Whether the stream can be resumed after this transient error.
+    fn survives(&self, _error: &Error) -> bool {
+        true
+    }
+
     /// Whether this refusal to resume the stream means that everything was delivered.
     fn is_complete(&self, _refusal: &Error) -> bool {
         false
@@ -122,6 +127,23 @@ impl<Q: Resume> Resuming<Q> {
         Self { client, request, state: State::Disconnected, opened: false, breaks: 0 }
     }
 
+    /// Takes over a stream that was opened at this address.
+    pub(crate) fn opened(
+        client: Client,
+        request: Q,
+        address: Arc<str>,
+        responses: Streaming<Q::Response>,
+    ) -> Self {
+        let connected = Connected { address, since: Instant::now(), responses };
+        Self {
+            client,
+            request,
+            state: State::Connected(Box::new(connected)),
+            opened: true,
+            breaks: 0,
+        }
+    }
+
     /// The next response; `None` at the end of a stream that can end, and after an error.
     /// Cancel-safe: nothing is delivered twice, and nothing is omitted.
     ///
@@ -154,7 +176,7 @@ impl<Q: Resume> Resuming<Q> {
         }
         let may_resume = error.is_transient() || self.client.has_newer_token(error, broken.1);
         // A stream that fails in the middle may fail at the same position repeatedly.
-        if !may_resume || error.is_fault() {
+        if !may_resume || error.is_fault() || !self.request.survives(error) {
             self.state = State::Ended;
             return Err(broken.2);
         }

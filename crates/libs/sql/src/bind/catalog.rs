@@ -8,7 +8,7 @@ use super::binder::Binder;
 use crate::error::{START, SqlError, fail};
 use crate::expr::{AGGREGATES, WINDOW_FUNCTIONS, function_names};
 use crate::pace::Pace;
-use crate::parse::statement::{Definition, Object, Options, Syntax, parse};
+use crate::parse::statement::{Insert, Object, Options, Syntax, covered, parse};
 use crate::parse::{KEYWORDS, RESERVED};
 use crate::plan::Query;
 use crate::source::Selection;
@@ -25,6 +25,10 @@ pub enum Statement {
         name: String,
         /// Whether it is no error that the name exists.
         if_not_exists: bool,
+        /// Whether it replaces a definition with its name.
+        or_replace: bool,
+        /// Whether it lasts only for one script.
+        temporary: bool,
         /// Its columns.
         columns: Vec<Column>,
         /// The sources and views that it reads, directly or not.
@@ -47,6 +51,9 @@ pub enum Statement {
         /// The sources and views that it reads, directly or not.
         uses: Vec<String>,
     },
+    /// A statement set: the name of each persistent query, and its INSERT or CREATE QUERY. Their plans
+    /// are not kept, so that a set needs no more memory than one statement.
+    Set(Vec<(String, String)>),
     /// A query, with or without EMIT CHANGES.
     Select(Query),
     /// EXPLAIN of a query or of an INSERT.
@@ -59,9 +66,13 @@ pub enum Statement {
         name: String,
         /// Whether it is no error that the name does not exist.
         if_exists: bool,
+        /// Whether it is a temporary one.
+        temporary: bool,
     },
     /// SHOW SOURCES, VIEWS or QUERIES.
     Show(Object),
+    /// SHOW STREAMS.
+    ShowStreams,
     /// SHOW CREATE SOURCE, VIEW or QUERY, with the name.
     ShowCreate(String),
     /// DESCRIBE, with the name.
@@ -104,17 +115,16 @@ impl Catalog {
     }
 
     /// Checks a CREATE SOURCE or CREATE VIEW and adds it. An existing name is an error, unless the
-    /// statement has IF NOT EXISTS.
+    /// statement has IF NOT EXISTS or OR REPLACE.
     pub fn define(&mut self, sql: &str) -> Result<(), SqlError> {
-        let (Syntax::Create { alias, if_not_exists, definition }, size) = parse(sql)? else {
+        let Statement::Create { name, if_not_exists, or_replace, .. } = self.statement(sql)? else {
             return fail(START, "expected CREATE SOURCE or CREATE VIEW");
         };
-        self.binder().create(&alias, &definition, size)?;
-        let Ident { value: name, span, .. } = alias.name;
-        if !if_not_exists && self.definitions.contains_key(&name) {
-            return fail(span, format!("`{name}` already exists"));
+        if or_replace || !self.definitions.contains_key(&name) {
+            self.definitions.insert(name, sql.into());
+        } else if !if_not_exists {
+            return fail(START, format!("`{name}` already exists"));
         }
-        self.definitions.entry(name).or_insert_with(|| sql.into());
         Ok(())
     }
 
@@ -126,41 +136,62 @@ impl Catalog {
     /// Checks one statement, and changes nothing.
     pub fn statement(&self, sql: &str) -> Result<Statement, SqlError> {
         let mut binder = self.binder();
-        let texts =
-            |options: Options| options.into_iter().map(|(a, b)| (a.value, b.value)).collect();
         let (syntax, size) = parse(sql)?;
         Ok(match syntax {
-            Syntax::Create { alias, if_not_exists, definition } => {
+            Syntax::Create { alias, if_not_exists, or_replace, temporary, definition } => {
                 let relation = binder.create(&alias, &definition, size)?;
+                let (Ident { value: name, span, .. }, uses) = (alias.name, binder.uses());
+                if (or_replace || temporary) && !if_not_exists && uses.contains(&name) {
+                    return fail(span, format!("`{name}` would read itself; choose another name"));
+                }
                 Statement::Create {
-                    object: match definition {
-                        Definition::Source(..) => Object::Source,
-                        Definition::View(_) => Object::View,
-                    },
+                    object: definition.object(),
                     columns: relation.columns(),
-                    name: alias.name.value,
+                    name,
                     if_not_exists,
-                    uses: binder.uses(),
+                    or_replace,
+                    temporary,
+                    uses,
                     selections: relation.plan.selections(),
                 }
             }
-            Syntax::Insert { name, if_not_exists, stream, options, query } => {
-                let query = binder.outermost(&query, true, sql)?;
-                let options = texts(options);
+            Syntax::Insert(insert) => {
+                self.check_target(&insert)?;
+                let query = self.persistent(&insert, sql)?;
+                let Insert { name, if_not_exists, stream, options, .. } = insert;
                 Statement::Insert {
-                    name,
+                    name: name.unwrap_or_else(|| stream.value.clone()),
                     if_not_exists,
-                    stream,
-                    options,
+                    stream: stream.value,
+                    options: texts(options),
+                    uses: query.uses().to_vec(),
                     query,
-                    uses: binder.uses(),
                 }
+            }
+            Syntax::Set(inserts) => {
+                let mut members: Vec<(String, String)> = Vec::new();
+                for (at, (span, insert)) in inserts.iter().enumerate() {
+                    self.check_target(insert)?;
+                    self.persistent(insert, covered(sql, *span))?;
+                    // Several INSERTs may write to one stream, but their queries need distinct names.
+                    let stream = &insert.stream.value;
+                    let is_rival = |it: &Insert| it.name.is_none() && it.stream.value == *stream;
+                    let name = match inserts[..at].iter().filter(|(_, it)| is_rival(it)).count() {
+                        0 => stream.clone(),
+                        rivals => format!("{stream}_{}", rivals + 1),
+                    };
+                    members.push((insert.name.clone().unwrap_or(name), covered(sql, *span).into()));
+                }
+                Statement::Set(members)
             }
             Syntax::Select { query, continuous, explain } => {
                 let query = binder.outermost(&query, continuous, sql)?;
                 if explain { Statement::Explain(query) } else { Statement::Select(query) }
             }
-            Syntax::Drop { object, name, if_exists } => Statement::Drop { object, name, if_exists },
+            Syntax::Drop { object, name, if_exists, temporary } => {
+                Statement::Drop { object, name, if_exists, temporary }
+            }
+            Syntax::ShowStreams => Statement::ShowStreams,
             Syntax::Show(object) => Statement::Show(object),
             Syntax::ShowCreate(name) => Statement::ShowCreate(name),
             Syntax::Describe(name) => Statement::Describe(name),
@@ -169,10 +200,45 @@ impl Catalog {
         })
     }
 
+    /// Flink would write to the table of that name, by the positions of its columns.
+    fn check_target(&self, Insert { stream, is_bare, .. }: &Insert) -> Result<(), SqlError> {
+        if !is_bare || !self.definitions.contains_key(&stream.value) {
+            return Ok(());
+        }
+        let message = format!(
+            "INSERT INTO the source or view `{}` is not supported; name the stream that receives \
+             the rows: CREATE QUERY name AS INSERT INTO STREAM 'stream' (column, ...) SELECT ...",
+            stream.value
+        );
+        fail(stream.span, message)
+    }
+
+    fn persistent(&self, insert: &Insert, sql: &str) -> Result<Query, SqlError> {
+        let Insert { columns: names, query, .. } = insert;
+        let mut query = self.binder().outermost(query, true, sql)?;
+        let (given, needed) = (names.len(), query.columns.len());
+        for (at, name) in names.iter().enumerate() {
+            if given != needed {
+                return fail(
+                    name.span,
+                    format!("{given} columns are named, but the query has {needed}"),
+                );
+            } else if names[..at].iter().any(|other| other.value == name.value) {
+                return fail(name.span, format!("the column `{}` is named twice", name.value));
+            }
+            query.columns[at].name.clone_from(&name.value);
+        }
+        Ok(query)
+    }
+
     /// The query of a SELECT, or of a persistent query's statement.
     pub fn query(&self, sql: &str) -> Result<Query, SqlError> {
-        match self.statement(sql)? {
-            Statement::Select(query) | Statement::Insert { query, .. } => Ok(query),
+        match parse(sql)?.0 {
+            Syntax::Select { query, continuous, explain: false } => {
+                self.binder().outermost(&query, continuous, sql)
+            }
+            // A later definition with the name of its stream must not stop a persistent query.
+            Syntax::Insert(insert) => self.persistent(&insert, sql),
             _ => fail(START, "expected SELECT or INSERT"),
         }
     }
@@ -189,4 +255,8 @@ impl Catalog {
         let words = words.chain([AGGREGATES, WINDOW_FUNCTIONS].concat());
         words.collect::<BTreeSet<_>>().into_iter().collect()
     }
+}
+
+fn texts(options: Options) -> Vec<(String, String)> {
+    options.into_iter().map(|(key, value)| (key.value, value.value)).collect()
 }

@@ -5,6 +5,7 @@
 
 mod limits;
 mod results;
+mod statements;
 
 use crate::{Catalog, Object, Statement, split};
 
@@ -80,7 +81,11 @@ fn scripts_are_split_only_outside_of_quotes_and_comments() {
 #[test]
 fn statements_without_a_query_keep_their_arguments() {
     for (sql, expected) in [
-        ("drop view if exists v;", r#"Drop { object: View, name: "v", if_exists: true }"#),
+        (
+            "drop view if exists v;",
+            r#"Drop { object: View, name: "v", if_exists: true, temporary: false }"#,
+        ),
+        ("show streams", "ShowStreams"),
         ("SHOW QUERIES", "Show(Query)"),
         ("SHOW CREATE SOURCE `a b`", r#"ShowCreate("a b")"#),
         ("DESC a", r#"Describe("a")"#),
@@ -108,7 +113,7 @@ fn a_query_can_be_planned_again_from_its_definitions() {
 }
 
 #[test]
-fn a_definition_is_never_replaced() {
+fn a_plain_create_replaces_no_definition() {
     let mut catalog = catalog();
     let sql = "CREATE VIEW orders AS SELECT 1";
     assert!(matches!(catalog.statement(sql), Ok(Statement::Create { object: Object::View, .. })));

@@ -6,6 +6,7 @@
 //! inside a subquery. Nothing here resolves a name.
 
 mod dialect;
+mod foreign;
 mod forms;
 pub(crate) mod group;
 pub(crate) mod pattern;
@@ -15,5 +16,5 @@ mod script;
 pub(crate) mod statement;
 
 pub(crate) use dialect::{KEYWORDS, RESERVED, subquery_id};
-pub(crate) use reader::{MAX_TOKENS, hints};
+pub(crate) use reader::{MAX_NAME_BYTES, MAX_TOKENS, hints};
 pub use script::{Piece, split};

@@ -11,7 +11,7 @@ use crate::error::{Result, START, SqlError, fail, suggest};
 const MAX_TEXT_BYTES: usize = 64 << 10;
 /// The tokens of one statement.
 pub(crate) const MAX_TOKENS: usize = 10_000;
-const MAX_NAME_BYTES: usize = 128;
+pub(crate) const MAX_NAME_BYTES: usize = 128;
 /// Levels of recursion in `sqlparser`, also those that the dialect does not see, such as in types.
 const MAX_RECURSION: usize = 22;
 /// Parentheses inside each other.

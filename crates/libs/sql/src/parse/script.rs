@@ -14,8 +14,26 @@ pub struct Piece<'a> {
 /// Splits a script at the semicolons outside of quotes and comments.
 ///
 /// Empty statements are left out, and so are the spaces and comments around a statement. An
-/// unfinished quote or `/*` comment belongs to the last piece.
+/// unfinished quote or `/*` comment belongs to the last piece. A statement set is one piece, up to its END.
 pub fn split(script: &str) -> Vec<Piece<'_>> {
+    let mut pieces: Vec<Piece<'_>> = Vec::new();
+    let mut in_set = false;
+    for Piece { text, offset, complete } in cut(script) {
+        let set = if in_set { pieces.pop() } else { None };
+        let start = set.map_or(offset, |set| set.offset);
+        in_set = if in_set { !text.eq_ignore_ascii_case("END") } else { opens_set(text) };
+        let text = &script[start..offset + text.len()];
+        pieces.push(Piece { text, offset: start, complete: complete && !in_set });
+    }
+    pieces
+}
+
+fn opens_set(text: &str) -> bool {
+    let words: Vec<_> = text.split_whitespace().take(3).map(str::to_uppercase).collect();
+    words.windows(2).any(|pair| pair == ["STATEMENT", "SET"])
+}
+
+fn cut(script: &str) -> Vec<Piece<'_>> {
     let mut pieces = Vec::new();
     let mut start = None;
     let mut end = 0;

@@ -1,12 +1,12 @@
 //! The statements around queries.
 
 use sqlparser::ast::{Expr, Ident};
-use sqlparser::tokenizer::Token;
+use sqlparser::tokenizer::{Location, Span, Token};
 
 use super::dialect::Flink;
 use super::query::{Alias, Query};
 use super::reader::Reader;
-use crate::error::{Result, fail};
+use crate::error::{Result, START, fail, suggest};
 use crate::expr::parse_type;
 use crate::source::Selection;
 use crate::value::Type;
@@ -22,6 +22,9 @@ pub enum Object {
     Query,
 }
 
+/// The most INSERTs in a statement set.
+const MAX_SET_MEMBERS: usize = 100;
+
 /// Keys, all different, with their values.
 pub(crate) type Options = Vec<(Ident, Ident)>;
 
@@ -29,15 +32,13 @@ pub(crate) enum Syntax {
     Create {
         alias: Alias,
         if_not_exists: bool,
+        or_replace: bool,
+        temporary: bool,
         definition: Definition,
     },
-    Insert {
-        name: String,
-        if_not_exists: bool,
-        stream: String,
-        options: Options,
-        query: Box<Query>,
-    },
+    Insert(Insert),
+    /// Each INSERT with its place in the text.
+    Set(Vec<(Span, Insert)>),
     Select {
         query: Box<Query>,
         continuous: bool,
@@ -47,8 +48,10 @@ pub(crate) enum Syntax {
         object: Object,
         name: String,
         if_exists: bool,
+        temporary: bool,
     },
     Show(Object),
+    ShowStreams,
     ShowCreate(String),
     Describe(String),
     Pause(String),
@@ -56,6 +59,18 @@ pub(crate) enum Syntax {
         name: String,
         options: Options,
     },
+}
+
+pub(crate) struct Insert {
+    pub(crate) name: Option<String>,
+    pub(crate) if_not_exists: bool,
+    pub(crate) stream: Ident,
+    /// Whether the word STREAM is missing, so that the user may have meant a source.
+    pub(crate) is_bare: bool,
+    /// Other names for the columns of the query; may be empty.
+    pub(crate) columns: Vec<Ident>,
+    pub(crate) options: Options,
+    pub(crate) query: Box<Query>,
 }
 
 pub(crate) enum Definition {
@@ -80,12 +95,18 @@ pub(crate) enum Content {
 pub(crate) fn parse(text: &str) -> Result<(Syntax, usize)> {
     let dialect = Flink::default();
     let mut reader = Reader::new(&dialect, text)?;
+    if reader.sees("EXPLAIN") {
+        reader.refuse_foreign()?;
+    }
     let explain = reader.skip("EXPLAIN PLAN FOR") || reader.eat("EXPLAIN");
     let span = reader.span();
     let syntax = match reader.statement()? {
         syntax if !explain => syntax,
         Syntax::Select { query, continuous, .. } => Syntax::Select { query, continuous, explain },
-        Syntax::Insert { query, .. } => Syntax::Select { query, continuous: true, explain },
+        Syntax::Insert(Insert { query, .. }) => Syntax::Select { query, continuous: true, explain },
+        Syntax::Set(_) => {
+            return fail(span, "EXPLAIN of a STATEMENT SET is not supported; explain each INSERT");
+        }
         _ => return fail(span, "expected SELECT or INSERT after EXPLAIN"),
     };
     reader.finish()?;
@@ -97,24 +118,72 @@ pub(crate) fn parse(text: &str) -> Result<(Syntax, usize)> {
 /// # Errors
 /// If the text is not exactly one statement.
 pub fn is_read_only(text: &str) -> Result<bool> {
-    use Syntax::{Describe, Select, Show, ShowCreate};
-    Ok(matches!(parse(text)?.0, Select { .. } | Show(_) | ShowCreate(_) | Describe(_)))
+    use Syntax::{Describe, Select, Show, ShowCreate, ShowStreams};
+    let syntax = parse(text)?.0;
+    Ok(matches!(syntax, Select { .. } | Show(_) | ShowStreams | ShowCreate(_) | Describe(_)))
+}
+
+/// Whether the text is a statement whose query or definition the cluster would store.
+pub fn is_stored(text: &str) -> bool {
+    use Syntax::{Create, Insert, Set};
+    matches!(parse(text), Ok((Create { temporary: false, .. } | Insert(_) | Set(_), _)))
+}
+
+/// The kind and the name of what a statement defines.
+///
+/// # Errors
+/// If it is no CREATE SOURCE or CREATE VIEW.
+pub fn defined_by(text: &str) -> Result<(Object, String)> {
+    match parse(text)?.0 {
+        Syntax::Create { alias, definition, .. } => Ok((definition.object(), alias.name.value)),
+        _ => fail(START, "expected CREATE SOURCE or CREATE VIEW"),
+    }
+}
+
+/// The part of a text that a span covers.
+pub(crate) fn covered(text: &str, span: Span) -> &str {
+    let offset = |Location { line, column }| {
+        let lines = text.split_inclusive('\n').take(line as usize - 1);
+        let start: usize = lines.map(str::len).sum();
+        start + text[start..].chars().take(column as usize - 1).map(char::len_utf8).sum::<usize>()
+    };
+    &text[offset(span.start)..offset(span.end)]
+}
+
+impl Definition {
+    pub(crate) const fn object(&self) -> Object {
+        match self {
+            Self::Source(..) => Object::Source,
+            Self::View(_) => Object::View,
+        }
+    }
 }
 
 impl Reader<'_> {
     fn statement(&mut self) -> Result<Syntax> {
+        if self.skip("BEGIN STATEMENT SET") {
+            return self.expect(";").and_then(|()| self.members());
+        } else if self.skip("EXECUTE STATEMENT SET") || self.skip("STATEMENT SET") {
+            return self.expect("BEGIN").and_then(|()| self.members());
+        }
+        self.refuse_foreign()?;
         Ok(if self.eat("CREATE") {
             self.create()?
-        } else if self.eat("INSERT") {
-            self.insert(None, false, Vec::new())?
+        } else if self.eat("INSERT") || self.skip("EXECUTE INSERT") {
+            Syntax::Insert(self.insert()?)
         } else if self.eat("DROP") {
-            let object = self.object(SINGULAR)?;
-            Syntax::Drop { object, if_exists: self.eat("IF EXISTS"), name: self.label()? }
+            let temporary = self.skip("TEMPORARY");
+            let object = self.object("DROP", SINGULAR)?;
+            let if_exists = self.eat("IF EXISTS");
+            Syntax::Drop { object, if_exists, temporary, name: self.label()? }
         } else if self.skip("SHOW CREATE") {
-            self.object(SINGULAR)?;
+            self.object("SHOW CREATE", SINGULAR)?;
             Syntax::ShowCreate(self.label()?)
         } else if self.eat("SHOW") {
-            Syntax::Show(self.object(["SOURCES", "VIEWS", "QUERIES"])?)
+            if self.eat("STREAMS") {
+                return Ok(Syntax::ShowStreams);
+            }
+            Syntax::Show(self.object("SHOW", ["SOURCES", "VIEWS", "QUERIES"])?)
         } else if self.eat("DESCRIBE") || self.skip("DESC") {
             Syntax::Describe(self.label()?)
         } else if self.eat("PAUSE") {
@@ -132,11 +201,41 @@ impl Reader<'_> {
         if self.eat("EMIT") { self.expect("CHANGES").map(|()| true) } else { Ok(false) }
     }
 
-    fn object(&mut self, words: [&'static str; 3]) -> Result<Object> {
-        match words.iter().position(|word| self.eat(word)) {
-            Some(index) => Ok([Object::Source, Object::View, Object::Query][index]),
-            None => self.expected(words[0]),
+    /// The members of a statement set, and its END.
+    fn members(&mut self) -> Result<Syntax> {
+        let mut members = Vec::new();
+        while members.is_empty() || !self.eat("END") {
+            let start = self.span();
+            if members.len() == MAX_SET_MEMBERS {
+                return fail(
+                    start,
+                    format!("a STATEMENT SET has at most {MAX_SET_MEMBERS} INSERTs"),
+                );
+            } else if *self.peek(0) == Token::EOF {
+                return fail(start, "the STATEMENT SET has no END");
+            } else if !self.sees("INSERT") && !self.sees("CREATE QUERY") {
+                return fail(start, "a STATEMENT SET contains only INSERT and CREATE QUERY");
+            }
+            if let Syntax::Insert(insert) = self.statement()? {
+                members.push((Span::new(start.start, self.span().start), insert));
+            }
+            self.expect(";")?;
         }
+        Ok(Syntax::Set(members))
+    }
+
+    fn object(&mut self, verb: &str, words: [&'static str; 3]) -> Result<Object> {
+        if let Some(index) = words.iter().position(|word| self.eat(word)) {
+            return Ok([Object::Source, Object::View, Object::Query][index]);
+        }
+        let found = self.peek(0).to_string().to_uppercase();
+        let known = words.into_iter().chain((verb == "SHOW").then_some("STREAMS"));
+        if self.sees_name() && suggest(&found, known.clone()).is_empty() {
+            let known = known.collect::<Vec<_>>().join(", ");
+            let message = format!("{verb} {found} is not supported; {verb} takes one of {known}");
+            return fail(self.span(), message);
+        }
+        self.expected(words[0])
     }
 
     /// A name or a string: that of a stream, or of a query that is named after its stream.
@@ -146,37 +245,61 @@ impl Reader<'_> {
     }
 
     fn create(&mut self) -> Result<Syntax> {
-        let object = self.object(SINGULAR)?;
+        let span = self.span();
+        let or_replace = self.skip("OR REPLACE");
+        let temporary = self.skip("TEMPORARY") || self.skip("TEMP");
+        let object = self.object("CREATE", SINGULAR)?;
         let if_not_exists = self.eat("IF NOT EXISTS");
+        if or_replace && if_not_exists {
+            return fail(span, "OR REPLACE contradicts IF NOT EXISTS; use one of them");
+        }
         let mut alias = Alias { name: self.name()?, columns: Vec::new() };
         let definition = match object {
             Object::Source => self.source()?,
             Object::View => {
                 alias.columns = self.names()?;
+                if self.skip("COMMENT") {
+                    self.string()?;
+                }
                 self.expect("AS")?;
                 Definition::View(self.query()?)
             }
+            Object::Query if or_replace => {
+                let message = "CREATE OR REPLACE QUERY is not supported, because the new query \
+                    would write its results again; use DROP QUERY first";
+                return fail(span, message);
+            }
+            Object::Query if temporary => {
+                return fail(span, "CREATE TEMPORARY QUERY is not supported; use EMIT CHANGES");
+            }
             Object::Query => {
-                let options = self.options()?;
+                let (name, options) = (Some(alias.name.value), self.options()?);
                 self.expect("AS INSERT")?;
-                return self.insert(Some(alias.name.value), if_not_exists, options);
+                return Ok(Syntax::Insert(Insert {
+                    name,
+                    if_not_exists,
+                    options,
+                    ..self.insert()?
+                }));
             }
         };
-        Ok(Syntax::Create { alias, if_not_exists, definition })
+        Ok(Syntax::Create { alias, if_not_exists, or_replace, temporary, definition })
     }
 
-    fn insert(
-        &mut self,
-        name: Option<String>,
-        if_not_exists: bool,
-        options: Options,
-    ) -> Result<Syntax> {
-        self.expect("INTO STREAM")?;
-        let stream = self.label()?;
+    fn insert(&mut self) -> Result<Insert> {
+        self.expect("INTO")?;
+        let is_bare = !self.eat("STREAM");
+        let stream = Ident::with_span(self.span(), self.label()?);
+        if self.sees("PARTITION") {
+            return fail(self.span(), "PARTITION is not supported; select the value as a column");
+        }
+        // A query in parentheses has more than one word before its first comma.
+        let has_names = matches!(self.peek(2), Token::Comma | Token::RParen);
+        let columns = if has_names { self.names()? } else { Vec::new() };
         let query = self.query()?;
         self.emit()?;
-        let name = name.unwrap_or_else(|| stream.clone());
-        Ok(Syntax::Insert { name, if_not_exists, stream, options, query })
+        let options = Options::new();
+        Ok(Insert { name: None, if_not_exists: false, stream, is_bare, columns, options, query })
     }
 
     fn options(&mut self) -> Result<Options> {

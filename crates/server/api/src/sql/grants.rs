@@ -5,21 +5,26 @@
 
 use std::borrow::Cow;
 
+use quorate_persistent_query::Definitions;
 use quorate_proto::auth::v1::{Access, Kind};
 use quorate_sql::{Selection, Statement};
 use quorate_state_machine::{Names, Wanted};
 
 /// What the caller must be allowed to read. For a SELECT, this holds as long as it runs.
-pub(super) fn of_statement(statement: &Statement) -> Vec<Wanted<'static>> {
+pub(super) fn of_statement(statement: &Statement, known: &Definitions) -> Vec<Wanted<'static>> {
     match statement {
         Statement::Select(query) | Statement::Explain(query) => {
-            let definitions = query.uses().iter().map(|name| of_definition(name));
+            let stored = query.uses().iter().filter(|name| known.local(name).is_none());
+            let definitions = stored.map(|name| of_definition(name));
             definitions.chain(query.selections().iter().map(of_events)).collect()
         }
         Statement::Create { selections, .. } => selections.iter().map(of_events).collect(),
-        Statement::ShowCreate(name) | Statement::Describe(name) => vec![of_definition(name)],
-        // A list is filtered, and the command of a change declares the rest.
+        // A list is filtered, a shown name may be a stream, and the command of a change declares the rest.
         Statement::Show(_)
+        | Statement::ShowStreams
+        | Statement::ShowCreate(_)
+        | Statement::Describe(_)
+        | Statement::Set(_)
         | Statement::Insert { .. }
         | Statement::Drop { .. }
         | Statement::Pause(_)

@@ -85,6 +85,16 @@ impl Input {
         Self { ends: Some(BTreeMap::new()), ..self }
     }
 
+    /// For a query that has read so far on another node: later events must not be missing.
+    pub(crate) fn having_read(self, versions: Vec<(String, u64)>) -> Self {
+        Self { versions: versions.into_iter().collect(), ..self }
+    }
+
+    /// The last version that was read of each named stream, in the order of the names.
+    pub(crate) fn versions(&self) -> Vec<u64> {
+        self.versions.values().copied().collect()
+    }
+
     /// The position after which the next batch starts.
     pub const fn position(&self) -> u64 {
         self.position

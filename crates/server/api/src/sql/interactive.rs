@@ -2,7 +2,7 @@
 //!
 //! It alternates between a short job on the pool and sending what that job produced. It reads input
 //! only after all output was queued, so a client that does not read stops the query. The state is
-//! in this node's memory only, and ends with the call.
+//! in this node's memory only, and ends with the call; `resume.rs` builds it again elsewhere.
 
 use std::{collections::VecDeque, mem, pin::pin};
 
@@ -12,6 +12,8 @@ use tokio::time::{Duration, Instant, timeout};
 use crate::sql::{
     input::Input,
     pool::{Lease, Pool},
+    resume::Delivery,
+    show::response,
 };
 use quorate_metrics::QueryKind;
 use quorate_persistent_query::Batch;
@@ -23,7 +25,8 @@ use quorate_proto::{
 };
 use quorate_replica::{Handle, streaming::Queue};
 use quorate_sql::{
-    Change, ChangeKind, Column, Engine, Limits, Pushed, Query, Row, RunError, Selection, write_row,
+    Change, ChangeKind, Column, Engine, Inspector, Limits, Pushed, Query, Row, RunError, Selection,
+    write_row,
 };
 
 /// The approximate size of the rows in a response, in bytes; one row may exceed it.
@@ -43,15 +46,34 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Interactive {
     pool: Pool,
     header: pb::Header,
+    notes: Vec<String>,
     selections: Vec<Selection>,
+    /// The versions of the named streams at which a resumed query starts.
+    versions: Vec<(String, u64)>,
     /// `None` while a job has it.
     work: Option<Box<Work>>,
+}
+
+/// What a query needs beside its plan.
+#[derive(Debug)]
+pub(super) struct Selected {
+    /// The position of the last event so far.
+    pub(super) last: u64,
+    pub(super) include_late: bool,
+    /// The statements of its inferred sources.
+    pub(super) inferred: Vec<String>,
+    pub(super) notes: Vec<String>,
+    pub(super) inspector: Inspector,
+    /// Set if it is continuous.
+    pub(super) delivery: Option<Delivery>,
 }
 
 /// The part of a query that jobs work on.
 #[derive(Debug)]
 struct Work {
     engine: Engine,
+    inspector: Inspector,
+    delivery: Option<Delivery>,
     columns: Vec<Column>,
     lease: Lease,
     include_late: bool,
@@ -85,23 +107,22 @@ enum Next {
 }
 
 impl Interactive {
-    /// Prepares a query; call it on the pool. `last` is the position of the last event so far.
-    pub(crate) fn new(
-        query: &Query,
-        pool: Pool,
-        lease: Lease,
-        last: u64,
-        include_late: bool,
-    ) -> Self {
+    /// Prepares a query; call it on the pool.
+    pub(super) fn new(query: &Query, pool: Pool, lease: Lease, selected: Selected) -> Self {
+        let Selected { last, include_late, inferred, notes, inspector, delivery } = selected;
+        let (position, versions) = delivery.as_ref().map(|it| it.start(query)).unwrap_or_default();
         let memory_bytes = pool.limits().query_memory;
         let header = pb::Header {
             columns: quorate_persistent_query::columns(query.columns()),
             continuous: query.is_continuous(),
             updating: query.is_updating(),
+            inferred,
         };
         let work = Work {
             engine: Engine::new(query, Limits { state_bytes: memory_bytes, memory_bytes })
                 .paced(lease.pace()),
+            inspector,
+            delivery,
             columns: query.columns().to_vec(),
             lease,
             include_late,
@@ -110,11 +131,18 @@ impl Interactive {
             log_time: Some(i64::MIN),
             through: None,
             caught_up: false,
-            position: 0,
+            position,
             finished: false,
             last_skipped: String::new(),
         };
-        Self { pool, header, selections: query.selections(), work: Some(Box::new(work)) }
+        Self {
+            pool,
+            header,
+            notes,
+            selections: query.selections(),
+            versions,
+            work: Some(Box::new(work)),
+        }
     }
 
     /// Whether it follows new events until the client leaves.
@@ -129,12 +157,16 @@ impl Interactive {
         queue: Queue<ExecuteResponse>,
     ) -> Result<(), Refusal> {
         let ticks = self.header.continuous && self.work().engine.follows_log_time();
-        let mut input =
-            Input::new(node.clone(), &self.pool, mem::take(&mut self.selections), 0, ticks);
+        let (selections, after) = (mem::take(&mut self.selections), self.work().position);
+        let mut input = Input::new(node.clone(), &self.pool, selections, after, ticks)
+            .having_read(mem::take(&mut self.versions));
         if !self.header.continuous {
             input = input.bounded();
         }
-        send(&queue, Part::Header(mem::take(&mut self.header))).await?;
+        let header = Part::Header(mem::take(&mut self.header));
+        let header =
+            ExecuteResponse { notes: mem::take(&mut self.notes), ..self.work().respond(header) };
+        send(&queue, header).await?;
         let mut reported = pb::Progress::default();
         let mut reported_at = Instant::now();
         let end = loop {
@@ -145,15 +177,21 @@ impl Interactive {
                 Ok(Next::Input) => {}
             }
             let progress = self.work().progress();
+            let is_replaying = self.work().delivery.as_mut().is_some_and(|delivery| {
+                delivery.mark(&progress, input.versions());
+                delivery.is_replaying()
+            });
             // The events of other streams are no news.
             reported.position = progress.position;
             let is_due = match progress.caught_up {
                 true => progress != reported,
                 false => reported_at.elapsed() >= PROGRESS_INTERVAL,
             };
-            if is_due {
+            if is_due && !is_replaying {
                 (reported, reported_at) = (progress.clone(), Instant::now());
-                send(&queue, Part::Progress(progress)).await?;
+                // A query that ends may yet find a column.
+                let is_live = progress.caught_up && self.work().end.is_none();
+                send(&queue, self.work().report(is_live)).await?;
             }
             // Writes to other streams cost a query that has caught up no job.
             let caught_up = self.work().caught_up;
@@ -168,7 +206,7 @@ impl Interactive {
                     let is_live = caught_up && node.standing().0.is_some();
                     if caught_up && reported.caught_up != is_live {
                         reported.caught_up = is_live;
-                        send(&queue, Part::Progress(reported.clone())).await?;
+                        send(&queue, response(Part::Progress(reported.clone()))).await?;
                     }
                 };
                 if !batch.as_ref().is_ok_and(is_idle) || caught_up != reported.caught_up {
@@ -180,11 +218,11 @@ impl Interactive {
                 Err(refusal) => break Err(refusal),
             }
         };
-        let progress = self.work.as_ref().map(|work| work.progress());
+        let progress = self.work.as_mut().map(|work| work.report(true));
         // The state may be over its limit, so it must not wait for the client.
         self.pool.discard(self.work.take());
         if let Some(progress) = progress {
-            send(&queue, Part::Progress(progress)).await?;
+            send(&queue, progress).await?;
         }
         end
     }
@@ -219,12 +257,11 @@ impl Interactive {
             counts.skipped - before.skipped,
         );
         if !rows.is_empty() {
-            let response = ExecuteResponse { part: Some(Part::Rows(pb::Rows { rows })) };
+            let response = self.work().respond(Part::Rows(pb::Rows { rows }));
             queue.resize(slot, response.encoded_len()).send(response);
         }
         if let Some(slot) = late_slot.filter(|_| !late.is_empty()) {
-            let response =
-                ExecuteResponse { part: Some(Part::Late(pb::LateEvents { events: late })) };
+            let response = self.work().respond(Part::Late(pb::LateEvents { events: late }));
             queue.resize(slot, response.encoded_len()).send(response);
         }
         next
@@ -258,8 +295,11 @@ impl Work {
             if let Some(change) = self.engine.pop() {
                 let row = encode(&self.columns, &change)?;
                 output.bytes += size_of::<pb::Row>() + row.json.len();
-                output.rows.push(row);
+                if self.delivery.as_mut().map_or(Ok(true), |delivery| delivery.is_new(&row))? {
+                    output.rows.push(row);
+                }
             } else if self.finished || (self.end.is_none() && self.engine.is_done()) {
+                self.delivery.as_ref().map_or(Ok(()), Delivery::has_caught_up)?;
                 return Ok(Next::End);
             } else if self.engine.is_done() || (self.caught_up && self.end == Some(self.position)) {
                 self.engine.finish().map_err(failure)?;
@@ -269,11 +309,14 @@ impl Work {
                 if began.elapsed() >= SLICE {
                     break;
                 }
-            } else if let Some(time) = self.log_time.take() {
-                self.engine.advance(time).map_err(failure)?;
             } else if let Some(through) = self.through.take() {
                 self.position = through;
+                self.has_read(through)?;
+            } else if let Some(time) = self.log_time.take() {
+                self.engine.advance(time).map_err(failure)?;
             } else {
+                let caught_up = self.delivery.as_ref().filter(|_| self.caught_up);
+                caught_up.map_or(Ok(()), Delivery::has_caught_up)?;
                 return Ok(Next::Input);
             }
         }
@@ -282,11 +325,24 @@ impl Work {
 
     fn push(&mut self, event: RecordedEvent, output: &mut Output) -> Result<(), Refusal> {
         let headers = quorate_persistent_query::headers(&event);
-        let pushed = self.engine.push(&quorate_persistent_query::event(&event, &headers));
-        let pushed = pushed.map_err(failure)?;
+        let seen = quorate_persistent_query::event(&event, &headers);
+        self.has_read(event.position - 1)?;
+        let delivery = self.delivery.as_ref();
+        if !delivery.is_some_and(|it| it.was_read(event.position)) {
+            self.inspector.inspect(&seen);
+        }
+        let sends_late =
+            self.include_late && delivery.is_none_or(|it| it.is_new_late(event.position));
+        let pushed =
+            self.engine.push(&seen).map_err(|error| match self.inspector.advice(seen.stream) {
+                Some(advice) if matches!(error, RunError::InvalidEvent { .. }) => {
+                    Refusal { message: format!("{error}; {advice}"), ..failure(error) }
+                }
+                _ => failure(error),
+            })?;
         self.position = event.position;
         match pushed {
-            Pushed::Late if self.include_late => {
+            Pushed::Late if sends_late => {
                 output.bytes += size_of::<RecordedEvent>() + event.encoded_len();
                 output.late.push(event);
             }
@@ -298,6 +354,27 @@ impl Work {
         Ok(())
     }
 
+    fn has_read(&mut self, position: u64) -> Result<(), Refusal> {
+        let events = self.engine.counts().events;
+        self.delivery.as_mut().map_or(Ok(()), |delivery| delivery.has_read(position, events))
+    }
+
+    /// The response with the next part. Its token covers all rows so far, so those must go first.
+    fn respond(&mut self, part: Part) -> ExecuteResponse {
+        let last_late = match &part {
+            Part::Late(late) => late.events.last().map(|event| event.position),
+            _ => None,
+        };
+        let resume_token = self.delivery.as_mut().map(|it| it.token(last_late)).unwrap_or_default();
+        ExecuteResponse { resume_token: resume_token.into(), ..response(part) }
+    }
+
+    /// The progress, with the new notes.
+    fn report(&mut self, has_read_all: bool) -> ExecuteResponse {
+        let notes = self.inspector.take_notes(has_read_all);
+        ExecuteResponse { notes, ..self.respond(Part::Progress(self.progress())) }
+    }
+
     fn count_memory(&mut self) -> Result<(), Refusal> {
         let data: usize = self.events.iter().map(RecordedEvent::encoded_len).sum();
         let input = data + self.events.capacity() * size_of::<RecordedEvent>();
@@ -305,8 +382,9 @@ impl Work {
     }
 
     fn progress(&self) -> pb::Progress {
-        let progress =
+        let mut progress =
             quorate_persistent_query::progress(&self.engine, self.position, self.caught_up);
+        self.delivery.iter().for_each(|delivery| delivery.complete(&mut progress));
         pb::Progress { last_skipped: self.last_skipped.clone(), ..progress }
     }
 }
@@ -350,9 +428,12 @@ fn failure(error: RunError) -> Refusal {
     }
 }
 
-/// Queues a part of a result.
-pub(crate) async fn send(queue: &Queue<ExecuteResponse>, part: Part) -> Result<(), Refusal> {
-    queue.reserve_read().await.map_err(|_| left())?.send(ExecuteResponse { part: Some(part) });
+/// Queues a response.
+pub(crate) async fn send(
+    queue: &Queue<ExecuteResponse>,
+    response: ExecuteResponse,
+) -> Result<(), Refusal> {
+    queue.reserve_read().await.map_err(|_| left())?.send(response);
     Ok(())
 }
 

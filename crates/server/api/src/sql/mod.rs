@@ -6,8 +6,12 @@ mod execute;
 mod grants;
 mod input;
 mod interactive;
+mod plan;
 pub(crate) mod pool;
+mod resume;
 mod show;
+mod streams;
+mod temporaries;
 
 pub use input::Input;
 pub use pool::{Lease, Pool, SqlLimits};

@@ -242,6 +242,14 @@ impl Lease {
         })
     }
 
+    /// Yields if the job's turn is over. Returns whether its caller still waits.
+    pub(crate) fn take_turns(&self) -> bool {
+        if Background::is_turn_over() {
+            Background::yield_turn();
+        }
+        !self.0.abandoned.is_cancelled()
+    }
+
     /// Fails if [`Lease::pace`] has ended a job for lack of memory.
     pub fn check(&self) -> Result<(), Refusal> {
         self.0.interruption.get().cloned().map_or(Ok(()), Err)

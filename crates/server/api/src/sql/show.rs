@@ -3,18 +3,23 @@
 use quorate_persistent_query::Definitions;
 use quorate_proto::{
     command::v1::Refusal,
+    event::v1::ListStreamsRequest,
     sql::v1::{self as pb, ObjectKind, execute_response::Part},
 };
 use quorate_replica::from_store_error;
-use quorate_sql::{Column, Row, SqlError, Type, Value, write_row};
-use quorate_state_machine::{View, definition_not_found};
+use quorate_sql::{Column, Row, Type, Value, write_row};
+use quorate_state_machine::View;
 
 /// The most rows in one response. A row has at most about the size of a statement.
 const RESPONSE_ROWS_MAX: usize = 32;
 
-/// SHOW SOURCES or SHOW VIEWS.
+/// The streams that SHOW STREAMS reads at once.
+const STREAMS_PER_PAGE: u32 = 256;
+
+/// SHOW SOURCES or SHOW VIEWS, with the temporary ones last.
 pub(crate) fn names(definitions: &Definitions, kind: ObjectKind) -> Vec<Part> {
-    let rows = definitions.all().iter().filter(|found| found.kind() == kind);
+    let rows = definitions.all().iter().filter(|found| definitions.local(&found.name).is_none());
+    let rows = rows.chain(definitions.locals()).filter(|found| found.kind() == kind);
     table(&[("name", Type::String)], rows.map(|found| vec![text(&found.name)]))
 }
 
@@ -22,7 +27,6 @@ pub(crate) fn names(definitions: &Definitions, kind: ObjectKind) -> Vec<Part> {
 pub(crate) fn queries(view: &View) -> Result<Vec<Part>, Refusal> {
     let listed = view.queries(&pb::ListQueriesRequest::default());
     let listed = listed.map_err(|error| from_store_error(&error))??;
-    let number = |number: u64| Value::Int(i64::try_from(number).unwrap_or(i64::MAX));
     let rows = listed.queries.into_iter().map(|query| {
         let state = query.state().as_str_name().trim_start_matches("QUERY_STATE_").to_lowercase();
         let pb::Progress { position, events, late, skipped, rows, state_bytes, watermark, .. } =
@@ -42,30 +46,35 @@ pub(crate) fn queries(view: &View) -> Result<Vec<Part>, Refusal> {
     Ok(table(&columns, rows))
 }
 
-/// SHOW CREATE.
-pub(crate) fn create(definitions: &Definitions, name: &str) -> Result<Vec<Part>, Refusal> {
-    Ok(vec![Part::Text(find(definitions, name)?.sql.trim().to_owned())])
-}
-
-/// DESCRIBE.
-pub(crate) fn describe(
-    definitions: &Definitions,
-    name: &str,
-    refuse: impl FnOnce(SqlError) -> Refusal,
-) -> Result<Vec<Part>, Refusal> {
+/// DESCRIBE, with the name, the type and a remark for each column.
+pub(crate) fn columns(columns: impl Iterator<Item = [String; 3]>) -> Vec<Part> {
     let header = ["name", "type", "remark"].map(|name| (name, Type::String));
-    let row = |cells: [&str; 3]| cells.map(text).to_vec();
-    let found = find(definitions, name)?;
-    if found.kind() == ObjectKind::Query {
-        return Ok(table(&header, found.columns.iter().map(|of| row([&of.name, &of.r#type, ""]))));
-    }
-    let columns = definitions.catalog().describe(name).map_err(refuse)?;
-    let rows = columns.iter().map(|(of, remark)| row([&of.name, &of.ty.to_string(), remark]));
-    Ok(table(&header, rows))
+    table(&header, columns.map(|cells| cells.iter().map(|cell| text(cell)).collect()))
 }
 
-fn find<'a>(definitions: &'a Definitions, name: &str) -> Result<&'a pb::Definition, Refusal> {
-    definitions.get(name).ok_or_else(|| definition_not_found(name))
+/// The header and the rows of a page of SHOW STREAMS, and the token of the next page.
+pub(crate) fn streams(view: &View, page_token: String) -> Result<(Vec<Part>, String), Refusal> {
+    let request =
+        ListStreamsRequest { page_token, page_size: STREAMS_PER_PAGE, ..Default::default() };
+    let page = view.streams(&request).map_err(|error| from_store_error(&error))??;
+    let rows = page.streams.iter().filter(|it| it.version > 0 && !it.deleted).map(|it| {
+        vec![
+            text(&it.name),
+            number((it.version + 1).saturating_sub(it.first_version)),
+            number(it.bytes),
+        ]
+    });
+    let columns = [("name", Type::String), ("events", Type::BigInt), ("bytes", Type::BigInt)];
+    Ok((table(&columns, rows), page.next_page_token))
+}
+
+/// A response with only a part.
+pub(crate) fn response(part: Part) -> pb::ExecuteResponse {
+    pb::ExecuteResponse { part: Some(part), ..Default::default() }
+}
+
+fn number(number: u64) -> Value {
+    Value::Int(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
 fn text(text: &str) -> Value {

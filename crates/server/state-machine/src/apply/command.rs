@@ -156,6 +156,7 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
         Op::RollbackConfig(command) => command,
         Op::DeleteConfig(command) => command,
         Op::CreateDefinition(command) => command,
+        Op::CreateDefinitions(command) => command,
         Op::DropDefinition(command) => command,
         Op::PauseQuery(command) => command,
         Op::ResumeQuery(command) => command,

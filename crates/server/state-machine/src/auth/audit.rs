@@ -229,6 +229,12 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
             of("SetInstanceState", &it.service, &detail)
         }
         Op::DeleteConfig(it) => of("DeleteDocument", &it.name, &""),
+        Op::CreateDefinitions(it) => match (answer, it.members.first().map(|it| &it.definition)) {
+            (Answer::CatalogChanged(done), Some(Some(new))) if done.replaced => {
+                of("DropDefinition", &new.name, &"replaced")
+            }
+            _ => Vec::new(),
+        },
         Op::DropDefinition(it) => match answer {
             Answer::CatalogChanged(drop) if drop.changed => of("DropDefinition", &it.name, &""),
             _ => Vec::new(),

@@ -232,13 +232,8 @@ impl Requires for Op {
             }),
             Self::DeleteConfig(it) => require(on(Admin, Document, &it.name)),
 
-            Self::CreateDefinition(it) => {
-                for definition in it.definition.iter() {
-                    require(on(Write, Sql, &definition.name));
-                    definition.uses.iter().for_each(|name| require(on(Read, Sql, name)));
-                }
-                it.streams.iter().for_each(|streams| streams.requires(require));
-            }
+            Self::CreateDefinition(it) => it.requires(require),
+            Self::CreateDefinitions(it) => it.members.iter().for_each(|it| it.requires(require)),
             Self::DropDefinition(it) => require(on(Write, Sql, &it.name)),
             Self::PauseQuery(it) => require(on(Write, Sql, &it.name)),
             Self::ResumeQuery(it) => {
@@ -429,6 +424,13 @@ requirements! {
         own_transaction(transaction_id, require);
     };
     group::Group => |it, require| events(&it.stream, &it.filters, require);
+    command::CreateDefinition => |it, require| {
+        for definition in it.definition.iter() {
+            require(on(Write, Sql, &definition.name));
+            definition.uses.iter().for_each(|name| require(on(Read, Sql, name)));
+        }
+        it.streams.iter().for_each(|streams| streams.requires(require));
+    };
     command::QueryStreams => |Self { inputs, input_prefixes, output, late }, require| {
         inputs.iter().for_each(|stream| require(on(Read, Stream, stream)));
         input_prefixes.iter().for_each(|it| require(over(Read, Stream, Names::prefix(it))));

@@ -1,7 +1,8 @@
 //! Sources, views and persistent queries by name.
 //!
-//! A definition never changes, and cannot be dropped while another one uses it. So a statement that
-//! a node has checked stays valid if the definitions that it names still have the same ids.
+//! A definition cannot be dropped while another one uses it. It can be replaced only together with the
+//! views that use it, and not while a query does; all of them get a new id. So a statement that a node
+//! has checked stays valid if the definitions that it names still have the same ids.
 
 use prost::Message as _;
 
@@ -28,8 +29,8 @@ use crate::{
 use quorate_proto::{
     auth::v1::Kind,
     command::v1::{
-        CatalogChanged, CreateDefinition, DropDefinition, Origin, Outcome, Reason, Refusal,
-        command::Op,
+        CatalogChanged, CreateDefinition, CreateDefinitions, DropDefinition, Origin, Outcome,
+        Reason, Refusal, command::Op,
     },
     refusal,
     sql::v1::{Definition, ListDefinitionsRequest, ListDefinitionsResponse, ObjectKind},
@@ -47,6 +48,10 @@ const DEFINITIONS_MAX: usize = 1_000;
 const CATALOG_BYTES_MAX: usize = 4 << 20;
 /// The most persistent queries.
 const QUERIES_MAX: usize = 100;
+/// The most definitions that one command creates or replaces.
+pub const MEMBERS_MAX: usize = 100;
+/// The ids of the queries of one command differ from this bit on, which no entry's number reaches.
+const MEMBER_SHIFT: u32 = 56;
 /// The largest size of the names of one query's streams, in bytes.
 const STREAMS_BYTES_MAX: usize = 2 << 10;
 /// A page ends after this many bytes.
@@ -106,9 +111,7 @@ impl Command for CreateDefinition {
     }
 
     fn retried(&self) -> Op {
-        let text = |new: &Definition| Definition { sql: new.sql.clone(), ..Definition::default() };
-        let definition = self.definition.as_ref().map(text);
-        Op::CreateDefinition(Self { definition, ..Self::default() })
+        Op::CreateDefinition(text_only(self))
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -133,78 +136,210 @@ impl Command for CreateDefinition {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let new = Definition {
-            id: buffer.entry_number(),
-            create_time: Some(buffer.time_of_day().to_timestamp()),
-            ..self.definition.clone().expect(CHECKED)
-        };
-        let all = load_all(buffer)?;
-        if self.if_not_exists && find(&all, &new.name).is_some_and(|old| old.kind == new.kind) {
-            return done(CatalogChanged { changed: false });
-        }
-        if let Err(refusal) =
-            admit(&all, &new, &self.used_ids).and(check_shares(buffer, &all, &new)?)
-        {
-            return Ok(Err(refusal));
-        }
-        if let Some(streams) = self.streams.clone() {
-            let mut roster = Roster::load(buffer)?;
-            let name = new.name.clone();
-            let user = buffer.requester().user;
-            let query = Assignment { id: new.id, name, streams, user, ..Assignment::default() };
-            if let Err(refusal) = admit_query(buffer, &roster.queries, &query) {
-                return Ok(Err(refusal));
-            }
-            let at = roster.queries.partition_point(|other| other.name < query.name);
-            roster.queries.insert(at, query);
-            inputs::index(buffer, &roster, &roster.queries[at])?;
-            roster.save(buffer)?;
-            let row = QueryRow::new(self.options.unwrap_or_default(), buffer.head.position.value());
-            buffer.save(query_key(new.id), &row);
-        }
-        buffer.save(key(&new.name), &new);
-        done(CatalogChanged { changed: true })
+        create(buffer, core::slice::from_ref(self), false)
     }
 }
 
-fn admit(all: &[Definition], new: &Definition, used_ids: &[u64]) -> Result<(), Refusal> {
-    if let Some(old) = find(all, &new.name) {
-        let (kind, name) = (kind_name(old.kind()), &old.name);
-        let message = format!("{kind} \"{name}\" exists: drop it first, or choose another name");
-        return Err(refusal(Reason::DefinitionExists, message).with("name", name));
+impl Command for CreateDefinitions {
+    fn properties(&self) -> Properties<'_> {
+        let subject = self.members.first().map(|it| it.properties().subject).unwrap_or_default();
+        Properties { request_id: &self.request_id, needs_space: true, subject }
     }
-    for (name, id) in new.uses.iter().zip(used_ids) {
+
+    fn retried(&self) -> Op {
+        // A retry may find other views that read the replaced definition.
+        let stated = self.members.iter().take(if self.or_replace { 1 } else { MEMBERS_MAX });
+        Op::CreateDefinitions(Self { members: stated.map(text_only).collect(), ..Self::default() })
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        if !(1..=MEMBERS_MAX).contains(&self.members.len()) {
+            return Err(invalid(format!("`members` must have 1 to {MEMBERS_MAX} definitions")));
+        }
+        if self.members.iter().any(|it| it.streams.is_some() == self.or_replace) {
+            return Err(invalid("`members` must be queries, or with `or_replace` no queries"));
+        }
+        self.members.iter().try_for_each(Command::check)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        create(buffer, &self.members, self.or_replace)
+    }
+}
+
+fn text_only(member: &CreateDefinition) -> CreateDefinition {
+    let text = |new: &Definition| Definition { sql: new.sql.clone(), ..Definition::default() };
+    CreateDefinition { definition: member.definition.as_ref().map(text), ..Default::default() }
+}
+
+fn stated(member: &CreateDefinition) -> &Definition {
+    member.definition.as_ref().expect(CHECKED)
+}
+
+/// The outcome of a command that replaces nothing.
+fn changed(changed: bool) -> Decision<Option<Outcome>> {
+    done(CatalogChanged { changed, replaced: false })
+}
+
+/// Stores all members. A refusal undoes what was stored before it.
+fn create(
+    buffer: &mut WriteBuffer<'_>,
+    members: &[CreateDefinition],
+    or_replace: bool,
+) -> Decision<Option<Outcome>> {
+    let mut all = load_all(buffer)?;
+    let first = stated(&members[0]);
+    let old = find(&all, &first.name).filter(|old| or_replace && old.kind == first.kind);
+    if old.is_some_and(|old| old.sql == first.sql) {
+        return changed(false);
+    }
+    let replaced = old.is_some();
+    let exists = |all: &[Definition], new: &Definition| {
+        find(all, &new.name).is_some_and(|old| old.kind == new.kind)
+    };
+    let mut needed = members.iter().filter(|it| !(it.if_not_exists && exists(&all, stated(it))));
+    let mut checked = needed.try_for_each(|it| check_uses(&all, it));
+    if or_replace {
+        checked = checked.and_then(|()| check_readers(buffer, &all, members, replaced));
+    }
+    if let Err(refusal) = checked {
+        return Ok(Err(refusal));
+    }
+    let mut roster = None;
+    let mut created = Vec::new();
+    for (number, member) in (0_u64..).zip(members) {
+        let new = Definition {
+            id: buffer.entry_number() + if or_replace { 0 } else { number << MEMBER_SHIFT },
+            create_time: Some(buffer.time_of_day().to_timestamp()),
+            ..stated(member).clone()
+        };
+        let at = match all.binary_search_by_key(&&new.name, |it| &it.name) {
+            Ok(_) if member.if_not_exists && exists(&all, &new) => continue,
+            Ok(_) if members.len() > 1 && planted(Planted::StatementSetInPart) => continue,
+            Ok(at) if replaced => {
+                all.remove(at);
+                at
+            }
+            Ok(at) => return Ok(Err(name_exists(&all[at]))),
+            Err(at) => at,
+        };
+        if let Some(streams) = member.streams.clone() {
+            let mut queries = roster.map_or_else(|| Roster::load(buffer), Ok)?;
+            let (name, user) = (new.name.clone(), buffer.requester().user);
+            let query = Assignment { id: new.id, name, streams, user, ..Assignment::default() };
+            if let Err(refusal) = admit_query(buffer, &queries.queries, &query) {
+                return Ok(Err(refusal));
+            }
+            let at = queries.queries.partition_point(|other| other.name < query.name);
+            queries.queries.insert(at, query);
+            inputs::index(buffer, &queries, &queries.queries[at])?;
+            roster = Some(queries);
+            let position = buffer.head.position.value();
+            buffer.save(
+                query_key(new.id),
+                &QueryRow::new(member.options.unwrap_or_default(), position),
+            );
+        }
+        buffer.save(key(&new.name), &new);
+        all.insert(at, new);
+        created.push(stated(member));
+    }
+    if created.is_empty() {
+        return changed(false);
+    } else if let Err(refusal) = check_limits(buffer, &all, &created)? {
+        return Ok(Err(refusal));
+    }
+    roster.map(|roster| roster.save(buffer)).transpose()?;
+    done(CatalogChanged { changed: true, replaced })
+}
+
+fn name_exists(old: &Definition) -> Refusal {
+    let (kind, name) = (kind_name(old.kind()), &old.name);
+    let replace = match old.kind() {
+        ObjectKind::Query => String::new(),
+        _ => format!("use CREATE OR REPLACE {}, ", kind.to_uppercase()),
+    };
+    let message =
+        format!("{kind} \"{name}\" exists: {replace}drop it first, or choose another name");
+    refusal(Reason::DefinitionExists, message).with("name", name)
+}
+
+fn outdated(name: &str) -> Refusal {
+    let message = format!("\"{name}\" changed while the statement was checked: run it again");
+    refusal(Reason::CatalogChanged, message).with("name", name)
+}
+
+fn check_uses(all: &[Definition], member: &CreateDefinition) -> Result<(), Refusal> {
+    for (name, id) in stated(member).uses.iter().zip(&member.used_ids) {
         if find(all, name).is_none_or(|used| used.id != *id)
             && !planted(Planted::OutdatedStatementCounts)
         {
-            let message =
-                format!("\"{name}\" was dropped while the statement was checked: run it again");
-            return Err(refusal(Reason::CatalogChanged, message).with("name", name));
+            return Err(outdated(name));
         }
-    }
-    if all.len() >= DEFINITIONS_MAX {
-        return Err(full(DEFINITIONS_MAX, "sources, views and queries"));
-    }
-    if all.iter().chain([new]).map(Definition::encoded_len).sum::<usize>() > CATALOG_BYTES_MAX {
-        return Err(full(CATALOG_BYTES_MAX, "bytes of definitions"));
     }
     Ok(())
 }
 
-fn check_shares(buffer: &WriteBuffer<'_>, all: &[Definition], new: &Definition) -> Decision<()> {
-    let sizes = |size: fn(&Definition) -> usize| {
-        all.iter().chain([new]).map(move |it| (&*it.name, size(it)))
-    };
-    let share = |limit, size| check_share(buffer, &new.name, limit, sizes(size));
-    let queries = match new.kind() {
-        ObjectKind::Query => share(("persistent queries", QUERIES_MAX), |it| {
-            (it.kind() == ObjectKind::Query).into()
-        })?,
-        _ => Ok(()),
-    };
-    Ok(queries
-        .and(share(("sources, views and queries", DEFINITIONS_MAX), |_| 1)?)
-        .and(share(("bytes of definitions", CATALOG_BYTES_MAX), Definition::encoded_len)?))
+/// Checks that the members after the first are exactly the current readers of the first.
+fn check_readers(
+    buffer: &WriteBuffer<'_>,
+    all: &[Definition],
+    members: &[CreateDefinition],
+    replaces: bool,
+) -> Result<(), Refusal> {
+    let name = &stated(&members[0]).name;
+    let checked = || members[1..].iter().map(stated);
+    let is_current = |it: &Definition| find(all, &it.name).is_some_and(|now| now.id == it.id);
+    if let Some(view) = checked().find(|it| !is_current(it)) {
+        return Err(outdated(&view.name));
+    }
+    let mut readers = all.iter().filter(|it| replaces && it.uses.contains(name));
+    match readers.find(|reader| checked().all(|it| it.name != reader.name)) {
+        None => Ok(()),
+        Some(_) if planted(Planted::UsedDefinitionReplaced) => Ok(()),
+        Some(view) if view.kind() == ObjectKind::View && may_read(buffer, &view.name) => {
+            Err(outdated(&view.name))
+        }
+        Some(reader) => Err(in_use(buffer, name, reader)),
+    }
+}
+
+fn in_use(buffer: &WriteBuffer<'_>, name: &str, user: &Definition) -> Refusal {
+    if !may_read(buffer, &user.name) {
+        let message =
+            format!("a definition of another user reads \"{name}\": ask an administrator");
+        return refusal(Reason::DefinitionInUse, message).with("name", name);
+    }
+    let (kind, user) = (kind_name(user.kind()), &user.name);
+    let message = format!("{kind} \"{user}\" reads \"{name}\": drop that {kind} first");
+    refusal(Reason::DefinitionInUse, message).with("name", name).with("used_by", user)
+}
+
+/// Checks the limits of the cluster, and the shares of namespaces. `all` includes the new ones.
+fn check_limits(buffer: &WriteBuffer<'_>, all: &[Definition], new: &[&Definition]) -> Decision<()> {
+    let sizes =
+        |size: fn(&Definition) -> usize| Vec::from_iter(all.iter().map(|it| (&*it.name, size(it))));
+    let limits = [
+        ("persistent queries", QUERIES_MAX, sizes(|it| (it.kind() == ObjectKind::Query).into())),
+        ("sources, views and queries", DEFINITIONS_MAX, sizes(|_| 1)),
+        ("bytes of definitions", CATALOG_BYTES_MAX, sizes(Definition::encoded_len)),
+    ];
+    let limits = &limits[usize::from(new[0].kind() != ObjectKind::Query)..];
+    for (what, limit, sizes) in limits {
+        if sizes.iter().map(|(_, size)| size).sum::<usize>() > *limit {
+            return Ok(Err(full(*limit, what)));
+        }
+    }
+    for (what, limit, sizes) in limits {
+        for it in new {
+            if let Err(refusal) =
+                check_share(buffer, &it.name, (what, *limit), sizes.iter().copied())?
+            {
+                return Ok(Err(refusal));
+            }
+        }
+    }
+    Ok(Ok(()))
 }
 
 fn may_read(buffer: &WriteBuffer<'_>, name: &str) -> bool {
@@ -217,9 +352,6 @@ fn admit_query(
     queries: &[Assignment],
     new: &Assignment,
 ) -> Result<(), Refusal> {
-    if queries.len() >= QUERIES_MAX {
-        return Err(full(QUERIES_MAX, "persistent queries"));
-    }
     let (mut reached, mut others) = (vec![new], Vec::from_iter(queries));
     while let Some(writer) = reached.pop() {
         for stream in writer.outputs() {
@@ -256,21 +388,13 @@ impl Command for DropDefinition {
                 let message = format!("\"{name}\" is a {kind}: use DROP {}", kind.to_uppercase());
                 return Ok(Err(refusal(Reason::DefinitionNotFound, message).with("name", name)));
             }
-            None if self.if_exists => return done(CatalogChanged { changed: false }),
+            None if self.if_exists => return changed(false),
             None => return Ok(Err(not_found(self.kind(), name))),
         };
         if let Some(user) = all.iter().find(|other| other.uses.contains(name))
             && !planted(Planted::UsedDefinitionDropped)
         {
-            if !may_read(buffer, &user.name) {
-                let message =
-                    format!("a definition of another user reads \"{name}\": ask an administrator");
-                return Ok(Err(refusal(Reason::DefinitionInUse, message).with("name", name)));
-            }
-            let (kind, user) = (kind_name(user.kind()), &user.name);
-            let message = format!("{kind} \"{user}\" reads \"{name}\": drop that {kind} first");
-            let refusal = refusal(Reason::DefinitionInUse, message);
-            return Ok(Err(refusal.with("name", name).with("used_by", user)));
+            return Ok(Err(in_use(buffer, name, user)));
         }
         if old.kind() == ObjectKind::Query {
             let mut roster = Roster::load(buffer)?;
@@ -282,7 +406,7 @@ impl Command for DropDefinition {
             commit::remove(buffer, old.id)?;
         }
         buffer.delete(key(name));
-        done(CatalogChanged { changed: true })
+        changed(true)
     }
 }
 

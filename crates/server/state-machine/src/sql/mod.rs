@@ -12,7 +12,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{SQL_BYTES_MAX, definition_not_found, kind_name};
+pub use catalog::{MEMBERS_MAX, SQL_BYTES_MAX, definition_not_found, kind_name};
 pub use commit::QueryRow;
 pub(crate) use commit::sweep;
 pub use roster::{Assignment, OFFER_TTL, Share};

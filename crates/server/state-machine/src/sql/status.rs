@@ -51,7 +51,7 @@ impl Command for PauseQuery {
         if changed {
             pause(buffer, query.id, &self.reason, true)?;
         }
-        done(CatalogChanged { changed })
+        done(CatalogChanged { changed, replaced: false })
     }
 }
 
@@ -143,7 +143,7 @@ impl Command for ResumeQuery {
             query.disown();
             roster.save(buffer)?;
         }
-        done(CatalogChanged { changed })
+        done(CatalogChanged { changed, replaced: false })
     }
 }
 

@@ -6,8 +6,9 @@ use super::roster::{Assignment, Roster};
 use crate::{rows::tables::Table, testing::Harness};
 use quorate_proto::{
     command::v1::{
-        AdvanceTime, AssignQueries, CatalogChanged, CommitQuery, CreateDefinition, DropDefinition,
-        ExpireSessions, ExpiredSession, PauseQuery, QueryStreams, Reason, ResumeQuery, command::Op,
+        AdvanceTime, AssignQueries, CatalogChanged, CommitQuery, CreateDefinition,
+        CreateDefinitions, DropDefinition, ExpireSessions, ExpiredSession, PauseQuery,
+        QueryStreams, Reason, ResumeQuery, command::Op,
     },
     event::v1::{AppendRequest, DeleteStreamRequest, Event},
     sql::v1::{Definition, ListDefinitionsRequest, ListQueriesRequest, ObjectKind, Progress},
@@ -46,7 +47,7 @@ fn remove(kind: ObjectKind, name: &str) -> Op {
 
 /// Returns the entry's index, which is the id of what it creates.
 fn change(h: &mut Harness, op: Op) -> u64 {
-    assert_eq!(h.outcome(op), CatalogChanged { changed: true }.into());
+    assert_eq!(h.outcome(op), CatalogChanged { changed: true, replaced: false }.into());
     h.index().value()
 }
 
@@ -130,8 +131,28 @@ fn a_name_is_created_once_and_a_retry_gets_the_first_answer() {
     let [same, other] = [ObjectKind::View, ObjectKind::Source].map(|kind| {
         Op::CreateDefinition(CreateDefinition { if_not_exists: true, ..define(kind, "a", &[]) })
     });
-    assert_eq!(h.outcome(same), CatalogChanged { changed: false }.into());
+    assert_eq!(h.outcome(same), CatalogChanged::default().into());
     assert_eq!(h.refused(other).reason(), Reason::DefinitionExists);
+}
+
+#[test]
+fn a_definition_is_replaced_only_together_with_its_current_readers() {
+    let mut h = Harness::new();
+    let a = change(&mut h, view("a", &[]));
+    let b = change(&mut h, view("b", &[("a", a)]));
+    let replace = |reader_ids: &[u64]| {
+        let mut members = vec![define(ObjectKind::View, "a", &[])];
+        members[0].definition.get_or_insert_default().sql = "new".into();
+        for &id in reader_ids {
+            members.push(define(ObjectKind::View, "b", &[("a", a)]));
+            members[1].definition.get_or_insert_default().id = id;
+        }
+        Op::CreateDefinitions(CreateDefinitions { members, or_replace: true, ..Default::default() })
+    };
+    assert_eq!(h.refused(replace(&[])).reason(), Reason::CatalogChanged);
+    assert_eq!(h.refused(replace(&[b + 1])).reason(), Reason::CatalogChanged);
+    assert_eq!(h.outcome(replace(&[b])), CatalogChanged { changed: true, replaced: true }.into());
+    assert_eq!(h.refused(view("c", &[("b", b)])).reason(), Reason::CatalogChanged);
 }
 
 #[test]

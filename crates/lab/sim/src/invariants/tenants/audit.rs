@@ -23,6 +23,7 @@ pub(super) fn events_of(op: &Op, done: &Done, intervenes: bool) -> usize {
         (_, Done::PublishConfig(done)) => !done.unchanged,
         (_, Done::RollbackConfig(done)) => !done.unchanged,
         (Op::SetInstanceState(it), _) => it.registration_id == 0 && it.service != NODE_SERVICE,
+        (Op::CreateDefinitions(_), Done::CatalogChanged(done)) => done.replaced,
         (Op::DropDefinition(_), Done::CatalogChanged(done)) => done.changed,
         (Op::CloseSession(_) | Op::Release(_) | Op::AbortTransaction(_), _) => intervenes,
         _ => matches!(

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use quorate_proto::{
     auth::v1::{Access, Grant, Kind, Mode, Secret},
-    command::v1::{Actor, QueryStreams, command::Op},
+    command::v1::{Actor, CreateDefinition, QueryStreams, command::Op},
     group::v1::Group,
 };
 use quorate_state_machine::View;
@@ -235,15 +235,15 @@ impl Objects {
     pub(super) fn follow(&mut self, op: &Op) {
         let decided = transaction(op).and_then(|id| Some((id, self.user_of(id)?)));
         self.decisions.extend(decided);
+        let query =
+            |it: &CreateDefinition| Some((it.definition.clone()?.name, it.streams.clone()?));
         match op {
             Op::CreateGroup(it) => {
                 self.groups.extend(it.group.clone().map(|group| (group.name.clone(), group)));
             }
             Op::DeleteGroup(it) => drop(self.groups.remove(&it.group)),
-            Op::CreateDefinition(it) => {
-                let name = it.definition.as_ref().map(|new| new.name.clone());
-                self.queries.extend(name.zip(it.streams.clone()));
-            }
+            Op::CreateDefinition(it) => self.queries.extend(query(it)),
+            Op::CreateDefinitions(it) => self.queries.extend(it.members.iter().filter_map(query)),
             Op::DropDefinition(it) => drop(self.queries.remove(&it.name)),
             _ => {}
         }

@@ -12,7 +12,10 @@ use quorate_proto::{
         Kind::{self, Cluster, Document, Group, Key, Lock, Resource, Service, Sql, Stream},
         Mode,
     },
-    command::v1::{Actor, QueryStreams, Reason, command::Op, limited_deletion, record_call::Call},
+    command::v1::{
+        Actor, CreateDefinition, QueryStreams, Reason, command::Op, limited_deletion,
+        record_call::Call,
+    },
     event::v1::{AppendRequest, EventFilter},
     kv::v1::{
         DeleteRangeRequest, HeldLock, PutRequest, TxnRequest, compare::Target, request_op::Request,
@@ -185,6 +188,14 @@ impl Needs {
         self.fenced(append.require_lock.as_ref());
     }
 
+    fn definition(&mut self, it: &CreateDefinition) {
+        if let Some(new) = &it.definition {
+            self.on(Write, Sql, &new.name);
+            new.uses.iter().for_each(|used| self.on(Read, Sql, used));
+            self.query(it.streams.as_ref());
+        }
+    }
+
     fn query(&mut self, streams: Option<&QueryStreams>) {
         let Some(streams) = streams else { return };
         streams.inputs.iter().for_each(|input| self.on(Read, Stream, input));
@@ -245,11 +256,8 @@ impl Needs {
                 self.on(Write, Document, &it.name);
             }),
             Op::DeleteConfig(it) => self.on(Admin, Document, &it.name),
-            Op::CreateDefinition(it) => it.definition.iter().for_each(|new| {
-                self.on(Write, Sql, &new.name);
-                new.uses.iter().for_each(|used| self.on(Read, Sql, used));
-                self.query(it.streams.as_ref());
-            }),
+            Op::CreateDefinition(it) => self.definition(it),
+            Op::CreateDefinitions(it) => it.members.iter().for_each(|it| self.definition(it)),
             Op::DropDefinition(it) => self.on(Write, Sql, &it.name),
             Op::PauseQuery(it) => self.on(Write, Sql, &it.name),
             Op::ResumeQuery(it) => {

@@ -30,7 +30,7 @@ const READABLE: &str = "memory is readable";
 const TURN: Duration = Duration::from_millis(60);
 
 /// The statements that the user runs at any time.
-const STATEMENTS: [&str; 10] = [
+const STATEMENTS: [&str; 16] = [
     "PAUSE QUERY totals",
     "PAUSE QUERY `windows`",
     "RESUME QUERY `windows` WITH ('max-state' = '1MiB')",
@@ -41,6 +41,13 @@ const STATEMENTS: [&str; 10] = [
     "DROP QUERY counted",
     "DROP SOURCE spare",
     "DROP SOURCE spare",
+    "CREATE OR REPLACE SOURCE spare (k BIGINT, ts TIMESTAMP(3)) FROM STREAM 'sales'",
+    "CREATE OR REPLACE SOURCE sales (k BIGINT, v AS 0) FROM STREAM 'sales'",
+    "CREATE OR REPLACE VIEW wide AS SELECT * FROM spare",
+    "DROP VIEW wide",
+    // The name of its second query is always taken.
+    "BEGIN STATEMENT SET; INSERT INTO partial SELECT 1; INSERT INTO totals SELECT 1; END",
+    "CREATE OR REPLACE VIEW wide AS SELECT *, 1 AS one FROM spare",
 ];
 
 impl World {

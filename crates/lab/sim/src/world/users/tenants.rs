@@ -517,8 +517,19 @@ impl Draw<'_> {
                 let kind =
                     if used.is_some() { ObjectKind::View } else { ObjectKind::Source }.into();
                 let (uses, used_ids) = used.into_iter().map(|it| (it.name, it.id)).unzip();
-                let definition = Some(with!(Definition { name, kind, uses }));
-                Op::CreateDefinition(with!(command::CreateDefinition { definition, used_ids }))
+                let old = find(&name).filter(|old| old.id % 2 == 0);
+                let sql = old.iter().map(|old| old.id.to_string()).collect();
+                let definition = Some(with!(Definition { name, kind, sql, uses }));
+                let create = with!(command::CreateDefinition { definition, used_ids });
+                match old.map(|_| (vec![create.clone()], true)) {
+                    Some((members, or_replace)) => {
+                        Op::CreateDefinitions(with!(command::CreateDefinitions {
+                            members,
+                            or_replace
+                        }))
+                    }
+                    None => Op::CreateDefinition(create),
+                }
             }
             7 | 8 => {
                 let (inputs, output) = (vec![self.name()], self.prefix() + "output");

@@ -20,7 +20,7 @@ DESCRIBE shop/orders;
 SELECT * FROM a JOIN b;
 --| line 1, column 23: expected ON or USING, found the end of the statement
 CREATE TABLE t (k INT);
---| line 1, column 8: expected SOURCE, VIEW or QUERY, found `TABLE`
+--| line 1, column 1: CREATE TABLE is not supported; use CREATE SOURCE name (...) FROM STREAM 'stream' to read, and INSERT INTO STREAM to write
 EXPLAIN SHOW VIEWS;
 --| line 1, column 9: expected SELECT or INSERT after EXPLAIN
 SELECT * FROM shop.orders;

@@ -89,6 +89,8 @@ pub(super) fn list_objects(
         let it: Definition = decode(stored?.1)?;
         if it.kind() == ObjectKind::Source && (it.name == name || it.sql.contains(&literal)) {
             row.list("source", &it.name, "it names the stream: drop it, then erase again");
+        } else if it.temporaries.iter().any(|sql| sql.contains(&literal)) {
+            row.list("query", &it.name, "it names the stream: drop it, then erase again");
         }
     }
     for group in group::all_settings(buffer)?.iter().filter(|group| group_names(group, &name)) {

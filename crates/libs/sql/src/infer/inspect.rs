@@ -1,0 +1,229 @@
+//! Notes on what a query silently misses in its events.
+//!
+//! A declared source may name a column that no event has; it is watched until each column has appeared,
+//! which is mostly in the first event. An inferred source may lack a field or round a value that its
+//! sample did not have, so all its events are inspected.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use memchr::memmem;
+use serde_json::value::RawValue;
+
+use super::json::{Form, children, form, object};
+use super::sample::quoted;
+use crate::decode::Event;
+use crate::parse::MAX_NAME_BYTES;
+use crate::plan::{Query, Step};
+use crate::source::{Origin, Source};
+use crate::value::{Column, Type};
+
+/// The names of so many first events are proposed for an absent column, and at most so many names.
+const NAMED_EVENTS: u64 = 100;
+const MAX_NAMES: usize = 512;
+/// The most notes of each kind.
+const MAX_NOTES: usize = 10;
+/// Up to so many absent columns, searching an event for their names is faster than parsing it.
+const MAX_SEARCHES: usize = 8;
+
+/// Sees the events of a query, and changes no result.
+#[derive(Debug, Default)]
+pub struct Inspector {
+    declared: Vec<Declared>,
+    /// Each inferred source, with the columns that the query reads.
+    inferred: Vec<(Arc<Source>, BTreeSet<String>)>,
+    /// The sources and fields that have a note.
+    noted: BTreeSet<String>,
+    notes: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Declared {
+    source: Arc<Source>,
+    /// The columns that the query reads, and that no event had so far.
+    absent: BTreeSet<String>,
+    names: BTreeSet<String>,
+    events: u64,
+}
+
+impl Inspector {
+    /// `is_inferred` gets the name of each source.
+    pub fn new(query: &Query, is_inferred: impl Fn(&str) -> bool) -> Self {
+        let mut read = BTreeMap::new();
+        for plan in query.plan.operators() {
+            let Step::Scan { source, used } = &plan.step else { continue };
+            let mut used = used.clone();
+            for (at, expr) in source.computed.iter().enumerate() {
+                if used[source.fields.len() + at] {
+                    expr.read_fields(&mut |field, _| used[field] = true);
+                }
+            }
+            let time = source.watermark.map(|rule| rule.column);
+            let fields = source.fields.iter().enumerate().filter(|(at, field)| {
+                field.origin == Origin::Data && (used[*at] || field.not_null || time == Some(*at))
+            });
+            let (_, names) =
+                read.entry(&source.name).or_insert_with(|| (Arc::clone(source), BTreeSet::new()));
+            names.extend(fields.map(|(_, field)| field.column.name.clone()));
+        }
+        let mut inspector = Self::default();
+        for (source, columns) in read.into_values() {
+            if is_inferred(&source.name) {
+                inspector.inferred.push((source, columns));
+            } else {
+                let names = BTreeSet::new();
+                inspector.declared.push(Declared { source, absent: columns, names, events: 0 });
+            }
+        }
+        inspector
+    }
+
+    /// For a query that does not start with the first event.
+    pub fn ignore_absent_columns(&mut self) {
+        self.declared.clear();
+    }
+
+    /// What to do if an event of this stream does not fit its source, if that is inferred.
+    pub fn advice(&self, stream: &str) -> Option<String> {
+        self.inferred.iter().any(|(of, _)| of.name == stream).then(|| advice(stream))
+    }
+
+    /// Inspects the next event.
+    pub fn inspect(&mut self, event: &Event<'_>) {
+        let selects = |source: &Source| source.selection.matches(event.stream, event.event_type);
+        self.declared.retain_mut(|it| {
+            if selects(&it.source) {
+                it.inspect(event.data);
+            }
+            !it.absent.is_empty()
+        });
+        let Self { inferred, noted, notes, .. } = self;
+        for (source, read) in inferred.iter().filter(|(source, _)| selects(source)) {
+            let Some(data) = object(event.data).filter(|_| noted.len() <= MAX_NOTES) else {
+                continue;
+            };
+            let mut report = |path: &[&str], what: &str| {
+                let (name, path) = (&source.name, path.join("."));
+                if noted.len() > MAX_NOTES || !noted.insert(format!("{name} {path:.200}")) {
+                    return;
+                }
+                notes.push(match noted.len() {
+                    ..=MAX_NOTES => format!(
+                        "the field `{path:.200}` of the event at position {} {what}; {}",
+                        event.position,
+                        advice(name)
+                    ),
+                    _ => format!("further fields of `{name}` differ from the inferred columns"),
+                });
+            };
+            let mut next = 0;
+            children(data, &mut |name, value| {
+                // Producers keep their order, so the search begins after the last match.
+                let mut order = (next..source.fields.len()).chain(0..next);
+                let is_it = |at: &usize| source.fields[*at].column.name == name;
+                match order.find(is_it).map(|at| (at, &source.fields[at])) {
+                    Some((at, field)) if field.origin == Origin::Data => {
+                        next = at + 1;
+                        if read.contains(name) {
+                            compare(&field.column.ty, value, &[name], &mut report);
+                        }
+                    }
+                    _ => report(&[name], NO_COLUMN),
+                }
+            });
+        }
+    }
+
+    /// The notes since the last call. Absent columns are reported once the query `has_read_all` the
+    /// events that it needs for now, and only once.
+    pub fn take_notes(&mut self, has_read_all: bool) -> Vec<String> {
+        let mut notes = std::mem::take(&mut self.notes);
+        for it in self.declared.extract_if(.., |it| has_read_all && it.events > 0) {
+            let is_free =
+                |name: &&String| it.source.fields.iter().all(|of| of.column.name != **name);
+            let free: Vec<_> = it.names.iter().filter(is_free).map(String::as_str).collect();
+            let (source, events) = (&it.source.name, it.events);
+            notes.extend(it.absent.iter().take(MAX_NOTES).map(|column| {
+                let hint = nearest(column, &free);
+                format!(
+                    "the column `{column}` of `{source}` was absent in every event ({events} read){hint}"
+                )
+            }));
+            if let more @ 1.. = it.absent.len().saturating_sub(MAX_NOTES) {
+                notes.push(format!("{more} more columns of `{source}` were absent in every event"));
+            }
+        }
+        notes
+    }
+}
+
+impl Declared {
+    fn inspect(&mut self, data: &[u8]) {
+        self.events += 1;
+        let is_early = self.events <= NAMED_EVENTS;
+        let may_have_one = is_early
+            || self.absent.len() > MAX_SEARCHES
+            || memchr::memchr(b'\\', data).is_some()
+            || self.absent.iter().any(|name| memmem::find(data, name.as_bytes()).is_some());
+        let Some(data) = may_have_one.then(|| object(data)).flatten() else { return };
+        children(data, &mut |name, _| {
+            self.absent.remove(name);
+            if is_early && self.names.len() < MAX_NAMES && name.len() <= MAX_NAME_BYTES {
+                self.names.insert(name.into());
+            }
+        });
+    }
+}
+
+const NO_COLUMN: &str = "has no column";
+
+/// Proposes one of the fields that have no column. They are few, so it may differ more than a keyword.
+fn nearest(column: &str, fields: &[&str]) -> String {
+    let distance =
+        |field: &&&str| strsim::osa_distance(&column.to_lowercase(), &field.to_lowercase());
+    match fields.iter().min_by_key(distance) {
+        Some(field) if distance(&field) <= column.len() / 2 => format!("; did you mean `{field}`?"),
+        Some(field) => format!("; the nearest field without a column is `{field}`"),
+        None => String::new(),
+    }
+}
+
+fn advice(source: &str) -> String {
+    format!(
+        "the columns were inferred from the first and last events: correct and run the CREATE SOURCE \
+         that DESCRIBE {} prints",
+        quoted(source)
+    )
+}
+
+/// Reports what the decoder would accept with a loss.
+fn compare(ty: &Type, value: &RawValue, path: &[&str], report: &mut dyn FnMut(&[&str], &str)) {
+    if matches!(ty, Type::String | Type::BigInt | Type::Boolean) {
+        return;
+    }
+    match (ty, form(value)) {
+        (Type::Array(element), Form::Array) => {
+            children(value, &mut |_, value| compare(element, value, path, report));
+        }
+        (Type::Row(fields), Form::Object) => {
+            children(value, &mut |name, value| {
+                let path = [path, &[name]].concat();
+                match fields.iter().find(|field| field.name == name) {
+                    Some(Column { ty, .. }) => compare(ty, value, &path, report),
+                    None => report(&path, NO_COLUMN),
+                }
+            });
+        }
+        (Type::Double, Form::Number(digits)) if !digits.is_double => {
+            report(path, "is rounded to a DOUBLE");
+        }
+        (Type::Decimal(_, scale), Form::Number(digits)) if digits.scale > (*scale).into() => {
+            report(path, &format!("is rounded to {ty}"));
+        }
+        (Type::Double | Type::Decimal(..), Form::Text) => report(path, "is a string, not a number"),
+        (Type::Date, Form::Timestamp(_)) => report(path, "loses its time of day in a DATE"),
+        (Type::Timestamp, Form::Timestamp(true)) => report(path, "is cut to milliseconds"),
+        (Type::Timestamp, Form::Number(_)) => report(path, "is read as milliseconds since 1970"),
+        _ => {}
+    }
+}

@@ -1,0 +1,197 @@
+//! Infers a CREATE SOURCE from events.
+//!
+//! Each field gets the narrowest type that holds all its values. STRING holds any JSON as text, so it
+//! is also the type of what is mixed, too deep or too wide.
+
+use std::collections::BTreeMap;
+
+use serde_json::value::RawValue;
+
+use super::json::{Form, children, form, object};
+use crate::decimal::MAX_PRECISION;
+use crate::parse::{KEYWORDS, MAX_NAME_BYTES, RESERVED};
+
+/// The most columns, which leaves some for windows; and the most fields of a ROW.
+const MAX_COLUMNS: usize = 500;
+const MAX_ROW_FIELDS: usize = 100;
+/// Levels of ARRAY and ROW.
+const MAX_DEPTH: usize = 6;
+/// The bytes that columns, and nested types, may add to the statement. Each costs at least 8 bytes
+/// for a token, so the statement stays within the limits of text and tokens.
+const MAX_COLUMN_BYTES: usize = 40 << 10;
+const MAX_NESTED_BYTES: usize = 20 << 10;
+/// What a field costs beside its name.
+const FIELD_BYTES: usize = 36;
+
+/// The columns of a stream whose events have no fields.
+const METADATA: [&str; 3] =
+    ["position BIGINT METADATA", "type STRING METADATA", "event_time TIMESTAMP(3) METADATA"];
+
+/// What some events of one stream have in common. Its memory is bounded, and the work is linear in
+/// the size of the events.
+///
+/// ```
+/// let mut sample = quorate_sql::Sample::default();
+/// sample.add(br#"{"day": "2026-01-31", "km": 2}"#);
+/// sample.add(br#"{"km": 2.5}"#);
+/// assert_eq!(sample.source("trips"), "CREATE SOURCE trips (\n  `day` DATE,\n  km DOUBLE\n) FROM STREAM 'trips'");
+/// ```
+#[derive(Debug, Default)]
+pub struct Sample {
+    columns: Fields,
+    column_bytes: usize,
+    nested_bytes: usize,
+    /// Whether an event was no JSON object.
+    has_invalid: bool,
+}
+
+/// Fields in the order of their first appearance.
+#[derive(Debug, Default)]
+struct Fields {
+    all: Vec<(String, Shape)>,
+    by_name: BTreeMap<String, usize>,
+}
+
+#[derive(Debug)]
+enum Shape {
+    Scalar(Form),
+    Array(Box<Self>),
+    Row(Fields),
+}
+
+const UNKNOWN: Shape = Shape::Scalar(Form::Null);
+const TEXT: Shape = Shape::Scalar(Form::Text);
+
+impl Sample {
+    /// Includes the data of an event.
+    pub fn add(&mut self, data: &[u8]) {
+        let Self { columns, column_bytes, nested_bytes, has_invalid } = self;
+        // `Inspector` reports the fields that are left out.
+        let mut add = |name: &str, value: &RawValue| {
+            if let Some(shape) = columns.entry(name, MAX_COLUMNS, column_bytes, MAX_COLUMN_BYTES) {
+                shape.add(value, 0, nested_bytes);
+            }
+        };
+        *has_invalid |= !object(data).is_some_and(|data| children(data, &mut add));
+    }
+
+    /// The statement that declares a source with the name of its stream.
+    pub fn source(&self, stream: &str) -> String {
+        let mut columns = self.columns.declarations();
+        // A source that reads no data accepts all events.
+        let skips = self.has_invalid && !columns.is_empty();
+        if columns.is_empty() {
+            columns = METADATA.map(String::from).into();
+        }
+        format!(
+            "CREATE SOURCE {} (\n  {}\n) FROM STREAM '{}'{}",
+            quoted(stream),
+            columns.join(",\n  "),
+            stream.replace('\'', "''"),
+            if skips { " WITH ('on-error' = 'skip')" } else { "" }
+        )
+    }
+}
+
+impl Fields {
+    /// The shape of a field; None if it is new and exceeds a limit.
+    fn entry(
+        &mut self,
+        name: &str,
+        count_max: usize,
+        bytes: &mut usize,
+        bytes_max: usize,
+    ) -> Option<&mut Shape> {
+        if let Some(&at) = self.by_name.get(name) {
+            return Some(&mut self.all[at].1);
+        }
+        let needed = *bytes + FIELD_BYTES + name.len() + name.matches('`').count();
+        let is_name = (1..=MAX_NAME_BYTES).contains(&name.len());
+        if !is_name || self.all.len() == count_max || needed > bytes_max {
+            return None;
+        }
+        *bytes = needed;
+        self.by_name.insert(name.into(), self.all.len());
+        self.all.push((name.into(), UNKNOWN));
+        self.all.last_mut().map(|(_, shape)| shape)
+    }
+
+    fn declarations(&self) -> Vec<String> {
+        self.all.iter().map(|(name, shape)| format!("{} {}", quoted(name), shape.sql())).collect()
+    }
+}
+
+impl Shape {
+    fn add(&mut self, value: &RawValue, depth: usize, bytes: &mut usize) {
+        use Form::{Array, Date, Null, Number, Object, Timestamp};
+        let new = form(value);
+        if matches!((&*self, new), (Self::Scalar(Null), Array | Object))
+            && depth < MAX_DEPTH
+            && *bytes + FIELD_BYTES <= MAX_NESTED_BYTES
+        {
+            *bytes += FIELD_BYTES;
+            *self = if new == Array {
+                Self::Array(UNKNOWN.into())
+            } else {
+                Self::Row(Fields::default())
+            };
+        }
+        match (&mut *self, new) {
+            (_, Null) => {}
+            (Self::Array(element), Array) => {
+                children(value, &mut |_, value| element.add(value, depth + 1, bytes));
+            }
+            (Self::Row(fields), Object) => {
+                let mut fits = true;
+                let is_valid = children(value, &mut |name, value| match fields.entry(
+                    name,
+                    MAX_ROW_FIELDS,
+                    bytes,
+                    MAX_NESTED_BYTES,
+                ) {
+                    Some(shape) => shape.add(value, depth + 1, bytes),
+                    None => fits = false,
+                });
+                if !fits || !is_valid {
+                    *self = TEXT;
+                }
+            }
+            (_, Array | Object) => *self = TEXT,
+            (Self::Scalar(Number(old)), Number(new)) => *old = old.and(new),
+            (Self::Scalar(Timestamp(_)), Date | Timestamp(_)) => {}
+            (Self::Scalar(old @ Null), _) | (Self::Scalar(old @ Date), Timestamp(_)) => *old = new,
+            (Self::Scalar(old), _) if *old == new => {}
+            _ => *self = TEXT,
+        }
+    }
+
+    fn sql(&self) -> String {
+        match self {
+            Self::Scalar(Form::Boolean) => "BOOLEAN".into(),
+            Self::Scalar(Form::Number(it)) if it.is_bigint => "BIGINT".into(),
+            Self::Scalar(Form::Number(it)) if it.is_double => "DOUBLE".into(),
+            Self::Scalar(Form::Number(it)) if it.whole + it.scale <= MAX_PRECISION.into() => {
+                format!("DECIMAL({MAX_PRECISION}, {})", it.scale)
+            }
+            Self::Scalar(Form::Date) => "DATE".into(),
+            Self::Scalar(Form::Timestamp(_)) => "TIMESTAMP(3)".into(),
+            Self::Array(element) => format!("ARRAY<{}>", element.sql()),
+            Self::Row(fields) if !fields.all.is_empty() => {
+                format!("ROW<{}>", fields.declarations().join(", "))
+            }
+            _ => "STRING".into(),
+        }
+    }
+}
+
+/// A name as a statement can have it.
+pub(super) fn quoted(name: &str) -> String {
+    let is_word = name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'_');
+    let mut keywords = RESERVED.split(' ').chain(KEYWORDS.split(' '));
+    if is_word && !keywords.any(|word| word.eq_ignore_ascii_case(name)) {
+        name.into()
+    } else {
+        format!("`{}`", name.replace('`', "``"))
+    }
+}

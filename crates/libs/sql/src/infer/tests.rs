@@ -1,0 +1,182 @@
+//! Tests of inferred sources, and of notes.
+
+use quorate_types::Rng;
+
+use crate::{Catalog, Engine, Event, Inspector, Limits, Pushed, Sample, write_row};
+
+fn inferred(events: &[impl AsRef<[u8]>]) -> String {
+    let mut sample = Sample::default();
+    events.iter().for_each(|data| sample.add(data.as_ref()));
+    sample.source("t")
+}
+
+/// The rows of a query as JSON, and its notes.
+fn run(
+    source: &str,
+    is_inferred: bool,
+    sql: &str,
+    events: &[impl AsRef<[u8]>],
+) -> [Vec<String>; 2] {
+    let mut catalog = Catalog::default();
+    catalog.define(source).expect(source);
+    let query = catalog.query(sql).expect(sql);
+    let mut inspector = Inspector::new(&query, |_| is_inferred);
+    let mut engine = Engine::new(&query, Limits::default());
+    for (position, data) in (1..).zip(events) {
+        let event = Event { stream: "t", position, data: data.as_ref(), ..Event::default() };
+        inspector.inspect(&event);
+        let pushed = engine.push(&event).expect(source);
+        assert!(pushed == Pushed::Accepted || source.contains("'skip'"));
+    }
+    engine.finish().unwrap();
+    let rows = std::iter::from_fn(|| engine.pop()).map(|change| {
+        let mut json = Vec::new();
+        write_row(query.columns(), &change.row, &mut json, usize::MAX);
+        String::from_utf8(json).unwrap()
+    });
+    [rows.collect(), inspector.take_notes(true)]
+}
+
+fn events(values: &str) -> Vec<String> {
+    values.split(" | ").map(|value| format!(r#"{{"x": {value}}}"#)).collect()
+}
+
+#[test]
+fn a_field_gets_the_narrowest_type_that_loses_nothing() {
+    for (values, ty) in [
+        ("true | null | false", "BOOLEAN"),
+        ("1 | -9223372036854775808", "BIGINT"),
+        ("1 | 2.50 | 1e300 | 0.30000000000000004 | 0.10000000000000001", "DOUBLE"),
+        ("9223372036854775809 | 1", "DECIMAL(38, 0)"),
+        ("9007199254740993 | 0.5", "DECIMAL(38, 1)"),
+        ("12345678901234567.8901", "DECIMAL(38, 4)"),
+        ("1e999", "STRING"),
+        ("1e-99999999999", "STRING"),
+        (r#""2026-01-31""#, "DATE"),
+        (r#""2026-01-31" | "2026-01-31T12:00:00+01:00" | "2026-02-01""#, "TIMESTAMP(3)"),
+        (r#""2026-02-31""#, "STRING"),
+        (r#"7 | "007""#, "STRING"),
+        ("1 | [1] | true", "STRING"),
+        ("null", "STRING"),
+        ("{}", "STRING"),
+        ("[] | [1, null] | [1.5]", "ARRAY<DOUBLE>"),
+        (
+            r#"{"a": [{"b": 1}]} | {"a b": true, "a": null}"#,
+            "ROW<a ARRAY<ROW<b BIGINT>>, `a b` BOOLEAN>",
+        ),
+        (r#"{"": 1}"#, "STRING"),
+    ] {
+        let source = inferred(&events(values));
+        assert_eq!(source, format!("CREATE SOURCE t (\n  x {ty}\n) FROM STREAM 't'"), "{values}");
+        assert_eq!(run(&source, true, "SELECT * FROM t", &events(values))[1], [""; 0], "{values}");
+    }
+}
+
+#[test]
+fn any_name_of_a_field_or_stream_is_accepted_as_printed() {
+    let data =
+        r#"{"order":1,"a`b":2,"Start Time":3,"primary":4,"watermark":5,"é\n":6,"1":7,"as":8}"#;
+    assert_eq!(run(&inferred(&[data]), true, "SELECT * FROM t", &[data])[0], [data]);
+    let (stream, mut catalog) = (r"it's `a`-1\", Catalog::default());
+    catalog.define(&Sample::default().source(stream)).unwrap();
+    let query = catalog.query(r"SELECT * FROM `it's ``a``-1\`").unwrap();
+    assert_eq!(query.selections()[0].stream, stream);
+}
+
+#[test]
+fn events_that_are_no_objects_are_skipped_or_shown_by_their_metadata() {
+    let mixed = ["[1]", r#"{"n":1}"#, "text", ""];
+    assert_eq!(
+        run(&inferred(&mixed), true, "SELECT n FROM t", &mixed)[0],
+        [r#"{"n":1}"#, r#"{"n":null}"#]
+    );
+    let [rows, _] = run(&inferred(&["text"]), true, "SELECT position FROM t", &["text"]);
+    assert_eq!(rows, [r#"{"position":1}"#]);
+}
+
+#[test]
+fn the_source_of_the_widest_and_deepest_events_is_within_the_limits() {
+    let object = |count: usize, padding: usize, value: &str| {
+        let fields = (0..count).map(|n| format!(r#""{}{n}":{value}"#, "`".repeat(padding)));
+        format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
+    };
+    let decimal = "12345678901234567.8901";
+    let deep = format!("{}1{}", "[".repeat(100), "]".repeat(100));
+    for data in [
+        object(2_000, 0, decimal),
+        object(2_000, 120, decimal),
+        object(600, 0, &object(3, 0, decimal)),
+        object(600, 120, &object(3, 120, decimal)),
+        object(600, 0, &deep),
+    ] {
+        let [rows, notes] = run(&inferred(&[&data]), true, "SELECT * FROM t", &[&data]);
+        assert_eq!((rows.len(), notes.len()), (1, 11));
+        assert!(notes[0].contains("has no column") && notes[10].starts_with("further fields"));
+    }
+}
+
+#[test]
+fn every_sampled_event_fits_its_source() {
+    fn value(rng: &mut Rng, depth: u64) -> String {
+        let scalars = [
+            "null",
+            "null",
+            "true",
+            "7",
+            "0.5",
+            "1e40",
+            "123456789012345678901",
+            "\"a\"",
+            "\"2026-01-31\"",
+        ];
+        match rng.below(2 + depth) {
+            0 | 1 => scalars[rng.below(scalars.len() as u64) as usize].into(),
+            2 => format!("[{}]", value(rng, depth - 1)),
+            _ => format!(r#"{{"f{}":{}}}"#, rng.below(2), value(rng, depth - 1)),
+        }
+    }
+    let mut rng = Rng::new(1);
+    for _ in 0..500 {
+        let events = events(&[(); 3].map(|()| value(&mut rng, 4)).join(" | "));
+        let [rows, notes] = run(&inferred(&events), true, "SELECT * FROM t", &events);
+        assert_eq!((rows.len(), notes), (3, vec![]), "{events:?}");
+    }
+}
+
+#[test]
+fn what_an_inferred_source_loses_of_a_later_event_is_noted_once() {
+    for (values, note) in [
+        (r#"1 | 1, "y": 2 | 1, "y": 3"#, "`y` of the event at position 2 has no column"),
+        (r#"[{"a": 1}] | [{"b": 1}]"#, "`x.b` of the event at position 2 has no column"),
+        ("0.5 | 0.1234567890123456789", "is rounded to a DOUBLE"),
+        ("12345678901234567.89 | 0.125", "is rounded to DECIMAL(38, 2)"),
+        (r#""2026-01-31" | "2026-01-31 12:00""#, "loses its time of day"),
+        (
+            r#""2026-01-31 12:00:00.123000" | "2026-01-31 12:00:00.1234""#,
+            "2 is cut to milliseconds",
+        ),
+    ] {
+        let events = events(values);
+        let [_, notes] = run(&inferred(&events[..1]), true, "SELECT * FROM t", &events);
+        assert!(
+            matches!(&notes[..], [it] if it.contains(note) && it.contains("DESCRIBE t")),
+            "{notes:?}"
+        );
+    }
+}
+
+#[test]
+fn a_column_is_noted_if_it_is_read_and_no_event_has_it() {
+    let source = "CREATE SOURCE t (fair DOUBLE, Station STRING, rare INT, unread INT, \
+        twice AS fair * 2, position BIGINT METADATA) FROM STREAM 't'";
+    let mut events = vec![r#"{"fare": 1, "station": "Station"}"#; 200];
+    events.push(r#"{"r\u0061re": null}"#);
+    let [_, notes] = run(source, false, "SELECT twice, Station, rare, position FROM t", &events);
+    let note = |column, near| {
+        format!(
+            "the column `{column}` of `t` was absent in every event (201 read); did you mean `{near}`?"
+        )
+    };
+    assert_eq!(notes, [note("Station", "station"), note("fair", "fare")]);
+    assert!(run(source, false, "SELECT * FROM t", &events[..0])[1].is_empty());
+}

@@ -1,0 +1,267 @@
+//! Checks a statement against the catalog, the caller's grants and the streams, and decides what it needs.
+//!
+//! This blocks, so it runs on the pool. It changes nothing.
+
+use crate::{
+    call::Call,
+    node::Api,
+    sql::{
+        grants,
+        interactive::{Interactive, Selected},
+        pool::Lease,
+        resume::Delivery,
+        show,
+        streams::Streams,
+        temporaries,
+    },
+};
+use quorate_persistent_query::{Definitions, at_start, invalid_sql};
+use quorate_proto::{
+    command::v1::{Refusal, command::Op},
+    sql::v1::{ExecuteRequest, ExecuteResponse, ObjectKind, execute_response::Part},
+};
+use quorate_replica::from_store_error;
+use quorate_sql::{Catalog, Inspector, Object, Query, SqlError, Statement, is_stored};
+use quorate_state_machine::{SQL_BYTES_MAX, View, Wanted, definition_not_found};
+use quorate_store::StoreError;
+
+/// The most streams without a source in one statement. Each costs a sample and another planning.
+const INFERRED_MAX: usize = 8;
+/// The most notes of a statement before it runs.
+const NOTES_MAX: usize = 32;
+
+/// What a checked statement needs next.
+pub(super) enum Planned {
+    Answer(Vec<ExecuteResponse>),
+    /// A command, and the notes to send if it succeeds.
+    Change(Box<Op>, Vec<String>),
+    Select(Interactive, Vec<Wanted<'static>>),
+    Streams,
+}
+
+struct Planner<'a> {
+    api: &'a Api,
+    call: &'a Call,
+    request: &'a ExecuteRequest,
+    lease: &'a Lease,
+    view: &'a View,
+    streams: Streams<'a>,
+    definitions: Definitions,
+    /// The names of the local definitions that are not temporary.
+    inferred: Vec<String>,
+}
+
+fn stored<T>(result: Result<T, StoreError>) -> Result<T, Refusal> {
+    result.map_err(|error| from_store_error(&error))
+}
+
+pub(super) fn plan(
+    api: &Api,
+    call: &Call,
+    request: &ExecuteRequest,
+    lease: &Lease,
+) -> Result<Planned, Refusal> {
+    Definitions::check_length(&request.sql)?;
+    let view = &api.judged(api.node.view(), call, request)?;
+    let mut definitions = stored(Definitions::read(view))?.paced(lease.pace());
+    // The last entry of an idle log is old, and this node's clock may be behind the log.
+    let now = stored(view.head())?.time_of_day().max(api.node.wall());
+    definitions.set_now(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
+    temporaries::load(&mut definitions, request)?;
+    let streams = Streams { view, proceed: &|| lease.take_turns() };
+    let inferred = Vec::new();
+    let planned = Planner { api, call, request, lease, view, streams, definitions, inferred }.run();
+    lease.check().and(planned)
+}
+
+impl Planner<'_> {
+    fn run(mut self) -> Result<Planned, Refusal> {
+        let ExecuteRequest { sql, request_id, resume_token, inferred, .. } = self.request;
+        self.restore(inferred)?;
+        let statement = self.resolve(|catalog| catalog.statement(sql))?;
+        let is_live = matches!(&statement, Statement::Select(query) if query.is_continuous());
+        if !resume_token.is_empty() && !is_live {
+            return Err(invalid_sql(at_start(
+                "only EMIT CHANGES can have a `resume_token`".into(),
+            )));
+        }
+        let uses = match &statement {
+            Statement::Select(query) | Statement::Explain(query) => query.uses(),
+            Statement::Create { uses, .. } => uses,
+            _ => &[],
+        };
+        self.definitions.check_hiding(uses).map_err(|error| self.refuse(error))?;
+        let wanted = grants::of_statement(&statement, &self.definitions);
+        self.require(&wanted)?;
+        let mut notes = if resume_token.is_empty() { self.notes(&statement)? } else { Vec::new() };
+        if let more @ 1.. = notes.len().saturating_sub(NOTES_MAX) {
+            notes.truncate(NOTES_MAX);
+            notes.push(format!("there are {more} further notes"));
+        }
+        if let Some(response) = temporaries::change(&self.definitions, self.request, &statement)? {
+            return Ok(Planned::Answer(vec![ExecuteResponse { notes, ..response }]));
+        }
+        let parts = match statement {
+            Statement::Select(query) => {
+                return Ok(Planned::Select(self.select(&query, notes)?, wanted));
+            }
+            Statement::ShowStreams => return self.lease.may_select().map(|()| Planned::Streams),
+            Statement::Explain(query) => vec![Part::Text(query.explain())],
+            Statement::Show(Object::Source) => show::names(&self.definitions, ObjectKind::Source),
+            Statement::Show(Object::View) => show::names(&self.definitions, ObjectKind::View),
+            Statement::Show(Object::Query) => show::queries(self.view)?,
+            Statement::ShowCreate(name) => self.show(&name, false)?,
+            Statement::Describe(name) => self.show(&name, true)?,
+            change @ (Statement::Create { .. }
+            | Statement::Insert { .. }
+            | Statement::Set(_)
+            | Statement::Drop { .. }
+            | Statement::Pause(_)
+            | Statement::Resume { .. }) => {
+                let op = self.definitions.change(sql, &change, request_id)?;
+                let op = op.expect("these statements change the catalog");
+                return Ok(Planned::Change(Box::new(op), notes));
+            }
+        };
+        let mut responses = Vec::from_iter(parts.into_iter().map(show::response));
+        responses[0].notes = notes;
+        Ok(Planned::Answer(responses))
+    }
+
+    fn require(&self, wanted: &Vec<Wanted<'_>>) -> Result<(), Refusal> {
+        self.api.judged(self.view.clone(), self.call, wanted).map(drop)
+    }
+
+    /// A name that the caller may not read is missing from its catalog.
+    fn refuse(&self, error: SqlError) -> Refusal {
+        let wanted = error.missing.iter().map(|name| grants::of_definition(name)).collect();
+        self.require(&wanted).err().unwrap_or_else(|| invalid_sql(error))
+    }
+
+    /// A resumed query keeps its columns, although a new sample would have other events.
+    fn restore(&mut self, inferred: &[String]) -> Result<(), Refusal> {
+        if inferred.len() > INFERRED_MAX || inferred.iter().any(|sql| sql.len() > SQL_BYTES_MAX) {
+            return Err(invalid_sql(at_start("`inferred` is not that of a header".into())));
+        }
+        for sql in inferred {
+            self.inferred.push(self.definitions.add_local(sql).map_err(invalid_sql)?);
+        }
+        Ok(())
+    }
+
+    /// Plans again and again, each time with a source for another stream that the statement names.
+    fn resolve<T>(&mut self, plan: impl Fn(&Catalog) -> Result<T, SqlError>) -> Result<T, Refusal> {
+        loop {
+            let mut error = match plan(self.definitions.catalog()) {
+                Ok(planned) => return Ok(planned),
+                Err(error) => error,
+            };
+            let Some(name) = error.missing.clone() else {
+                let lacks_time = error.message.contains("time attribute");
+                if let Some(name) = self.inferred.first().filter(|_| lacks_time) {
+                    error.message += &format!(
+                        "; the inferred `{name}` has none: add a WATERMARK to the CREATE SOURCE that \
+                         DESCRIBE `{name}` prints"
+                    );
+                }
+                return Err(self.refuse(error));
+            };
+            if !stored(self.streams.has(&name))? {
+                let hint = stored(self.streams.nearest(&name))?;
+                if !hint.is_empty() && !error.message.contains("; did you mean") {
+                    let end = error.message.find("; expected one of");
+                    error.message.replace_range(end.unwrap_or(error.message.len()).., &hint);
+                }
+            } else if is_stored(&self.request.sql) {
+                error.message = format!(
+                    "the stream `{name}` has no source, which a persistent query or a stored view \
+                     needs; run the CREATE SOURCE that DESCRIBE `{name}` prints"
+                );
+            } else if self.inferred.len() >= INFERRED_MAX {
+                error.message = format!(
+                    "the statement reads more than {INFERRED_MAX} streams without a source; run the \
+                     CREATE SOURCE that DESCRIBE `{name}` prints, or use one with a PREFIX"
+                );
+            } else {
+                let sql = stored(self.streams.infer(&name))?;
+                self.inferred.push(self.definitions.add_local(&sql).map_err(invalid_sql)?);
+                continue;
+            }
+            return Err(self.refuse(error));
+        }
+    }
+
+    fn notes(&self, statement: &Statement) -> Result<Vec<String>, Refusal> {
+        match statement {
+            Statement::Select(query) | Statement::Explain(query) => {
+                Ok([query.notes().to_vec(), stored(self.streams.absent(&query.selections()))?]
+                    .concat())
+            }
+            Statement::Create { object: Object::Source, selections, .. } => {
+                stored(self.streams.absent(selections))
+            }
+            Statement::Insert { query, .. } => stored(self.streams.preview(query)),
+            Statement::Set(members) => {
+                let mut notes = Vec::new();
+                for (_, sql) in members {
+                    let query = self.definitions.catalog().query(sql).map_err(invalid_sql)?;
+                    notes.extend_from_slice(query.notes());
+                    notes.extend(stored(self.streams.absent(&query.selections()))?);
+                }
+                notes.sort();
+                notes.dedup();
+                Ok(notes)
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    fn select(&self, query: &Query, notes: Vec<String>) -> Result<Interactive, Refusal> {
+        let ExecuteRequest { sql, resume_token, include_late, .. } = self.request;
+        self.lease.may_select()?;
+        let mut inspector = Inspector::new(query, |name| self.inferred.iter().any(|it| it == name));
+        if !resume_token.is_empty() {
+            inspector.ignore_absent_columns();
+        }
+        let delivery =
+            query.is_continuous().then(|| Delivery::new(self.view, sql, query, resume_token));
+        let inferred = self.inferred.iter().filter_map(|name| self.definitions.local(name));
+        let selected = Selected {
+            last: stored(self.view.head())?.position.value(),
+            include_late: *include_late,
+            inferred: inferred.map(|it| it.sql.clone()).collect(),
+            notes,
+            inspector,
+            delivery: delivery.transpose()?,
+        };
+        Ok(Interactive::new(query, self.api.pool.clone(), self.lease.clone(), selected))
+    }
+
+    /// SHOW CREATE, or DESCRIBE if it `describes`.
+    fn show(&mut self, name: &str, describes: bool) -> Result<Vec<Part>, Refusal> {
+        let found = self.definitions.local(name).or_else(|| self.definitions.get(name)).cloned();
+        let Some(found) = found else {
+            if stored(self.streams.has(name))? {
+                return Ok(vec![Part::Text(stored(self.streams.infer(name))? + ";")]);
+            }
+            self.require(&vec![grants::of_definition(name)])?;
+            let mut absent = definition_not_found(name);
+            absent.message += &stored(self.streams.nearest(name))?;
+            return Err(absent);
+        };
+        if self.definitions.local(name).is_none() {
+            self.require(&vec![grants::of_definition(name)])?;
+        }
+        if !describes {
+            let statements = found.temporaries.iter().chain([&found.sql]);
+            let statements = Vec::from_iter(statements.map(|sql| sql.trim().trim_end_matches(';')));
+            return Ok(vec![Part::Text(statements.join(";\n"))]);
+        } else if found.kind() == ObjectKind::Query {
+            let columns = found.columns.into_iter();
+            return Ok(show::columns(columns.map(|it| [it.name, it.r#type, String::new()])));
+        }
+        let columns = self.resolve(|catalog| catalog.describe(name))?.into_iter();
+        self.definitions.check_hiding(&[found.name]).map_err(|error| self.refuse(error))?;
+        Ok(show::columns(columns.map(|(it, remark)| [it.name, it.ty.to_string(), remark])))
+    }
+}

@@ -1,0 +1,117 @@
+//! What a statement learns from streams themselves: inferred sources, and notes on wrong names.
+//!
+//! Nothing here depends on a stream that the view's viewer may not read.
+
+use std::collections::BTreeMap;
+
+use quorate_proto::{
+    auth::v1::Kind,
+    event::v1::{ListStreamsRequest, RecordedEvent},
+};
+use quorate_sql::{Inspector, Query, Sample, Selection, suggest};
+use quorate_state_machine::View;
+use quorate_store::StoreError;
+
+/// A sample has at most so many events, and about so many bytes, from each end of its stream.
+const SAMPLE_EVENTS: usize = 5_000;
+const SAMPLE_BYTES: usize = 2 << 20;
+/// The approximate size of the events that are read at once.
+const PAGE_BYTES: usize = 128 << 10;
+/// Of so many streams of one statement, the names or the columns are checked at length.
+const CHECKED_STREAMS_MAX: usize = 8;
+
+/// The streams of one state.
+pub(super) struct Streams<'a> {
+    pub(super) view: &'a View,
+    /// Lets other jobs take their turn. Returns false if the statement has ended.
+    pub(super) proceed: &'a dyn Fn() -> bool,
+}
+
+impl Streams<'_> {
+    fn may_read(&self, stream: &str) -> bool {
+        self.view.viewer().is_none_or(|rights| rights.may_read(Kind::Stream, stream))
+    }
+
+    /// Whether the stream exists, as far as the viewer may know.
+    pub(super) fn has(&self, stream: &str) -> Result<bool, StoreError> {
+        Ok(self.may_read(stream) && self.view.stream_bounds(stream)?.exists)
+    }
+
+    /// The CREATE SOURCE for a stream that [`Streams::has`].
+    pub(super) fn infer(&self, stream: &str) -> Result<String, StoreError> {
+        let mut sample = Sample::default();
+        self.sample(stream, &mut |event| sample.add(event.data()))?;
+        Ok(sample.source(stream))
+    }
+
+    /// Visits the first events of a stream, then the last ones backwards.
+    fn sample(
+        &self,
+        stream: &str,
+        visit: &mut dyn FnMut(&RecordedEvent),
+    ) -> Result<(), StoreError> {
+        let mut first_part_ends = 0;
+        for backwards in [false, true] {
+            let of = quorate_state_machine::Selection { stream, backwards, ..Default::default() };
+            let (mut from, mut count, mut bytes) = (0, 0, 0);
+            while count < SAMPLE_EVENTS && bytes < SAMPLE_BYTES && (self.proceed)() {
+                let page = self.view.event_page(&of, from, SAMPLE_EVENTS - count, PAGE_BYTES)?;
+                page.events.iter().filter(|it| it.version > first_part_ends).for_each(&mut *visit);
+                (count, bytes) = (count + page.events.len(), bytes + PAGE_BYTES);
+                if backwards {
+                    from = page.through.saturating_sub(1);
+                } else {
+                    (first_part_ends, from) = (page.through, page.through + 1);
+                }
+                if !page.more || (backwards && from <= first_part_ends) {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The first names with a prefix.
+    fn names(&self, prefix: &str, page_size: u32) -> Result<Vec<String>, StoreError> {
+        let request = ListStreamsRequest { prefix: prefix.into(), page_size, ..Default::default() };
+        let streams = self.view.streams(&request)?.unwrap_or_default().streams.into_iter();
+        Ok(streams.filter(|it| it.version > 0 && !it.deleted).map(|it| it.name).collect())
+    }
+
+    /// The end of a message that proposes a stream; empty if none is near. Among many streams, it
+    /// compares the first ones, and those with the same beginning.
+    pub(super) fn nearest(&self, name: &str) -> Result<String, StoreError> {
+        let mut names = self.names("", 0)?;
+        names.extend(self.names(&name[..name.floor_char_boundary(name.len() / 2)], 0)?);
+        (self.proceed)();
+        Ok(suggest(name, names.iter().map(String::as_str)))
+    }
+
+    /// A note for each selection without a stream.
+    pub(super) fn absent(&self, selections: &[Selection]) -> Result<Vec<String>, StoreError> {
+        let mut notes = Vec::new();
+        let distinct = BTreeMap::from_iter(selections.iter().map(|it| (&it.stream, it.prefix)));
+        for (stream, prefix) in distinct.into_iter().filter(|(it, _)| self.may_read(it)) {
+            if prefix && self.names(stream, 100)?.is_empty() {
+                notes.push(format!("no stream begins with `{stream}` yet"));
+            } else if !prefix && !self.has(stream)? {
+                let is_early = notes.len() < CHECKED_STREAMS_MAX;
+                let hint = if is_early { self.nearest(stream)? } else { String::new() };
+                notes.push(format!("the stream `{stream}` does not exist yet{hint}"));
+            }
+        }
+        Ok(notes)
+    }
+
+    /// The notes for a persistent query. No client sees it run, so samples stand for its events.
+    pub(super) fn preview(&self, query: &Query) -> Result<Vec<String>, StoreError> {
+        let (mut inspector, selections) = (Inspector::new(query, |_| false), query.selections());
+        let named = selections.iter().filter(|it| !it.prefix && self.may_read(&it.stream));
+        for Selection { stream, .. } in named.take(CHECKED_STREAMS_MAX) {
+            self.sample(stream, &mut |it| {
+                inspector.inspect(&quorate_persistent_query::event(it, &[]))
+            })?;
+        }
+        Ok([query.notes().to_vec(), self.absent(&selections)?, inspector.take_notes(true)].concat())
+    }
+}
