@@ -115,12 +115,8 @@ fn the_guide_lists_the_differences_from_the_recorded_outcomes_of_flink() {
             table += &format!("| {} | {ours} | {theirs} |\n", cell(sql));
         }
     }
-    let (before, listed) = GUIDE.split_once(HEAD).unwrap();
-    if std::env::var_os("UPDATE_EXPECT").is_some() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/sql-functions.md");
-        return std::fs::write(path, [before, HEAD, &table].concat()).unwrap();
-    }
-    assert!(listed == table, "run this test with UPDATE_EXPECT=1; the table should be:\n{table}");
+    let (_, listed) = GUIDE.split_once(HEAD).unwrap();
+    assert!(listed == table, "docs/reference/sql-functions.md must end with:\n{HEAD}{table}");
 }
 
 #[test]
