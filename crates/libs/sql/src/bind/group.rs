@@ -162,6 +162,11 @@ pub(super) fn aggregate(
 ) -> Result<Plan> {
     let Found { operands, grouping, deferred, over_operands, .. } = found;
     let carried: Vec<_> = link.inner.iter().map(|it| intern(operands, it.clone())).collect();
+    if !carried.is_empty() && grouping.window.is_none() && grouping.sets.iter().any(Vec::is_empty) {
+        let message = "the empty grouping set is not supported in a correlated subquery; \
+            compute the total in a subquery without GROUP BY";
+        return fail(Span::empty(), message);
+    }
     for (inner, operand) in link.inner.iter_mut().zip(&carried) {
         *inner = column(intern(&mut grouping.keys, *operand), &inner.ty);
         grouping.sets.iter_mut().for_each(|set| set.push(*operand));
@@ -199,6 +204,11 @@ pub(super) fn aggregate(
     let regroup =
         |expr: &mut Expr, at: &dyn Fn(usize) -> Span| regroup(expr, at, &by, &places, names);
     for Located { expr, mentions } in later.into_iter().chain(over_operands) {
+        // A constant key is NULL in the sets that lack it. Inside an expression, it is only a constant.
+        if let Some(key) = by.iter().position(|key| has_sets && *key == expr) {
+            *expr = column(key, &expr.ty);
+            continue;
+        }
         regroup(expr, &|index| mentions.get(&index).copied().unwrap_or(Span::empty()))?;
     }
     for (deferred, span) in deferred {

@@ -217,3 +217,18 @@ fn a_query_that_ends_has_windows_over_dates_and_timestamps_of_any_precision() {
         "5 86400000",
     );
 }
+
+#[test]
+fn a_constant_key_is_null_in_the_sets_that_lack_it() {
+    gives("SELECT 7 AS c, COUNT(*) + 7 FROM a GROUP BY ROLLUP (c)", "- 12, 7 12");
+}
+
+#[test]
+fn a_correlated_subquery_is_refused_rather_than_lose_its_total() {
+    for group in ["()", "ROLLUP (w)"] {
+        let sql =
+            format!("SELECT (SELECT COUNT(*) FROM b WHERE b.k = a.k GROUP BY {group}) FROM a");
+        let error = catalog().query(&sql).unwrap_err();
+        assert!(error.line > 0 && error.message.contains("empty grouping set"), "{error}");
+    }
+}
