@@ -7,6 +7,7 @@
 import signal
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
@@ -77,7 +78,8 @@ def serve(instance_id: str) -> None:
     with member:
         if sys.stdin.readline().strip() != "leave":
             member.suspend()
-    # The server stops last and gracefully, so that each call gets a response.
+    # grpcio cancels the calls that arrive while it stops, so it refuses calls until the routers know of the end.
+    time.sleep(2)
     server.stop(grace=10).wait()
 
 
