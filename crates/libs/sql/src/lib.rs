@@ -36,4 +36,4 @@ pub use parse::{Piece, split};
 pub use plan::Query;
 pub use quorate_dataflow::{Change, ChangeKind};
 pub use source::Selection;
-pub use value::{Column, Row, Type, Value};
+pub use value::{Column, MapKind, Row, Type, Value};

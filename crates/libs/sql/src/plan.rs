@@ -135,8 +135,8 @@ pub(crate) enum Step {
         except: bool,
         all: bool,
     },
-    /// Repeats a row for each element of an array or entry of a map, and appends it and its number
-    /// from 1. If `outer`, a row without any gets NULL for both. The column becomes NULL unless `kept`.
+    /// Repeats a row for each element of an array or multiset, or entry of a map, and appends it and its
+    /// number from 1. If `outer`, a row without any gets NULL for both. The column becomes NULL unless `kept`.
     Unnest {
         column: usize,
         outer: bool,

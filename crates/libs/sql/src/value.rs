@@ -43,9 +43,18 @@ pub enum Type {
     /// `ARRAY<T>`.
     Array(Arc<Self>),
     /// `MAP<K, V>`, with the types of its keys and its values.
-    Map(Arc<(Self, Self)>),
+    Map(Arc<(Self, Self)>, MapKind),
     /// `ROW<name T, ...>`: a nested JSON object.
     Row(Arc<[Column]>),
+}
+
+/// What the entries of a map mean. Only UNNEST distinguishes the kinds, and both are written as MAP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MapKind {
+    /// Each key has a value.
+    Plain,
+    /// `MULTISET<T>`: each key is an element, and its value is how often it occurs.
+    Multiset,
 }
 
 impl Type {
@@ -92,7 +101,7 @@ impl Type {
 
     /// Whether it is an ARRAY, a MAP or a ROW.
     pub(crate) const fn is_nested(&self) -> bool {
-        matches!(self, Self::Array(_) | Self::Map(_) | Self::Row(_))
+        matches!(self, Self::Array(_) | Self::Map(..) | Self::Row(_))
     }
 }
 
@@ -151,7 +160,7 @@ impl std::fmt::Display for Type {
             Self::TimestampOf(places) => return write!(f, "TIMESTAMP({places})"),
             Self::Interval => "INTERVAL",
             Self::Array(element) => return write!(f, "ARRAY<{element}>"),
-            Self::Map(types) => return write!(f, "MAP<{}, {}>", types.0, types.1),
+            Self::Map(types, _) => return write!(f, "MAP<{}, {}>", types.0, types.1),
             Self::Row(fields) => {
                 let fields: Vec<_> =
                     fields.iter().map(|c| format!("{} {}", c.name, c.ty)).collect();

@@ -17,7 +17,7 @@ use crate::error::{Result, fail};
 use crate::expr::{Expr, ExprKind, exact_digits};
 use crate::plan::{Aggregation, Call, OverCall, SortKey};
 use crate::rewrite::scalar::{all_of, call, integer, literal};
-use crate::value::{Type, Value};
+use crate::value::{MapKind, Type, Value};
 
 /// One call while it is checked.
 struct Caller<'s, 'a> {
@@ -163,7 +163,11 @@ impl Caller<'_, '_> {
                 Ok(call("ARRAY_JOIN", [texts, separator]))
             }
             ("COLLECT", [a]) => {
-                let ty = self.typed(Expr::call("MAP", vec![a.clone(), integer(1, Type::Int)]))?.ty;
+                let mut ty =
+                    self.typed(Expr::call("MAP", vec![a.clone(), integer(1, Type::Int)]))?.ty;
+                if let Type::Map(_, kind) = &mut ty {
+                    *kind = MapKind::Multiset;
+                }
                 let empty = literal(Value::List([].into()), ty.clone());
                 Ok(call("COALESCE", [self.emit(Collect, Some(a), ty)?, empty]))
             }

@@ -12,7 +12,7 @@ use crate::parse::query::{Alias, Join, SetOperator, Windows};
 use crate::plan::{JoinKind, Plan, Step};
 use crate::rewrite::build::{WINDOW_COLUMNS, element_type};
 use crate::rewrite::join::temporal;
-use crate::value::{Column, Type};
+use crate::value::{Column, MapKind, Type};
 use crate::zone::Zones;
 
 /// Widens the types of `columns` so that they also hold `row`.
@@ -117,6 +117,7 @@ pub(super) fn unnest(
     let Some(element) = element_type(&expr.ty) else {
         return fail(position(list), format!("UNNEST takes an ARRAY or a MAP, found {}", expr.ty));
     };
+    let is_map = matches!(expr.ty, Type::Map(_, MapKind::Plain));
     let column = left.names.len();
     let mut exprs = left.plan.identity();
     let outer = join.kind == JoinKind::Left;
@@ -126,7 +127,9 @@ pub(super) fn unnest(
     match &element {
         // One name stands for the whole ROW.
         Type::Row(fields) if given != 1 + usize::from(numbered) || fields.len() == 1 => {
-            names.extend(fields.iter().map(|field| Name::new(&field.name)));
+            // The columns of a map are KEY and VALUE, as in Flink.
+            let name = |it: &Column| if is_map { it.name.to_uppercase() } else { it.name.clone() };
+            names.extend(fields.iter().map(|field| Name::new(name(field))));
             exprs.extend((0..fields.len()).map(|n| plan.column(column + 1).field(n)));
         }
         _ => {
@@ -144,12 +147,10 @@ pub(super) fn unnest(
         Relation { plan: plan.project(exprs), names: joined_names(&left.names, &right, join)? };
     let on = Scope::new(&both, budget).condition(join.on.as_deref(), Level::Columns)?;
     let on = on.map(|it| it.expr).filter(|on| !on.clone().conjuncts().is_empty());
-    if join.kind.pads(0)
-        || outer && on.is_some()
-        || join.natural
-        || !join.using.is_empty()
-        || join.as_of.is_some()
-    {
+    if outer && on.is_some() {
+        let message = "LEFT JOIN UNNEST with a condition is not supported; use ON TRUE, and the condition in WHERE or CASE";
+        return fail(join.span, message);
+    } else if join.kind.pads(0) || join.natural || !join.using.is_empty() || join.as_of.is_some() {
         let message =
             "this join with UNNEST is not supported; use CROSS JOIN or LEFT JOIN .. ON TRUE";
         return fail(join.span, message);

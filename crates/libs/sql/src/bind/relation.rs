@@ -90,7 +90,7 @@ impl Budget {
 fn fields(ty: &Type) -> usize {
     match ty {
         Type::Array(element) => fields(element),
-        Type::Map(types) => 1 + fields(&types.0) + fields(&types.1),
+        Type::Map(types, _) => 1 + fields(&types.0) + fields(&types.1),
         Type::Row(columns) => columns.iter().map(|column| 1 + fields(&column.ty)).sum(),
         _ => 0,
     }

@@ -326,7 +326,7 @@ impl Shape {
         let mut shape = Self { ty: ty.clone(), used, element: None, key: None, members: None };
         if let Type::Array(element) = ty {
             shape.element = Some(Box::new(Self::new(element, used)));
-        } else if let Type::Map(types) = ty {
+        } else if let Type::Map(types, _) = ty {
             shape.key = Some(Box::new(Self::new(&types.0, used)));
             shape.element = Some(Box::new(Self::new(&types.1, used)));
         } else if let Type::Row(fields) = ty {

@@ -14,7 +14,7 @@ use super::stage::Stage;
 use super::top::{Emit, Ranking, TopN};
 use crate::expr::{Expr, ExprKind};
 use crate::plan::{Call, OverCall, Plan, Query, SortKey, Step, Timing};
-use crate::value::Row;
+use crate::value::{MapKind, Row, Type};
 
 /// The version of what operators store in checkpoints.
 const FORMAT: u64 = 1;
@@ -187,7 +187,11 @@ impl<'a> Builder<'a> {
             Step::SetOperation { except, all } => {
                 Box::new(SetOperation::new(*except, *all, deferred))
             }
-            &Step::Unnest { column, outer, kept } => Box::new(Unnest { column, outer, kept }),
+            &Step::Unnest { column, outer, kept } => {
+                let repeats =
+                    matches!(plan.inputs[0].columns[column].ty, Type::Map(_, MapKind::Multiset));
+                Box::new(Unnest { column, outer, kept, repeats })
+            }
             Step::Analytic { partition, order, extent, calls, limit, window_end } => {
                 let otherwise = if deferred { Emit::AtEnd } else { Emit::Changes };
                 let ranking = Ranking {

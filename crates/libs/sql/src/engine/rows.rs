@@ -3,6 +3,7 @@
 
 use quorate_dataflow::{Change, ChangeKind, END, Part, State, Stateful, Time};
 
+use super::calls::items;
 use super::key::{Key, KeyWriter};
 use super::stage::{Out, Port, Stage, Stop};
 use crate::expr::TIMES;
@@ -14,6 +15,8 @@ pub(super) struct Unnest {
     pub(super) column: usize,
     pub(super) outer: bool,
     pub(super) kept: bool,
+    /// Whether the items are those of a multiset: each an element and its count.
+    pub(super) repeats: bool,
 }
 
 impl Stage for Unnest {
@@ -23,13 +26,19 @@ impl Stage for Unnest {
         let list = if self.kept { list.clone() } else { std::mem::take(list) };
         let mut emit =
             |added: [Value; 2]| out.push(Change { kind, row: [&row, &added[..]].concat() });
-        match list {
-            Value::List(items) if !items.is_empty() => {
-                items.iter().zip(1..).try_for_each(|(item, n)| emit([item.clone(), Value::Int(n)]))
+        let mut number = 0;
+        for item in items(&list) {
+            let (element, count) = match items(item) {
+                [element, Value::Int(count)] if self.repeats => (element, *count),
+                _ if self.repeats => continue,
+                _ => (item, 1),
+            };
+            for _ in 0..count {
+                number += 1;
+                emit([element.clone(), Value::Int(number)])?;
             }
-            _ if self.outer => emit([Value::Null, Value::Null]),
-            _ => Ok(()),
         }
+        if self.outer && number == 0 { emit([Value::Null, Value::Null]) } else { Ok(()) }
     }
 }
 

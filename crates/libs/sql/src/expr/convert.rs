@@ -72,7 +72,9 @@ fn castable(from: &Type, to: &Type) -> bool {
         _ if from.has_date() && to.has_date() || from.places().and(to.places()).is_some() => true,
         (_, Type::Boolean) if from.is_integer() => true,
         (Type::Array(from), Type::Array(to)) => castable(from, to),
-        (Type::Map(from), Type::Map(to)) => castable(&from.0, &to.0) && castable(&from.1, &to.1),
+        (Type::Map(from, _), Type::Map(to, _)) => {
+            castable(&from.0, &to.0) && castable(&from.1, &to.1)
+        }
         (Type::Row(from), Type::Row(to)) => {
             from.len() == to.len()
                 && from.iter().zip(to.iter()).all(|(a, b)| castable(&a.ty, &b.ty))
@@ -105,7 +107,7 @@ fn convert(value: &Value, from: &Type, to: &Type) -> Outcome {
             .map(|item| convert(item, from, to))
             .collect::<Outcome<_>>()
             .map(Value::List),
-        (Value::List(entries), Type::Map(from), Type::Map(to)) => {
+        (Value::List(entries), Type::Map(from, _), Type::Map(to, _)) => {
             let entries = entries.iter().map(Argument::items).map(|entry| {
                 Ok([convert(&entry[0], &from.0, &to.0)?, convert(&entry[1], &from.1, &to.1)?])
             });
@@ -231,7 +233,7 @@ impl Value {
                 let items: Vec<_> = items.iter().map(|item| item.to_text(ty)).collect();
                 format!("[{}]", items.join(", "))
             }
-            (Self::List(entries), Type::Map(types)) => {
+            (Self::List(entries), Type::Map(types, _)) => {
                 let entries = entries.iter().map(Argument::items).map(|entry| {
                     format!("{}={}", entry[0].to_text(&types.0), entry[1].to_text(&types.1))
                 });

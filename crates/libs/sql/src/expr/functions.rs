@@ -324,7 +324,7 @@ fn accepts(kind: &str, argument: &Expr) -> Option<Type> {
         | ("integer", Type::TinyInt | Type::SmallInt | Type::Int | Type::BigInt)
         | ("time", Type::Date | Type::Time(_) | Type::Timestamp | Type::TimestampOf(_))
         | ("BYTES", Type::Bytes)
-        | ("MAP", Type::Map(_) | Type::Null)
+        | ("MAP", Type::Map(..) | Type::Null)
         | ("ARRAY", Type::Array(_) | Type::Null) => Some(ty.clone()),
         ("number" | "integer", Type::Null) => Some(Type::Int),
         ("number", _) if ty.is_number() => Some(ty.clone()),

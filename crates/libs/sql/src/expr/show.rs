@@ -126,7 +126,7 @@ fn literal(value: &Value, ty: &Type) -> String {
             let items: Vec<_> = items.iter().map(|item| literal(item, ty)).collect();
             format!("ARRAY[{}]", items.join(", "))
         }
-        (Value::List(entries), Type::Map(types)) => {
+        (Value::List(entries), Type::Map(types, _)) => {
             let entries = entries.iter().map(Argument::items).map(|entry| {
                 format!("{}, {}", literal(&entry[0], &types.0), literal(&entry[1], &types.1))
             });

@@ -305,7 +305,7 @@ fn is_valid(value: &Value, ty: &Type) -> bool {
             items.len() == fields.len()
                 && items.iter().zip(&**fields).all(|(item, field)| is_valid(item, &field.ty))
         }
-        (Value::List(entries), Type::Map(types)) => {
+        (Value::List(entries), Type::Map(types, _)) => {
             let keys = || entries.iter().map(|entry| &entry.items()[0]);
             keys().is_sorted_by(|a, b| compare(a, b).is_lt())
                 && keys().all(|key| !key.null() && is_valid(key, &types.0))

@@ -9,7 +9,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::decimal::MAX_PRECISION;
 use crate::error::{SqlError, suggest};
-use crate::value::{Column, Type};
+use crate::value::{Column, MapKind, Type};
 
 /// The most levels of ARRAY, MAP and ROW.
 const MAX_NESTING: usize = 16;
@@ -19,7 +19,7 @@ pub(super) fn check_nesting(ty: Type) -> Result<Type, String> {
     fn levels(ty: &Type) -> usize {
         1 + match ty {
             Type::Array(element) => levels(element),
-            Type::Map(types) => levels(&types.0).max(levels(&types.1)),
+            Type::Map(types, _) => levels(&types.0).max(levels(&types.1)),
             Type::Row(fields) => fields.iter().map(|field| levels(&field.ty)).max().unwrap_or(0),
             _ => return 0,
         }
@@ -55,8 +55,9 @@ pub(crate) fn common_type(a: &Type, b: &Type) -> Option<Type> {
         _ if a.has_date() && b.has_date() => Type::timestamp(a.places().max(b.places())?),
         (Type::Time(a), Type::Time(b)) => Type::Time(*a.max(b)),
         (Type::Array(a), Type::Array(b)) => Type::Array(common_type(a, b)?.into()),
-        (Type::Map(a), Type::Map(b)) => {
-            Type::Map((common_type(&a.0, &b.0)?, common_type(&a.1, &b.1)?).into())
+        (Type::Map(a, kind), Type::Map(b, other)) => {
+            let kind = if kind == other { *kind } else { MapKind::Plain };
+            Type::Map((common_type(&a.0, &b.0)?, common_type(&a.1, &b.1)?).into(), kind)
         }
         (Type::Row(a), Type::Row(b)) if a.len() == b.len() => {
             let fields = a.iter().zip(b.iter()).map(|(a, b)| {
@@ -119,7 +120,7 @@ impl Reader<'_, '_> {
             let outer =
                 match self.parser.parse_one_of_keywords(&[Keyword::ARRAY, Keyword::MULTISET]) {
                     Some(Keyword::ARRAY) => Type::Array(ty.into()),
-                    Some(_) => Type::Map((ty, Type::Int).into()),
+                    Some(_) => Type::Map((ty, Type::Int).into(), MapKind::Multiset),
                     None => return Ok(ty),
                 };
             ty = check_nesting(outer).map_err(|message| SqlError::at(span, message))?;
@@ -152,7 +153,8 @@ impl Reader<'_, '_> {
                     value = self.any(depth + 1)?;
                 }
                 self.take(&Token::Gt)?;
-                Ok(Type::Map((key, value).into()))
+                let kind = if name == "MAP" { MapKind::Plain } else { MapKind::Multiset };
+                Ok(Type::Map((key, value).into(), kind))
             }
             "ROW" => self.row(depth),
             name => {

@@ -52,7 +52,7 @@ pub(super) fn column_type(ty: &Type) -> Result<String> {
         Type::Null | Type::Interval => {
             return refuse(format!("a value of the type {ty}"), "Flink cannot store it; use CAST");
         }
-        Type::Map(_) => {
+        Type::Map(..) => {
             return refuse(format!("the type {ty}"), "Flink orders and reads its keys differently");
         }
         Type::TinyInt
@@ -142,7 +142,7 @@ fn text(expr: &Expr) -> Option<&str> {
 fn literal(expr: &Expr, value: &Value) -> Result<String> {
     Ok(match (value, &expr.ty) {
         (Value::Int(millis), Type::Interval) => interval(*millis),
-        (Value::List(_), Type::Map(_) | Type::Row(_)) => {
+        (Value::List(_), Type::Map(..) | Type::Row(_)) => {
             return refuse("a MAP or ROW constant", "Flink derives another type; use its parts");
         }
         (Value::List(_), _) => {

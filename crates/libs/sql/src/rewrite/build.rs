@@ -6,7 +6,7 @@ use crate::expr::Expr;
 use crate::plan::{
     Aggregation, Call, Frame, JoinKind, OverCall, Plan, SortKey, Stamp, Step, Timing,
 };
-use crate::value::{Column, Type};
+use crate::value::{Column, MapKind, Type};
 
 /// Projections are not merged into expressions higher than this.
 const MAX_MERGED_HEIGHT: usize = 32;
@@ -191,12 +191,15 @@ fn columns_of(step: &Step, inputs: &[Plan]) -> Vec<Column> {
     columns
 }
 
-/// What UNNEST gives for an ARRAY or a MAP.
+/// What UNNEST gives for an ARRAY, a MULTISET or a MAP.
 pub(crate) fn element_type(ty: &Type) -> Option<Type> {
     let field = |name: &str, ty: &Type| Column { name: name.into(), ty: ty.clone() };
     match ty {
         Type::Array(element) => Some((**element).clone()),
-        Type::Map(pair) => Some(Type::Row([field("key", &pair.0), field("value", &pair.1)].into())),
+        Type::Map(pair, MapKind::Multiset) => Some(pair.0.clone()),
+        Type::Map(pair, MapKind::Plain) => {
+            Some(Type::Row([field("key", &pair.0), field("value", &pair.1)].into()))
+        }
         _ => None,
     }
 }

@@ -98,7 +98,7 @@ SELECT * FROM a TABLESAMPLE BERNOULLI(10);
 SELECT * FROM a RIGHT JOIN LATERAL (SELECT w FROM b WHERE w = v) ON TRUE;
 --| line 1, column 28: this join with LATERAL is not supported; use JOIN or LEFT JOIN
 SELECT * FROM orders LEFT JOIN UNNEST(customer.tags) AS t (tag) ON tag = 'a';
---| line 1, column 32: this join with UNNEST is not supported; use CROSS JOIN or LEFT JOIN .. ON TRUE
+--| line 1, column 32: LEFT JOIN UNNEST with a condition is not supported; use ON TRUE, and the condition in WHERE or CASE
 SELECT * FROM a ANTI JOIN b USING (k);
 --| line 1, column 17: ANTI joins are not supported; use EXISTS, NOT EXISTS, LATERAL or FOR SYSTEM_TIME AS OF
 SELECT * FROM a, UNNEST(k);

@@ -232,3 +232,18 @@ fn a_correlated_subquery_is_refused_rather_than_lose_its_total() {
         assert!(error.line > 0 && error.message.contains("empty grouping set"), "{error}");
     }
 }
+
+#[test]
+fn unnest_repeats_the_elements_of_a_multiset_and_names_the_columns_of_a_map() {
+    let bag = |of: &str| format!("(SELECT COLLECT({of}) AS c FROM a WHERE v <= 20)");
+    gives(&format!("SELECT u.* FROM {}, UNNEST(c) u", bag("k")), "1, 1, 2");
+    gives(
+        &format!("SELECT x, n, c[x] FROM {}, UNNEST(c) WITH ORDINALITY u (x, n)", bag("k")),
+        "1 1 2, 1 2 2, 2 3 1",
+    );
+    gives(&format!("SELECT x, y FROM {}, UNNEST(c) u (x, y)", bag("(k, 7)")), "1 7, 1 7, 2 7");
+    gives(&format!("SELECT x FROM {} LEFT JOIN UNNEST(c) x ON TRUE", bag("NULLIF(k, k)")), "-");
+    gives(&format!("SELECT u.* FROM {}, UNNEST(CAST(c AS MAP<INT, INT>)) u", bag("k")), "1 2, 2 1");
+    gives("SELECT * FROM UNNEST(CAST(MAP[5, 2, 6, 0, 7, NULL] AS MULTISET<INT>))", "5, 5");
+    gives("SELECT `KEY`, `VALUE` FROM a, UNNEST(MAP[k, v]) WHERE k = 2", "2 20");
+}

@@ -10,15 +10,15 @@ use crate::expr::patterns::Pattern;
 use crate::expr::scalar::{Argument, Outcome, compare, failure, map, string, string_or_null};
 use crate::expr::tree::{Code, Expr, Resolved, compiling, metered, prepared};
 use crate::expr::types::{check_nesting, common_type};
-use crate::value::{Column, Type, Value};
+use crate::value::{Column, MapKind, Type, Value};
 
 /// The types of the keys and the values; NULL for the literal NULL.
 fn entry_types(map: &Expr) -> (Type, Type) {
-    if let Type::Map(types) = &map.ty { (**types).clone() } else { (Type::Null, Type::Null) }
+    if let Type::Map(types, _) = &map.ty { (**types).clone() } else { (Type::Null, Type::Null) }
 }
 
 fn map_type(key: Type, value: Type) -> Result<Type, String> {
-    check_nesting(Type::Map((key, value).into()))
+    check_nesting(Type::Map((key, value).into(), MapKind::Plain))
 }
 
 /// Counts the sorting, and checks the size.
@@ -54,7 +54,8 @@ pub(in crate::expr) fn element(a: &mut [Expr]) -> Resolved {
     let key = common_type(&key, &a[1].ty)
         .ok_or_else(|| format!("the keys of the MAP are {key}, found {}; use CAST", a[1].ty))?;
     coerce(&mut a[1], &key)?;
-    coerce(&mut a[0], &map_type(key, value.clone())?)?;
+    let kind = if let Type::Map(_, kind) = a[0].ty { kind } else { MapKind::Plain };
+    coerce(&mut a[0], &Type::Map((key, value.clone()).into(), kind))?;
     let code = Code::Binary(|map, key, _| {
         let found = map.items().binary_search_by(|entry| compare(&entry.items()[0], key));
         Ok(found.map_or(Value::Null, |index| map.items()[index].items()[1].clone()))

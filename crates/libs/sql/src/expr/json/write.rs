@@ -88,7 +88,7 @@ impl Writer<'_> {
             (Value::List(elements), Type::Array(ty)) => {
                 self.list(b"[]", &**elements, |writer, element| writer.value(element, ty));
             }
-            (Value::List(entries), Type::Map(types)) => {
+            (Value::List(entries), Type::Map(types, _)) => {
                 self.list(b"{}", &**entries, |writer, entry| {
                     writer.key(&entry.items()[0], &types.0);
                     writer.value(&entry.items()[1], &types.1);
@@ -131,7 +131,7 @@ pub(in crate::expr) fn json_string(a: &mut [Expr]) -> Resolved {
             let items = a[0].items().iter().map(|item| nested(item, row));
             array(items.collect::<Outcome<_>>()?)
         }
-        Type::Map(_) if has_json => {
+        Type::Map(..) if has_json => {
             let entries = a[0].items().iter().map(Argument::items);
             let members = entries.map(|entry| Ok((entry[0].str().into(), nested(&entry[1], row)?)));
             object(members.collect::<Outcome<_>>()?)
