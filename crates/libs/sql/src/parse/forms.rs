@@ -286,10 +286,49 @@ fn json_name(parser: &mut Parser<'_>) -> Parsed {
 
 /// A value, and whether it is JSON text already.
 fn json_value(parser: &mut Parser<'_>) -> Parsed<[Expr; 2]> {
-    let is_call = is_among(&parser.peek_token_ref().token, "JSON JSON_OBJECT JSON_ARRAY");
+    let start = parser.peek_token_ref().span.start;
     let value = parser.parse_expr()?;
-    let is_json = eat(parser, "FORMAT JSON") || is_call && matches!(value, Expr::Function(_));
+    let is_json = eat(parser, "FORMAT JSON") || is_call(bare(&value), JSON_TEXTS);
+    if !is_json && may_be_json(&value) {
+        // Flink nests it only if its optimizer removes the choice.
+        let message = "a JSON constructor in CASE, IF or COALESCE is not supported as a JSON value; \
+            add FORMAT JSON to nest it, or CAST it AS STRING to quote it";
+        return Err(ParserError::ParserError(format!("{message}{start}")));
+    }
     Ok([value, flag(is_json)])
+}
+
+/// The functions whose result is nested in JSON rather than quoted.
+const JSON_TEXTS: &str = "JSON JSON_OBJECT JSON_ARRAY";
+
+/// Without its parentheses.
+fn bare(mut expr: &Expr) -> &Expr {
+    while let Expr::Nested(inner) = expr {
+        expr = inner;
+    }
+    expr
+}
+
+fn is_call(expr: &Expr, names: &str) -> bool {
+    matches!(expr, Expr::Function(call)
+        if names.split(' ').any(|name| call.name.to_string().eq_ignore_ascii_case(name)))
+}
+
+/// Whether a branch of the expression is JSON text.
+fn may_be_json(expr: &Expr) -> bool {
+    match bare(expr) {
+        Expr::Case { conditions, else_result, .. } => {
+            conditions.iter().map(|it| &it.result).chain(else_result.as_deref()).any(may_be_json)
+        }
+        choice @ Expr::Function(Function { args: FunctionArguments::List(list), .. })
+            if is_call(choice, "IF IFNULL COALESCE") =>
+        {
+            list.args.iter().any(|argument| {
+                matches!(argument, FunctionArg::Unnamed(FunctionArgExpr::Expr(it)) if may_be_json(it))
+            })
+        }
+        other => is_call(other, JSON_TEXTS),
+    }
 }
 
 fn json_string(parser: &mut Parser<'_>) -> Parsed {

@@ -127,6 +127,10 @@ SELECT SUM(v) OVER (ORDER BY ts ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING) FROM a
 --| line 1, column 8: in a continuous query, OVER needs ORDER BY a time attribute, ascending, and ROWS or RANGE that end at the current row; or else both bounds of a window in PARTITION BY
 SELECT k FROM a ORDER BY k EMIT CHANGES;
 --| line 1, column 26: in a continuous query, ORDER BY needs a LIMIT, unless it begins with a time attribute, ascending
+SELECT JSON_OBJECT('k' VALUE CASE WHEN k = 1 THEN JSON_ARRAY(1) END) FROM a;
+--| line 1, column 30: a JSON constructor in CASE, IF or COALESCE is not supported as a JSON value; add FORMAT JSON to nest it, or CAST it AS STRING to quote it
+SELECT UPPER(JSON_ARRAY(COALESCE(note, JSON_OBJECT()))) FROM a;
+--| line 1, column 25: a JSON constructor in CASE, IF or COALESCE is not supported as a JSON value; add FORMAT JSON to nest it, or CAST it AS STRING to quote it
 
 -- Time.
 
