@@ -12,7 +12,7 @@ use sqlparser::tokenizer::Span;
 
 use super::calls::{AFTER_GROUPING, operands};
 use super::relation::constant;
-use super::scope::{Deferred, Level, Located, Scope, sort_key};
+use super::scope::{Deferred, Level, Located, OUTER, Scope, sort_key};
 use crate::error::{Result, fail};
 use crate::expr::{Expr, ExprKind, exact_digits};
 use crate::plan::{Aggregation, Call, OverCall, SortKey};
@@ -36,12 +36,6 @@ struct Caller<'s, 'a> {
 
 impl Scope<'_> {
     pub(super) fn aggregate(&mut self, ast: &Function, name: &str, span: Span) -> Result<Expr> {
-        self.needs(
-            Level::Aggregates,
-            name,
-            &format!("{AFTER_GROUPING}, outside of other aggregates"),
-            span,
-        )?;
         let FunctionArguments::List(list) = &ast.args else {
             return fail(span, format!("expected arguments after {name}"));
         };
@@ -76,6 +70,15 @@ impl Scope<'_> {
         }
         let arguments = operands(ast)?.into_iter().map(|it| caller.bind(it));
         let arguments = arguments.collect::<Result<Vec<_>>>()?;
+        if ast.over.is_none() && caller.is_outer() {
+            let message = format!(
+                "{name} of only the enclosing query's columns is not supported in a subquery; \
+                compute it in a subquery in FROM, and use its alias"
+            );
+            return fail(span, message);
+        }
+        let clauses = format!("{AFTER_GROUPING}, outside of other aggregates");
+        caller.scope.needs(Level::Aggregates, name, &clauses, span)?;
         let result = caller.check(arguments, !list.args.is_empty())?;
         if caller.nulls.is_some() {
             return fail(span, format!("{name} does not support IGNORE NULLS or RESPECT NULLS"));
@@ -87,6 +90,11 @@ impl Scope<'_> {
 impl Caller<'_, '_> {
     const fn level(&self) -> Level {
         if self.ast.over.is_some() { Level::Aggregates } else { Level::Clock }
+    }
+
+    /// Whether the standard computes it in an enclosing query (SQL:2016 part 2, 6.9).
+    fn is_outer(&self) -> bool {
+        self.mentions.first_key_value().is_some_and(|(column, _)| *column >= OUTER)
     }
 
     fn bind(&mut self, ast: &ast::Expr) -> Result<Expr> {

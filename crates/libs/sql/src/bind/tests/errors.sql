@@ -131,6 +131,10 @@ SELECT JSON_OBJECT('k' VALUE CASE WHEN k = 1 THEN JSON_ARRAY(1) END) FROM a;
 --| line 1, column 30: a JSON constructor in CASE, IF or COALESCE is not supported as a JSON value; add FORMAT JSON to nest it, or CAST it AS STRING to quote it
 SELECT UPPER(JSON_ARRAY(COALESCE(note, JSON_OBJECT()))) FROM a;
 --| line 1, column 25: a JSON constructor in CASE, IF or COALESCE is not supported as a JSON value; add FORMAT JSON to nest it, or CAST it AS STRING to quote it
+SELECT (SELECT SUM(a.v)) FROM a;
+--| line 1, column 16: SUM of only the enclosing query's columns is not supported in a subquery; compute it in a subquery in FROM, and use its alias
+SELECT k FROM a GROUP BY k HAVING EXISTS (SELECT * FROM b WHERE w = MAX(a.v));
+--| line 1, column 69: MAX of only the enclosing query's columns is not supported in a subquery; compute it in a subquery in FROM, and use its alias
 
 -- Time.
 

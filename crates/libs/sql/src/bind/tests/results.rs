@@ -247,3 +247,8 @@ fn unnest_repeats_the_elements_of_a_multiset_and_names_the_columns_of_a_map() {
     gives("SELECT * FROM UNNEST(CAST(MAP[5, 2, 6, 0, 7, NULL] AS MULTISET<INT>))", "5, 5");
     gives("SELECT `KEY`, `VALUE` FROM a, UNNEST(MAP[k, v]) WHERE k = 2", "2 20");
 }
+
+#[test]
+fn an_aggregate_of_inner_and_outer_columns_belongs_to_the_subquery() {
+    gives("SELECT (SELECT SUM(w + a.v) FROM b) FROM a WHERE k = 2", "660");
+}
