@@ -8,7 +8,7 @@ use sqlparser::tokenizer::Span;
 
 use super::scope::{Attached, INNER, Level, Scope};
 use crate::error::{Result, fail};
-use crate::expr::{Expr, position};
+use crate::expr::{Expr, ExprKind, position};
 use crate::parse::subquery_id;
 use crate::plan::JoinKind;
 use crate::rewrite::scalar::{all_of, call, column, literal};
@@ -115,14 +115,30 @@ impl Scope<'_> {
         let index = self.subplan(subquery)?;
         let subplan = &self.subplans[index];
         let left = self.bind(left, self.operand_level())?;
-        let values = match (&left.ty, subplan.width) {
-            (_, 1) => vec![left],
-            (Type::Row(fields), width) if fields.len() == width && operator == "=" => {
-                match left.as_call() {
-                    Some(("ROW", fields)) => fields.to_vec(),
-                    _ => (0..width).map(|n| left.clone().field(n)).collect(),
-                }
+        let selected = |n: usize| column(INNER + n, &subplan.plan.columns[n].ty);
+        // A constructor is compared field by field, also with one column that is a ROW.
+        let is_constructor =
+            matches!(left.as_call(), Some(("ROW", _))) || matches!(left.kind, ExprKind::Literal(_));
+        let (width, is_split) = match (&left.ty, &subplan.plan.columns[0].ty) {
+            (Type::Row(own), Type::Row(fields))
+                if is_constructor && subplan.width == 1 && own.len() == fields.len() =>
+            {
+                (fields.len(), true)
             }
+            _ => (subplan.width, false),
+        };
+        let values = match (&left.ty, width) {
+            (_, 1) if !is_split => vec![left],
+            (Type::Row(_), _) if operator != "=" => {
+                return fail(
+                    span,
+                    "ANY and ALL are not supported for rows; use IN, NOT IN or EXISTS",
+                );
+            }
+            (Type::Row(fields), width) if fields.len() == width => match left.as_call() {
+                Some(("ROW", fields)) => fields.to_vec(),
+                _ => (0..width).map(|n| left.clone().field(n)).collect(),
+            },
             (_, width) => {
                 let message = format!(
                     "the subquery has {width} columns; select one, or use IN with a ROW of as many"
@@ -130,19 +146,19 @@ impl Scope<'_> {
                 return fail(span, message);
             }
         };
-        let inner = |n: usize| column(INNER + n, &subplan.plan.columns[n].ty);
+        let inner = |n: usize| if is_split { selected(0).field(n) } else { selected(n) };
         let tests = values
             .iter()
             .enumerate()
             .map(|(n, it)| Expr::call(operator, vec![it.clone(), inner(n)]));
         let tests = tests.collect::<Result<Vec<_>, _>>().or_else(|message| fail(span, message))?;
         let unknown = match &values[..] {
-            [value] => call(
+            [value] if !is_split => call(
                 "OR",
-                [call("IS NULL", [value.clone()]), inner(subplan.plan.columns.len() - 1)],
+                [call("IS NULL", [value.clone()]), selected(subplan.plan.columns.len() - 1)],
             ),
             _ => {
-                call("NOT", [call("IS FALSE", [all_of(tests.clone()).expect("there are several")])])
+                call("NOT", [call("IS FALSE", [all_of(tests.clone()).expect("a ROW has a field")])])
             }
         };
         let is_required = self.required.contains(&subplan.id);

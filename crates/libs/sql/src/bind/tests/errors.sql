@@ -135,6 +135,8 @@ SELECT (SELECT SUM(a.v)) FROM a;
 --| line 1, column 16: SUM of only the enclosing query's columns is not supported in a subquery; compute it in a subquery in FROM, and use its alias
 SELECT k FROM a GROUP BY k HAVING EXISTS (SELECT * FROM b WHERE w = MAX(a.v));
 --| line 1, column 69: MAX of only the enclosing query's columns is not supported in a subquery; compute it in a subquery in FROM, and use its alias
+SELECT (k, v) < ANY (SELECT (k, w) FROM b) FROM a;
+--| line 1, column 22: ANY and ALL are not supported for rows; use IN, NOT IN or EXISTS
 
 -- Time.
 

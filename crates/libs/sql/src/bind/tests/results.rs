@@ -141,6 +141,11 @@ fn the_empty_grouping_set_has_a_row_without_input() {
 fn a_row_of_values_is_in_a_subquery_by_the_rules_for_null() {
     gives("SELECT v FROM a WHERE (k, v * 10) IN (SELECT k, w FROM b)", "10");
     gives("SELECT v FROM a WHERE (k, v) NOT IN (SELECT k, NULLIF(w, 100) FROM b)", "20");
+    gives("SELECT v FROM a WHERE (k, v * 10) IN (SELECT (k, w) FROM b)", "10");
+    gives("SELECT v FROM a WHERE (k, v) NOT IN (SELECT (k, NULLIF(w, 100)) FROM b)", "20");
+    gives("SELECT v FROM a WHERE (k, NULLIF(v, v)) IN (SELECT (k, NULLIF(w, w)) FROM b)", "");
+    gives("SELECT 1 WHERE ((1, 2) IN (SELECT (k, NULLIF(w, w)) FROM b)) IS NULL", "1");
+    gives("SELECT v FROM a WHERE ROW(k) NOT IN (SELECT ROW(NULLIF(k, 3)) FROM b)", "");
     gives("SELECT v FROM a WHERE v IN ((SELECT 5) UNION (SELECT 40))", "40, 5");
 }
 
