@@ -289,9 +289,9 @@ fn group(
             let name = if texts { "ARRAY_AGG, LISTAGG or a JSON aggregate" } else { function };
             return refuse(name, reason);
         }
-        if call.ty == Type::Double && matches!(call.function, Sum | Avg) {
+        if matches!(call.ty, Type::Float | Type::Double) && matches!(call.function, Sum | Avg) {
             let reason = "its rounding depends on the order of the rows; use a DECIMAL";
-            return refuse(format!("{function} of a DOUBLE"), reason);
+            return refuse(format!("{function} of a {}", call.ty), reason);
         }
         let argument = compared(below, &input.columns, call.argument.into_iter())?.pop();
         let distinct = if call.distinct { "DISTINCT " } else { "" };

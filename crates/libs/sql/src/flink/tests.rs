@@ -11,6 +11,7 @@ const SOURCES: &str = "
     CREATE SOURCE many (ts TIMESTAMP(3), WATERMARK FOR ts AS ts) FROM STREAM PREFIX 'm.';
     CREATE SOURCE typed (n INT) FROM STREAM 'shop/typed' WITH ('types' = 'Paid');
     CREATE SOURCE lax (n INT) FROM STREAM 'lax' WITH ('on-error' = 'skip');
+    CREATE SOURCE single (f FLOAT) FROM STREAM 'single';
     CREATE SOURCE odd (n INT) FROM STREAM 'a b';
     CREATE VIEW hours AS SELECT * FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' HOUR)";
 
@@ -132,6 +133,8 @@ fn a_refusal_names_the_construct() {
         SELECT * FROM HOP(TABLE many, DESCRIPTOR(ts), INTERVAL '1' DAY, INTERVAL '2' DAY) EMIT CHANGES → event time
         SELECT k FROM a ORDER BY k → ORDER BY
         SELECT COUNT(*) FROM a → an aggregate without GROUP BY
+        SELECT SUM(f) FROM single → the type FLOAT
+        SELECT AVG(CAST(n AS FLOAT)) > 0 FROM a → CAST of (INT) to FLOAT
         SELECT SUM(f) FROM a GROUP BY k → SUM of a DOUBLE
         SELECT SUM(n) OVER (ORDER BY ts) FROM a → OVER
         SELECT k FROM a ORDER BY n LIMIT 3 EMIT CHANGES → a top-N or LIMIT that does not sort by `k`

@@ -257,3 +257,14 @@ fn unnest_repeats_the_elements_of_a_multiset_and_names_the_columns_of_a_map() {
 fn an_aggregate_of_inner_and_outer_columns_belongs_to_the_subquery() {
     gives("SELECT (SELECT SUM(w + a.v) FROM b) FROM a WHERE k = 2", "660");
 }
+
+#[test]
+fn a_text_of_many_values_is_limited_in_size() {
+    for call in
+        ["LISTAGG(t)", "JSON_ARRAYAGG(t)", "JSON_ARRAYAGG(JSON_ARRAY(t))", "STR_TO_MAP(MIN(t))"]
+    {
+        let sql = format!("SELECT {call} FROM (SELECT REPEAT(',', 300000 + k) AS t FROM a)");
+        let error = try_rows(&catalog().query(&sql).unwrap()).unwrap_err();
+        assert!(error.to_string().contains("larger than 1048576 bytes"), "{call}: {error}");
+    }
+}

@@ -126,17 +126,27 @@ fn text(write: impl FnOnce(&mut Writer<'_>)) -> Outcome {
 pub(in crate::expr) fn json_string(a: &mut [Expr]) -> Resolved {
     let ty = a[0].ty.clone();
     let has_json = a.get(1).and_then(constant) == Some(&Value::Bool(true));
-    metered(Type::String, move |a, row| match &ty {
-        Type::Array(_) if has_json => {
-            let items = a[0].items().iter().map(|item| nested(item, row));
-            array(items.collect::<Outcome<_>>()?)
+    metered(Type::String, move |a, row| {
+        // An aggregate's list can be far larger than any result, so it is checked while it is copied.
+        let mut bytes = 0;
+        let mut nested = |json, row| {
+            let text = nested(json, row)?;
+            bytes += text.len() + 1;
+            check_size(bytes).map(|()| text)
+        };
+        match &ty {
+            Type::Array(_) if has_json => {
+                let items = a[0].items().iter().map(|item| nested(item, row));
+                array(items.collect::<Outcome<_>>()?)
+            }
+            Type::Map(..) if has_json => {
+                let entries = a[0].items().iter().map(Argument::items);
+                let members =
+                    entries.map(|entry| Ok((entry[0].str().into(), nested(&entry[1], row)?)));
+                object(members.collect::<Outcome<_>>()?)
+            }
+            _ => text(|writer| writer.value(a[0], &ty)),
         }
-        Type::Map(..) if has_json => {
-            let entries = a[0].items().iter().map(Argument::items);
-            let members = entries.map(|entry| Ok((entry[0].str().into(), nested(&entry[1], row)?)));
-            object(members.collect::<Outcome<_>>()?)
-        }
-        _ => text(|writer| writer.value(a[0], &ty)),
     })
 }
 
