@@ -352,6 +352,7 @@ pub(crate) enum Aggregation {
     Percentile {
         fraction: f64,
         discrete: bool,
+        descending: bool,
     },
     /// A map from each value to its count.
     Collect,

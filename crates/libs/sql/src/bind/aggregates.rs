@@ -32,6 +32,8 @@ struct Caller<'s, 'a> {
     nulls: Option<bool>,
     conditions: Vec<Expr>,
     order: Vec<(&'s OrderByExpr, Expr)>,
+    /// Whether a percentile counts from the greatest value.
+    descending: bool,
 }
 
 impl Scope<'_> {
@@ -49,6 +51,7 @@ impl Scope<'_> {
             nulls: ast.null_treatment.map(|it| it == NullTreatment::RespectNulls),
             conditions: Vec::new(),
             order: Vec::new(),
+            descending: false,
         };
         let mut order = &ast.within_group;
         for clause in &list.clauses {
@@ -147,9 +150,9 @@ impl Caller<'_, '_> {
             ("PERCENTILE", [a, fraction, frequency]) => {
                 self.percentiles(a, fraction, Some(frequency))
             }
-            ("PERCENTILE_CONT" | "PERCENTILE_DISC", [fraction]) if matches!(&self.order[..], [(key, _)] if !sort_key(key, 0).descending) =>
-            {
-                let (_, value) = self.order.remove(0);
+            ("PERCENTILE_CONT" | "PERCENTILE_DISC", [fraction]) if self.order.len() == 1 => {
+                let (key, value) = self.order.remove(0);
+                self.descending = sort_key(key, 0).descending;
                 self.percentiles(&value, fraction, None)
             }
             ("FIRST_VALUE" | "LAST_VALUE", [a]) if !self.distinct => {
@@ -209,7 +212,7 @@ impl Caller<'_, '_> {
                     "COUNT" => "(*) or COUNT([DISTINCT] value, ..)",
                     "PERCENTILE" => "(number, fraction [, frequency])",
                     "PERCENTILE_CONT" | "PERCENTILE_DISC" => {
-                        "(fraction) WITHIN GROUP (ORDER BY value), ascending"
+                        "(fraction) WITHIN GROUP (ORDER BY value)"
                     }
                     "LISTAGG" | "STRING_AGG" => "(value [, separator])",
                     "JSON_OBJECTAGG" => "(KEY string VALUE value)",
@@ -270,7 +273,7 @@ impl Caller<'_, '_> {
                 return fail(self.span, "expected a fraction from 0 to 1");
             };
             let call = self.call(
-                Aggregation::Percentile { fraction, discrete },
+                Aggregation::Percentile { fraction, discrete, descending: self.descending },
                 Some(&value),
                 value.ty.clone(),
             )?;

@@ -200,9 +200,13 @@ impl Calls {
         let list: Vec<_> = match call.function {
             Aggregation::First { .. } => return ordered.next().unwrap_or_default(),
             Aggregation::Last { .. } => return ordered.next_back().unwrap_or_default(),
-            Aggregation::Percentile { fraction, discrete } => {
+            Aggregation::Percentile { fraction, discrete, descending } => {
                 let total = counted().map(|(count, _)| count).sum();
-                return moments::percentile(counted(), total, fraction, discrete);
+                return if descending {
+                    moments::percentile(counted().rev(), total, fraction, discrete)
+                } else {
+                    moments::percentile(counted(), total, fraction, discrete)
+                };
             }
             Aggregation::Collect => counted()
                 .map(|(count, it)| Value::List([it.clone(), Value::Int(count)].into()))

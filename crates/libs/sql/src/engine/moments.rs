@@ -140,7 +140,7 @@ fn square_root(number: I256) -> I256 {
     root
 }
 
-/// PERCENTILE_DISC or PERCENTILE_CONT (SQL:2016 part 2, 10.9) of ascending values with their counts.
+/// PERCENTILE_DISC or PERCENTILE_CONT (SQL:2016 part 2, 10.9) of sorted values with their counts.
 pub(super) fn percentile<'a>(
     values: impl Iterator<Item = (i64, &'a Value)>,
     total: i64,
@@ -158,10 +158,12 @@ pub(super) fn percentile<'a>(
     }
     let position = fraction * (total - 1) as f64;
     match ends.find(|(end, _)| *end > position.floor()) {
-        Some((end, &Value::Double(low))) if end <= position.ceil() => {
-            let Some((_, &Value::Double(high))) = ends.next() else { return Value::Double(low) };
+        Some((end, &Value::Double(from))) if end <= position.ceil() => {
+            let Some((_, &Value::Double(to))) = ends.next() else { return Value::Double(from) };
             let weight = position.fract();
-            Value::Double(((1.0 - weight) * low + weight * high).clamp(low, high) + 0.0)
+            Value::Double(
+                ((1.0 - weight) * from + weight * to).clamp(from.min(to), from.max(to)) + 0.0,
+            )
         }
         found => found.map_or(Value::Null, |(_, value)| value.clone()),
     }

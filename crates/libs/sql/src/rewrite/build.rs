@@ -244,6 +244,9 @@ impl Call {
     pub(crate) fn label(&self, input: &[Column]) -> String {
         let name = self.function.name();
         let fraction = match self.function {
+            Aggregation::Percentile { fraction, descending: true, .. } => {
+                format!(" DESC, {fraction}")
+            }
             Aggregation::Percentile { fraction, .. } => format!(", {fraction}"),
             _ => String::new(),
         };

@@ -137,6 +137,8 @@ SELECT k FROM a GROUP BY k HAVING EXISTS (SELECT * FROM b WHERE w = MAX(a.v));
 --| line 1, column 69: MAX of only the enclosing query's columns is not supported in a subquery; compute it in a subquery in FROM, and use its alias
 SELECT (k, v) < ANY (SELECT (k, w) FROM b) FROM a;
 --| line 1, column 22: ANY and ALL are not supported for rows; use IN, NOT IN or EXISTS
+SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES FIRST_VALUE(A.v) AS f PATTERN (A));
+--| line 1, column 55: FIRST_VALUE in MATCH_RECOGNIZE is not supported; use FIRST, LAST, or UNNEST of an ARRAY_AGG
 
 -- Time.
 

@@ -268,3 +268,10 @@ fn a_text_of_many_values_is_limited_in_size() {
         assert!(error.to_string().contains("larger than 1048576 bytes"), "{call}: {error}");
     }
 }
+
+#[test]
+fn a_percentile_can_count_from_the_greatest_value() {
+    let of = |call: &str| format!("CAST(PERCENTILE_{call} WITHIN GROUP (ORDER BY v DESC) AS INT)");
+    let calls = ["DISC(0)", "DISC(0.4)", "DISC(0.5)", "CONT(0.125)", "CONT(1)"].map(of);
+    gives(&format!("SELECT {} FROM a", calls.join(", ")), "40 30 20 35 5");
+}
