@@ -2,7 +2,7 @@
 //!
 //! Those that make a text are a scalar function of ARRAY_AGG, so that the engine has few kinds of state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sqlparser::ast::{
     self, DuplicateTreatment, Function, FunctionArgumentClause, FunctionArguments, NullTreatment,
@@ -12,7 +12,7 @@ use sqlparser::tokenizer::Span;
 
 use super::calls::{AFTER_GROUPING, operands};
 use super::relation::constant;
-use super::scope::{Deferred, Level, Located, OUTER, Scope, sort_key};
+use super::scope::{Attached, DEFERRED, Deferred, INNER, Level, Located, OUTER, Scope, sort_key};
 use crate::error::{Result, fail};
 use crate::expr::{Expr, ExprKind, exact_digits};
 use crate::plan::{Aggregation, Call, OverCall, SortKey};
@@ -73,7 +73,7 @@ impl Scope<'_> {
         }
         let arguments = operands(ast)?.into_iter().map(|it| caller.bind(it));
         let arguments = arguments.collect::<Result<Vec<_>>>()?;
-        if ast.over.is_none() && caller.is_outer() {
+        if ast.over.is_none() && caller.is_outer(&arguments) {
             let message = format!(
                 "{name} of only the enclosing query's columns is not supported in a subquery; \
                 compute it in a subquery in FROM, and use its alias"
@@ -96,8 +96,21 @@ impl Caller<'_, '_> {
     }
 
     /// Whether the standard computes it in an enclosing query (SQL:2016 part 2, 6.9).
-    fn is_outer(&self) -> bool {
-        self.mentions.first_key_value().is_some_and(|(column, _)| *column >= OUTER)
+    fn is_outer(&self, arguments: &[Expr]) -> bool {
+        let parts =
+            arguments.iter().chain(&self.conditions).chain(self.order.iter().map(|it| &it.1));
+        let mut columns: BTreeSet<_> = parts.flat_map(Expr::reads).collect();
+        // A subquery stands for the columns that it reads, which include only earlier subqueries.
+        for (index, (deferred, _)) in self.scope.found.deferred.iter().enumerate().rev() {
+            if columns.remove(&(DEFERRED + index))
+                && let Deferred::Attached { column: Attached::Join { on, .. }, .. } = deferred
+            {
+                columns.extend(
+                    on.iter().flat_map(Expr::reads).filter(|n| !(INNER..OUTER).contains(n)),
+                );
+            }
+        }
+        columns.first().is_some_and(|column| *column >= OUTER)
     }
 
     fn bind(&mut self, ast: &ast::Expr) -> Result<Expr> {
