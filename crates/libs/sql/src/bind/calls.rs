@@ -89,6 +89,12 @@ impl Scope<'_> {
         match name.as_str() {
             _ if AGGREGATES.contains(&name.as_str()) => self.aggregate(function, &name, span),
             _ if function.over.is_some() => self.window_function(function, &name, span),
+            _ if WINDOW_FUNCTIONS.contains(&name.as_str()) && !function.within_group.is_empty() => {
+                fail(
+                    span,
+                    format!("{name} with WITHIN GROUP is not supported; use COUNT with FILTER"),
+                )
+            }
             _ if WINDOW_FUNCTIONS.contains(&name.as_str()) => {
                 fail(span, format!("expected OVER after {name}(..)"))
             }

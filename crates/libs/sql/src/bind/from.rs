@@ -148,7 +148,8 @@ pub(super) fn unnest(
     let on = Scope::new(&both, budget).condition(join.on.as_deref(), Level::Columns)?;
     let on = on.map(|it| it.expr).filter(|on| !on.clone().conjuncts().is_empty());
     if outer && on.is_some() {
-        let message = "LEFT JOIN UNNEST with a condition is not supported; use ON TRUE, and the condition in WHERE or CASE";
+        let message = "LEFT JOIN UNNEST with a condition is not supported; use ON TRUE, \
+            and the condition in WHERE or CASE";
         return fail(join.span, message);
     } else if join.kind.pads(0) || join.natural || !join.using.is_empty() || join.as_of.is_some() {
         let message =

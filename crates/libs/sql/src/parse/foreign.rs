@@ -1,9 +1,10 @@
-//! Refuses the statements of other systems by name, each with what to use instead.
+//! Refuses the statements and clauses of other systems by name, each with what to use instead.
 
 use sqlparser::tokenizer::Token;
 
+use super::dialect::is_among;
 use super::reader::Reader;
-use crate::error::{Result, fail};
+use crate::error::{Result, SqlError, fail};
 
 const SOURCE: &str =
     "use CREATE SOURCE name (...) FROM STREAM 'stream' to read, and INSERT INTO STREAM to write";
@@ -46,7 +47,89 @@ const FOREIGN: [(&str, &str); 17] = [
     ("COMPILE PLAN,EXECUTE PLAN,EXPLAIN ANALYZE", "use EXPLAIN to see the plan of a query"),
 ];
 
+/// The tokens of clauses, with commas between the clauses, and the advice. `_` is any token.
+const CLAUSES: &[(&str, &str)] = &[
+    (
+        "EXCLUDE CURRENT ROW,EXCLUDE GROUP,EXCLUDE TIES,EXCLUDE NO OTHERS",
+        "end the frame at 1 PRECEDING, or subtract the row's value",
+    ),
+    ("WITH TIES", "use QUALIFY RANK() OVER (ORDER BY ...) <= n"),
+    ("PERCENT ROWS,PERCENT ROW", "use QUALIFY CUME_DIST() OVER (ORDER BY ...) <= fraction"),
+    ("SELECT TOP _", "use LIMIT"),
+    ("SELECT STREAM * _", "use EMIT CHANGES"),
+    ("DISTINCT ON", "use QUALIFY ROW_NUMBER() OVER (PARTITION BY ...) = 1"),
+    ("* EXCEPT ( _,* EXCLUDE,* REPLACE,CORRESPONDING", "list the columns"),
+    ("GROUP BY DISTINCT,GROUP BY ALL _", "list the keys, or each of the GROUPING SETS once"),
+    ("WITH ROLLUP,WITH CUBE", "use GROUP BY ROLLUP (...) or CUBE (...)"),
+    ("PIVOT ( _ _", "use aggregates with FILTER"),
+    ("UNPIVOT ( _ _,LATERAL VIEW", "use CROSS JOIN UNNEST"),
+    ("CROSS APPLY,OUTER APPLY", "use CROSS JOIN LATERAL or LEFT JOIN LATERAL"),
+    ("FOR UPDATE", IMMUTABLE),
+    ("AS MATERIALIZED,AS NOT MATERIALIZED,AT LOCAL,CASCADE,RESTRICT", "leave it out"),
+    ("FROM FIRST OVER _ _,FROM LAST OVER _ _", "use ARRAY_AGG(x)[n] for NTH_VALUE"),
+    ("WITHIN DISTINCT", "use SELECT DISTINCT in a subquery"),
+    ("ON OVERFLOW _ _", "a text that is too long is an error"),
+    ("ARRAY ( SELECT", "use (SELECT ARRAY_AGG(x) FROM ...)"),
+    (
+        "MULTISET [ _ _,MULTISET UNION _,MULTISET INTERSECT _,MULTISET EXCEPT _,MEMBER OF _,\
+         SUBMULTISET OF,IS A SET,IS NOT A SET,IS EMPTY,IS NOT EMPTY",
+        "use an ARRAY and its functions",
+    ),
+    ("CONTAINS _,PRECEDES _,SUCCEEDS _,IMMEDIATELY _", "compare the bounds, or use OVERLAPS"),
+    ("NEXT VALUE FOR", "use ROW_NUMBER, or the metadata `position`"),
+    ("USING OCTETS,USING CHARACTERS", "strings are measured in characters"),
+    ("TIMESTAMP WITH LOCAL TIME ZONE", "write the literal as TIMESTAMP '...'"),
+    ("RETURNING", "the result is a STRING; use CAST"),
+    ("WITH UNIQUE,WITHOUT UNIQUE", "the last key counts"),
+    ("=>", "give the arguments by position"),
+    ("SIMILAR _ ESCAPE", "use REGEXP_EXTRACT"),
+    ("PASSING", "write the value in the path"),
+    ("OMIT QUOTES,KEEP QUOTES", "use JSON_VALUE for a scalar"),
+    (
+        "UNIQUE,CHECK (,FOREIGN KEY,REFERENCES,ENFORCED",
+        "a source enforces only NOT NULL; use WHERE",
+    ),
+    ("DEFAULT", "use COALESCE"),
+    (
+        "PARTITIONED BY,DISTRIBUTED BY,DISTRIBUTED INTO",
+        "use FROM STREAM PREFIX for several streams",
+    ),
+    ("SOURCE _ LIKE", "copy the columns from SHOW CREATE SOURCE"),
+    ("STREAMS LIKE,SOURCES LIKE,VIEWS LIKE,QUERIES LIKE", "use SHOW without a pattern"),
+    ("DESCRIBE EXTENDED _", "use DESCRIBE or SHOW CREATE"),
+    ("CHANGELOG_MODE,ESTIMATED_COST,PLAN_ADVICE,JSON_EXECUTION_PLAN", "use EXPLAIN alone"),
+];
+
 impl Reader<'_> {
+    /// Names the clause in which a syntax error lies, if it is a known one.
+    pub(super) fn name_clause(&self, error: SqlError) -> SqlError {
+        let token = |index| self.parser.token_at(index);
+        let place = (u64::from(error.line), u64::from(error.column)).into();
+        let at = (0..self.tokens).find(|index| token(*index).span.start == place);
+        let Some(at) = at.filter(|_| error.message.starts_with("expected")) else { return error };
+        let fits = |(index, part): (usize, &str)| match &token(index).token {
+            _ if part == "_" => true,
+            word @ Token::Word(_) => is_among(word, part),
+            sign => sign.to_string() == part,
+        };
+        for (clauses, advice) in CLAUSES {
+            for clause in clauses.split(',') {
+                let mut starts = (0..=at).rev().take(clause.split(' ').count());
+                if let Some(start) =
+                    starts.find(|start| (*start..).zip(clause.split(' ')).all(fits))
+                {
+                    let name = clause
+                        .trim_end_matches([' ', '_', '(', '['])
+                        .replace(" _ ", " ... ")
+                        .replace("( ", "(");
+                    let message = format!("{name} is not supported here; {advice}");
+                    return SqlError::at(token(start).span, message);
+                }
+            }
+        }
+        error
+    }
+
     /// Fails if a statement of another system comes next.
     pub(super) fn refuse_foreign(&self) -> Result<()> {
         let is_modifier = |word: &String| ["OR", "REPLACE", "TEMPORARY"].contains(&word.as_str());

@@ -367,6 +367,10 @@ fn json_aggregate(parser: &mut Parser<'_>) -> Parsed {
     let is_object = name.value == "JSON_OBJECTAGG";
     let mut arguments = Vec::from_iter(is_object.then(|| json_name(parser)).transpose()?);
     arguments.extend(json_value(parser)?);
+    if sees(parser, "ORDER BY") {
+        let message = "ORDER BY in a JSON aggregate is not supported; use JSON_STRING(ARRAY_AGG(x ORDER BY ...))";
+        return Err(ParserError::ParserError(message.into()));
+    }
     arguments.push(keeps_null(parser, is_object));
     parser.expect_token(&Token::RParen)?;
     let mut function = call(name, arguments);

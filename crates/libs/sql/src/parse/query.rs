@@ -149,15 +149,24 @@ impl Reader<'_> {
         if self.eat("ORDER BY") {
             query.order = self.list(|reader| reader.with(Parser::parse_order_by_expr))?;
         }
-        if self.eat("LIMIT") {
+        if !self.skip("LIMIT ALL") && self.eat("LIMIT") {
             query.limit = Some(self.count()?);
+        }
+        if query.limit.is_some() && self.sees(",") {
+            return fail(
+                self.span(),
+                "LIMIT with two numbers is not supported; use LIMIT n OFFSET m",
+            );
         }
         if self.skip("OFFSET") {
             query.offset = self.count()?;
             let _ = self.skip("ROWS") || self.skip("ROW");
+            if query.limit.is_none() && self.skip("LIMIT") {
+                query.limit = Some(self.count()?);
+            }
         }
         if query.limit.is_none() && (self.skip("FETCH FIRST") || self.skip("FETCH NEXT")) {
-            query.limit = Some(if self.sees("ROW") { 1 } else { self.count()? });
+            query.limit = Some(if is_among(self.peek(0), "ROW ROWS") { 1 } else { self.count()? });
             self.expect(if self.sees("ROW") { "ROW ONLY" } else { "ROWS ONLY" })?;
         }
         Ok(Box::new(query))
@@ -210,6 +219,9 @@ impl Reader<'_> {
         }
         if self.eat("VALUES") {
             return self.list(Self::row).map(Term::Values);
+        }
+        if self.sees("TABLE") {
+            return fail(self.span(), "TABLE as a query is not supported; use SELECT * FROM");
         }
         self.expect("SELECT")?;
         let mut select = Box::<Select>::default();
@@ -299,8 +311,19 @@ impl Reader<'_> {
             if !cross && !natural {
                 join.on = self.clause("ON")?;
                 if join.on.is_none() {
+                    if is_among(self.peek(0), "JOIN INNER LEFT RIGHT FULL") {
+                        let message = "a JOIN before the ON of another is not supported; add that ON, \
+                            or put the inner join in parentheses";
+                        return fail(self.span(), message);
+                    }
                     self.expect("USING")?;
                     join.using = self.tuple(Self::name)?;
+                    if self.sees("AS") {
+                        return fail(
+                            self.span(),
+                            "an alias after USING is not supported; name its columns alone",
+                        );
+                    }
                 }
             }
             joins.push(join);
@@ -331,20 +354,16 @@ impl Reader<'_> {
             }
             return self.expect(")").map(|()| Table::Unnest(list, self.skip("WITH ORDINALITY")));
         }
-        let table = if self.skip("(") {
+        let table = if *self.peek(3) == Token::RParen && self.skip("( TABLE") {
+            Table::Named(self.name()?)
+        } else if self.skip("(") {
             Table::Joins(self.joins()?)
         } else if self.skip("TABLE (") {
             self.windows()?
         } else if *self.peek(1) == Token::LParen {
             return self.windows();
         } else {
-            let name = self.name()?;
-            if self.sees(".") {
-                let message = "catalogs and databases are not supported; write the last name alone, \
-                    or the whole name in backticks";
-                return fail(name.span, message);
-            }
-            return Ok(Table::Named(name));
+            return self.object_name().map(Table::Named);
         };
         self.expect(")")?;
         Ok(table)
@@ -405,10 +424,18 @@ impl Reader<'_> {
         if !self.sees("(") {
             self.expect("TABLE")?;
         }
-        let table = if self.sees("(") { self.table()? } else { Table::Named(self.name()?) };
+        let table = if self.sees("(") { self.table()? } else { Table::Named(self.object_name()?) };
         let mut partition = Vec::new();
         if session && self.eat("PARTITION BY") {
             partition = if self.sees("(") { self.names()? } else { vec![self.name()?] };
+        }
+        if self.sees("ORDER BY") {
+            return fail(
+                self.span(),
+                "ORDER BY of a table argument is not supported; leave it out",
+            );
+        } else if !partition.is_empty() && self.sees(",") && *self.peek(2) == Token::Comma {
+            return fail(self.span(), "PARTITION BY needs parentheses around several columns");
         }
         Ok((table, partition))
     }

@@ -172,6 +172,17 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// The name of a source, a view, a query or a stream.
+    pub(super) fn object_name(&mut self) -> Result<Ident> {
+        let name = self.name()?;
+        if self.sees(".") {
+            let message = "catalogs and databases are not supported; write the last name alone, \
+                or the whole name in backticks";
+            return fail(name.span, message);
+        }
+        Ok(name)
+    }
+
     /// A string literal with its position.
     pub(super) fn string(&mut self) -> Result<Ident> {
         let Token::SingleQuotedString(text) = self.peek(0) else {

@@ -3,7 +3,7 @@
 use sqlparser::ast::{Expr, Ident};
 use sqlparser::tokenizer::{Location, Span, Token};
 
-use super::dialect::Flink;
+use super::dialect::{Flink, is_among};
 use super::query::{Alias, Query};
 use super::reader::Reader;
 use crate::error::{Result, START, fail, suggest};
@@ -95,6 +95,11 @@ pub(crate) enum Content {
 pub(crate) fn parse(text: &str) -> Result<(Syntax, usize)> {
     let dialect = Flink::default();
     let mut reader = Reader::new(&dialect, text)?;
+    let syntax = whole(&mut reader).map_err(|error| reader.name_clause(error))?;
+    Ok((syntax, reader.tokens.max(text.len() / 16)))
+}
+
+fn whole(reader: &mut Reader<'_>) -> Result<Syntax> {
     if reader.sees("EXPLAIN") {
         reader.refuse_foreign()?;
     }
@@ -109,8 +114,7 @@ pub(crate) fn parse(text: &str) -> Result<(Syntax, usize)> {
         }
         _ => return fail(span, "expected SELECT or INSERT after EXPLAIN"),
     };
-    reader.finish()?;
-    Ok((syntax, reader.tokens.max(text.len() / 16)))
+    reader.finish().map(|()| syntax)
 }
 
 /// Whether a statement changes nothing, whatever the catalog contains.
@@ -241,7 +245,7 @@ impl Reader<'_> {
     /// A name or a string: that of a stream, or of a query that is named after its stream.
     fn label(&mut self) -> Result<String> {
         let quoted = matches!(self.peek(0), Token::SingleQuotedString(text) if !text.is_empty());
-        Ok(if quoted { self.string()? } else { self.name()? }.value)
+        Ok(if quoted { self.string()? } else { self.object_name()? }.value)
     }
 
     fn create(&mut self) -> Result<Syntax> {
@@ -253,7 +257,7 @@ impl Reader<'_> {
         if or_replace && if_not_exists {
             return fail(span, "OR REPLACE contradicts IF NOT EXISTS; use one of them");
         }
-        let mut alias = Alias { name: self.name()?, columns: Vec::new() };
+        let mut alias = Alias { name: self.object_name()?, columns: Vec::new() };
         let definition = match object {
             Object::Source => self.source()?,
             Object::View => {
@@ -321,6 +325,15 @@ impl Reader<'_> {
     fn source(&mut self) -> Result<Definition> {
         let mut schema = Box::<Schema>::default();
         self.tuple(|reader| reader.element(&mut schema))?;
+        if self.skip("COMMENT") {
+            self.string()?;
+        }
+        if self.sees("WITH") {
+            return fail(
+                self.span(),
+                "a connector is not supported; write FROM STREAM 'stream' before WITH",
+            );
+        }
         self.expect("FROM STREAM")?;
         let prefix = self.eat("PREFIX");
         let stream = if prefix { self.string()?.value } else { self.label()? };
@@ -333,18 +346,25 @@ impl Reader<'_> {
         if self.watermark(schema)? || self.primary_key(schema, None)? {
             return Ok(());
         }
+        if self.sees("UNIQUE (") || self.sees("CHECK (") || self.sees("FOREIGN KEY (") {
+            return self.expected("a name");
+        }
         let name = self.name()?;
         let content = if self.eat("AS") {
             Content::Computed(self.expr()?)
         } else {
             let ty = parse_type(&mut self.parser).map_err(|error| error.or_at(self.span()))?;
-            let not_null = !self.skip("NULL") && self.eat("NOT NULL");
+            let mut not_null = !self.skip("NULL") && self.eat("NOT NULL");
             let mut metadata = None;
             if self.eat("METADATA") {
-                metadata = Some(if self.eat("FROM") { self.string()? } else { name.clone() });
+                metadata = Some(if self.eat("FROM") {
+                    Ident::with_span(self.span(), self.label()?)
+                } else {
+                    name.clone()
+                });
                 self.skip("VIRTUAL");
             }
-            self.primary_key(schema, Some(&name))?;
+            not_null |= self.primary_key(schema, Some(&name))? && self.skip("NOT NULL");
             Content::Field { ty, metadata, not_null }
         };
         if self.skip("COMMENT") {
@@ -356,6 +376,10 @@ impl Reader<'_> {
 
     fn primary_key(&mut self, schema: &mut Schema, column: Option<&Ident>) -> Result<bool> {
         let span = self.span();
+        // The name of a constraint has no use.
+        if self.sees("CONSTRAINT") && is_among(self.peek(2), "PRIMARY UNIQUE CHECK FOREIGN") {
+            self.seek(self.parser.index() + 2);
+        }
         if !self.eat("PRIMARY KEY") {
             return Ok(false);
         }
@@ -366,7 +390,9 @@ impl Reader<'_> {
             Some(name) => vec![name.clone()],
             None => self.tuple(Self::name)?,
         };
-        self.expect("NOT ENFORCED").map(|()| true)
+        // No key is enforced, so the words change nothing.
+        self.eat("NOT ENFORCED");
+        Ok(true)
     }
 
     fn watermark(&mut self, schema: &mut Schema) -> Result<bool> {

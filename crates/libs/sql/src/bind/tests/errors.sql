@@ -27,6 +27,48 @@ SELECT * FROM shop.orders;
 --| line 1, column 15: catalogs and databases are not supported; write the last name alone, or the whole name in backticks
 SELECT * FROM a, LATERAL TABLE(rates(ts));
 --| line 1, column 32: the table function `rates` is not supported; use TUMBLE, HOP, CUMULATE, SESSION or UNNEST, and FOR SYSTEM_TIME AS OF for a temporal table
+TABLE a;
+--| line 1, column 1: TABLE as a query is not supported; use SELECT * FROM
+SELECT SUM(v) OVER (ORDER BY ts ROWS BETWEEN 1 PRECEDING AND CURRENT ROW EXCLUDE CURRENT ROW) FROM a;
+--| line 1, column 74: EXCLUDE CURRENT ROW is not supported here; end the frame at 1 PRECEDING, or subtract the row's value
+SELECT SUM(v) OVER w FROM a WINDOW w AS (ORDER BY ts ROWS 1 PRECEDING EXCLUDE GROUP);
+--| line 1, column 71: EXCLUDE GROUP is not supported here; end the frame at 1 PRECEDING, or subtract the row's value
+CREATE SOURCE s (k INT, UNIQUE (k)) FROM STREAM s;
+--| line 1, column 25: UNIQUE is not supported here; a source enforces only NOT NULL; use WHERE
+CREATE SOURCE s (k INT DEFAULT 1) FROM STREAM s;
+--| line 1, column 24: DEFAULT is not supported here; use COALESCE
+CREATE SOURCE s (k INT) WITH ('connector' = 'kafka');
+--| line 1, column 25: a connector is not supported; write FROM STREAM 'stream' before WITH
+INSERT INTO c.d.v SELECT 1;
+--| line 1, column 13: catalogs and databases are not supported; write the last name alone, or the whole name in backticks
+EXPLAIN CHANGELOG_MODE SELECT 1;
+--| line 1, column 9: CHANGELOG_MODE is not supported here; use EXPLAIN alone
+SELECT k FROM a GROUP BY DISTINCT ROLLUP (k);
+--| line 1, column 17: GROUP BY DISTINCT is not supported here; list the keys, or each of the GROUPING SETS once
+SELECT * FROM a PIVOT (SUM(v) FOR k IN (1, 2));
+--| line 1, column 17: PIVOT is not supported here; use aggregates with FILTER
+SELECT * FROM a CROSS APPLY (SELECT 1);
+--| line 1, column 17: CROSS APPLY is not supported here; use CROSS JOIN LATERAL or LEFT JOIN LATERAL
+SELECT * FROM a JOIN b JOIN orders ON TRUE ON TRUE;
+--| line 1, column 24: a JOIN before the ON of another is not supported; add that ON, or put the inner join in parentheses
+SELECT k FROM a LIMIT 1, 2;
+--| line 1, column 24: LIMIT with two numbers is not supported; use LIMIT n OFFSET m
+SELECT * FROM a JOIN b USING (k) AS j;
+--| line 1, column 34: an alias after USING is not supported; name its columns alone
+SELECT * FROM TABLE(SESSION(TABLE a PARTITION BY k, v, DESCRIPTOR(ts), INTERVAL '1' DAY));
+--| line 1, column 51: PARTITION BY needs parentheses around several columns
+SELECT * FROM TABLE(SESSION(TABLE a PARTITION BY k ORDER BY ts, DESCRIPTOR(ts), INTERVAL '1' DAY));
+--| line 1, column 52: ORDER BY of a table argument is not supported; leave it out
+SELECT MULTISET[1, 2];
+--| line 1, column 8: MULTISET is not supported here; use an ARRAY and its functions
+SELECT JSON_ARRAYAGG(v ORDER BY k) FROM a;
+--| line 1, column 24: ORDER BY in a JSON aggregate is not supported; use JSON_STRING(ARRAY_AGG(x ORDER BY ...))
+SELECT UPPER(x => note) FROM a;
+--| line 1, column 16: => is not supported here; give the arguments by position
+SELECT SUBSTRING(note SIMILAR 'a' ESCAPE '#') FROM a;
+--| line 1, column 23: SIMILAR ... ESCAPE is not supported here; use REGEXP_EXTRACT
+SELECT RANK(1) WITHIN GROUP (ORDER BY k) FROM a;
+--| line 1, column 8: RANK with WITHIN GROUP is not supported; use COUNT with FILTER
 
 -- Names and types.
 
@@ -106,7 +148,7 @@ SELECT * FROM a, UNNEST(k);
 SELECT k FROM a GROUP BY CUBE (k, k, k, k, k, k, k, k, k);
 --| line 1, column 58: GROUP BY has more than 256 grouping sets, or 8192 keys in all of them
 SELECT k FROM a FETCH FIRST 1 ROW WITH TIES;
---| line 1, column 35: expected ONLY, found `WITH`
+--| line 1, column 35: WITH TIES is not supported here; use QUALIFY RANK() OVER (ORDER BY ...) <= n
 SELECT SUM(v ORDER BY k) FROM a;
 --| line 1, column 8: SUM does not support ORDER BY
 SELECT SUM(v) FILTER ( FROM a;
@@ -131,6 +173,8 @@ SELECT JSON_OBJECT('k' VALUE CASE WHEN k = 1 THEN JSON_ARRAY(1) END) FROM a;
 --| line 1, column 30: a JSON constructor in CASE, IF or COALESCE is not supported as a JSON value; add FORMAT JSON to nest it, or CAST it AS STRING to quote it
 SELECT UPPER(JSON_ARRAY(COALESCE(note, JSON_OBJECT()))) FROM a;
 --| line 1, column 25: a JSON constructor in CASE, IF or COALESCE is not supported as a JSON value; add FORMAT JSON to nest it, or CAST it AS STRING to quote it
+SELECT (SELECT SUM((SELECT a.v)) FROM b) FROM a;
+--| line 1, column 16: SUM of only the enclosing query's columns is not supported in a subquery; compute it in a subquery in FROM, and use its alias
 SELECT (SELECT SUM(a.v)) FROM a;
 --| line 1, column 16: SUM of only the enclosing query's columns is not supported in a subquery; compute it in a subquery in FROM, and use its alias
 SELECT k FROM a GROUP BY k HAVING EXISTS (SELECT * FROM b WHERE w = MAX(a.v));

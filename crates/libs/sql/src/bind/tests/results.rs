@@ -256,6 +256,7 @@ fn unnest_repeats_the_elements_of_a_multiset_and_names_the_columns_of_a_map() {
 #[test]
 fn an_aggregate_of_inner_and_outer_columns_belongs_to_the_subquery() {
     gives("SELECT (SELECT SUM(w + a.v) FROM b) FROM a WHERE k = 2", "660");
+    gives("SELECT (SELECT SUM(IF(w IN (SELECT 100), a.v, 0)) FROM b) FROM a WHERE k = 2", "20");
 }
 
 #[test]
@@ -274,4 +275,28 @@ fn a_percentile_can_count_from_the_greatest_value() {
     let of = |call: &str| format!("CAST(PERCENTILE_{call} WITHIN GROUP (ORDER BY v DESC) AS INT)");
     let calls = ["DISC(0)", "DISC(0.4)", "DISC(0.5)", "CONT(0.125)", "CONT(1)"].map(of);
     gives(&format!("SELECT {} FROM a", calls.join(", ")), "40 30 20 35 5");
+}
+
+#[test]
+fn a_key_needs_no_not_enforced_and_may_have_a_name() {
+    for columns in [
+        "k BIGINT PRIMARY KEY NOT NULL",
+        "k BIGINT, PRIMARY KEY (k)",
+        "k BIGINT, CONSTRAINT c PRIMARY KEY (k) NOT ENFORCED",
+    ] {
+        let mut catalog = catalog();
+        let position = "n BIGINT METADATA FROM `position`";
+        catalog
+            .define(&format!("CREATE SOURCE s ({position}, {columns}) COMMENT '' FROM STREAM b"))
+            .unwrap();
+        let sql = "SELECT n FROM a JOIN s FOR SYSTEM_TIME AS OF a.p USING (k) WHERE v = 40";
+        assert_eq!(try_rows(&catalog.query(sql).unwrap()).unwrap(), "6");
+    }
+}
+
+#[test]
+fn the_rarer_forms_of_limits_are_accepted() {
+    gives("SELECT w FROM (TABLE b) LIMIT ALL", "100, 200, 300");
+    gives("SELECT * FROM (SELECT w FROM b ORDER BY w OFFSET 1 LIMIT 1)", "200");
+    gives("SELECT * FROM (SELECT w FROM b ORDER BY w FETCH FIRST ROWS ONLY)", "100");
 }
