@@ -230,15 +230,17 @@ impl Printer {
         lines
     }
 
-    /// Prints the rest, and the counts: below a table always, else if events were dropped.
-    pub(super) fn finish(&mut self, interrupted: bool) -> Result<(), Error> {
+    /// Prints the rest, and the counts: below a table always, else if events were dropped. A query
+    /// that has `failed` before it read anything has no table.
+    pub(super) fn finish(&mut self, interrupted: bool, failed: bool) -> Result<(), Error> {
         if interrupted && self.show.terminal && self.style == Style::Table {
             // The terminal has echoed ^C.
             self.drawn = self.drawn.max(1);
         }
         self.flush()?;
         let mut lines = self.live_lines(window());
-        let is_table = self.style == Style::Table && self.header.is_some();
+        let has_read = self.rows > 0 || self.progress.as_ref().is_some_and(|it| it.events > 0);
+        let is_table = self.style == Style::Table && self.header.is_some() && (has_read || !failed);
         if is_table && self.needs_names && lines.is_empty() {
             lines.push(self.show.bold(&self.grid.line(&self.grid.names())));
         }

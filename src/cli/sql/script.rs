@@ -48,7 +48,7 @@ impl Runner<'_> {
                 _ = interrupts.recv() => None,
                 ended = self.statement(piece.text, &mut printer) => Some(ended),
             };
-            let printed = printer.finish(ended.is_none());
+            let printed = printer.finish(ended.is_none(), matches!(ended, Some(Err(_))));
             let left = pieces.len() - index - 1;
             match ended.map(|ended| ended.and(printed)) {
                 None => return Ok(INTERRUPTED),

@@ -26,13 +26,17 @@ async fn a_loaded_file_can_be_queried_at_once_and_its_printed_source_kept() {
 
     for stored in ["INSERT INTO STREAM 'out'", "CREATE VIEW v AS"] {
         let error = client.sql(format!("{stored} SELECT id FROM trips")).await.unwrap_err();
-        assert!(error.message().contains("DESCRIBE `trips`"), "{error}");
+        assert!(error.message().contains("DESCRIBE STREAM `trips`"), "{error}");
     }
     let source = cli.ok(&["sql", "-e", "DESCRIBE trips"]).await;
     assert!(source.contains("  paid BOOLEAN\n"), "{source}");
     assert_eq!(cli.run_with(&["sql"], &source).await.code, 0);
     assert_eq!(select(&client, join).await.unwrap(), expected);
     client.sql("INSERT INTO out SELECT id FROM trips").await.unwrap();
+
+    let second = cli.ok(&["sql", "-e", "DESCRIBE STREAM trips"]).await;
+    assert!(second.starts_with("CREATE SOURCE trips_source ("), "{second}");
+    assert_eq!(cli.run_with(&["sql"], &second).await.code, 0);
 }
 
 #[tokio::test]
@@ -51,7 +55,7 @@ async fn what_the_sample_missed_is_reported_with_what_to_do() {
     let mut result = client.sql("SELECT SUM(n), SUM(`last`) FROM t").await.unwrap();
     let error = result.rows::<Value>().await.unwrap_err();
     assert_eq!((error.reason(), error.fact("position")), (Some(Reason::QueryFailed), Some("5601")));
-    assert!(error.message().contains("DESCRIBE t"), "{error}");
+    assert!(error.message().contains("DESCRIBE STREAM t"), "{error}");
     let [note] = result.notes() else { panic!("{:?}", result.notes()) };
     assert!(note.contains("`rare` of the event at position 5401 has no column"), "{note}");
 }
@@ -66,6 +70,7 @@ async fn a_misspelt_stream_or_column_is_noted_with_the_nearest_name() {
         "note: the column `fair` of `s` was absent in every event (1 read); did you mean `fare`?\n";
     for (script, code, printed) in [
         ("SELECT * FROM trps", 67, "unknown source or view `trps`; did you mean `trips`?"),
+        ("SELECT * FROM nothing", 67, "; SHOW STREAMS lists the streams"),
         ("CREATE SOURCE s (fair INT) FROM STREAM 'trps'", 0, stream),
         ("SELECT * FROM s", 0, stream),
         ("CREATE OR REPLACE SOURCE s (fair INT) FROM STREAM 'trips'; SELECT * FROM s", 0, column),

@@ -77,6 +77,8 @@ pub enum Statement {
     ShowCreate(String),
     /// DESCRIBE, with the name.
     Describe(String),
+    /// DESCRIBE STREAM, with the name of the stream.
+    DescribeStream(String),
     /// PAUSE QUERY, with the name.
     Pause(String),
     /// `RESUME QUERY name [WITH (..)]`.
@@ -195,6 +197,7 @@ impl Catalog {
             Syntax::Show(object) => Statement::Show(object),
             Syntax::ShowCreate(name) => Statement::ShowCreate(name),
             Syntax::Describe(name) => Statement::Describe(name),
+            Syntax::DescribeStream(name) => Statement::DescribeStream(name),
             Syntax::Pause(name) => Statement::Pause(name),
             Syntax::Resume { name, options } => Statement::Resume { name, options: texts(options) },
         })
@@ -227,6 +230,11 @@ impl Catalog {
                 return fail(name.span, format!("the column `{}` is named twice", name.value));
             }
             query.columns[at].name.clone_from(&name.value);
+        }
+        if query.selections().is_empty() {
+            let note = "the query reads no source, but stays until DROP QUERY; to add events to a \
+                stream, use `quorate events append`";
+            query.notes.push(note.into());
         }
         Ok(query)
     }

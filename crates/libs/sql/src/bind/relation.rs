@@ -6,7 +6,7 @@ use sqlparser::ast::Ident;
 use sqlparser::tokenizer::Span;
 
 use crate::error::{Result, fail, suggest};
-use crate::expr::{Expr, ExprKind, Input};
+use crate::expr::{Expr, ExprKind, FROM_NUMBER, Input};
 use crate::pace::Pace;
 use crate::parse::query::Alias;
 use crate::plan::{Plan, Step};
@@ -229,6 +229,12 @@ pub(super) fn unknown<'a, T>(
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Result<T> {
     const LISTED: usize = 8;
+    if what == "column" && name.quote_style.is_none() && name.value.eq_ignore_ascii_case("ALL") {
+        return fail(
+            name.span,
+            "GROUP BY ALL and ORDER BY ALL are not supported; list the columns",
+        );
+    }
     let mut candidates: Vec<_> = candidates.into_iter().collect();
     candidates.dedup();
     let mut hint = suggest(&name.value, candidates.iter().copied());
@@ -256,10 +262,11 @@ pub(super) fn timed(
             let is_known = call("IS NOT NULL", [plan.column(time)]);
             Ok(plan.filter(Some(is_known)).then(Step::Settle { time }))
         }
-        Err(_) => fail(
-            span,
-            format!("{operator} needs a TIMESTAMP(3), found {}; use CAST", plan.columns[time].ty),
-        ),
+        Err(_) => {
+            let ty = &plan.columns[time].ty;
+            let instead = if ty.is_number() { FROM_NUMBER } else { "CAST" };
+            fail(span, format!("{operator} needs a TIMESTAMP(3), found {ty}; use {instead}"))
+        }
     }
 }
 

@@ -89,6 +89,8 @@ fn statements_without_a_query_keep_their_arguments() {
         ("SHOW QUERIES", "Show(Query)"),
         ("SHOW CREATE SOURCE `a b`", r#"ShowCreate("a b")"#),
         ("DESC a", r#"Describe("a")"#),
+        ("DESCRIBE stream;", r#"Describe("stream")"#),
+        ("DESCRIBE STREAM 'a-1'", r#"DescribeStream("a-1")"#),
         ("PAUSE QUERY 'out-1'", r#"Pause("out-1")"#),
         ("RESUME QUERY q WITH ('a' = 'b')", r#"Resume { name: "q", options: [("a", "b")] }"#),
     ] {

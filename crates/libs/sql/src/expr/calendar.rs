@@ -78,7 +78,7 @@ pub(super) fn fraction(text: &[u8]) -> Option<(i64, &[u8])> {
     Some((digits(&text[..kept])? * [100, 10, 1][kept.checked_sub(1)?], &text[length..]))
 }
 
-/// Reads `YYYY-MM-DD[ HH:MM[:SS[.fff]][Z|+HH:MM]]`, with a space or a `T`.
+/// Reads `YYYY-MM-DD[ HH:MM[:SS[.fff]][Z|+HH[:MM]]]`, with a space or a `T`.
 pub(super) fn parse(text: &str) -> Option<i64> {
     let (date @ [_, _, _, _, b'-', _, _, b'-', _, _], rest) =
         text.as_bytes().split_first_chunk::<10>()?
@@ -103,9 +103,10 @@ pub(super) fn parse(text: &str) -> Option<i64> {
     }
     let offset = match rest {
         [] | [b'Z' | b'z'] => 0,
-        [sign @ (b'+' | b'-'), _, _, b':', b'0'..=b'5', _] => {
+        [sign @ (b'+' | b'-'), _, _] | [sign @ (b'+' | b'-'), _, _, b':', b'0'..=b'5', _] => {
             let hours = digits(&rest[1..3]).filter(|hours| *hours < 24)?;
-            (hours * HOUR + digits(&rest[4..])? * MINUTE) * if *sign == b'-' { -1 } else { 1 }
+            let minutes = digits(rest.get(4..).unwrap_or_default())?;
+            (hours * HOUR + minutes * MINUTE) * if *sign == b'-' { -1 } else { 1 }
         }
         _ => return None,
     };

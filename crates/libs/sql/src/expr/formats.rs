@@ -5,7 +5,7 @@ use time::{Month, Weekday};
 use super::calendar::{self, DAY, HOUR, MILLI_NANOS, MINUTE, day_in_cycle, join, split};
 use super::input::Input;
 use super::scalar::{Argument, Outcome, excerpt, failure, fit_integer, overflow, string};
-use super::tree::{Expr, Resolved, compiling};
+use super::tree::{Expr, Resolved, compiling, constant};
 use crate::value::{Type, Value};
 
 const MAX_FORMAT_BYTES: usize = 256;
@@ -61,6 +61,14 @@ fn pieces(format: &str, is_simple: bool, row: &Input<'_>) -> Outcome<Vec<Piece>>
         return Err(failure(format!("the format {} has an open quote", excerpt(format))));
     }
     Ok(pieces)
+}
+
+/// Whether a format has `%` before a single letter, outside of quotes.
+fn is_strftime(format: &str) -> bool {
+    let mut codes = format.split('\'').step_by(2).flat_map(|part| part.split('%').skip(1));
+    codes.any(|code| {
+        matches!(code.as_bytes(), [letter, rest @ ..] if letter.is_ascii_alphabetic() && rest.first() != Some(letter))
+    })
 }
 
 /// All letters of a name, or the first three.
@@ -176,6 +184,11 @@ fn read(mut text: &str, pieces: &[Piece]) -> Option<i64> {
 
 /// Writes a time that is given in units of so many milliseconds.
 pub(super) fn format(a: &[Expr], size: i64, is_simple: bool) -> Resolved {
+    if a.get(1).and_then(constant).is_some_and(|it| !it.null() && is_strftime(it.str())) {
+        return Err("a format has Java's letters, without %; write '%Y-%m-%d %H:%M:%S' as \
+            'yyyy-MM-dd HH:mm:ss', and a percent sign in single quotes"
+            .into());
+    }
     let compile = move |given: &[&Value], row: &Input<'_>| {
         pieces(given.first().map_or("yyyy-MM-dd HH:mm:ss", |it| it.str()), is_simple, row)
     };

@@ -392,6 +392,40 @@ impl Expr {
     }
 }
 
+/// How a number becomes a TIMESTAMP.
+pub(crate) const FROM_NUMBER: &str =
+    "TO_TIMESTAMP_LTZ(n, 3) for milliseconds since 1970, or TO_TIMESTAMP_LTZ(n, 0) for seconds";
+
+/// The functions and operators of other systems, with spaces between them, and what to use instead.
+pub(super) const FOREIGN: &[(&str, &str)] = &[
+    ("LENGTH LEN", "CHAR_LENGTH(text)"),
+    ("POW ^", "POWER(x, y)"),
+    ("ARRAY_LENGTH ARRAY_SIZE", "CARDINALITY(array)"),
+    ("COUNT_IF COUNTIF", "COUNT(*) FILTER (WHERE condition)"),
+    ("DATE_TRUNC TIME_BUCKET", "FLOOR(ts TO HOUR), or a TUMBLE window"),
+    ("STRFTIME TO_CHAR", "DATE_FORMAT(ts, 'yyyy-MM-dd')"),
+    ("DATE", "CAST(x AS DATE)"),
+    ("DAY", "DAYOFMONTH(ts)"),
+    ("DATEDIFF DATE_DIFF", "TIMESTAMPDIFF(DAY, from, to)"),
+    ("DATEADD DATE_ADD", "TIMESTAMPADD(DAY, n, ts)"),
+    ("SPLIT_PART", "SPLIT_INDEX(text, separator, index), which counts from 0"),
+    ("JSON_EXTRACT JSON_EXTRACT_STRING GET_JSON_OBJECT -> ->>", "JSON_VALUE(text, '$.field')"),
+    ("NVL", "COALESCE(x, y)"),
+    ("ARG_MAX MAX_BY", "QUALIFY ROW_NUMBER() OVER (PARTITION BY key ORDER BY x DESC) = 1"),
+    ("ARG_MIN MIN_BY", "QUALIFY ROW_NUMBER() OVER (PARTITION BY key ORDER BY x) = 1"),
+    ("BOOL_OR", "COUNT(*) FILTER (WHERE condition) > 0"),
+    ("BOOL_AND", "COUNT(*) FILTER (WHERE NOT condition) = 0"),
+    ("FIRST", "FIRST_VALUE(x) outside of MATCH_RECOGNIZE"),
+    ("LAST", "LAST_VALUE(x) outside of MATCH_RECOGNIZE"),
+    ("UNNEST EXPLODE", "FROM t, UNNEST(array) AS u (element)"),
+    ("~ ~* !~ !~*", "REGEXP(text, pattern)"),
+];
+
+/// What to use instead of a function or operator of another system.
+pub(super) fn instead(name: &str) -> Option<&'static str> {
+    FOREIGN.iter().find(|(names, _)| names.split(' ').any(|it| it == name)).map(|row| row.1)
+}
+
 /// Why no row fits.
 fn refusal(name: &str, arguments: &[Expr]) -> String {
     let unrepeatable = |instead: &str| {
@@ -416,7 +450,9 @@ fn refusal(name: &str, arguments: &[Expr]) -> String {
         ("CURRENT_DATABASE" | "CURRENT_CATALOG", _) => {
             format!("{name} is not supported, because all names share one catalog; use a constant")
         }
-        ("LENGTH" | "LEN", _) => format!("unknown function `{name}`; did you mean `CHAR_LENGTH`?"),
+        ("TO_TIMESTAMP", [number]) if number.ty.is_number() => {
+            format!("{name} reads text, found {}; use {FROM_NUMBER}", number.ty)
+        }
         ("-", [a, b]) if a.ty.places().and(b.ty.places()).is_some() => {
             "cannot subtract timestamps; use TIMESTAMPDIFF(SECOND, from, to)".into()
         }

@@ -28,6 +28,9 @@ pub(super) fn value(value: &ast::Value) -> Result<Expr, String> {
             .ok_or_else(|| {
                 format!("expected pairs of hexadecimal digits, found {}", excerpt(text))
             }),
+        ast::Value::Placeholder(name) if name.starts_with(['?', '$', ':']) => {
+            Err(format!("the parameter {name} is not supported; write its value in the statement"))
+        }
         other => Err(format!("expected a number, a 'string' or a `name`, found {other}")),
     }
 }

@@ -30,7 +30,7 @@ mod zones;
 
 pub(crate) use calendar::TIMES;
 pub(crate) use convert::{parse_value, parse_whole};
-pub(crate) use functions::{AGGREGATES, WINDOW_FUNCTIONS, function_names};
+pub(crate) use functions::{AGGREGATES, FROM_NUMBER, WINDOW_FUNCTIONS, function_names};
 pub(crate) use input::Input;
 pub(crate) use json::read::json_text;
 pub use json::write::write_row;

@@ -11,7 +11,7 @@ use sqlparser::ast::{
 use sqlparser::tokenizer::Span;
 
 use super::convert::cast;
-use super::functions::signatures;
+use super::functions::{instead, signatures};
 use super::literals;
 use super::times::Unit;
 use super::tree::{Expr, ExprKind, literal, text_literal};
@@ -414,6 +414,9 @@ fn unsupported(ast: &Ast) -> &'static str {
         Ast::Subquery(_) | Ast::Exists { .. } | Ast::In { target: InTarget::Subquery(_), .. } => {
             "a subquery in an expression is not supported; use a join"
         }
+        Ast::AnyOp { .. } | Ast::AllOp { .. } => {
+            "ANY and ALL take a subquery; for an array, use ARRAY_CONTAINS(array, x)"
+        }
         Ast::RLike { .. } => "this operator is not supported; use REGEXP(text, pattern)",
         Ast::Cast { .. } | Ast::Convert { .. } => {
             "this conversion is not supported; use CAST(value AS type)"
@@ -461,7 +464,10 @@ fn binary<'a>(left: &'a Ast, op: &BinaryOperator, right: &'a Ast) -> Result<Form
         },
         And | Or | Eq | NotEq | Lt | LtEq | Gt | GtEq | Plus | Minus | Multiply | Divide
         | Modulo | StringConcat => Ok(Form::call(&op.to_string(), &[left, right])),
-        _ => Err(format!("the operator {op} is not supported")),
+        _ => {
+            let hint = instead(&op.to_string()).map(|other| format!("; use {other}"));
+            Err(format!("the operator {op} is not supported{}", hint.unwrap_or_default()))
+        }
     }
 }
 
@@ -477,6 +483,10 @@ fn function(call: &ast::Function) -> Result<Form<'_>, String> {
         over,
     } = call;
     let name = name_of(call);
+    // An error in an argument, such as a column that is not grouped, would hide this one.
+    if let Some(other) = instead(&name) {
+        return Err(format!("unknown function `{name}`; use {other}"));
+    }
     let (arguments, distinct, clauses) = match args {
         FunctionArguments::None => (&[][..], false, false),
         FunctionArguments::List(list) => {

@@ -353,3 +353,12 @@ fn extreme_arguments_give_a_valid_value_or_an_error() {
     }
     assert!(values > 5000, "{values}");
 }
+
+#[test]
+fn no_foreign_name_hides_a_function() {
+    let known = crate::Catalog::words();
+    let names = super::functions::FOREIGN.iter().flat_map(|(names, _)| names.split(' '));
+    // These are keywords.
+    assert!(names.filter(|name| known.contains(name)).eq(["DATE", "DAY", "FIRST", "LAST"]));
+    assert!(super::functions::signatures().all(|row| super::functions::instead(row.0).is_none()));
+}

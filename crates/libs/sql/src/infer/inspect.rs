@@ -34,6 +34,8 @@ pub struct Inspector {
     inferred: Vec<(Arc<Source>, BTreeSet<String>)>,
     /// The sources and fields that have a note.
     noted: BTreeSet<String>,
+    /// The inferred sources that have a note on their changes.
+    updating: BTreeSet<String>,
     notes: Vec<String>,
 }
 
@@ -97,8 +99,13 @@ impl Inspector {
             }
             !it.absent.is_empty()
         });
-        let Self { inferred, noted, notes, .. } = self;
+        let Self { inferred, noted, updating, notes, .. } = self;
+        let is_change = matches!(event.event_type, "UPDATE_BEFORE" | "UPDATE_AFTER" | "DELETE");
         for (source, read) in inferred.iter().filter(|(source, _)| selects(source)) {
+            if is_change && !updating.contains(&source.name) {
+                updating.insert(source.name.clone());
+                notes.push(changes(&source.name, event.event_type));
+            }
             let Some(data) = object(event.data).filter(|_| noted.len() <= MAX_NOTES) else {
                 continue;
             };
@@ -175,6 +182,9 @@ impl Declared {
     }
 }
 
+/// Keeps the last change of each `key`, unless it removes the row.
+pub(super) const CURRENT_ROWS: &str = "QUALIFY ROW_NUMBER() OVER (PARTITION BY key ORDER BY position \
+    DESC) = 1 AND type IN ('INSERT', 'UPDATE_AFTER')";
 const NO_COLUMN: &str = "has no column";
 
 /// Proposes one of the fields that have no column. They are few, so it may differ more than a keyword.
@@ -191,7 +201,18 @@ fn nearest(column: &str, fields: &[&str]) -> String {
 fn advice(source: &str) -> String {
     format!(
         "the columns were inferred from the first and last events: correct and run the CREATE SOURCE \
-         that DESCRIBE {} prints",
+         that DESCRIBE STREAM {} prints",
+        quoted(source)
+    )
+}
+
+/// The note on the results of a persistent query that updates.
+fn changes(source: &str, event_type: &str) -> String {
+    format!(
+        "`{source}` has events of type {event_type}, and each change counts as a row; for the current \
+         rows, add `type STRING METADATA, position BIGINT METADATA` to the CREATE SOURCE that \
+         DESCRIBE STREAM {} prints, and select from it with {CURRENT_ROWS}, where `key` \
+         stands for the columns that identify a row",
         quoted(source)
     )
 }

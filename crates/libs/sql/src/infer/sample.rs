@@ -77,6 +77,15 @@ impl Sample {
 
     /// The statement that declares a source with the name of its stream.
     pub fn source(&self, stream: &str) -> String {
+        self.free_source(stream, |_| false)
+    }
+
+    /// The same with another name, such as `trips_source`, if that of the stream `is_taken`.
+    pub fn free_source(&self, stream: &str, is_taken: impl Fn(&str) -> bool) -> String {
+        let stem = &stream[..stream.floor_char_boundary(MAX_NAME_BYTES - 16)];
+        let others = (2_u64..).map(|number| format!("{stem}_source{number}"));
+        let mut names = [stream.to_owned(), format!("{stem}_source")].into_iter().chain(others);
+        let name = names.find(|name| !is_taken(name)).expect("the names do not end");
         let mut columns = self.columns.declarations();
         // A source that reads no data accepts all events.
         let skips = self.has_invalid && !columns.is_empty();
@@ -85,7 +94,7 @@ impl Sample {
         }
         format!(
             "CREATE SOURCE {} (\n  {}\n) FROM STREAM '{}'{}",
-            quoted(stream),
+            quoted(&name),
             columns.join(",\n  "),
             stream.replace('\'', "''"),
             if skips { " WITH ('on-error' = 'skip')" } else { "" }

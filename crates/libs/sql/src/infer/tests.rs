@@ -2,6 +2,8 @@
 
 use quorate_types::Rng;
 
+use super::inspect::CURRENT_ROWS;
+use crate::value::Value;
 use crate::{Catalog, Engine, Event, Inspector, Limits, Pushed, Sample, write_row};
 
 fn inferred(events: &[impl AsRef<[u8]>]) -> String {
@@ -159,7 +161,7 @@ fn what_an_inferred_source_loses_of_a_later_event_is_noted_once() {
         let events = events(values);
         let [_, notes] = run(&inferred(&events[..1]), true, "SELECT * FROM t", &events);
         assert!(
-            matches!(&notes[..], [it] if it.contains(note) && it.contains("DESCRIBE t")),
+            matches!(&notes[..], [it] if it.contains(note) && it.contains("DESCRIBE STREAM t")),
             "{notes:?}"
         );
     }
@@ -179,4 +181,46 @@ fn a_column_is_noted_if_it_is_read_and_no_event_has_it() {
     };
     assert_eq!(notes, [note("Station", "station"), note("fair", "fare")]);
     assert!(run(source, false, "SELECT * FROM t", &events[..0])[1].is_empty());
+}
+
+#[test]
+fn changes_in_an_inferred_source_are_noted_once_with_a_clause_that_gives_the_current_rows() {
+    let mut catalog = Catalog::default();
+    let columns = "key INT, n INT, type STRING METADATA, position BIGINT METADATA";
+    catalog.define(&format!("CREATE SOURCE t ({columns}) FROM STREAM 't'")).unwrap();
+    let query = catalog.query(&format!("SELECT n FROM t {CURRENT_ROWS}")).unwrap();
+    let mut inspectors = [true, false].map(|is_inferred| Inspector::new(&query, |_| is_inferred));
+    let mut engine = Engine::new(&query, Limits::default());
+    let changes = [
+        ("INSERT", r#"{"key":1,"n":1}"#),
+        ("INSERT", r#"{"key":2,"n":2}"#),
+        ("UPDATE_BEFORE", r#"{"key":1,"n":1}"#),
+        ("UPDATE_AFTER", r#"{"key":1,"n":3}"#),
+        ("DELETE", r#"{"key":2,"n":2}"#),
+    ];
+    for (position, (event_type, data)) in (1..).zip(changes) {
+        let data = data.as_bytes();
+        let event = Event { stream: "t", event_type, position, data, ..Event::default() };
+        inspectors.iter_mut().for_each(|it| it.inspect(&event));
+        engine.push(&event).unwrap();
+    }
+    engine.finish().unwrap();
+    let rows = Vec::from_iter(std::iter::from_fn(|| engine.pop()).map(|it| it.row[0].clone()));
+    assert_eq!(rows, [Value::Int(3)]);
+    let [inferred, declared] = inspectors.map(|mut it| it.take_notes(true));
+    assert!(matches!(&inferred[..], [it] if it.contains(CURRENT_ROWS)), "{inferred:?}");
+    assert!(declared.is_empty());
+}
+
+#[test]
+fn an_offset_of_whole_hours_is_inferred_and_decoded() {
+    let events = events(r#""2026-03-29 10:00:00+00" | "2026-03-29 10:00:00.5-02""#);
+    let [rows, _] = run(&inferred(&events), true, "SELECT x FROM t", &events);
+    assert_eq!(rows, [r#"{"x":"2026-03-29 10:00:00.000"}"#, r#"{"x":"2026-03-29 12:00:00.500"}"#]);
+}
+
+#[test]
+fn a_source_gets_a_free_name() {
+    let source = Sample::default().free_source("t", |name| ["t", "t_source"].contains(&name));
+    assert!(source.starts_with("CREATE SOURCE t_source2 (") && source.ends_with("STREAM 't'"));
 }

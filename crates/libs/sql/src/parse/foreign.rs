@@ -12,6 +12,8 @@ const FUNCTIONS: &str = "there are only the built-in functions of the reference"
 const NAMES: &str = "all definitions share one set of names; use a prefix such as `shop/orders`";
 const IMMUTABLE: &str = "events never change; append a new one, or use `quorate events`";
 const OPTIONS: &str = "give options in the WITH (...) of a source or of CREATE QUERY";
+const ZONES: &str =
+    "use ZONE => 'Europe/Berlin' in a window function, or ts AT TIME ZONE 'Europe/Berlin'";
 const ATOMIC: &str = "each statement is atomic, and a STATEMENT SET starts several queries at once";
 
 /// The first words of statements, with commas between them, and the advice. The first match counts.
@@ -127,7 +129,39 @@ impl Reader<'_> {
                 }
             }
         }
-        error
+        match self.advice(at, &error.message) {
+            Some(advice) => SqlError { message: format!("{}; {advice}", error.message), ..error },
+            None => error,
+        }
+    }
+
+    /// What to do about the syntax error at the token `at`, if it is a common one.
+    fn advice(&self, at: usize, message: &str) -> Option<&'static str> {
+        use Token::{Minus, SingleQuotedString as Text, Word};
+        let before = |count| at.checked_sub(count).map(|index| &self.parser.token_at(index).token);
+        let follows = |count, words| before(count).is_some_and(|token| is_among(token, words));
+        Some(match (before(1)?, before(0)?) {
+            (Text(_), Text(_)) => "join strings with ||, and write a quote in a string as ''",
+            (_, Text(_)) if follows(1, "FROM JOIN") && message.starts_with("expected a name") => {
+                "write the name of a stream in backticks, and load a file with `quorate events append`"
+            }
+            (_, Text(_)) if follows(1, "AS") => "write an alias without quotes, or in backticks",
+            (Word(_), Minus)
+                if follows(2, "FROM JOIN TABLE INTO STREAM DESCRIBE SOURCE VIEW QUERY") =>
+            {
+                "write a name with a hyphen in backticks"
+            }
+            _ if follows(0, "FROM")
+                && message.starts_with("expected `(`")
+                && follows(2, "SOURCE EXISTS") =>
+            {
+                "a source lists its columns: run the CREATE SOURCE that DESCRIBE STREAM 'stream' prints"
+            }
+            _ if follows(1, "AS") && message.starts_with("expected INSERT") => {
+                "write CREATE QUERY name AS INSERT INTO STREAM 'stream' SELECT ..., or use CREATE VIEW"
+            }
+            _ => return None,
+        })
     }
 
     /// Fails if a statement of another system comes next.
@@ -142,6 +176,9 @@ impl Reader<'_> {
         let begins = |name: &&str| {
             name.split(' ').enumerate().all(|(at, part)| words.get(at).is_some_and(|it| it == part))
         };
+        if self.sees("SET TIME ZONE") || self.sees("SET 'table.local-time-zone'") {
+            return fail(self.span(), format!("SET is not supported; {ZONES}"));
+        }
         for (names, advice) in FOREIGN {
             if let Some(name) = names.split(',').find(begins) {
                 return fail(self.span(), format!("{name} is not supported; {advice}"));

@@ -371,6 +371,9 @@ impl Reader<'_> {
 
     fn windows(&mut self) -> Result<Table> {
         let function = self.name()?;
+        if function.value.eq_ignore_ascii_case("UNNEST") {
+            return fail(function.span, "write UNNEST(...) without TABLE(...) around it");
+        }
         let found = FUNCTIONS.iter().find(|(name, _)| name.eq_ignore_ascii_case(&function.value));
         let Some(&(name, parameters)) = found else {
             let hint = suggest(&function.value, FUNCTIONS.map(|(name, _)| name));
@@ -399,6 +402,18 @@ impl Reader<'_> {
                 return fail(span, format!("unexpected argument; {usage}"));
             }
             given.push(index);
+            let is_plain = reader.sees_name() && *reader.peek(1) == Token::Comma;
+            if index < 2 && is_plain {
+                let step =
+                    if matches!(name, "HOP" | "CUMULATE") { "INTERVAL '5' MINUTE, " } else { "" };
+                let (word, found) = (["TABLE", "DESCRIPTOR"][index], reader.peek(0));
+                let form =
+                    format!("{name}(TABLE name, DESCRIPTOR(column), {step}INTERVAL '1' HOUR)");
+                return fail(
+                    reader.span(),
+                    format!("expected {word}, found `{found}`; write {form}"),
+                );
+            }
             match index {
                 0 => data = Some(reader.table_argument(name == "SESSION")?),
                 1 => {

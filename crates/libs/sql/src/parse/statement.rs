@@ -54,6 +54,7 @@ pub(crate) enum Syntax {
     ShowStreams,
     ShowCreate(String),
     Describe(String),
+    DescribeStream(String),
     Pause(String),
     Resume {
         name: String,
@@ -122,9 +123,12 @@ fn whole(reader: &mut Reader<'_>) -> Result<Syntax> {
 /// # Errors
 /// If the text is not exactly one statement.
 pub fn is_read_only(text: &str) -> Result<bool> {
-    use Syntax::{Describe, Select, Show, ShowCreate, ShowStreams};
+    use Syntax::{Describe, DescribeStream, Select, Show, ShowCreate, ShowStreams};
     let syntax = parse(text)?.0;
-    Ok(matches!(syntax, Select { .. } | Show(_) | ShowStreams | ShowCreate(_) | Describe(_)))
+    Ok(matches!(
+        syntax,
+        Select { .. } | Show(_) | ShowStreams | ShowCreate(_) | Describe(_) | DescribeStream(_)
+    ))
 }
 
 /// Whether the text is a statement whose query or definition the cluster would store.
@@ -189,6 +193,10 @@ impl Reader<'_> {
             }
             Syntax::Show(self.object("SHOW", ["SOURCES", "VIEWS", "QUERIES"])?)
         } else if self.eat("DESCRIBE") || self.skip("DESC") {
+            // Alone, STREAM is a name.
+            if !matches!(self.peek(1), Token::EOF | Token::SemiColon) && self.skip("STREAM") {
+                return self.label().map(Syntax::DescribeStream);
+            }
             Syntax::Describe(self.label()?)
         } else if self.eat("PAUSE") {
             self.expect("QUERY")?;

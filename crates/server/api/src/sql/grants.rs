@@ -24,6 +24,7 @@ pub(super) fn of_statement(statement: &Statement, known: &Definitions) -> Vec<Wa
         | Statement::ShowStreams
         | Statement::ShowCreate(_)
         | Statement::Describe(_)
+        | Statement::DescribeStream(_)
         | Statement::Set(_)
         | Statement::Insert { .. }
         | Statement::Drop { .. }

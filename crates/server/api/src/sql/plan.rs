@@ -112,6 +112,7 @@ impl Planner<'_> {
             Statement::Show(Object::Query) => show::queries(self.view)?,
             Statement::ShowCreate(name) => self.show(&name, false)?,
             Statement::Describe(name) => self.show(&name, true)?,
+            Statement::DescribeStream(name) => self.describe_stream(&name)?,
             change @ (Statement::Create { .. }
             | Statement::Insert { .. }
             | Statement::Set(_)
@@ -161,29 +162,33 @@ impl Planner<'_> {
                 if let Some(name) = self.inferred.first().filter(|_| lacks_time) {
                     error.message += &format!(
                         "; the inferred `{name}` has none: add a WATERMARK to the CREATE SOURCE that \
-                         DESCRIBE `{name}` prints"
+                         DESCRIBE STREAM `{name}` prints"
                     );
                 }
                 return Err(self.refuse(error));
             };
             if !stored(self.streams.has(&name))? {
                 let hint = stored(self.streams.nearest(&name))?;
-                if !hint.is_empty() && !error.message.contains("; did you mean") {
+                let has_hint = error.message.contains("; did you mean");
+                if !has_hint && hint.is_empty() {
+                    error.message += "; SHOW STREAMS lists the streams";
+                } else if !has_hint {
                     let end = error.message.find("; expected one of");
                     error.message.replace_range(end.unwrap_or(error.message.len()).., &hint);
                 }
             } else if is_stored(&self.request.sql) {
                 error.message = format!(
                     "the stream `{name}` has no source, which a persistent query or a stored view \
-                     needs; run the CREATE SOURCE that DESCRIBE `{name}` prints"
+                     needs; run the CREATE SOURCE that DESCRIBE STREAM `{name}` prints, and read \
+                     that source"
                 );
             } else if self.inferred.len() >= INFERRED_MAX {
                 error.message = format!(
                     "the statement reads more than {INFERRED_MAX} streams without a source; run the \
-                     CREATE SOURCE that DESCRIBE `{name}` prints, or use one with a PREFIX"
+                     CREATE SOURCE that DESCRIBE STREAM `{name}` prints, or use one with a PREFIX"
                 );
             } else {
-                let sql = stored(self.streams.infer(&name))?;
+                let sql = stored(self.streams.infer(&name))?.source(&name);
                 self.inferred.push(self.definitions.add_local(&sql).map_err(invalid_sql)?);
                 continue;
             }
@@ -237,12 +242,24 @@ impl Planner<'_> {
         Ok(Interactive::new(query, self.api.pool.clone(), self.lease.clone(), selected))
     }
 
+    /// The inferred CREATE SOURCE. A persistent query often has the name of its stream.
+    fn describe_stream(&self, stream: &str) -> Result<Vec<Part>, Refusal> {
+        if !stored(self.streams.has(stream))? {
+            let hint = stored(self.streams.nearest(stream))?;
+            return Err(invalid_sql(at_start(format!("unknown stream `{stream}`{hint}"))));
+        }
+        let known = &self.definitions;
+        let is_taken = |name: &str| known.local(name).is_some() || known.get(name).is_some();
+        let sql = stored(self.streams.infer(stream))?.free_source(stream, is_taken);
+        Ok(vec![Part::Text(sql + ";")])
+    }
+
     /// SHOW CREATE, or DESCRIBE if it `describes`.
     fn show(&mut self, name: &str, describes: bool) -> Result<Vec<Part>, Refusal> {
         let found = self.definitions.local(name).or_else(|| self.definitions.get(name)).cloned();
         let Some(found) = found else {
             if stored(self.streams.has(name))? {
-                return Ok(vec![Part::Text(stored(self.streams.infer(name))? + ";")]);
+                return self.describe_stream(name);
             }
             self.require(&vec![grants::of_definition(name)])?;
             let mut absent = definition_not_found(name);

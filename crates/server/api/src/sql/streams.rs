@@ -37,11 +37,11 @@ impl Streams<'_> {
         Ok(self.may_read(stream) && self.view.stream_bounds(stream)?.exists)
     }
 
-    /// The CREATE SOURCE for a stream that [`Streams::has`].
-    pub(super) fn infer(&self, stream: &str) -> Result<String, StoreError> {
+    /// The sample of a stream that [`Streams::has`], from which its CREATE SOURCE is inferred.
+    pub(super) fn infer(&self, stream: &str) -> Result<Sample, StoreError> {
         let mut sample = Sample::default();
         self.sample(stream, &mut |event| sample.add(event.data()))?;
-        Ok(sample.source(stream))
+        Ok(sample)
     }
 
     /// Visits the first events of a stream, then the last ones backwards.

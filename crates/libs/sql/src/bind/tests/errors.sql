@@ -191,7 +191,7 @@ SELECT * FROM ranked EMIT CHANGES;
 SELECT SUM(v) OVER (ORDER BY k) FROM a EMIT CHANGES;
 --| line 1, column 8: in a continuous query, ORDER BY in OVER needs a time attribute: a column with a WATERMARK, window_time or PROCTIME()
 SELECT * FROM TUMBLE(a, DESCRIPTOR(ts), INTERVAL '1' DAY);
---| line 1, column 22: expected TABLE, found `a`
+--| line 1, column 22: expected TABLE, found `a`; write TUMBLE(TABLE name, DESCRIPTOR(column), INTERVAL '1' HOUR)
 SELECT * FROM HOP(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY);
 --| line 1, column 15: an argument is missing; HOP takes DATA, TIMECOL, SLIDE, SIZE, OFFSET, ZONE
 SELECT * FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY, ZONE => 'Berlin');
@@ -229,3 +229,62 @@ CREATE SOURCE s (t TIMESTAMP(3)) FROM STREAM s WATERMARK FOR t AS t WITH ('idle-
 --| line 1, column 92: expected a duration in ms, s, min, h or d, such as '10 s'
 CREATE SOURCE s (t TIMESTAMP(3)) FROM STREAM s WATERMARK FOR t AS t + INTERVAL '1' DAY;
 --| line 1, column 67: expected t, or t minus a constant interval
+
+-- The habits of other systems.
+
+SELECT DATE_FORMAT(ts, '%Y-%m-%d') FROM a;
+--| line 1, column 8: a format has Java's letters, without %; write '%Y-%m-%d %H:%M:%S' as 'yyyy-MM-dd HH:mm:ss', and a percent sign in single quotes
+SELECT DATE_FORMAT(ts, 'yyyy%MM ''%''d'), DATE_FORMAT(ts, NULL) FROM a;
+--| accepted
+SELECT * FROM TUMBLE((SELECT CAST(ts AS DATE) d FROM a), DESCRIPTOR(d), INTERVAL '1' DAY, ZONE => 'CET');
+--| line 1, column 99: a DATE has no time of day that ZONE could convert; leave ZONE out
+SELECT k, count_if(v > 1) FROM a GROUP BY k;
+--| line 1, column 11: unknown function `COUNT_IF`; use COUNT(*) FILTER (WHERE condition)
+SELECT datediff(day, ts, ts) FROM a;
+--| line 1, column 8: unknown function `DATEDIFF`; use TIMESTAMPDIFF(DAY, from, to)
+SELECT date(ts) FROM a;
+--| line 1, column 8: unknown function `DATE`; use CAST(x AS DATE)
+SELECT day(ts) FROM a;
+--| line 1, column 8: unknown function `DAY`; use DAYOFMONTH(ts)
+SELECT k, last(v) FROM a GROUP BY k;
+--| line 1, column 11: unknown function `LAST`; use LAST_VALUE(x) outside of MATCH_RECOGNIZE
+SELECT unnest(customer.tags) FROM orders;
+--| line 1, column 8: unknown function `UNNEST`; use FROM t, UNNEST(array) AS u (element)
+SELECT note ->> 'x' FROM a;
+--| line 1, column 8: the operator ->> is not supported; use JSON_VALUE(text, '$.field')
+SELECT note ~ 'x' FROM a;
+--| line 1, column 8: the operator ~ is not supported; use REGEXP(text, pattern)
+SELECT k ^ 2 FROM a;
+--| line 1, column 8: the operator ^ is not supported; use POWER(x, y)
+SELECT * FROM orders WHERE 'x' = ANY(customer.tags);
+--| line 1, column 28: ANY and ALL take a subquery; for an array, use ARRAY_CONTAINS(array, x)
+SELECT * FROM my-data;
+--| line 1, column 17: expected `,`, JOIN, WHERE, GROUP BY, HAVING, QUALIFY, UNION, ORDER BY, LIMIT, EMIT or the end of the statement, found `-`; write a name with a hyphen in backticks
+SELECT * FROM 'rides.csv';
+--| line 1, column 15: expected a name, found `'rides.csv'`; write the name of a stream in backticks, and load a file with `quorate events append`
+SELECT k, COUNT(*) FROM a GROUP BY ALL;
+--| line 1, column 36: GROUP BY ALL and ORDER BY ALL are not supported; list the columns
+SELECT k FROM a ORDER BY ALL;
+--| line 1, column 26: GROUP BY ALL and ORDER BY ALL are not supported; list the columns
+SELECT * FROM TUMBLE(a, ts, INTERVAL '1' HOUR);
+--| line 1, column 22: expected TABLE, found `a`; write TUMBLE(TABLE name, DESCRIPTOR(column), INTERVAL '1' HOUR)
+SELECT * FROM HOP(TABLE a, ts, INTERVAL '1' HOUR, INTERVAL '1' DAY);
+--| line 1, column 28: expected DESCRIPTOR, found `ts`; write HOP(TABLE name, DESCRIPTOR(column), INTERVAL '5' MINUTE, INTERVAL '1' HOUR)
+SELECT * FROM TUMBLE(TABLE a, DESCRIPTOR(v), INTERVAL '1' HOUR);
+--| line 1, column 42: a window needs a TIMESTAMP(3), found BIGINT; use TO_TIMESTAMP_LTZ(n, 3) for milliseconds since 1970, or TO_TIMESTAMP_LTZ(n, 0) for seconds
+SELECT TO_TIMESTAMP(v) FROM a;
+--| line 1, column 8: TO_TIMESTAMP reads text, found BIGINT; use TO_TIMESTAMP_LTZ(n, 3) for milliseconds since 1970, or TO_TIMESTAMP_LTZ(n, 0) for seconds
+SET 'table.local-time-zone' = 'CET';
+--| line 1, column 1: SET is not supported; use ZONE => 'Europe/Berlin' in a window function, or ts AT TIME ZONE 'Europe/Berlin'
+CREATE SOURCE t FROM STREAM 'rides';
+--| line 1, column 17: expected `(`, found `FROM`; a source lists its columns: run the CREATE SOURCE that DESCRIBE STREAM 'stream' prints
+CREATE QUERY q AS SELECT k FROM a;
+--| line 1, column 19: expected INSERT, found `SELECT`; write CREATE QUERY name AS INSERT INTO STREAM 'stream' SELECT ..., or use CREATE VIEW
+SELECT * FROM orders, TABLE(UNNEST(customer.tags));
+--| line 1, column 29: write UNNEST(...) without TABLE(...) around it
+SELECT 'a' 'b';
+--| line 1, column 12: expected `,`, FROM, WHERE, GROUP BY, HAVING, QUALIFY, UNION, ORDER BY, LIMIT, EMIT or the end of the statement, found `'b'`; join strings with ||, and write a quote in a string as ''
+SELECT k AS 'key' FROM a;
+--| line 1, column 13: expected a name, found `'key'`; write an alias without quotes, or in backticks
+SELECT k FROM a WHERE k = ?;
+--| line 1, column 27: the parameter ? is not supported; write its value in the statement

@@ -86,3 +86,10 @@ fn what_is_not_supported_is_refused_by_name() {
         assert!(message.starts_with(start), "{sql}: {message}");
     }
 }
+
+#[test]
+fn a_persistent_query_without_a_source_is_noted() {
+    let notes = |sql| catalog().query(sql).unwrap().notes().join("");
+    assert!(notes("INSERT INTO m (a, b) VALUES (7, 'x')").contains("`quorate events append`"));
+    assert_eq!(notes("INSERT INTO m SELECT * FROM v") + &notes("VALUES (7)"), "");
+}
