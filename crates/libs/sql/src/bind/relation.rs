@@ -320,7 +320,7 @@ pub(super) fn constant(expr: Expr, ty: &Type, span: Span) -> Result<Value> {
     }
     // A constant is folded unless it fails or is large.
     match expr.eval(&Input::new(&[], MAX_WORK as u64)) {
-        Ok(_) => fail(span, "the constant is too large"),
+        Ok(_) => fail(span, "a computed constant has at most 1 KiB; compute it in a select list"),
         Err(error) => fail(span, error.to_string()),
     }
 }

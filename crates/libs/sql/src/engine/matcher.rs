@@ -65,8 +65,6 @@ pub(super) struct Matcher {
     classifier: usize,
     /// For the current row, the results of the conditions that read no register.
     known: Vec<Option<bool>>,
-    /// The bytes of the branches that the current row has made.
-    made_bytes: usize,
     writer: KeyWriter,
 }
 
@@ -94,7 +92,6 @@ impl Matcher {
             row: Vec::new(),
             classifier: base - pattern.lags.len() - 1,
             known: vec![None; pattern.automaton.variables.len()],
-            made_bytes: 0,
             writer: KeyWriter::default(),
         }
     }
@@ -106,6 +103,7 @@ impl Matcher {
         history: &mut Vec<Row>,
         out: &mut Out,
     ) -> Result<(), Stop> {
+        out.made = 0;
         self.row = row;
         self.row.extend([Value::Int(number), Value::Null]);
         history.resize(self.pattern.lags.len(), Vec::new());
@@ -116,7 +114,6 @@ impl Matcher {
         }
         self.row.resize(self.pattern.columns.len(), Value::Null);
         self.known.fill(None);
-        self.made_bytes = 0;
         Ok(())
     }
 
@@ -223,10 +220,7 @@ impl Matcher {
             return Ok(None);
         }
         self.update(self.pattern.deciding..self.places.len(), variable, &mut cells, out)?;
-        self.made_bytes += size_of::<Attempt>() + cells.weight();
-        if out.bytes + self.made_bytes > out.bytes_max {
-            return Err(Stop::Memory);
-        }
+        out.hold(size_of::<Attempt>() + cells.weight())?;
         out.handle(cells.weight()).map(|()| Some(cells))
     }
 

@@ -1,7 +1,7 @@
 //! Small operators that treat each row as a whole: UNNEST, INTERSECT and EXCEPT, the current time, and
 //! the wait for the end of the input.
 
-use quorate_dataflow::{Change, ChangeKind, END, Part, State, Stateful, Time};
+use quorate_dataflow::{Change, ChangeKind, END, Part, State, Stateful, Time, Weigh};
 
 use super::calls::items;
 use super::key::{Key, KeyWriter};
@@ -24,8 +24,11 @@ impl Stage for Unnest {
         let Change { kind, mut row } = change;
         let list = &mut row[self.column];
         let list = if self.kept { list.clone() } else { std::mem::take(list) };
-        let mut emit =
-            |added: [Value; 2]| out.push(Change { kind, row: [&row, &added[..]].concat() });
+        let base = out.rows.len();
+        let own = size_of::<Change<Row>>() + (row.len() + 2) * size_of::<Value>();
+        let mut emit = |added: [Value; 2]| {
+            out.push_counted(Change { kind, row: [&row, &added[..]].concat() }, own)
+        };
         let mut number = 0;
         for item in items(&list) {
             let (element, count) = match items(item) {
@@ -38,7 +41,15 @@ impl Stage for Unnest {
                 emit([element.clone(), Value::Int(number)])?;
             }
         }
-        if self.outer && number == 0 { emit([Value::Null, Value::Null]) } else { Ok(()) }
+        if self.outer && number == 0 {
+            emit([Value::Null, Value::Null])?;
+        }
+        // All rows share the texts and lists of the input, so only the last one counts them.
+        let last = if out.rows.len() > base { out.rows.pop() } else { None };
+        last.map_or(Ok(()), |(change, _)| {
+            out.bytes -= own;
+            out.push_counted(change, own + row.heap_bytes() + list.heap_bytes())
+        })
     }
 }
 

@@ -390,6 +390,7 @@ impl Engine {
             self.changed_bytes += changed;
         }
         self.measured = self.out.work;
+        self.out.made = 0;
         self.out.held_bytes = self.plan_bytes + self.state_bytes;
         self.out.bytes_max = self.limits.memory_bytes.saturating_sub(self.state_bytes);
         if self.state_bytes > self.limits.state_bytes {
@@ -454,6 +455,7 @@ impl Engine {
             && let Some((change, bytes)) = self.out.rows.pop()
         {
             self.out.bytes -= bytes;
+            self.out.made = bytes;
             self.emit(from, change)?;
         }
         Ok(())
@@ -464,6 +466,7 @@ impl Engine {
             self.saved.offset -= 1;
         } else if !self.is_done() {
             change.row.truncate(self.width);
+            self.out.made = 0;
             self.out.push(change)?;
             self.output.extend(self.out.rows.pop());
             self.saved.counts.rows += 1;

@@ -1,5 +1,7 @@
 //! What the engine requires of an operator over rows, and the budget under which it runs.
 
+use std::sync::Arc;
+
 use quorate_dataflow::{Change, END, Stateful, Time, Weigh};
 
 use crate::expr::{EvalError, Expr, Input};
@@ -32,6 +34,8 @@ pub(super) struct Out {
     /// The rows in flight, with their bytes. Those of later stages are on top.
     pub(super) rows: Vec<(Change<Row>, usize)>,
     pub(super) bytes: usize,
+    /// The bytes of the current row and of what it has made, which are not in `bytes` or the measured state.
+    pub(super) made: usize,
     pub(super) bytes_max: usize,
     pub(super) work: u64,
     pub(super) work_max: u64,
@@ -51,6 +55,11 @@ pub(super) struct Out {
 impl Out {
     pub(super) fn push(&mut self, change: Change<Row>) -> Result<(), Stop> {
         let bytes = change.weight();
+        self.push_counted(change, bytes)
+    }
+
+    /// For a row that shares values with others in flight, so that it takes only so many bytes.
+    pub(super) fn push_counted(&mut self, change: Change<Row>, bytes: usize) -> Result<(), Stop> {
         self.rows.push((change, bytes));
         self.bytes += bytes;
         if self.bytes > self.bytes_max { Err(Stop::Memory) } else { self.handle(bytes) }
@@ -72,11 +81,18 @@ impl Out {
     }
 
     pub(super) const fn query_bytes(&self) -> usize {
-        self.held_bytes + self.bytes
+        self.held_bytes + self.bytes + self.made
+    }
+
+    /// Counts bytes that were just allocated, so that the node knows of them before the query yields.
+    pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Stop> {
+        self.made += bytes;
+        if self.bytes + self.made > self.bytes_max { Err(Stop::Memory) } else { Ok(()) }
     }
 
     /// Checks that so many more bytes fit, and counts the work of writing them.
     pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Stop> {
+        self.made = self.made.max(bytes);
         if self.bytes + bytes > self.bytes_max { Err(Stop::Memory) } else { self.handle(bytes) }
     }
 
@@ -86,6 +102,15 @@ impl Out {
         let input = Input::new(row, self.work_max.saturating_sub(self.work));
         let input = input.paced(&self.pace, self.query_bytes()).zoned(&self.zones);
         let (value, steps) = (expr.eval(&input), input.steps());
+        match &value {
+            Ok(new @ Value::String(text)) if Arc::strong_count(text) == 1 => {
+                self.hold(new.heap_bytes())?
+            }
+            Ok(new @ Value::List(items)) if Arc::strong_count(items) == 1 => {
+                self.hold(new.heap_bytes())?
+            }
+            _ => {}
+        }
         self.spend(steps)?;
         Ok(value?)
     }

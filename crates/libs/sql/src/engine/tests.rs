@@ -218,6 +218,41 @@ fn a_column_that_keys_repeat_cannot_multiply_the_memory_of_an_event() {
 }
 
 #[test]
+fn the_pace_learns_of_the_memory_that_one_event_allocates() {
+    let each = |text: &str| {
+        (0..200).map(|n| text.replace('#', &n.to_string())).collect::<Vec<_>>().join(",")
+    };
+    for sql in [
+        format!("SELECT {} FROM big", each("s || '#'")),
+        format!("SELECT {} FROM big", each("MAX(s || '#')")),
+        format!(
+            "SELECT * FROM big MATCH_RECOGNIZE (ORDER BY ts MEASURES {} PATTERN (A B) DEFINE A AS TRUE)",
+            each("LAST(A.s || '#') AS c#")
+        ),
+    ] {
+        let sql = format!("WITH big AS (SELECT k, REPEAT(s, 30000) s, ts FROM t) {sql}");
+        let pace = Pace::new(|usage| usage.bytes < 8 << 20);
+        let mut engine =
+            Engine::new(&catalog().query(&sql).unwrap(), Limits::default()).paced(pace);
+        let memory = allocation_counter::measure(|| {
+            let outcome = push(&mut engine, 0, 0).and_then(|_| engine.finish());
+            assert_eq!(outcome, Err(RunError::Interrupted), "{sql:.99}");
+        });
+        assert!(memory.bytes_max < 16 << 20, "{memory:?}: {sql:.99}");
+    }
+}
+
+#[test]
+fn unnest_counts_the_values_that_its_rows_share_once() {
+    let sql =
+        "SELECT SUM(CHAR_LENGTH(b[o])) FROM (SELECT SPLIT(REPEAT(s || ' ', 2500), ' ') b FROM t),
+        UNNEST(b) WITH ORDINALITY u(x, o)";
+    let limits = Limits { state_bytes: 8 << 20, memory_bytes: 64 << 20 };
+    let rows = push(&mut start(sql, limits), 0, 0).unwrap();
+    assert_eq!(rows.last(), Some(&vec![Value::Int(30 * 2500)]));
+}
+
+#[test]
 fn an_event_fails_on_arrival_if_a_bound_of_its_window_is_no_timestamp() {
     let (first, last) = (*crate::expr::TIMES.start(), *crate::expr::TIMES.end());
     for (window, times) in [
