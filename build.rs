@@ -1,7 +1,7 @@
 //! Compiles `proto/` and checks that the committed code is current, compiles the protos of examples,
 //! and determines the commit that is built.
 
-#[path = "crates/base/proto/generate.rs"]
+#[path = "proto/generate.rs"]
 mod generate;
 
 use std::{env, error::Error, fs, path::Path, process::Command};
@@ -26,15 +26,24 @@ fn main() {
 }
 
 fn compile_protos() -> Result<(), Box<dyn Error>> {
-    for path in ["proto"].into_iter().chain(EXAMPLES).chain(generate::COMMITTED) {
+    for path in EXAMPLES {
+        println!("cargo::rerun-if-changed={path}");
+    }
+    // The published package has neither the protos nor the other crates.
+    if Path::new("crates").exists() {
+        check_committed_code()?;
+    }
+    Ok(tonic_prost_build::configure().compile_fds(protox::compile(EXAMPLES, ["examples"])?)?)
+}
+
+fn check_committed_code() -> Result<(), Box<dyn Error>> {
+    for path in ["proto"].into_iter().chain(generate::COMMITTED) {
         println!("cargo::rerun-if-changed={path}");
     }
     let fresh = Path::new(&env::var("OUT_DIR")?).join("generated");
     let _absent = fs::remove_dir_all(&fresh);
     fs::create_dir(&fresh)?;
-    generate::check(Path::new(""), &fresh, false)?;
-
-    Ok(tonic_prost_build::configure().compile_fds(protox::compile(EXAMPLES, ["examples"])?)?)
+    generate::check(Path::new(""), &fresh, false)
 }
 
 /// The commit that is built, if this is a checkout and git is installed.

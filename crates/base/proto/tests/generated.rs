@@ -1,6 +1,6 @@
 //! The generated Rust code agrees with the protos. `UPDATE_EXPECT=1` renews it.
 
-#[path = "../generate.rs"]
+#[path = "../../../../proto/generate.rs"]
 mod generate;
 
 use std::{env, fs, path::Path};

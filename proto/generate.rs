@@ -1,4 +1,4 @@
-//! Compiles `proto/`. The root package's build script and `tests/generated.rs` share this file.
+//! Compiles `proto/`, for the root package's build script and `crates/base/proto/tests/generated.rs`.
 //!
 //! The generated code is part of the repository, so that programs with only the client need no
 //! compiler for protos.
