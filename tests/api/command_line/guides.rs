@@ -48,6 +48,7 @@ const PAGES: &[&str] = &[
 const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/reference/settings.md", "starts a node"),
     ("docs/operations/deploy.md", "needs three machines"),
+    ("docs/operations/install.md", "needs the artifacts; tests/conformance/release installs them"),
     ("docs/guides/eventsourcing.md", "needs cargo"),
     ("docs/operations/memory.md", "needs a full index"),
     (

@@ -165,7 +165,7 @@ async fn systemd_accepts_the_unit_and_not_a_planted_error() {
         let command = "systemd-analyze verify --recursive-errors=no ./quorate.service";
         run(dir.path(), ("quorate.service", unit), command).await
     };
-    let unit = UNIT.replace("/usr/local/bin/quorate", PROGRAM);
+    let unit = UNIT.replace("/usr/bin/quorate", PROGRAM);
     verify(&unit).await.unwrap();
     let output = verify(&unit.replace("WatchdogSec", "WatchdogSecs")).await.unwrap_err();
     assert!(output.contains("WatchdogSecs"), "{output}");
