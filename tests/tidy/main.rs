@@ -111,8 +111,10 @@ fn no_code_of_a_node_plants_a_bug() {
     }
 }
 
-/// Pages and their sections with tables that name a test in the last column.
+/// Pages and their sections with tables that name tests or conformance parts in the last column.
 const TABLES: &[(&str, &str)] = &[
+    ("README.md", "What it does"),
+    ("README.md", "Guarantees"),
     ("benches/balance/README.md", "Comparison with other balancers"),
     ("benches/resilience/README.md", "Comparison with other libraries"),
     ("docs/reference/feature-comparison.md", "Features"),
@@ -154,8 +156,15 @@ fn the_tests_that_tables_name_exist() {
             .flat_map(|cell| cell.split('`').skip(1).step_by(2))
             .filter(|name| !name.ends_with(".md"))
             .collect();
-        assert!(names.len() > 20, "the table of {page} was not read: {names:?}");
+        assert!(names.len() > 10, "the table of {page} was not read: {names:?}");
         for name in names {
+            if let Some(parts) = name.strip_prefix(".ci/conformance ") {
+                for part in parts.split(' ') {
+                    let script = root.join("tests/conformance").join(part).join("run");
+                    assert!(script.exists(), "{page}: no conformance part {part}");
+                }
+                continue;
+            }
             let test = format!("fn {name}(");
             assert!(sources.iter().any(|source| source.text.contains(&test)), "{page}: no {name}");
         }
