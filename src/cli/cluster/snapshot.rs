@@ -1,8 +1,14 @@
 //! `quorate backup`: save a backup, verify a backup file.
 
-use std::{fs::File, io, path::Path};
+use std::{
+    fs::{self, File},
+    io,
+    num::NonZeroUsize,
+    path::Path,
+};
 
 use clap::{Args, Subcommand};
+use time::OffsetDateTime;
 
 use crate::cli::{
     Error,
@@ -28,7 +34,7 @@ const PROGRESS_BYTES: u64 = 4 << 20;
 pub enum SnapshotCommand {
     /// Save the cluster's state to a file without interrupting it
     #[command(
-        after_help = "Examples:\n  quorate backup save backup.qrb\n  quorate backup save /backups/$(date +%F).qrb --endpoints 10.0.0.2:7401\n  quorate backup save - | gzip > backup.qrb.gz\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
+        after_help = "Examples:\n  quorate backup save backup.qrb\n  quorate backup save /backups --keep 14 --endpoints 10.0.0.2:7401\n  quorate backup save - | gzip > backup.qrb.gz\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
     )]
     Save(SaveArgs),
     /// Verify every byte of a backup and show its contents; exits with 1 if it is damaged
@@ -42,6 +48,9 @@ pub struct SaveArgs {
     /// File to save to; an existing file is not overwritten. - is standard output
     #[arg(value_name = "FILE")]
     file: Output,
+    /// Treat FILE as a directory: save to quorate-TIME.qrb in it, then delete all but the newest COUNT such files
+    #[arg(long, value_name = "COUNT", conflicts_with = "force")]
+    keep: Option<NonZeroUsize>,
     /// Replace an existing file after the new one is complete
     #[arg(long)]
     force: bool,
@@ -86,7 +95,45 @@ async fn verify(input: Input) -> Result<SnapshotSummary, Error> {
 }
 
 async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Error> {
-    let output = &args.file;
+    let Some(keep) = args.keep else { return save_to(context, &args.file, &args).await };
+    let directory = args.file.path();
+    if args.file.is_sequential() || directory.is_file() {
+        return Err(Error::Usage(format!("--keep needs a directory, found {}", args.file)));
+    }
+    let failed = |error| Error::failed(format!("cannot use {}: {error}", directory.display()));
+    fs::create_dir_all(directory).map_err(failed)?;
+    let name = dated_name(OffsetDateTime::now_utc());
+    let summary = save_to(context, &directory.join(&name).into(), &args).await?;
+    let mut others = Vec::new();
+    for entry in fs::read_dir(directory).map_err(failed)? {
+        let other = entry.map_err(failed)?.file_name().into_string().ok();
+        others.extend(other.filter(|other| is_dated_name(other) && *other != name));
+    }
+    // The new file stays even if a wrong clock has dated others later.
+    others.sort_unstable();
+    for old in others.iter().rev().skip(keep.get() - 1) {
+        let path = directory.join(old);
+        fs::remove_file(&path).map_err(failed)?;
+        show::say(&format!("deleted {}", path.display()));
+    }
+    Ok(summary)
+}
+
+/// Such names sort by their time.
+fn dated_name(time: OffsetDateTime) -> String {
+    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
+    format!("quorate-{year:04}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z.qrb", month as u8)
+}
+
+fn is_dated_name(name: &str) -> bool {
+    name.replace(|c: char| c.is_ascii_digit(), "0") == "quorate-00000000T000000Z.qrb"
+}
+
+async fn save_to(
+    context: &Context,
+    output: &Output,
+    args: &SaveArgs,
+) -> Result<SnapshotSummary, Error> {
     file::reserve([output])?;
     if output.is_stdout() && context.show.terminal {
         return Err(Error::Usage("a backup is binary; redirect it to a file or a pipe".to_owned()));
@@ -94,7 +141,7 @@ async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Erro
     let summary = if output.is_sequential() {
         // A pipe cannot be read back, so it gets the backup after it was verified in a file.
         let stored = Stored::temporary();
-        let summary = receive(context, &stored.path, &args).await?;
+        let summary = receive(context, &stored.path, args).await?;
         let (verified, pipe) = (File::open(&stored.path), output.clone());
         drop(stored);
         let copied = blocking(move || io::copy(&mut verified?, &mut pipe.create()?)).await?;
@@ -102,7 +149,7 @@ async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Erro
         copied.map_err(|error| Error::failed(format!("cannot write {output}: {error}")))?;
         summary
     } else {
-        receive(context, &output.target(), &args).await?
+        receive(context, &output.target(), args).await?
     };
     show::say(&format!("saved to {output}"));
     Ok(summary)

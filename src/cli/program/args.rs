@@ -8,7 +8,7 @@ use crate::cli::{
     Globals, auth, bench,
     cluster::{self, snapshot, status},
     config, discovery, election, event, kv, lock, node,
-    program::completions,
+    program::{completions, manual},
     saga, session, shard, sql, transaction, up,
 };
 
@@ -125,6 +125,9 @@ pub enum Command {
     Watchdog,
     /// Print a completion script for a shell
     Completions(completions::CompletionsArgs),
+    /// Write a manual page for each command
+    #[command(hide = true)]
+    Manual(manual::ManualArgs),
     /// Print the version
     #[command(after_help = "Example:\n  quorate version")]
     Version,

@@ -7,4 +7,5 @@ pub(crate) mod error;
 pub(crate) mod file;
 pub(crate) mod flags;
 pub(crate) mod globals;
+pub(crate) mod manual;
 pub(crate) mod run;

@@ -75,7 +75,7 @@ const SKIPPED: &[&str] = &[
     "quorate node",
     "prometheus --",
     "promtool ",
-    "/backups/",
+    "/backups",
     "--fencing-token 42",
     "--config databases.toml",
     "transactions describe ID",
