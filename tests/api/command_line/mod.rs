@@ -9,6 +9,7 @@ pub(crate) mod loading;
 pub(crate) mod locks;
 pub(crate) mod permissions;
 pub(crate) mod pipes;
+pub(crate) mod releases;
 pub(crate) mod scripts;
 pub(crate) mod sql_shell;
 pub(crate) mod verbs;

@@ -2,7 +2,7 @@
 //!
 //! The program of the tests plays the next release with the level for tests. The test with the
 //! previous release needs its program in `QUORATE_PREVIOUS_PROGRAM`, which `.ci/previous` builds;
-//! without it, and before the first release, it is skipped.
+//! without it, it is skipped.
 
 use std::{env, fs, process::Command};
 

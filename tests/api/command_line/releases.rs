@@ -1,0 +1,35 @@
+//! The data directory and the backup of each release, in `tests/fixtures/`, stay readable.
+
+use std::{fs, path::Path};
+
+use crate::{ports::free_base_port, shell::Shell};
+
+/// Starts a node with these flags from each fixture, and runs the fixture's checks.
+async fn check_each(setup: &str, flags: &str) {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let fixtures = Vec::from_iter(fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()));
+    assert!(!fixtures.is_empty());
+    for fixture in fixtures {
+        let base = free_base_port();
+        let [client, peer] = [1, 11].map(|offset| format!("127.0.0.1:{}", base + offset));
+        let script = format!(
+            "FIXTURE='{}' PEER={peer}; {setup}
+            quorate node --data-dir data --listen {client} --peer-listen $PEER --admin-listen 127.0.0.1:0 {flags} &
+            export QUORATE_TOKEN_FILE=$FIXTURE/admin.token
+            source \"$FIXTURE/check.sh\"",
+            fixture.display()
+        );
+        Shell::new(&[client]).ok(&script).await;
+    }
+}
+
+#[tokio::test]
+async fn the_data_directory_of_each_release_starts_with_all_its_data() {
+    check_each(r#"tar -xzf "$FIXTURE/data.tar.gz""#, "").await;
+}
+
+#[tokio::test]
+async fn the_backup_of_each_release_is_restored_with_all_its_data() {
+    let restore = "--initial-cluster 1=$PEER --restore backup.qrb";
+    check_each(r#"cp "$FIXTURE/backup.qrb" ."#, restore).await;
+}
