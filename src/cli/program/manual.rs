@@ -2,9 +2,9 @@
 
 use std::{fs, path::PathBuf};
 
-use clap::{Args, CommandFactory as _};
+use clap::{Args, Command};
 
-use crate::cli::{Cli, Error};
+use crate::cli::Error;
 
 /// Flags of `manual`.
 #[derive(Debug, Args)]
@@ -15,10 +15,10 @@ pub struct ManualArgs {
 }
 
 impl ManualArgs {
-    pub(crate) fn run(&self) -> Result<(), Error> {
+    pub(crate) fn run(&self, program: Command) -> Result<(), Error> {
         let directory = &self.directory;
         fs::create_dir_all(directory)
-            .and_then(|()| clap_mangen::generate_to(Cli::command(), directory))
+            .and_then(|()| clap_mangen::generate_to(program, directory))
             .map_err(|error| {
                 Error::failed(format!("cannot write to {}: {error}", directory.display()))
             })

@@ -190,7 +190,7 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         #[cfg(feature = "lab")]
         Command::Sim(args) => return args.run(),
         Command::Completions(args) => args.run()?,
-        Command::Manual(args) => args.run()?,
+        Command::Manual(args) => args.run(Cli::command())?,
         Command::Version => {
             Show::new(OutputFormat::Table).line(Cli::command().render_version().trim_end())?;
         }
