@@ -1,0 +1,220 @@
+# docs/operations/kubernetes.md explains this resource. `quorate-operator crd` prints this file.
+
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: quorateclusters.quorate.dev
+spec:
+  group: quorate.dev
+  names:
+    kind: QuorateCluster
+    listKind: QuorateClusterList
+    plural: quorateclusters
+    singular: quoratecluster
+    shortNames: [qc]
+  scope: Namespaced
+  versions:
+    - name: v1alpha1
+      served: true
+      storage: true
+      subresources:
+        status: {}
+      additionalPrinterColumns:
+        - { name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status' }
+        - { name: Members, type: integer, jsonPath: .status.readyMembers }
+        - { name: Size, type: integer, jsonPath: .spec.size }
+        - { name: Version, type: string, jsonPath: .status.version }
+        - { name: Level, type: integer, jsonPath: .status.featureLevel }
+        - { name: Leader, type: string, jsonPath: .status.leader }
+        - { name: Step, type: string, jsonPath: .status.step }
+        - { name: Age, type: date, jsonPath: .metadata.creationTimestamp }
+      schema:
+        openAPIV3Schema:
+          description: A Quorate cluster.
+          type: object
+          required: [spec]
+          x-kubernetes-validations:
+            - rule: self.metadata.name.matches('^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$')
+              message: the name must begin with a letter, and have at most 40 letters, digits and hyphens
+          properties:
+            spec:
+              type: object
+              required: [size, version, storage]
+              x-kubernetes-validations:
+                - rule: '!has(self.restore) || (has(oldSelf.restore) && self.restore == oldSelf.restore)'
+                  message: restore applies only at creation; create another QuorateCluster
+                - rule: self.?tls.?secretName.orValue('') == oldSelf.?tls.?secretName.orValue('')
+                  message: tls.secretName cannot change; change the contents of the Secret
+              properties:
+                size:
+                  description: The number of voters. Three tolerate one failure, and five tolerate two.
+                  type: integer
+                  x-kubernetes-validations:
+                    - rule: self in [1, 3, 5, 7, 9]
+                      message: size must be 1, 3, 5, 7 or 9
+                version:
+                  description: The version of Quorate, such as 0.1.0. Change it by one release at a time.
+                  type: string
+                  pattern: '^[0-9]{1,9}\.[0-9]{1,9}\.[0-9]{1,9}$'
+                image:
+                  description: The image of that version. The default is the operator's repository with the version as the tag.
+                  type: string
+                  minLength: 1
+                featureLevel:
+                  description: Confirms this feature level, after which there is no way back. Without it, the cluster holds its level.
+                  type: integer
+                  minimum: 1
+                  maximum: 1000000
+                storage:
+                  description: The volume of each node.
+                  type: object
+                  required: [size]
+                  x-kubernetes-validations:
+                    - rule: self.?storageClassName == oldSelf.?storageClassName
+                      message: storageClassName cannot change
+                  properties:
+                    size:
+                      description: Its size, such as 10Gi. It can grow if the storage class allows that.
+                      type: string
+                      maxLength: 9
+                      pattern: '^[1-9][0-9]{0,6}[MGT]i?$'
+                      x-kubernetes-validations:
+                        - rule: '!quantity(self).isLessThan(quantity(oldSelf))'
+                          message: volumes cannot shrink
+                    storageClassName:
+                      description: Its storage class, if not the default one.
+                      type: string
+                      maxLength: 253
+                    whenDeleted:
+                      description: Whether the claims and Secrets are deleted together with this resource.
+                      type: string
+                      enum: [Retain, Delete]
+                      default: Retain
+                listeners:
+                  description: The protocols to serve besides Quorate's own.
+                  type: array
+                  x-kubernetes-list-type: set
+                  items: { type: string, enum: [etcd, kafka, xds, flagd, http] }
+                settings:
+                  description: Keys of the table [node], with text, numbers or booleans. Those that the operator sets are refused.
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                tls:
+                  description: The certificate of the nodes.
+                  type: object
+                  x-kubernetes-validations:
+                    - rule: '!(has(self.validity) && has(self.secretName))'
+                      message: set either validity or secretName
+                  properties:
+                    validity:
+                      description: How long a certificate of the operator is valid, from 10s to 8760h. The default is 2160h.
+                      type: string
+                      pattern: '^[1-9][0-9]{0,7}[smh]$'
+                    secretName:
+                      description: A Secret with tls.crt, tls.key and ca.crt, to use instead.
+                      type: string
+                      minLength: 1
+                      maxLength: 253
+                backup:
+                  description: Scheduled backups.
+                  type: object
+                  required: [schedule, claimName]
+                  properties:
+                    schedule:
+                      description: When to save one, in the format of cron and in UTC.
+                      type: string
+                      minLength: 1
+                    keep:
+                      description: How many to keep.
+                      type: integer
+                      minimum: 1
+                      maximum: 1000000
+                      default: 7
+                    claimName:
+                      description: The claim that receives them, in a folder with the name of this resource.
+                      type: string
+                      minLength: 1
+                restore:
+                  description: The backup from which the cluster is created.
+                  type: object
+                  required: [claimName, path]
+                  properties:
+                    claimName:
+                      description: The claim that has it.
+                      type: string
+                      minLength: 1
+                      maxLength: 253
+                    path:
+                      description: Its path in that claim.
+                      type: string
+                      maxLength: 1024
+                      pattern: '^[^/]'
+                resources:
+                  description: The requests and limits of a node's container.
+                  type: object
+                  properties:
+                    requests:
+                      type: object
+                      additionalProperties: { x-kubernetes-int-or-string: true }
+                    limits:
+                      type: object
+                      additionalProperties: { x-kubernetes-int-or-string: true }
+                nodeSelector:
+                  description: As in a pod.
+                  type: object
+                  additionalProperties: { type: string }
+                tolerations:
+                  description: As in a pod.
+                  type: array
+                  items:
+                    type: object
+                    properties:
+                      key: { type: string }
+                      operator: { type: string }
+                      value: { type: string }
+                      effect: { type: string }
+                      tolerationSeconds: { type: integer }
+                imagePullSecrets:
+                  description: As in a pod.
+                  type: array
+                  items:
+                    type: object
+                    required: [name]
+                    properties:
+                      name: { type: string }
+                paused:
+                  description: The operator only reports the status, and changes nothing.
+                  type: boolean
+            status:
+              type: object
+              properties:
+                observedGeneration: { type: integer }
+                clusterId: { type: string }
+                version: { type: string, description: The last version with which all pods were ready. }
+                featureLevel: { type: integer }
+                leader: { type: string, description: The pod of the leader. }
+                readyMembers: { type: integer, description: The voters that are ready and have caught up. }
+                step: { type: string, description: The running operation. }
+                members:
+                  type: array
+                  items:
+                    type: object
+                    properties:
+                      pod: { type: string }
+                      id: { type: integer }
+                      state: { type: string }
+                conditions:
+                  description: Ready, Progressing, Degraded and SpecValid.
+                  type: array
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [type]
+                  items:
+                    type: object
+                    required: [type, status]
+                    properties:
+                      type: { type: string }
+                      status: { type: string }
+                      reason: { type: string }
+                      message: { type: string }
+                      observedGeneration: { type: integer }
+                      lastTransitionTime: { type: string, format: date-time }

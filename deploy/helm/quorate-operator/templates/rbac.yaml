@@ -1,0 +1,57 @@
+{{- $watched := .Values.watchNamespace }}
+{{- $kind := ternary "ClusterRole" "Role" (empty $watched) }}
+{{- $name := printf "%s-%s" .Release.Namespace .Release.Name }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ .Release.Name }}
+  namespace: {{ .Release.Namespace }}
+---
+# The operator cannot list Secrets, or delete a claim, a Secret or a StatefulSet.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}
+metadata:
+  name: {{ $name }}
+  {{- with $watched }}
+  namespace: {{ . }}
+  {{- end }}
+rules:
+  - { apiGroups: [quorate.dev], resources: [quorateclusters], verbs: [get, list, watch] }
+  - { apiGroups: [quorate.dev], resources: [quorateclusters/status], verbs: [update] }
+  - { apiGroups: [''], resources: [configmaps, secrets, services], verbs: [get, create, update] }
+  - { apiGroups: [''], resources: [persistentvolumeclaims], verbs: [list, create, update] }
+  - { apiGroups: [''], resources: [pods], verbs: [list, delete] }
+  - { apiGroups: [apps], resources: [statefulsets], verbs: [get, create, update] }
+  - { apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, create, update] }
+  - { apiGroups: [batch], resources: [cronjobs], verbs: [get, create, update, delete] }
+  - { apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata:
+  name: {{ $name }}
+  {{- with $watched }}
+  namespace: {{ . }}
+  {{- end }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ $name }} }
+subjects:
+  - { kind: ServiceAccount, name: {{ .Release.Name }}, namespace: {{ .Release.Namespace }} }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}-lease
+  namespace: {{ $watched | default .Release.Namespace }}
+rules:
+  # RBAC cannot restrict `create` to a name.
+  - { apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create] }
+  - { apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [quorate-operator], verbs: [get, update] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}-lease
+  namespace: {{ $watched | default .Release.Namespace }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-lease }
+subjects:
+  - { kind: ServiceAccount, name: {{ .Release.Name }}, namespace: {{ .Release.Namespace }} }

@@ -1,0 +1,29 @@
+//! The decisions of Quorate's Kubernetes operator.
+//!
+//! [`decide`] maps what the operator observes to at most one [`Action`] and a [`Status`]. It has no
+//! memory and reads no clock, so a crash between two rounds loses nothing. It never talks to
+//! Kubernetes or to a node. `docs/decisions/0048-the-operator.md` explains the design.
+
+mod action;
+mod decide;
+mod members;
+mod observed;
+mod record;
+mod spec;
+mod status;
+
+pub use action::{Action, Kind, Object, Retained};
+pub use decide::{TOKEN_VALIDITY_SECONDS, decide};
+pub use observed::{
+    Admin, Certificate, Claim, Cluster, Existing, Member, MemberState, Node, Observed, Pod, Tls,
+    Tokens, View,
+};
+pub use record::{Record, Seat};
+pub use spec::{Backup, Listener, Restore, Spec, Storage, Template, Version, WhenDeleted, bytes};
+pub use status::{Condition, MemberStatus, Status, Step};
+
+/// A hash of the JSON form of `value`. Objects store it, so it must stay the same in every release.
+pub fn digest(value: &impl serde::Serialize) -> String {
+    let json = serde_json::to_vec(value).expect("all keys are strings or numbers");
+    format!("{:016x}", xxhash_rust::xxh3::xxh3_64(&json))
+}

@@ -1,0 +1,148 @@
+//! What the operator must remember about a cluster, and the checks that depend on it.
+//!
+//! The record is in the same ConfigMap as the nodes' settings, so one write both notes that the
+//! cluster is founded and withdraws the permission to found it. A lost record is rebuilt from the
+//! claims, and never permits founding again.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Observed, Spec, Version, View, bytes};
+
+/// The id of the member that founds a cluster, in pod 0.
+pub(crate) const FOUNDER: u64 = 1;
+
+/// Later operators read this, so a new field needs a default.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Record {
+    /// Once this is true, no node may found a cluster.
+    pub founded: bool,
+    /// `None` until a quorum has answered.
+    pub cluster_id: Option<String>,
+    /// The highest feature level that was seen.
+    pub level: u32,
+    /// The version that set this level. Earlier releases may not read the data.
+    pub level_version: Option<Version>,
+    /// The last version with which all pods were ready.
+    pub version: Option<Version>,
+    /// The revision of their template.
+    pub revision: Option<String>,
+    pub storage_bytes: u64,
+    pub seats: BTreeMap<u32, Seat>,
+}
+
+/// The member that a pod runs. Each member has its own directory on the volume, so the data of an
+/// earlier member is neither used nor deleted.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Seat {
+    pub member: u64,
+    /// The uid of the pod that existed before the member got this seat.
+    pub earlier_pod: Option<String>,
+}
+
+impl Record {
+    /// The stored record, or else a new one, with what this round has shown.
+    pub(crate) fn current(seen: &Observed) -> Self {
+        let mut record = seen.record.clone().unwrap_or_else(|| Self::new(seen));
+        if let Some(view) = seen.view().filter(|view| view.members.is_some()) {
+            record.learn(seen, view);
+        }
+        record
+    }
+
+    fn new(seen: &Observed) -> Self {
+        let founded = !seen.claims.is_empty() || seen.status.cluster_id.is_some();
+        let seat = |member| Seat { member, earlier_pod: None };
+        let seats = seen.claims.iter().filter_map(|(index, it)| Some((*index, seat(it.member?))));
+        Self {
+            founded,
+            cluster_id: seen.status.cluster_id.clone(),
+            level: 0,
+            level_version: None,
+            version: None,
+            revision: None,
+            storage_bytes: 0,
+            seats: if founded { seats.collect() } else { [(0, seat(FOUNDER))].into() },
+        }
+    }
+
+    fn learn(&mut self, seen: &Observed, view: &View) {
+        // A new cluster still raises its level, and creates its administrator.
+        let is_complete = view.node(FOUNDER).is_some_and(|node| node.level >= node.allowed_level)
+            && seen.pods.get(&0).is_some_and(|pod| pod.ready);
+        if !(self.founded || is_complete) || self.is_other(view) {
+            return;
+        }
+        self.founded = true;
+        self.cluster_id = Some(view.id.clone());
+        let versions = || seen.pods.values().filter_map(|pod| pod.version);
+        if view.level() > self.level {
+            self.level = view.level();
+            // Every release has level 1, so only a raise rules out the earlier ones.
+            self.level_version = versions().max().filter(|_| self.level > 1);
+        }
+        if let Some(first) = seen.pods.values().next()
+            && seen.pods.len() == self.seats.len()
+            && seen.pods.values().all(|pod| pod.ready && pod.revision == first.revision)
+        {
+            self.version = first.version;
+            self.revision = Some(first.revision.clone());
+        }
+        let seated = view.seated();
+        self.seats.retain(|index, _| seated.contains_key(index));
+        for (index, member) in seated {
+            let is_assigned =
+                seen.claims.get(&index).is_some_and(|it| it.member == Some(member.id))
+                    || view.node(member.id).is_some();
+            if is_assigned && self.seats.get(&index).is_none_or(|seat| seat.member != member.id) {
+                let earlier_pod = seen.pods.get(&index).map(|pod| pod.uid.clone());
+                self.seats.insert(index, Seat { member: member.id, earlier_pod });
+            }
+        }
+    }
+
+    /// Whether the nodes that answered belong to another cluster.
+    pub(crate) fn is_other(&self, view: &View) -> bool {
+        !view.id.is_empty() && self.cluster_id.as_ref().is_some_and(|id| *id != view.id)
+    }
+
+    /// Returns why this cluster cannot change to `spec`.
+    pub(crate) fn check(&self, seen: &Observed, spec: &Spec) -> Result<(), String> {
+        let (wanted, level) = (spec.template.version, self.level);
+        if !self.founded {
+            return Ok(());
+        }
+        if bytes(&spec.storage.size) < Some(self.storage_bytes) {
+            let size = &spec.storage.size;
+            return Err(format!("storage.size is {size}, but volumes cannot shrink; set it back"));
+        }
+        if let Some(lower) = spec.feature_level.filter(|it| *it < level) {
+            return Err(format!("featureLevel is {lower}, but the cluster has {level}; set that"));
+        }
+        if let Some(floor) = self.level_version.filter(|it| wanted.release() < it.release()) {
+            return Err(format!(
+                "version {wanted} may not read data of feature level {level}; use {floor} or later"
+            ));
+        }
+        let ready = seen.pods.values().filter(|pod| pod.ready).filter_map(|pod| pod.version);
+        match ready.chain(self.version).find(|it| !it.runs_with(wanted)) {
+            Some(far) => Err(format!(
+                "version {wanted} skips a release after or before {far}; change one release at a time"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The nodes' `feature_level_max`. Only a new, empty cluster takes the newest level unasked.
+    pub(crate) fn level_max(&self, spec: &Spec) -> Option<u32> {
+        let holds = self.founded || spec.restore.is_some();
+        spec.feature_level.or(holds.then_some(self.level.max(1)))
+    }
+
+    pub(crate) fn replicas(&self) -> u32 {
+        self.seats.keys().next_back().map_or(0, |index| index + 1)
+    }
+}

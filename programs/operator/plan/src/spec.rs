@@ -1,0 +1,229 @@
+//! The specification of a `QuorateCluster`, and the checks that need no running cluster.
+//!
+//! The schema in the chart documents the fields, and refuses most of these mistakes earlier.
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::digest;
+
+/// The default validity of the nodes' certificate: 90 days.
+const VALIDITY_DEFAULT_SECONDS: u64 = 90 * 86_400;
+/// The longest validity: far less than the third that remains of a CA when it is renewed.
+const VALIDITY_MAX_SECONDS: u64 = 365 * 86_400;
+
+/// What the user wants.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Spec {
+    pub size: u32,
+    pub storage: Storage,
+    pub feature_level: Option<u32>,
+    #[serde(default)]
+    pub tls: TlsSpec,
+    pub backup: Option<Backup>,
+    pub restore: Option<Restore>,
+    #[serde(default)]
+    pub paused: bool,
+    #[serde(flatten)]
+    pub template: Template,
+}
+
+/// The fields whose change restarts the pods.
+///
+/// Empty fields are not serialized, so a field that a later operator adds changes no revision.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Template {
+    pub version: Version,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub listeners: Vec<Listener>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, Value>,
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub resources: Value,
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub node_selector: Value,
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub tolerations: Value,
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub image_pull_secrets: Value,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Storage {
+    pub size: String,
+    pub storage_class_name: Option<String>,
+    #[serde(default)]
+    pub when_deleted: WhenDeleted,
+}
+
+/// What happens to the claims and Secrets when the resource is deleted.
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq)]
+pub enum WhenDeleted {
+    #[default]
+    Retain,
+    Delete,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TlsSpec {
+    pub validity: Option<String>,
+    pub secret_name: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Backup {
+    pub schedule: String,
+    pub keep: u32,
+    pub claim_name: String,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Restore {
+    pub claim_name: String,
+    pub path: String,
+}
+
+/// A listener that is off by default.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Listener {
+    Etcd,
+    Kafka,
+    Xds,
+    Flagd,
+    Http,
+}
+
+impl Spec {
+    /// Returns the first mistake, as a message for the user.
+    pub fn check(&self) -> Result<(), String> {
+        if ![1, 3, 5, 7, 9].contains(&self.size) {
+            return Err(format!("size is {}; use 1, 3, 5, 7 or 9", self.size));
+        }
+        if bytes(&self.storage.size).is_none() {
+            return Err(format!("storage.size is {:?}; use a size like 10Gi", self.storage.size));
+        }
+        if self.feature_level == Some(0) {
+            return Err("featureLevel is 0; levels begin at 1".to_owned());
+        }
+        self.validity_seconds()?;
+        self.template.flags().map(drop)
+    }
+
+    /// How long a new certificate of the nodes is valid.
+    pub fn validity_seconds(&self) -> Result<u64, String> {
+        let Some(text) = &self.tls.validity else { return Ok(VALIDITY_DEFAULT_SECONDS) };
+        scaled(text, &[("s", 1), ("m", 60), ("h", 3600)])
+            .filter(|seconds| (10..=VALIDITY_MAX_SECONDS).contains(seconds))
+            .ok_or_else(|| format!("tls.validity is {text:?}; use 10s to 8760h"))
+    }
+}
+
+impl Template {
+    /// Identifies this template. A pod with another revision is outdated.
+    pub fn revision(&self) -> String {
+        digest(self)
+    }
+
+    /// The settings as flags of `quorate node`. Unlike a shared file, flags reach one pod at a time.
+    pub fn flags(&self) -> Result<Vec<String>, String> {
+        let mut flags = Vec::new();
+        for (key, value) in &self.settings {
+            if key.is_empty() || !key.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_')) {
+                return Err(format!("settings has the key {key:?}; use keys like log_level"));
+            }
+            if is_reserved(key) {
+                return Err(format!("settings.{key} is set by the operator; remove it"));
+            }
+            let flag = format!("--{}", key.replace('_', "-"));
+            match value {
+                Value::Bool(false) => {}
+                Value::Bool(true) => flags.push(flag),
+                Value::Number(number) => flags.push(format!("{flag}={number}")),
+                Value::String(text) => flags.push(format!("{flag}={text}")),
+                _ => return Err(format!("settings.{key} is {value}; use text, a number or true")),
+            }
+        }
+        Ok(flags)
+    }
+}
+
+fn is_reserved(key: &str) -> bool {
+    const KEYS: &str = "admin_token_file bootstrap check config data_dir feature_level_max help id \
+                        initial_cluster join restore";
+    KEYS.split(' ').any(|reserved| reserved == key)
+        || key.split('_').any(|word| ["listen", "advertise", "tls"].contains(&word))
+}
+
+/// The bytes of a Kubernetes quantity without a fraction, such as `10Gi`.
+pub fn bytes(quantity: &str) -> Option<u64> {
+    let binary = [("Ki", 1 << 10), ("Mi", 1 << 20), ("Gi", 1 << 30), ("Ti", 1 << 40)];
+    let decimal = [("", 0), ("k", 3), ("M", 6), ("G", 9), ("T", 12)];
+    scaled(quantity, &binary)
+        .or_else(|| scaled(quantity, &decimal.map(|(unit, power)| (unit, 10_u64.pow(power)))))
+}
+
+fn scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+    units.iter().find_map(|(unit, factor)| {
+        text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(*factor)
+    })
+}
+
+/// A version of Quorate, `MAJOR.MINOR.PATCH`.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Version {
+    major: u32,
+    minor: u32,
+    patch: u32,
+}
+
+impl Version {
+    /// The version without its patch number, which never affects compatibility.
+    pub(crate) fn release(self) -> (u32, u32) {
+        (self.major, self.minor)
+    }
+
+    /// Whether nodes of both versions can run together: their releases are equal or consecutive.
+    pub(crate) fn runs_with(self, other: Self) -> bool {
+        let (old, new) = (self.min(other), self.max(other));
+        match new.major - old.major {
+            0 => new.minor - old.minor <= 1,
+            1 => new.minor == 0,
+            _ => false,
+        }
+    }
+}
+
+impl TryFrom<String> for Version {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match text.split('.').map(str::parse).collect::<Result<Vec<u32>, _>>().as_deref() {
+            Ok(&[major, minor, patch]) => Ok(Self { major, minor, patch }),
+            _ => Err(format!("version is {text:?}; use a version like 0.1.0")),
+        }
+    }
+}
+
+impl From<Version> for String {
+    fn from(version: Version) -> Self {
+        version.to_string()
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.major, self.minor, self.patch)
+    }
+}

@@ -1,0 +1,311 @@
+//! The manifests of the objects that a `QuorateCluster` owns.
+//!
+//! A change here reaches a pod only at its next restart, and causes none. The selector, the name of
+//! the claims and the data directories must stay as they are.
+
+use quorate_operator_plan::{Backup, Kind, Listener, Object, Record, Restore, Spec, Template};
+use serde_json::{Value, json};
+
+use crate::names::{
+    ADMIN_PORT, CA, CERTIFICATE, CLIENT_PORT, CLUSTER, FOUNDING, KEY, Names, PEER_PORT, RECORD,
+    REVISION, TOKEN, VERSION,
+};
+
+// Where the volumes are mounted.
+const DATA: &str = "/var/lib/quorate";
+const SETTINGS: &str = "/etc/quorate/settings";
+const TLS: &str = "/etc/quorate/tls";
+const ADMIN: &str = "/etc/quorate/admin";
+const BACKUPS: &str = "/backups";
+
+/// The user and group of the images.
+const USER: u32 = 65532;
+
+pub struct Manifests<'a> {
+    pub names: &'a Names,
+    /// Only for the fields that cannot change.
+    pub spec: &'a Spec,
+    /// The repository of the nodes' image.
+    pub repository: &'a str,
+}
+
+impl Manifests<'_> {
+    /// The manifest without its type and metadata.
+    pub fn body(&self, object: &Object) -> Value {
+        let selector = self.selector();
+        match object {
+            Object::Settings { record, level_max, restore } => {
+                json!({ "data": self.settings(record, *level_max, restore.as_ref()) })
+            }
+            Object::NodeService => json!({ "spec": {
+                "clusterIP": "None",
+                // The nodes must reach each other before they are ready.
+                "publishNotReadyAddresses": true,
+                "selector": selector,
+                "ports": service_ports(NODE_PORTS),
+            }}),
+            Object::Budget => json!({ "spec": {
+                "maxUnavailable": 1,
+                "selector": { "matchLabels": selector },
+            }}),
+            Object::StatefulSet { replicas, template, founding, restore } => json!({ "spec": {
+                "replicas": replicas,
+                "serviceName": self.names.object(Kind::NodeService).1,
+                // No pod becomes ready without a quorum.
+                "podManagementPolicy": "Parallel",
+                "updateStrategy": { "type": "OnDelete" },
+                "selector": { "matchLabels": selector },
+                "template": self.node_pod(template, *founding, restore.as_ref()),
+                "volumeClaimTemplates": [{ "metadata": { "name": "data" }, "spec": self.claim() }],
+            }}),
+            Object::ClientService { listeners } => {
+                let ports = [NODE_PORTS[0]].into_iter().chain(listeners.iter().map(port));
+                json!({ "spec": { "selector": selector, "ports": service_ports(ports) } })
+            }
+            Object::BackupJob { backup, template } => json!({ "spec": {
+                "schedule": backup.schedule,
+                "timeZone": "Etc/UTC",
+                // A job that hangs must not prevent the next backup.
+                "concurrencyPolicy": "Replace",
+                "jobTemplate": { "spec": { "template": self.backup_pod(backup, template) } },
+            }}),
+        }
+    }
+
+    /// The specification of a claim.
+    pub fn claim(&self) -> Value {
+        json!({
+            "accessModes": ["ReadWriteOnce"],
+            "storageClassName": self.spec.storage.storage_class_name,
+            "resources": { "requests": { "storage": self.spec.storage.size } },
+        })
+    }
+
+    fn selector(&self) -> Value {
+        json!({ CLUSTER: self.names.name })
+    }
+
+    /// A file for each pod, with what differs between pods or changes without a restart.
+    fn settings(
+        &self,
+        record: &Record,
+        level_max: Option<u32>,
+        restore: Option<&Restore>,
+    ) -> Value {
+        let mut data = json!({ RECORD: json!(record).to_string() });
+        for (index, seat) in &record.seats {
+            // With its id in the settings, an empty disk can never join as an additional member.
+            let id = seat.member;
+            let mut settings =
+                vec![("id", json!(id)), ("data_dir", json!(format!("{DATA}/member-{id}")))];
+            settings.extend(level_max.map(|level| ("feature_level_max", json!(level))));
+            if record.founded {
+                let first = [0, 1, 2].map(|index| self.names.peer_address(index));
+                settings.push(("join", json!(first)));
+            } else {
+                let founder = format!("{id}={}", self.names.peer_address(*index));
+                settings.push(("initial_cluster", json!([founder])));
+                settings.push(("admin_token_file", json!(format!("{ADMIN}/{TOKEN}"))));
+                settings.push(match restore {
+                    Some(restore) => ("restore", json!(format!("{BACKUPS}/{}", restore.path))),
+                    None => ("bootstrap", json!(true)),
+                });
+            }
+            // These values have the same form in JSON and TOML.
+            let lines: String =
+                settings.iter().map(|(key, it)| format!("{key} = {it}\n")).collect();
+            data[format!("{}.toml", self.names.pod(*index))] = format!("[node]\n{lines}").into();
+        }
+        data
+    }
+
+    fn node_flags(&self, template: &Template) -> Vec<String> {
+        let host = format!("$(POD_NAME).{}", self.names.domain());
+        let mut flags = vec![
+            "node".to_owned(),
+            format!("--config={SETTINGS}/$(POD_NAME).toml"),
+            format!("--listen=$(POD_IP):{CLIENT_PORT}"),
+            format!("--advertise={host}:{CLIENT_PORT}"),
+            format!("--peer-listen=$(POD_IP):{PEER_PORT}"),
+            format!("--peer-advertise={host}:{PEER_PORT}"),
+            format!("--admin-listen=$(POD_IP):{ADMIN_PORT}"),
+            // For the admin port. All others have certificates.
+            "--insecure-listen".to_owned(),
+            format!("--tls-cert={TLS}/{CERTIFICATE}"),
+            format!("--tls-key={TLS}/{KEY}"),
+            format!("--peer-tls-cert={TLS}/{CERTIFICATE}"),
+            format!("--peer-tls-key={TLS}/{KEY}"),
+            format!("--peer-tls-ca={TLS}/{CA}"),
+            // A given CA may sign for others too, which must not become peers.
+            format!("--peer-tls-name={}", self.names.host(0)),
+        ];
+        for listener in &template.listeners {
+            let (name, port) = port(listener);
+            flags.push(format!("--{name}-listen=$(POD_IP):{port}"));
+            let advertised = match listener {
+                Listener::Etcd | Listener::Kafka => host.clone(),
+                Listener::Xds => self.names.service_host(),
+                Listener::Flagd | Listener::Http => continue,
+            };
+            flags.push(format!("--{name}-advertise={advertised}:{port}"));
+        }
+        flags.extend(template.flags().expect("the settings were checked"));
+        flags
+    }
+
+    fn node_pod(&self, template: &Template, founding: bool, restore: Option<&Restore>) -> Value {
+        let names = self.names;
+        let tls = self.spec.tls.secret_name.clone().unwrap_or_else(|| names.tls());
+        let settings = json!({ "configMap": { "name": names.object(Kind::Settings).1 } });
+        let mut volumes = vec![
+            ("settings", SETTINGS, settings),
+            ("tls", TLS, secret(&tls, &[CERTIFICATE, KEY, CA])),
+        ];
+        volumes.extend(founding.then(|| ("admin", ADMIN, secret(&names.admin(), &[TOKEN]))));
+        // The founder verifies the backup in a temporary file beside it.
+        volumes.extend(restore.map(|it| ("backups", BACKUPS, claim(&it.claim_name))));
+        let mut pod = self.pod(template, self.node_flags(template), volumes);
+        pod["terminationGracePeriodSeconds"] = 20.into();
+        pod["topologySpreadConstraints"] = json!([
+            self.spread("kubernetes.io/hostname", "DoNotSchedule"),
+            self.spread("topology.kubernetes.io/zone", "ScheduleAnyway"),
+        ]);
+
+        let container = &mut pod["containers"][0];
+        let field = |name, path| json!({ "name": name, "valueFrom": { "fieldRef": { "fieldPath": path } } });
+        let ports = NODE_PORTS.into_iter().chain(template.listeners.iter().map(port));
+        container["env"] =
+            json!([field("POD_NAME", "metadata.name"), field("POD_IP", "status.podIP")]);
+        container["ports"] =
+            ports.map(|(name, it)| json!({ "name": name, "containerPort": it })).collect();
+        container["resources"] = template.resources.clone();
+        // Ten minutes for recovering the log, or an hour for a restore.
+        container["startupProbe"] =
+            probe("/startupz", 2, if restore.is_some() { 1800 } else { 300 });
+        container["livenessProbe"] = probe("/livez", 10, 6);
+        container["readinessProbe"] = probe("/readyz", 2, 3);
+        let mounts = container["volumeMounts"].as_array_mut().expect("a pod has mounts");
+        mounts.push(json!({ "name": "data", "mountPath": DATA }));
+
+        let annotations = json!({
+            REVISION: template.revision(),
+            VERSION: template.version,
+            FOUNDING: founding.to_string(),
+        });
+        let labels = names.metadata(String::new(), false).labels;
+        json!({ "metadata": { "labels": labels, "annotations": annotations }, "spec": pod })
+    }
+
+    fn spread(&self, key: &str, otherwise: &str) -> Value {
+        json!({
+            "topologyKey": key,
+            "maxSkew": 1,
+            "whenUnsatisfiable": otherwise,
+            "nodeTaintsPolicy": "Honor",
+            "labelSelector": { "matchLabels": self.selector() },
+        })
+    }
+
+    /// It has no labels, so that no Service or budget selects it.
+    fn backup_pod(&self, backup: &Backup, template: &Template) -> Value {
+        let args = vec![
+            "backup".to_owned(),
+            "save".to_owned(),
+            format!("--keep={}", backup.keep),
+            format!("--endpoints={}:{CLIENT_PORT}", self.names.service_host()),
+            format!("--tls-ca={ADMIN}/{CA}"),
+            format!("--token-file={ADMIN}/{TOKEN}"),
+            format!("{BACKUPS}/{}", self.names.name),
+        ];
+        let volumes = vec![
+            ("admin", ADMIN, secret(&self.names.admin(), &[TOKEN, CA])),
+            ("backups", BACKUPS, claim(&backup.claim_name)),
+        ];
+        let mut pod = self.pod(template, args, volumes);
+        pod["restartPolicy"] = "Never".into();
+        json!({ "spec": pod })
+    }
+
+    /// A pod that meets the restricted Pod Security Standard. A volume is a name, a path and a source.
+    fn pod(
+        &self,
+        template: &Template,
+        args: Vec<String>,
+        volumes: Vec<(&str, &str, Value)>,
+    ) -> Value {
+        let image = format!("{}:{}", self.repository, template.version);
+        let (mounts, volumes): (Vec<_>, Vec<_>) = (volumes.into_iter())
+            .map(|(name, path, mut source)| {
+                source["name"] = name.into();
+                (json!({ "name": name, "mountPath": path }), source)
+            })
+            .unzip();
+        json!({
+            "automountServiceAccountToken": false,
+            // The variables of a Service named quorate would begin with QUORATE_, as settings do.
+            "enableServiceLinks": false,
+            "nodeSelector": template.node_selector,
+            "tolerations": template.tolerations,
+            "imagePullSecrets": template.image_pull_secrets,
+            "securityContext": {
+                "runAsNonRoot": true,
+                "runAsUser": USER,
+                "runAsGroup": USER,
+                "fsGroup": USER,
+                "fsGroupChangePolicy": "OnRootMismatch",
+                "seccompProfile": { "type": "RuntimeDefault" },
+            },
+            "containers": [{
+                "name": "quorate",
+                "image": template.image.as_ref().unwrap_or(&image),
+                "args": args,
+                "terminationMessagePolicy": "FallbackToLogsOnError",
+                "securityContext": {
+                    "allowPrivilegeEscalation": false,
+                    "readOnlyRootFilesystem": true,
+                    "capabilities": { "drop": ["ALL"] },
+                },
+                "volumeMounts": mounts,
+            }],
+            "volumes": volumes,
+        })
+    }
+}
+
+const NODE_PORTS: [(&str, u16); 3] =
+    [("client", CLIENT_PORT), ("peer", PEER_PORT), ("admin", ADMIN_PORT)];
+
+fn port(listener: &Listener) -> (&'static str, u16) {
+    match listener {
+        Listener::Etcd => ("etcd", 7431),
+        Listener::Kafka => ("kafka", 7441),
+        Listener::Xds => ("xds", 7461),
+        Listener::Flagd => ("flagd", 7471),
+        Listener::Http => ("http", 7481),
+    }
+}
+
+/// The targets are names, so a new listener gets traffic only on the pods that have it.
+fn service_ports(ports: impl IntoIterator<Item = (&'static str, u16)>) -> Value {
+    let ports = ports.into_iter();
+    ports.map(|(name, port)| json!({ "name": name, "port": port, "targetPort": name })).collect()
+}
+
+fn probe(path: &str, period_seconds: u32, failures: u32) -> Value {
+    json!({
+        "httpGet": { "path": path, "port": "admin" },
+        "periodSeconds": period_seconds,
+        "timeoutSeconds": period_seconds.min(5),
+        "failureThreshold": failures,
+    })
+}
+
+/// A volume with only these keys of a Secret.
+fn secret(name: &str, keys: &[&str]) -> Value {
+    let items: Value = keys.iter().map(|key| json!({ "key": key, "path": key })).collect();
+    json!({ "secret": { "secretName": name, "items": items, "defaultMode": 0o440 } })
+}
+
+fn claim(name: &str) -> Value {
+    json!({ "persistentVolumeClaim": { "claimName": name } })
+}

@@ -1,0 +1,122 @@
+//! Asks the nodes of a cluster for their status, their members and the administrator's tokens.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use quorate_client::{Client, Tls, Token};
+use quorate_operator_plan::{Cluster, Member, MemberState, Node, Tokens, View, digest};
+use quorate_proto::{auth::v1 as auth, cluster::v1 as pb};
+
+use crate::names::{CLIENT_PORT, Names};
+
+/// The time limit of a call. It exceeds the time that a node waits for the status of the others.
+const TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A client for one round.
+pub struct Nodes {
+    pub client: Client,
+    token: Token,
+    pub next_token: Option<Token>,
+}
+
+impl Nodes {
+    pub fn new(hosts: Vec<String>, ca: &str, token: &str, next: Option<&str>) -> Result<Self> {
+        let token: Token = token.parse().context("invalid key `token`")?;
+        let next_token = next.map(str::parse).transpose().context("invalid key `next-token`")?;
+        let client = Client::builder()
+            .endpoints(hosts.iter().map(|host| format!("{host}:{CLIENT_PORT}")))
+            .discover(false)
+            .timeout(TIMEOUT)
+            .tls(Tls::trusting(ca))
+            .token(token.clone())
+            .build()?;
+        Ok(Self { client, token, next_token })
+    }
+
+    pub async fn ask(&self, names: &Names) -> Cluster {
+        let (cluster, auth) = (self.client.cluster(), self.client.auth());
+        let (members, caller) = tokio::join!(
+            cluster.members(pb::ListMembersRequest::default()),
+            auth.status(auth::StatusRequest::default()),
+        );
+        if let Some(error) = members.as_ref().err().filter(|error| error.is_denied()) {
+            return Cluster::Denied(error.to_string());
+        }
+        // Health comes last, so that it is as fresh as possible when a pod is deleted.
+        let status = match cluster.status(pb::StatusRequest::default()).await {
+            Ok(status) => status,
+            Err(error) => return Cluster::Silent(error.to_string()),
+        };
+        let member = |it: &pb::Member| member(names, it);
+        Cluster::Answered(View {
+            id: status.cluster_id,
+            leader: status.leader_id,
+            nodes: status
+                .nodes
+                .iter()
+                .filter(|it| it.reachable)
+                .map(|it| node(names, it))
+                .collect(),
+            members: members.ok().map(|list| list.members.iter().filter_map(member).collect()),
+            tokens: caller.ok().and_then(|caller| caller.user).map(|user| self.tokens(&user)),
+        })
+    }
+
+    fn tokens(&self, user: &auth::User) -> Tokens {
+        let find = |token| user.tokens.iter().find(|it| it.label == label(token));
+        Tokens {
+            expires: find(&self.token).and_then(|it| it.expire_time?.seconds.try_into().ok()),
+            knows_next: self.next_token.as_ref().and_then(find).is_some(),
+        }
+    }
+
+    /// Gives the next token to the user of the current one.
+    pub async fn register_next_token(&self, validity: Duration) -> Result<()> {
+        let next = self.next_token.as_ref().context("the Secret has no next token")?;
+        let caller = self.client.auth().status(auth::StatusRequest::default()).await?;
+        let request = auth::CreateTokenRequest {
+            user: caller.user.context("the token has no user")?.name,
+            secret: Some(next.secret()),
+            ttl: Some(validity.try_into()?),
+            label: label(next),
+            ..auth::CreateTokenRequest::default()
+        };
+        self.client.auth().create_token(request).await?;
+        Ok(())
+    }
+}
+
+/// The label by which the operator finds a token in its user's list. It reveals nothing of the token.
+fn label(token: &Token) -> String {
+    format!("operator {}", digest(&quorate_net::token_sha256(token.expose().as_bytes())))
+}
+
+fn node(names: &Names, status: &pb::NodeStatus) -> Node {
+    // A rollout is the cure for a full index, and log time does not affect it.
+    let matters = |it: &pb::Alarm| !matches!(it, pb::Alarm::IndexFull | pb::Alarm::LogTimeAhead);
+    let problem = if status.draining { "it is stopping" } else { &status.problem };
+    Node {
+        id: status.node_id,
+        index: names.index_of_peer(&status.peer_address),
+        commit_index: status.commit_index,
+        applied_index: status.applied_index,
+        level: status.feature_level,
+        allowed_level: status.allowed_feature_level,
+        problem: (!problem.is_empty()).then(|| problem.to_owned()),
+        alarm: status.alarms().find(matters).map(|alarm| alarm.as_str_name().to_owned()),
+    }
+}
+
+fn member(names: &Names, member: &pb::Member) -> Option<Member> {
+    let state = match member.state() {
+        pb::MemberState::Reserved => MemberState::Reserved,
+        // A state that a later release adds counts as a change that is still running.
+        pb::MemberState::CatchingUp | pb::MemberState::Unspecified => MemberState::CatchingUp,
+        pb::MemberState::Learner => MemberState::Learner,
+        pb::MemberState::Voter => MemberState::Voter,
+        pb::MemberState::Leaving => MemberState::Leaving,
+        pb::MemberState::Removed => return None,
+    };
+    let index = names.index_of_peer(&member.peer_address);
+    Some(Member { id: member.node_id, index, state, replaces: member.replaces })
+}
