@@ -1,6 +1,7 @@
-# Functions that install missing tools, for .ci/conformance and its parts. They do not change installed tools.
+# Functions that install missing tools, for .ci/release, .ci/conformance and its parts. They do not change installed tools.
 
 GO_VERSION=1.26.8
+HELM_VERSION=4.2.0
 
 say() { printf '\n== %s (%dm%02ds)\n' "$1" $((SECONDS / 60)) $((SECONDS % 60)); }
 have() { command -v "$1" >/dev/null 2>&1; }
@@ -52,4 +53,16 @@ install_go() {
     fi
     unset GOROOT
     PATH="$folder/bin:$PATH"
+}
+
+# Installs a package of conda-forge into the folder $TOOLS/NAME-VERSION. Usage: install_from_conda_forge NAME VERSION
+install_from_conda_forge() {
+    [[ ! -d $TOOLS/$1-$2/bin ]] || return 0
+    have micromamba || { echo "micromamba is missing; install it, so that $1 can come from conda-forge" >&2 && return 1; }
+    micromamba create --yes --quiet --prefix "$TOOLS/$1-$2" --override-channels --channel conda-forge "$1=$2"
+}
+
+install_helm() {
+    have helm || install_from_conda_forge kubernetes-helm "$HELM_VERSION"
+    PATH=$PATH:$TOOLS/kubernetes-helm-$HELM_VERSION/bin
 }

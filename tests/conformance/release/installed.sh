@@ -1,0 +1,189 @@
+#!/usr/bin/env bash
+# Installs an artifact in $DIST as docs/operations/install.md does, and uses it. Usage: installed.sh TEST
+#
+# `run` starts this in new namespaces. So the usual ports are free, and changes of /etc, /usr and /var are discarded.
+set -Eeuo pipefail
+(($$ == 1)) || { echo "run this through .ci/conformance release" >&2 && exit 2; }
+trap '((BASH_SUBSHELL)) || echo "line $LINENO failed: $BASH_COMMAND" >&2' ERR
+
+mkdir "$WORK/$1"
+cd "$WORK/$1"
+ip link set lo up
+# This also hides the machine's systemd from the package's scripts.
+mount -t tmpfs tmpfs /run
+for folder in etc usr var; do
+    mkdir -p /run/changes/$folder /run/overlay/$folder
+    mount -t overlay overlay -o lowerdir=/$folder,upperdir=/run/changes/$folder,workdir=/run/overlay/$folder /$folder
+done
+export PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+unset "${!QUORATE_@}"
+
+fails() { ! "$@"; }
+
+# Repeats a command until it succeeds.
+await() {
+    local deadline=$((SECONDS + 60))
+    until "$@" >await.out 2>&1; do
+        ((SECONDS < deadline)) || { tail ./*.out >&2 && return 1; }
+        sleep 0.1
+    done
+}
+
+# Usage: up PROGRAM...
+up() {
+    "$@" up >up.out 2>&1 &
+    await grep leader up.out
+}
+
+# Prints the first block of a page that has this language and contains this text. Usage: block PAGE LANGUAGE TEXT
+block() {
+    awk -v RS='```' -v start="^$2\n" -v text="$3" 'index($0, text) && sub(start, "") { printf "%s", $0; found = 1; exit } END { exit !found }' "$ROOT/$1"
+}
+
+# Types the README's commands, and compares their output if it is shown. Revisions and tokens may differ.
+quick_start() {
+    local text command shown output
+    text=$(block README.md console 'quorate kv put')
+    while [[ -n $text ]]; do
+        command=${text%%$'\n'*}
+        shown=$(awk 'NR > 1 && /^\$ / { exit } NR > 1' <<<"$text")
+        text=$(awk 'NR > 1 && /^\$ / { rest = 1 } rest' <<<"$text")
+        echo "$command"
+        output=$(bash -c "${command#'$ '}" </dev/null)
+        [[ -z $shown ]] || diff -b <(tr -s 0-9 0 <<<"$shown") <(tr -s 0-9 0 <<<"$output")
+    done
+}
+
+# Runs the commands of install.md that contain a text, beside the artifacts.
+follow_guide() {
+    local commands
+    commands=$(block docs/operations/install.md sh "$1")
+    (cd "$DIST" && bash -euc "${commands//sudo /}")
+}
+
+# Usage: has_programs_and_documents PREFIX
+has_programs_and_documents() {
+    local program
+    for program in quorate quorate-db; do
+        [[ $(command -v $program) == "$1/bin/$program" ]]
+        fails grep -E 'INTERP|\.symtab' <(readelf --wide --program-headers --sections "$1/bin/$program")
+    done
+    # `quorate` passes this to `quorate-db`.
+    [[ $(quorate outbox status --help) == *--database* ]]
+    [[ $(MANWIDTH=200 man --pager cat quorate-node) == *initial?cluster* ]]
+    [[ $(bash -c "source $1/share/bash-completion/completions/quorate && complete -p quorate") == *_quorate* ]]
+    grep -q '^#compdef quorate' "$1"/share/zsh/*/_quorate
+    grep -q '^complete -c quorate' "$1/share/fish/vendor_completions.d/quorate.fish"
+    has_licences "$1"
+    # It also checks that the unit's programs exist.
+    systemd-analyze verify --recursive-errors=no quorate.service
+}
+
+has_licences() {
+    cmp "$ROOT/LICENSE-APACHE" "$1/share/doc/quorate/LICENSE-APACHE"
+    cmp "$ROOT/LICENSE-MIT" "$1/share/doc/quorate/LICENSE-MIT"
+    cmp "$DIST"/quorate-*-third-party.txt "$1/share/doc/quorate/third-party.txt"
+}
+
+test_the_archive_runs_the_quick_start() {
+    follow_guide 'tar -x'
+    follow_guide useradd
+    has_programs_and_documents /usr/local
+    up quorate
+    quick_start
+}
+
+install_again() { dpkg --install "$DIST"/quorate_*.deb; }
+
+# Replaces the shell with the unit's command, as the unit's user.
+service() {
+    local unit=/usr/lib/systemd/system/quorate.service user command
+    user=$(sed -n 's/^User=//p' $unit)
+    read -ra command < <(sed -n 's/^ExecStart=//p' $unit)
+    cd /
+    exec setpriv --reuid "$user" --regid "$user" --init-groups --no-new-privs "${command[@]}"
+}
+
+test_the_package_founds_a_cluster_only_on_request_and_a_purge_keeps_the_data() {
+    rm -f /etc/dpkg/dpkg.cfg.d/* # Some machines' settings leave out manual pages.
+    follow_guide 'apt install'
+    has_programs_and_documents /usr
+    [[ $(stat -c '%U:%G %a' /etc/quorate /var/lib/quorate | xargs) == 'root:quorate 750 quorate:quorate 700' ]]
+    [[ $(systemctl --root / is-enabled quorate) == disabled ]]
+    [[ $( (service) 2>&1) == *'/var/lib/quorate is empty'* ]]
+    sed -i 's/^#initial_cluster/initial_cluster/' /etc/quorate/quorate.toml
+    [[ $( (service) 2>&1) == *--bootstrap* ]]
+
+    QUORATE_BOOTSTRAP=true service >service.out 2>&1 &
+    local node=$!
+    await quorate status
+    quick_start
+    quorate kv put kept before
+    # An upgrade keeps the settings, and the node continues.
+    install_again
+    grep '^initial_cluster' /etc/quorate/quorate.toml
+    kill $node
+    wait $node
+
+    systemctl --root / enable quorate
+    dpkg --purge quorate
+    [[ ! -e /usr/bin/quorate && ! -e /etc/quorate/quorate.toml && -z $(find /etc/systemd -name quorate.service) ]]
+    install_again
+    service >service.out 2>&1 &
+    await quorate status
+    [[ $(quorate kv get kept) == before ]]
+}
+
+# This isolation needs no control group, which would outlive a killed test.
+buildah() { BUILDAH_ISOLATION=chroot command buildah --root /run/images --runroot /run/buildah --storage-driver vfs "$@"; }
+
+# Creates a container, and sets `container` and `files`. Usage: create IMAGE
+create() {
+    local archive=("$DIST/$1"-[0-9]*.oci.tar)
+    container=$(buildah from --quiet "oci-archive:${archive[0]}")
+    files=$(buildah mount "$container")
+    has_licences "$files/usr"
+    [[ $(buildah inspect --format '{{.OCIv1.Config.User}}' "$container") == 65532:65532 ]]
+}
+
+# Runs the image's entry point with these arguments, or else with the image's. `buildah run` alone ignores both.
+entry_point() {
+    local command
+    mapfile -t command < <(buildah inspect "$container" |
+        jq -r '.OCIv1.config | (.Entrypoint + if $ARGS.positional == [] then .Cmd else $ARGS.positional end)[]' --args -- "$@")
+    buildah run "$container" -- "${command[@]}"
+}
+
+# The quick start needs a shell, so its commands run outside of the container.
+test_the_image_of_a_node_runs_the_quick_start() {
+    create quorate
+    PATH=$files/usr/local/bin:$PATH
+    up entry_point
+    quick_start
+}
+
+test_the_image_starts_a_node_that_writes_as_its_user() {
+    create quorate
+    buildah config --env QUORATE_BOOTSTRAP=true --env QUORATE_INITIAL_CLUSTER=1=127.0.0.1:7411 \
+        --env QUORATE_DATA_DIR=/var/lib/quorate/data "$container"
+    entry_point >node.out 2>&1 &
+    await entry_point kv put greeting hello
+    [[ $(stat -c %u "$files/var/lib/quorate/data") == 65532 ]]
+}
+
+test_the_image_of_the_operator_has_the_resource_of_the_chart() {
+    create quorate-operator
+    entry_point crd >crd.out
+    tar -xOf "$DIST"/quorate-operator-*.tgz --wildcards 'quorate-operator/crds/*' | diff - crd.out
+}
+
+test_the_wheel_runs_the_example_of_the_readme() {
+    follow_guide 'tar -x'
+    up quorate
+    block README.md python 'import quorate' >example.py
+    "$WORK/python/bin/python" -I example.py
+    [[ $(quorate kv get report) == 'done' ]]
+    cmp "$ROOT/LICENSE-MIT" "$WORK"/python/lib/*/site-packages/quorate_client-*/licenses/LICENSE-MIT
+}
+
+"test_$1"
