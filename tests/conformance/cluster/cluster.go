@@ -36,6 +36,8 @@ type Options struct {
 	ClientCertificates bool
 	// XDS serves xDS on one port, at another address on each node. The nodes advertise it as XDSName.
 	XDS bool
+	// Kafka serves Kafka's protocol.
+	Kafka bool
 	// Flags are added to each `quorate node` command.
 	Flags []string
 }
@@ -100,7 +102,7 @@ func (c *Cluster) start(options Options) error {
 	part := func() byte { return byte(1 + rand.IntN(254)) }
 	host := net.IPv4(127, part(), part(), part())
 	size := max(options.Nodes, 1)
-	addresses, err := freeAddresses(host, 4*size)
+	addresses, err := freeAddresses(host, 5*size)
 	if err != nil {
 		return err
 	}
@@ -109,18 +111,24 @@ func (c *Cluster) start(options Options) error {
 		return err
 	}
 	var members []string
-	for own := range slices.Chunk(addresses, 4) {
+	for own := range slices.Chunk(addresses, 5) {
 		id := len(c.Nodes) + 1
 		dir := filepath.Join(c.Dir, fmt.Sprint("node", id))
 		c.Nodes = append(c.Nodes, &Node{
 			ID: id, Client: own[0], Peer: own[1], Admin: own[2], Etcd: own[3],
 			DataDir: dir, LogFile: dir + ".log", tls: options.TLS,
 		})
+		if options.Kafka {
+			c.Nodes[id-1].Kafka = own[4]
+		}
 		members = append(members, fmt.Sprintf("%d=%s", id, own[1]))
 	}
 	flags = append(flags, "--bootstrap", "--initial-cluster", strings.Join(members, ","))
 	for _, node := range c.Nodes {
 		node.flags = slices.Concat(flags, options.Flags)
+		if options.Kafka {
+			node.flags = append(node.flags, "--kafka-listen", node.Kafka)
+		}
 		if options.XDS {
 			_, port, _ := net.SplitHostPort(addresses[0])
 			own := slices.Clone(host.To4())

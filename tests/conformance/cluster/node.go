@@ -17,8 +17,8 @@ type Node struct {
 	// ID is the node's position in Cluster.Nodes, plus one.
 	ID int
 	// The listeners, as HOST:PORT.
-	Client, Peer, Admin, Etcd, XDS string
-	DataDir, LogFile               string
+	Client, Peer, Admin, Etcd, Kafka, XDS string
+	DataDir, LogFile                      string
 
 	tls   bool
 	flags []string
@@ -147,6 +147,12 @@ func (n *Node) crash() error {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
 	return n.crashed
+}
+
+// Ready reports whether the node answers that it can serve.
+func (n *Node) Ready() bool {
+	_, err := n.leaderID()
+	return err == nil
 }
 
 // leaderID returns the leader that the node follows, or an error if the node is not ready.

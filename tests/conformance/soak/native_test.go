@@ -1,0 +1,145 @@
+package soak
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+	reflection "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protodesc"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/dynamicpb"
+	_ "google.golang.org/protobuf/types/known/durationpb" // Quorate's protos import these two.
+	_ "google.golang.org/protobuf/types/known/timestamppb"
+)
+
+const kvService, lockService = "quorate.kv.v1.KvService", "quorate.lock.v1.LockService"
+
+// fields is a JSON object: a native request, or a line of a history.
+type fields = map[string]any
+
+type keyValue struct {
+	Key, Value  []byte
+	ModRevision int64 `json:",string"`
+}
+
+// response has those fields of all native responses that the traffic reads.
+type response struct {
+	Revision, Deleted, FencingToken, SessionID int64 `json:",string"`
+	Succeeded                                  bool
+	Kvs                                        []keyValue
+	Events                                     []struct {
+		Kind string
+		Kv   keyValue
+	}
+}
+
+// native calls one node's own API. It gets the protos by reflection, so no generated code can become stale.
+type native struct {
+	connection *grpc.ClientConn
+	token      string
+	services   map[string]protoreflect.ServiceDescriptor
+}
+
+func dialNative(t *testing.T, address, token string) *native {
+	connection, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(), reconnectSoon)
+	require.NoError(t, err)
+	t.Cleanup(func() { connection.Close() })
+	n := &native{connection, token, map[string]protoreflect.ServiceDescriptor{}}
+	stream, err := reflection.NewServerReflectionClient(connection).ServerReflectionInfo(t.Context())
+	require.NoError(t, err)
+	defer stream.CloseSend()
+	for _, service := range []string{kvService, lockService} {
+		require.NoError(t, stream.Send(&reflection.ServerReflectionRequest{
+			MessageRequest: &reflection.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: service},
+		}))
+		reply, err := stream.Recv()
+		require.NoError(t, err)
+		var encoded descriptorpb.FileDescriptorProto
+		require.NoError(t, proto.Unmarshal(reply.GetFileDescriptorResponse().GetFileDescriptorProto()[0], &encoded))
+		file, err := protodesc.NewFile(&encoded, protoregistry.GlobalFiles)
+		require.NoError(t, err)
+		n.services[service] = file.Services().ByName(protoreflect.FullName(service).Name())
+	}
+	return n
+}
+
+// open sends a request, and returns a function that receives the next response.
+func (n *native) open(ctx context.Context, service, name string, request fields) (func() (response, error), error) {
+	method := n.services[service].Methods().ByName(protoreflect.Name(name))
+	input := dynamicpb.NewMessage(method.Input())
+	text, err := json.Marshal(request)
+	if err == nil {
+		err = protojson.Unmarshal(text, input)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if n.token != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+n.token)
+	}
+	stream, err := n.connection.NewStream(ctx, &grpc.StreamDesc{ServerStreams: method.IsStreamingServer()}, "/"+service+"/"+name)
+	if err != nil {
+		return nil, err
+	}
+	_ = stream.SendMsg(input) // RecvMsg returns the error of the call.
+	return func() (result response, err error) {
+		output := dynamicpb.NewMessage(method.Output())
+		if err := stream.RecvMsg(output); err != nil {
+			return result, err
+		}
+		text, err := protojson.Marshal(output)
+		if err == nil {
+			err = json.Unmarshal(text, &result)
+		}
+		return result, err
+	}, nil
+}
+
+func (n *native) call(ctx context.Context, service, name string, request fields) (response, error) {
+	receive, err := n.open(ctx, service, name, request)
+	if err != nil {
+		return response{}, err
+	}
+	return receive()
+}
+
+// write sends a request with an id to a node. After a fault it tries the next node, which must not apply it again.
+func (s *soak) write(node int, service, name string, request fields) (response, error) {
+	id := make([]byte, 16)
+	rand.Read(id)
+	request["request_id"] = fmt.Sprintf("%x-%x-4%03x-8%03x-%x", id[:4], id[4:6], id[6], id[8], id[10:])
+	attempt := func(ctx context.Context) (response, error) { return s.native[node].call(ctx, service, name, request) }
+	result, err := timed(attempt)
+	if err == nil || !isTransient(err) {
+		return result, err
+	}
+	node = (node + 1) % len(s.native)
+	if result, again := timed(attempt); again == nil {
+		s.totals.add("native writes that succeeded when repeated with their id", 1)
+		return result, nil
+	}
+	return result, err // Whatever the second attempt reports, the outcome of the first is unknown.
+}
+
+// reason returns the reason of a native error, as in docs/reference/errors.md.
+func reason(err error) string {
+	for _, detail := range status.Convert(err).Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok {
+			return info.Reason
+		}
+	}
+	return ""
+}
