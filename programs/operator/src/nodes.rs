@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use quorate_client::{Client, Tls, Token};
+use quorate_client::{Client, ClientBuilder, Error, Tls, Token};
 use quorate_operator_plan::{Cluster, Member, MemberState, Node, Tokens, View, digest};
 use quorate_proto::{auth::v1 as auth, cluster::v1 as pb};
 
@@ -15,22 +15,24 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// A client for one round.
 pub struct Nodes {
     pub client: Client,
+    builder: ClientBuilder,
     token: Token,
-    pub next_token: Option<Token>,
+    next_token: Option<Token>,
 }
 
 impl Nodes {
     pub fn new(hosts: Vec<String>, ca: &str, token: &str, next: Option<&str>) -> Result<Self> {
         let token: Token = token.parse().context("invalid key `token`")?;
         let next_token = next.map(str::parse).transpose().context("invalid key `next-token`")?;
-        let client = Client::builder()
-            .endpoints(hosts.iter().map(|host| format!("{host}:{CLIENT_PORT}")))
-            .discover(false)
-            .timeout(TIMEOUT)
-            .tls(Tls::trusting(ca))
-            .token(token.clone())
-            .build()?;
-        Ok(Self { client, token, next_token })
+        let builder = Client::builder().discover(false).timeout(TIMEOUT);
+        let builder = builder.tls(Tls::trusting(ca)).token(token.clone());
+        let endpoints = hosts.iter().map(|host| format!("{host}:{CLIENT_PORT}"));
+        Ok(Self {
+            client: builder.clone().endpoints(endpoints).build()?,
+            builder,
+            token,
+            next_token,
+        })
     }
 
     pub async fn ask(&self, names: &Names) -> Cluster {
@@ -43,7 +45,10 @@ impl Nodes {
             return Cluster::Denied(error.to_string());
         }
         // Health comes last, so that it is as fresh as possible when a pod is deleted.
-        let status = match cluster.status(pb::StatusRequest::default()).await {
+        let status = match self.status(members.as_ref().ok()).await {
+            Ok(status) if status.cluster_id.is_empty() => {
+                return Cluster::Silent("the node that answered has no cluster yet".to_owned());
+            }
             Ok(status) => status,
             Err(error) => return Cluster::Silent(error.to_string()),
         };
@@ -60,6 +65,24 @@ impl Nodes {
             members: members.ok().map(|list| list.members.iter().filter_map(member).collect()),
             tokens: caller.ok().and_then(|caller| caller.user).map(|user| self.tokens(&user)),
         })
+    }
+
+    /// Asks the leader if there is one, because another node may be new or cut off.
+    async fn status(
+        &self,
+        list: Option<&pb::ListMembersResponse>,
+    ) -> Result<pb::StatusResponse, Error> {
+        let leader =
+            list.and_then(|list| list.members.iter().find(|it| it.node_id == list.leader_id));
+        if let Some(leader) = leader {
+            let client = self.builder.clone().endpoints([leader.client_address.clone()]);
+            if let Ok(client) = client.build()
+                && let Ok(status) = client.cluster().status(pb::StatusRequest::default()).await
+            {
+                return Ok(status);
+            }
+        }
+        self.client.cluster().status(pb::StatusRequest::default()).await
     }
 
     fn tokens(&self, user: &auth::User) -> Tokens {

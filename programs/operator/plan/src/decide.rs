@@ -69,10 +69,10 @@ impl Round<'_> {
     fn next(&self) -> Next {
         let members = Members::of(self.seen, self.record);
         let mut next = (self.obstacle())
+            .or_else(|| self.ownership())
             .or_else(|| self.certificate())
             .or_else(|| self.admin())
             .or_else(|| self.objects(members.as_ref()))
-            .or_else(|| self.ownership())
             .or_else(|| self.founding())
             .unwrap_or_else(|| match &members {
                 Some(members) => self.with_quorum(members),
@@ -92,7 +92,7 @@ impl Round<'_> {
         }
         // These claims are neither a cluster to continue, nor out of the way.
         let is_leftover = seen.record.is_none()
-            && seen.status.cluster_id.is_none()
+            && !seen.was_founded()
             && !seen.claims.is_empty()
             && seen.claims.values().all(|claim| claim.terminating);
         is_leftover.then(|| Next::wait(Step::Founding, "waiting for the deletion of old claims"))
@@ -241,18 +241,13 @@ impl Round<'_> {
             false if is_due => Action::StageToken,
             false => return None,
         };
-        let step = if self.is_open() { Step::Renewing } else { Step::Founding };
+        let step = if self.seen.is_open() { Step::Renewing } else { Step::Founding };
         Some(Next::act(step, action, "renewing the token"))
-    }
-
-    /// Whether clients can find the cluster.
-    fn is_open(&self) -> bool {
-        self.seen.objects.contains_key(&Kind::ClientService)
     }
 
     /// Clients get their Service once the cluster tolerates a failure, if its size allows that.
     fn client_service(&self, members: &Members<'_>) -> Option<Next> {
-        if !self.is_open() && members.voters().count() < self.spec.size.min(3) as usize {
+        if !self.seen.is_open() && members.voters().count() < self.spec.size.min(3) as usize {
             return None;
         }
         let listeners = self.spec.template.listeners.clone();
@@ -261,7 +256,7 @@ impl Round<'_> {
 
     fn backup(&self) -> Option<Next> {
         match self.spec.backup.clone() {
-            Some(backup) if self.is_open() => {
+            Some(backup) if self.seen.is_open() => {
                 let template = self.spec.template.clone();
                 self.apply(Step::Configuring, Object::BackupJob { backup, template })
             }
@@ -316,7 +311,7 @@ impl Round<'_> {
             "{cause}; start the pods that are down, and keep their claims; if most volumes are lost, \
              restore a backup into a new QuorateCluster (docs/operations/kubernetes.md#a-lost-quorum)"
         );
-        if !self.is_open() && record.seats.len() == 1 {
+        if !self.seen.is_open() && record.seats.len() == 1 {
             // Usually this is only the founder's restart.
             return Next::wait(Step::Founding, format!("waiting for the first pod: {message}"));
         }

@@ -231,8 +231,9 @@ impl<'a> Members<'a> {
                 .then(|| Next::wait(Step::Rolling, "waiting for all pods to be ready"));
         };
         let keeps_claim = self.seen.claims.get(&index).is_some_and(|claim| !claim.terminating);
-        let is_alone =
-            spec.size == 1 && self.all.len() == 1 && member.index == Some(0) && keeps_claim;
+        // Two voters on the way to one cannot wait for each other, if the restart is to cure an alarm.
+        let is_last = self.all.len() == 1 || self.all.len() == 2 && self.alarm(member).is_some();
+        let is_alone = spec.size == 1 && index == 0 && is_last && keeps_claim;
         Some(self.restart(Step::Rolling, index, self.why_needed(index).filter(|_| !is_alone)))
     }
 

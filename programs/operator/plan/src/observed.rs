@@ -175,6 +175,16 @@ impl Observed {
         }
     }
 
+    /// Whether clients can find the cluster.
+    pub(crate) fn is_open(&self) -> bool {
+        self.objects.contains_key(&Kind::ClientService)
+    }
+
+    /// Whether this resource has had a cluster, even if its record and its claims are lost.
+    pub(crate) fn was_founded(&self) -> bool {
+        self.status.cluster_id.is_some() || self.is_open()
+    }
+
     pub(crate) fn pod_name(&self, index: u32) -> String {
         format!("{}-{index}", self.name)
     }

@@ -54,7 +54,7 @@ impl Record {
     }
 
     fn new(seen: &Observed) -> Self {
-        let founded = !seen.claims.is_empty() || seen.status.cluster_id.is_some();
+        let founded = !seen.claims.is_empty() || seen.was_founded();
         let seat = |member| Seat { member, earlier_pod: None };
         let seats = seen.claims.iter().filter_map(|(index, it)| Some((*index, seat(it.member?))));
         Self {
@@ -78,11 +78,12 @@ impl Record {
         }
         self.founded = true;
         self.cluster_id = Some(view.id.clone());
-        let versions = || seen.pods.values().filter_map(|pod| pod.version);
         if view.level() > self.level {
             self.level = view.level();
             // Every release has level 1, so only a raise rules out the earlier ones.
-            self.level_version = versions().max().filter(|_| self.level > 1);
+            let running = seen.pods.iter().filter(|(index, _)| view.has_node_at(**index));
+            self.level_version =
+                running.filter_map(|(_, pod)| pod.version).max().filter(|_| self.level > 1);
         }
         if let Some(first) = seen.pods.values().next()
             && seen.pods.len() == self.seats.len()
@@ -106,7 +107,7 @@ impl Record {
 
     /// Whether the nodes that answered belong to another cluster.
     pub(crate) fn is_other(&self, view: &View) -> bool {
-        !view.id.is_empty() && self.cluster_id.as_ref().is_some_and(|id| *id != view.id)
+        self.cluster_id.as_ref().is_some_and(|id| *id != view.id)
     }
 
     /// Returns why this cluster cannot change to `spec`.

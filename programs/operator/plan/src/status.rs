@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Kind, MemberState, Observed, Record, Version, decide::Next, members::Members};
+use crate::{MemberState, Observed, Record, Version, decide::Next, members::Members};
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -81,9 +81,12 @@ impl Status {
             step: next.step,
             conditions: Vec::new(),
         };
-        match (&members, seen.objects.contains_key(&Kind::ClientService)) {
+        match (&members, seen.is_open()) {
             (Some(_), true) => status.set("Ready", true, "Serving", ""),
-            (None, _) if record.founded => status.set("Ready", false, "NoQuorum", ""),
+            (None, _) if record.founded && next.step != Some(Step::Founding) => {
+                let reason = next.fault.as_ref().map_or("NoQuorum", |fault| fault.reason);
+                status.set("Ready", false, reason, "");
+            }
             _ => status.set("Ready", false, "Founding", ""),
         }
         match next.step {

@@ -1,0 +1,61 @@
+//! Compares the chart's CustomResourceDefinition with the types and with the guide.
+
+use quorate_operator_plan::{Spec, decide};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::world::World;
+
+const CRD: &str =
+    include_str!("../../../../../deploy/helm/quorate-operator/crds/quorateclusters.yaml");
+const GUIDE: &str = include_str!("../../../../../docs/operations/kubernetes.md");
+
+fn schema(part: &str) -> Value {
+    let crd: Value = serde_saphyr::from_str(CRD).unwrap();
+    crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"][part].clone()
+}
+
+/// A value with every field of `schema`.
+fn sample(schema: &Value) -> Value {
+    match (schema["type"].as_str().unwrap(), schema["properties"].as_object()) {
+        (_, Some(fields)) => fields.iter().map(|(key, it)| (key, sample(it))).collect(),
+        ("object", None) => json!({ "key": "value" }),
+        ("array", _) => json!([sample(&schema["items"])]),
+        ("integer", _) => json!(1),
+        ("boolean", _) => json!(true),
+        _ => schema["enum"].as_array().map_or(json!("1.2.3"), |all| all[all.len() - 1].clone()),
+    }
+}
+
+#[test]
+fn the_schema_the_types_and_the_guide_have_the_same_fields() {
+    let full = sample(&schema("spec"));
+    let read = |spec: &Value| format!("{:?}", Spec::deserialize(spec));
+    let all = read(&full);
+    let lacks = ["Err(", "None", "Null", "[]", "{}", "false"].map(|empty| all.contains(empty));
+    assert_eq!(lacks, [false; 6], "the schema lacks a field of {all}");
+    for (key, value) in full.as_object().unwrap() {
+        let inner = value.as_object().filter(|it| !it.contains_key("key") && key != "resources");
+        let fields: Vec<_> = match inner {
+            Some(inner) => inner.keys().map(|field| (format!("/{key}"), field)).collect(),
+            None => vec![(String::new(), key)],
+        };
+        for (parent, field) in fields {
+            let mut less = full.clone();
+            less.pointer_mut(&parent).unwrap().as_object_mut().unwrap().remove(field);
+            assert_ne!(read(&less), all, "the types ignore {parent}/{field}");
+            assert!(GUIDE.contains(&format!("{field}`")), "the guide lacks {parent}/{field}");
+        }
+    }
+}
+
+/// Kubernetes would drop any other field, and the operator would write the status in every round.
+#[test]
+fn the_schema_has_every_field_of_the_status() {
+    let keys = |it: &Value| it.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+    let status = json!(decide(&World::running(0, 1).observe()).1);
+    let allowed = sample(&schema("status"));
+    for path in ["", "/members/0", "/conditions/0"] {
+        assert_eq!(keys(status.pointer(path).unwrap()), keys(allowed.pointer(path).unwrap()));
+    }
+}
