@@ -11,7 +11,7 @@ use quorate_net::Token;
 
 /// The file in a cluster's directory.
 pub(crate) fn file(dir: &Path) -> PathBuf {
-    dir.join("admin.token")
+    dir.join(quorate_connect::TOKEN_FILE)
 }
 
 /// The flag that makes a node create the administrator with this token, and enforce grants.

@@ -1,15 +1,14 @@
 //! The databases and the client, from flags and variables, then the file, then what `quorate up` saved.
-//!
-//! The client's settings follow the same rules as in `src/cli/program/context.rs`.
 
 use std::{
-    env, fs, io,
+    env, fs,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use clap::ValueEnum as _;
-use quorate_client::{Client, ClientBuilder, Tls, Token};
+use quorate_client::Client;
+use quorate_connect as connect;
 use quorate_transaction::{Database, outbox::Outbox};
 use serde::{Deserialize, de::IgnoredAny};
 use sqlx::{MySqlPool, PgPool, pool::PoolOptions};
@@ -19,11 +18,6 @@ use crate::{
     failure::Failure,
 };
 
-/// The folder in which `quorate up` saves its endpoints, its CA and its administrator's token.
-const UP_FOLDER: &str = "quorate-data";
-
-const ENDPOINTS_DEFAULT: &str = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403";
-
 /// The time limit of connecting to a database.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -32,21 +26,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 #[serde(default, deny_unknown_fields)]
 struct File {
     database: Vec<Entry>,
-    client: ClientTable,
+    client: connect::Settings,
     node: IgnoredAny,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct ClientTable {
-    endpoints: Option<Vec<String>>,
-    timeout: Option<String>,
-    reconnect_timeout: IgnoredAny,
-    output: Option<String>,
-    tls_ca: Option<PathBuf>,
-    tls_client_cert: Option<PathBuf>,
-    tls_client_key: Option<PathBuf>,
-    token_file: Option<PathBuf>,
 }
 
 #[derive(Deserialize)]
@@ -173,39 +154,27 @@ impl Settings {
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         let (globals, table) = (&self.globals, &self.file.client);
-        let given =
-            globals.endpoints.as_ref().or(table.endpoints.as_ref()).map(|all| all.join(","));
-        let saved = if given.is_some() { None } else { saved_endpoints()? };
-        let is_up = saved.is_some();
-        let found =
-            |name: &str| Some(Path::new(UP_FOLDER).join(name)).filter(|it| is_up && it.exists());
-        let in_file = |path: &Option<PathBuf>| path.as_deref().map(|path| self.beside_file(path));
-
-        let endpoints = given.or(saved).unwrap_or_else(|| ENDPOINTS_DEFAULT.to_owned());
-        let endpoints = endpoints.split([',', '\n', ' ']).filter(|endpoint| !endpoint.is_empty());
-        // Given endpoints are the only ones: registered addresses may be unreachable from here.
-        let mut builder = Client::builder().endpoints(endpoints).discover(is_up);
+        let flags = connect::Settings {
+            endpoints: globals.endpoints.clone(),
+            tls_ca: globals.tls_ca.clone(),
+            tls_client_cert: globals.tls_client_cert.clone(),
+            tls_client_key: globals.tls_client_key.clone(),
+            token_file: globals.token_file.clone(),
+            ..connect::Settings::default()
+        };
+        let (saved, variable) = (Path::new(connect::ENDPOINTS_FILE), connect::token_variable());
+        let target = connect::Target::find(&flags, table, saved, variable.as_deref())
+            .map_err(Failure::usage)?;
+        let mut builder = target
+            .credentials
+            .builder()
+            .endpoints(&target.endpoints)
+            .discover(target.up_dir.is_some());
         let timeout = table.timeout.as_deref().map(duration).transpose().map_err(Failure::usage)?;
         if let Some(timeout) = globals.timeout.or(timeout) {
             builder = builder.timeout(timeout);
         }
-        let ca = globals.tls_ca.clone().or(in_file(&table.tls_ca)).or(found("ca.pem"));
-        let cert = globals.tls_client_cert.clone().or(in_file(&table.tls_client_cert));
-        let key = globals.tls_client_key.clone().or(in_file(&table.tls_client_key));
-        let own = cert.as_deref().zip(key.as_deref());
-        if (cert.is_some() || key.is_some()) && (own.is_none() || ca.is_none()) {
-            let why = "a client certificate needs --tls-ca, --tls-client-cert and --tls-client-key";
-            return Err(Failure::usage(why));
-        }
-        if let Some(ca) = ca {
-            let (ca, own) = quorate_net::read_client_files(&ca, own).map_err(Failure::usage)?;
-            builder = builder.tls(match own {
-                Some((cert, key)) => Tls::trusting(ca).identity(cert, key),
-                None => Tls::trusting(ca),
-            });
-        }
-        let fallback = in_file(&table.token_file).or(found("admin.token"));
-        with_token(builder, globals.token_file.clone(), fallback)?.build().map_err(Failure::usage)
+        builder.build().map_err(Failure::usage)
     }
 }
 
@@ -213,7 +182,7 @@ fn read(path: &Path) -> Result<File, Failure> {
     let wrong = |why: String| Failure::usage(format!("{}: {why}", path.display()));
     let text = fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
     // The whole error would quote the line, with its password.
-    let file: File = toml::from_str(&text).map_err(|error| {
+    let mut file: File = toml::from_str(&text).map_err(|error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         let line = before.filter(|byte| *byte == b'\n').count() + 1;
         wrong(format!("line {line}: {}", error.message()))
@@ -223,40 +192,6 @@ fn read(path: &Path) -> Result<File, Failure> {
             return Err(wrong(format!("two databases have the name {name:?}; rename one")));
         }
     }
+    file.client.relative_to(path);
     Ok(file)
-}
-
-fn saved_endpoints() -> Result<Option<String>, Failure> {
-    match fs::read_to_string(Path::new(UP_FOLDER).join("endpoints")) {
-        Ok(text) => Ok(Some(text)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Failure::failed(format!("{UP_FOLDER}/endpoints: {error}"))),
-    }
-}
-
-/// An empty `QUORATE_TOKEN` means no token: a script that lacks its own must not become administrator.
-fn with_token(
-    builder: ClientBuilder,
-    flag: Option<PathBuf>,
-    fallback: Option<PathBuf>,
-) -> Result<ClientBuilder, Failure> {
-    let variable = env::var_os("QUORATE_TOKEN").map(|text| text.to_string_lossy().into_owned());
-    let path = match (flag, variable.as_deref(), fallback) {
-        (Some(path), _, _) | (None, None, Some(path)) => path,
-        (None, Some(""), _) | (None, None, None) => return Ok(builder),
-        (None, Some(text), _) => {
-            let token = text.parse::<Token>();
-            let token = token.map_err(|why| Failure::usage(format!("QUORATE_TOKEN: {why}")))?;
-            return Ok(builder.token(token));
-        }
-    };
-    // The error would print a token that was mistaken for its file.
-    if path.file_name().is_some_and(|name| name.to_string_lossy().parse::<Token>().is_ok()) {
-        return Err(Failure::usage(
-            "--token-file needs a file, not the token; or set QUORATE_TOKEN",
-        ));
-    }
-    let token = Token::from_file(&path).map_err(Failure::usage)?;
-    // A file may change while the command runs; a pipe can be read only once.
-    Ok(if path.is_file() { builder.token_file(path) } else { builder.token(token) })
 }

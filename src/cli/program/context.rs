@@ -1,36 +1,24 @@
 //! The environment of a command: settings in order of precedence, the client, the output.
 //!
-//! Flags and `QUORATE_*` variables come first (clap merges those two), then the `--config` file,
-//! then the endpoints file of `up` with the CA and the token beside it, then the defaults.
+//! Flags and `QUORATE_*` variables come first (clap merges those two); `quorate_connect` has the rest.
 
 use std::{
-    env, fs,
+    fmt::Display,
+    fs,
     path::{Path, PathBuf},
 };
 
-use serde::{
-    Deserialize, Deserializer,
-    de::{Error as _, IgnoredAny},
-};
+use clap::ValueEnum as _;
+use serde::{Deserialize, de::IgnoredAny};
 
 use crate::{
     cli::{Error, Globals, OutputFormat, output::show::Show, program::globals::parse_limit},
-    local::admin_token,
     server::parse_duration,
 };
 use quorate_client as client;
-use quorate_client::{Client, Tls, Token};
-use quorate_net as net;
+use quorate_client::Client;
+use quorate_connect::{Credentials, ENDPOINTS_FILE, Settings, Target};
 use quorate_types::Duration;
-
-/// The file in which `up` saves its endpoints.
-const ENDPOINTS_FILE: &str = "quorate-data/endpoints";
-
-/// The CA of the nodes, beside the endpoints file; exists only while they use TLS.
-const CA_FILE: &str = "ca.pem";
-
-/// The addresses at which `up` listens by default.
-const ENDPOINTS_DEFAULT: [&str; 3] = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
@@ -52,25 +40,11 @@ pub(crate) struct Context {
     reconnect_timeout: Option<Duration>,
 }
 
-/// How all clients of a command connect.
-#[derive(Debug)]
-struct Credentials {
-    tls: Option<Tls>,
-    token: Option<TokenSource>,
-}
-
-#[derive(Debug)]
-enum TokenSource {
-    Fixed(Token),
-    /// It may change while the command runs.
-    File(PathBuf),
-}
-
 /// The `--config` file as client commands read it; the same file also configures nodes.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Tables {
-    client: File,
+    client: Settings,
     /// The settings of nodes, ignored here.
     node: IgnoredAny,
     /// The databases of `quorate-db`, ignored here.
@@ -78,19 +52,12 @@ struct Tables {
 }
 
 /// The settings of client commands, from the table `client` of the `--config` file.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[derive(Debug, Default)]
 struct File {
-    endpoints: Option<Vec<String>>,
-    #[serde(deserialize_with = "duration")]
+    settings: Settings,
     timeout: Option<Duration>,
-    #[serde(deserialize_with = "limit")]
     reconnect_timeout: Option<Duration>,
     output: Option<OutputFormat>,
-    tls_ca: Option<PathBuf>,
-    tls_client_cert: Option<PathBuf>,
-    tls_client_key: Option<PathBuf>,
-    token_file: Option<PathBuf>,
 }
 
 impl Context {
@@ -105,8 +72,7 @@ impl Context {
     }
 
     fn from_layers(globals: &Globals, written: &Path) -> Result<Self, Error> {
-        let variable = env::var_os("QUORATE_TOKEN").map(|text| text.to_string_lossy().into_owned());
-        Self::with_variable(globals, written, variable.as_deref())
+        Self::with_variable(globals, written, quorate_connect::token_variable().as_deref())
     }
 
     /// `variable` is the value of `QUORATE_TOKEN`.
@@ -116,23 +82,24 @@ impl Context {
         variable: Option<&str>,
     ) -> Result<Self, Error> {
         let file = globals.config.as_deref().map(File::read).transpose()?.unwrap_or_default();
-        let given = globals.endpoints.as_ref().or(file.endpoints.as_ref());
-        let (endpoints, beside) = match given {
-            Some(endpoints) => (listed(endpoints.iter().map(String::as_str)), None),
-            None => (written_down(written)?, ca_beside(written)),
+        let Globals { endpoints, tls_ca, tls_client_cert, tls_client_key, token_file, .. } =
+            globals.clone();
+        let flags = Settings {
+            endpoints,
+            tls_ca,
+            tls_client_cert,
+            tls_client_key,
+            token_file,
+            ..Settings::default()
         };
-        let named = globals.tls_ca.is_some() || file.tls_ca.is_some();
-        let found_ca = beside.filter(|_| !named);
-        let ca = globals.tls_ca.clone().or(file.tls_ca.clone()).or(found_ca.clone());
-        let tls = tls(globals, &file, ca.as_deref())?;
+        let Target { endpoints, ca, found_ca, up_dir, credentials } =
+            Target::find(&flags, &file.settings, written, variable).map_err(
+                |error| match error {
+                    quorate_connect::Error::Usage(why) => Error::Usage(why),
+                    quorate_connect::Error::File(why) => Error::failed(why),
+                },
+            )?;
         let timeout = globals.timeout.or(file.timeout).unwrap_or(TIMEOUT_DEFAULT);
-        let up_dir =
-            written.parent().filter(|_| given.is_none() && written.exists()).map(Path::to_owned);
-        let found = up_dir.as_deref().map(admin_token::file).filter(|file| file.exists());
-        let token = token(globals, variable, file.token_file.or(found))?;
-        let credentials = Credentials { tls, token };
-        // Endpoints that the user gives are the only ones: registered addresses may be unreachable
-        // from this machine.
         let reconnect_timeout = globals.reconnect_timeout.or(file.reconnect_timeout);
         let client = dial(&endpoints, timeout, reconnect_timeout, &credentials, up_dir.is_some());
         let client = client.map_err(|error| Error::Usage(error.to_string()))?;
@@ -176,129 +143,42 @@ fn dial(
     credentials: &Credentials,
     discover: bool,
 ) -> Result<Client, client::Error> {
-    let mut builder = Client::builder().endpoints(endpoints).timeout(timeout).discover(discover);
+    let mut builder =
+        credentials.builder().endpoints(endpoints).timeout(timeout).discover(discover);
     if let Some(limit) = reconnect_timeout {
         builder = builder.patience(limit);
     }
-    if let Some(tls) = &credentials.tls {
-        builder = builder.tls(tls.clone());
-    }
-    match &credentials.token {
-        Some(TokenSource::Fixed(token)) => builder.token(token.clone()).build(),
-        Some(TokenSource::File(path)) => builder.token_file(path).build(),
-        None => builder.build(),
-    }
-}
-
-/// The token from `--token-file`, else from `QUORATE_TOKEN`, else from `fallback`. An empty variable
-/// means no token: a script whose token is missing must not become the administrator.
-fn token(
-    globals: &Globals,
-    variable: Option<&str>,
-    fallback: Option<PathBuf>,
-) -> Result<Option<TokenSource>, Error> {
-    let path = match (globals.token_file.clone(), variable, fallback) {
-        (Some(path), _, _) | (None, None, Some(path)) => path,
-        (None, Some(""), _) | (None, None, None) => return Ok(None),
-        (None, Some(text), _) => {
-            let token =
-                text.parse().map_err(|why| Error::Usage(format!("QUORATE_TOKEN: {why}")))?;
-            return Ok(Some(TokenSource::Fixed(token)));
-        }
-    };
-    // The error would print a token that was mistaken for its file.
-    if path.to_string_lossy().parse::<Token>().is_ok() {
-        let what = "--token-file needs a file, not the token; or set QUORATE_TOKEN";
-        return Err(Error::Usage(what.to_owned()));
-    }
-    let token = Token::from_file(&path).map_err(|why| Error::failed(why.to_string()))?;
-    // A pipe can be read only once.
-    Ok(Some(if path.is_file() { TokenSource::File(path) } else { TokenSource::Fixed(token) }))
+    builder.build()
 }
 
 impl File {
     fn read(path: &Path) -> Result<Self, Error> {
-        let printed = |error: &dyn std::fmt::Display| {
+        let printed = |error: &dyn Display| {
             let first = error.to_string();
             Error::failed(format!("{}: {}", path.display(), first.trim().replace('\n', "; ")))
         };
         let text = fs::read_to_string(path).map_err(|error| printed(&error))?;
         let tables: Tables = toml::from_str(&text).map_err(|error| printed(&error.message()))?;
-        let mut file = tables.client;
-        let Self { tls_ca, tls_client_cert, tls_client_key, token_file, .. } = &mut file;
-        for named in [tls_ca, tls_client_cert, tls_client_key, token_file].into_iter().flatten() {
-            // A token in place of its file stays recognisable, so that no error prints it.
-            if named.to_string_lossy().parse::<Token>().is_err() {
-                *named = path.parent().unwrap_or(path).join(&*named);
-            }
-        }
-        Ok(file)
+        Self::parse(tables.client, path).map_err(|error| printed(&error))
     }
-}
 
-/// The certificates to connect with; `None` means plaintext.
-fn tls(globals: &Globals, file: &File, ca: Option<&Path>) -> Result<Option<Tls>, Error> {
-    let first = |flag: &Option<PathBuf>, file: &Option<PathBuf>| flag.clone().or(file.clone());
-    let cert = first(&globals.tls_client_cert, &file.tls_client_cert);
-    let key = first(&globals.tls_client_key, &file.tls_client_key);
-    let usage = |what: &str| Err(Error::Usage(what.to_owned()));
-    let Some(ca) = ca else {
-        if cert.is_some() || key.is_some() {
-            return usage("--tls-client-cert also needs --tls-ca");
-        }
-        return Ok(None);
-    };
-    let own = match (&cert, &key) {
-        (Some(cert), Some(key)) => Some((cert.as_path(), key.as_path())),
-        (None, None) => None,
-        (Some(_), None) => return usage("--tls-client-cert also needs --tls-client-key"),
-        (None, Some(_)) => {
-            return usage("--tls-client-key also needs --tls-client-cert");
-        }
-    };
-    let read = net::read_client_files(ca, own);
-    let (ca, own) = read.map_err(|error| Error::failed(error.to_string()))?;
-    let trusting = Tls::trusting(ca);
-    Ok(Some(match own {
-        Some((cert, key)) => trusting.identity(cert, key),
-        None => trusting,
-    }))
-}
-
-/// The CA that `up` saved beside the endpoints file.
-fn ca_beside(endpoints: &Path) -> Option<PathBuf> {
-    let ca = endpoints.with_file_name(CA_FILE);
-    (endpoints.exists() && ca.exists()).then_some(ca)
-}
-
-/// The endpoints that `up` saved, or the defaults.
-fn written_down(path: &Path) -> Result<Vec<String>, Error> {
-    match fs::read_to_string(path) {
-        Ok(text) => {
-            let endpoints = listed(text.split([',', '\n', ' ']));
-            if endpoints.is_empty() {
-                let what = format!("{} contains no endpoints", path.display());
-                return Err(Error::with_hint(what, "delete the file, or pass --endpoints"));
-            }
-            Ok(endpoints)
-        }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Ok(ENDPOINTS_DEFAULT.map(str::to_owned).into())
-        }
-        Err(error) => Err(Error::failed(format!("{}: {error}", path.display()))),
+    fn parse(mut settings: Settings, path: &Path) -> Result<Self, String> {
+        settings.relative_to(path);
+        let format = |name| {
+            OutputFormat::from_str(name, false)
+                .map_err(|_| format!("`{name}` is no output format; `quorate --help` lists them"))
+        };
+        Ok(Self {
+            timeout: settings.timeout.as_deref().map(parse_duration).transpose()?,
+            reconnect_timeout: settings
+                .reconnect_timeout
+                .as_deref()
+                .map(parse_limit)
+                .transpose()?,
+            output: settings.output.as_deref().map(format).transpose()?,
+            settings,
+        })
     }
-}
-
-fn listed<'a>(endpoints: impl Iterator<Item = &'a str>) -> Vec<String> {
-    endpoints.map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
-}
-
-fn duration<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Duration>, D::Error> {
-    parse_duration(&String::deserialize(input)?).map(Some).map_err(D::Error::custom)
-}
-
-fn limit<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Duration>, D::Error> {
-    parse_limit(&String::deserialize(input)?).map(Some).map_err(D::Error::custom)
 }
 
 #[cfg(test)]
@@ -307,6 +187,8 @@ mod tests {
 
     use super::*;
     use crate::server::Sources;
+    use quorate_client::Token;
+    use quorate_connect::{CA_FILE, ENDPOINTS_DEFAULT, TokenSource};
 
     fn endpoints(globals: &Globals, written: &Path) -> Vec<String> {
         Context::from_layers(globals, written).expect("valid").endpoints
@@ -366,7 +248,7 @@ mod tests {
     fn a_relative_path_in_the_file_starts_at_its_folder() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let text = "[client]\ntls_ca = 'ca.pem'\ntoken_file = '/run/token'\n";
-        let file = File::read(&write(directory.path(), "c.toml", text)).expect("valid");
+        let file = File::read(&write(directory.path(), "c.toml", text)).expect("valid").settings;
         assert_eq!(file.tls_ca, Some(directory.path().join("ca.pem")));
         assert_eq!(file.token_file, Some(PathBuf::from("/run/token")));
     }

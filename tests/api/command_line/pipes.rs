@@ -194,7 +194,8 @@ async fn only_a_successful_backup_deletes_the_oldest_ones_and_no_other_file() {
     let cluster = Cluster::start(1).await;
     let shell = Shell::new(&cluster.endpoints());
     let old = "mkdir b; touch b/quorate-{2001,2002,2999}0101T000000Z.qrb b/quorate-2000.qrb";
-    let unreachable = "quorate backup save b --keep 1 --endpoints 127.0.0.1:1 --timeout 100ms";
+    let unreachable =
+        "quorate backup save b --keep 1 --endpoints 127.0.0.1:1 --timeout 100ms 2>err";
     assert_eq!(shell.ok(&format!("{old}; {unreachable} || ls b | wc -l")).await.trim(), "4");
     shell.expect("quorate backup save b --keep 3", 0, "deleted b/quorate-20010101T").await;
     assert_eq!(shell.ok("find b -empty | cut -c 11-14 | sort").await, "2000\n2002\n2999\n");
