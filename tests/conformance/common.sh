@@ -6,6 +6,7 @@ set -euo pipefail
 : "${QUORATE_PROGRAM:?run this part through .ci/conformance}" "${CONFORMANCE_DIR:?run this part through .ci/conformance}"
 
 ETCD_VERSION=v3.7.3
+KUBERNETES_VERSION=1.34.3
 
 cd "$(dirname "$0")"
 HERE=$PWD
@@ -61,6 +62,20 @@ edit() {
 install_etcd() {
     export ETCD_PROGRAM=$TOOLS/etcd-$ETCD_VERSION
     go build -o "$ETCD_PROGRAM" go.etcd.io/etcd/server/v3
+}
+
+# Installs a package of conda-forge into the folder $TOOLS/NAME-VERSION. Usage: install_from_conda_forge NAME VERSION
+install_from_conda_forge() {
+    [[ ! -d $TOOLS/$1-$2/bin ]] || return 0
+    have micromamba || { echo "micromamba is missing; install it, so that this part can take $1 from conda-forge" >&2 && return 1; }
+    micromamba create --yes --quiet --prefix "$TOOLS/$1-$2" --override-channels --channel conda-forge "$1=$2"
+}
+
+# Installs the programs of the Go package `controlplane`.
+# Never start the kubelet that comes with them: it changes kernel settings of the whole machine.
+install_kubernetes() {
+    install_from_conda_forge kubernetes-server "$KUBERNETES_VERSION"
+    export KUBERNETES_PROGRAMS=$TOOLS/kubernetes-server-$KUBERNETES_VERSION/bin
 }
 
 # Changes to a writable copy of a Go module, which also has our package `cluster`. Usage: copy_module MODULE@VERSION

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
+	"quorate/conformance/controlplane"
 	"quorate/conformance/rig"
 )
 
@@ -26,6 +28,33 @@ const (
 	ours = configMaps + "?labelSelector=test"
 )
 
+// object has the fields that the tests read from objects, lists and errors.
+type object struct {
+	Metadata struct {
+		Name, UID, Continue string
+		ResourceVersion     int64 `json:",string"`
+	}
+	Data  map[string]string
+	Items []object
+	Code  int
+}
+
+// listAll reads a collection in pages, and returns them as one.
+func listAll(t *testing.T, p *controlplane.Plane, path string) (all object) {
+	for pages := 0; pages == 0 || all.Metadata.Continue != ""; pages++ {
+		var page object
+		rig.Await(t, "a page is listed", func() error {
+			return p.Call("GET", path+"&limit=200&continue="+url.QueryEscape(all.Metadata.Continue), "", &page)
+		})
+		require.LessOrEqual(t, len(page.Items), 200)
+		if pages > 0 {
+			require.Equal(t, all.Metadata.ResourceVersion, page.Metadata.ResourceVersion, "pages of different revisions")
+		}
+		all.Metadata, all.Items = page.Metadata, append(all.Items, page.Items...)
+	}
+	return all
+}
+
 // A step is one change of each object.
 type step struct {
 	method, event string
@@ -36,7 +65,7 @@ type step struct {
 var steps = []step{{"POST", "ADDED", http.StatusConflict}, {"PATCH", "MODIFIED", 0}, {"DELETE", "DELETED", http.StatusNotFound}}
 
 // apply changes an object. It retries only errors of the server, so a write that Quorate repeats fails the test.
-func (s step) apply(p *controlPlane, number int) error {
+func (s step) apply(p *controlplane.Plane, number int) error {
 	name := fmt.Sprintf("object-%04d", number)
 	path, body := configMaps+"/"+name, ""
 	if s.method == "POST" {
@@ -47,11 +76,11 @@ func (s step) apply(p *controlPlane, number int) error {
 	}
 	deadline := time.Now().Add(rig.Patience)
 	for retry := false; ; retry = true {
-		err := p.call(s.method, path, body, nil)
-		if err == nil || retry && hasCode(err, s.repeated) {
+		err := p.Call(s.method, path, body, nil)
+		if err == nil || retry && controlplane.HasCode(err, s.repeated) {
 			return nil
 		}
-		if r, ok := err.(refusal); !ok || r.code < 500 && r.code != http.StatusTooManyRequests || time.Now().After(deadline) {
+		if r, ok := err.(controlplane.Refusal); !ok || r.Code < 500 && r.Code != http.StatusTooManyRequests || time.Now().After(deadline) {
 			return fmt.Errorf("%s %s: %w", s.method, name, err)
 		}
 		time.Sleep(50 * time.Millisecond)
@@ -64,9 +93,9 @@ type event struct {
 }
 
 // watch collects events until the end of the context, or until it has count of them. It resumes, but never lists again.
-func watch(ctx context.Context, p *controlPlane, after int64, count int) (events []event, err error) {
+func watch(ctx context.Context, p *controlplane.Plane, after int64, count int) (events []event, err error) {
 	for ; ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
-		stream, err := p.open(ctx, "GET", fmt.Sprint(ours, "&watch=true&resourceVersion=", after), "")
+		stream, err := p.Open(ctx, "GET", fmt.Sprint(ours, "&watch=true&resourceVersion=", after), "")
 		if err != nil {
 			continue
 		}
@@ -96,13 +125,13 @@ func TestNoChangeIsLostOrRepeatedWhileLeadersAreKilled(t *testing.T) {
 }
 
 func changeObjects(t *testing.T, flag string) {
-	c, p := rig.Quorate(t, 3), newControlPlane(t)
-	p.startAPIServer(t, c.Endpoints(), flag, "--etcd-compaction-interval=30s")
-	controllers := p.startControllers(t)
+	c, p := rig.Quorate(t, 3), controlplane.New(t)
+	p.StartAPIServer(t, c.Endpoints(), flag, "--etcd-compaction-interval=30s")
+	controllers := p.StartControllers(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 
-	lists := []object{p.list(t, ours)}
+	lists := []object{listAll(t, p, ours)}
 	start := lists[0].Metadata.ResourceVersion
 	var events []event
 	var watcher errgroup.Group
@@ -130,11 +159,11 @@ func changeObjects(t *testing.T, flag string) {
 			leader := rig.Leader(t, c)
 			leader.Kill()
 			killed++
-			lists = append(lists, p.list(t, ours))
+			lists = append(lists, listAll(t, p, ours))
 			require.NoError(t, leader.Start())
 		}
 		require.NoError(t, writers.Wait())
-		lists = append(lists, p.list(t, ours))
+		lists = append(lists, listAll(t, p, ours))
 	}
 	require.Equal(t, kills, killed)
 
@@ -182,36 +211,36 @@ func checkList(t *testing.T, list object, events []event) {
 }
 
 // checkControllers checks that a deployment gets its pods, and that they are collected after its deletion.
-func checkControllers(t *testing.T, p *controlPlane) {
+func checkControllers(t *testing.T, p *controlplane.Plane) {
 	const deployments = "/apis/apps/v1/namespaces/default/deployments"
 	awaitPods := func(count int) {
 		rig.Await(t, fmt.Sprint("there are ", count, " pods"), func() error {
-			if pods := p.list(t, "/api/v1/namespaces/default/pods?labelSelector=app").Items; len(pods) != count {
+			if pods := listAll(t, p, "/api/v1/namespaces/default/pods?labelSelector=app").Items; len(pods) != count {
 				return fmt.Errorf("there are %d", len(pods))
 			}
 			return nil
 		})
 	}
-	require.NoError(t, p.call("POST", deployments, `{"metadata": {"name": "web"}, "spec": {
+	require.NoError(t, p.Call("POST", deployments, `{"metadata": {"name": "web"}, "spec": {
 		"replicas": 3, "selector": {"matchLabels": {"app": "web"}},
 		"template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "web", "image": "web"}]}}}}`, nil))
 	awaitPods(3)
-	require.NoError(t, p.call("DELETE", deployments+"/web", "", nil))
+	require.NoError(t, p.Call("DELETE", deployments+"/web", "", nil))
 	awaitPods(0)
 }
 
 func TestAClusterContinuesAfterAnImportFromEtcd(t *testing.T) {
 	const count = 500
 	etcd, _ := rig.Etcd(t, 1)
-	p := newControlPlane(t)
-	server := p.startAPIServer(t, etcd)
+	p := controlplane.New(t)
+	server := p.StartAPIServer(t, etcd)
 	for number := range count {
 		require.NoError(t, steps[0].apply(p, number))
 	}
 	// Kubernetes binds events to leases.
-	require.NoError(t, p.call("POST", "/api/v1/namespaces/default/events",
+	require.NoError(t, p.Call("POST", "/api/v1/namespaces/default/events",
 		`{"metadata": {"name": "moved"}, "involvedObject": {"namespace": "default"}}`, nil))
-	before := p.list(t, ours)
+	before := listAll(t, p, ours)
 	server.Kill()
 
 	c := rig.Quorate(t, 3)
@@ -227,8 +256,8 @@ func TestAClusterContinuesAfterAnImportFromEtcd(t *testing.T) {
 	require.NoError(t, err)
 	require.Positive(t, lease.TTL)
 
-	p.startAPIServer(t, c.Endpoints())
-	after := p.list(t, ours)
+	p.StartAPIServer(t, c.Endpoints())
+	after := listAll(t, p, ours)
 	require.Greater(t, after.Metadata.ResourceVersion, before.Metadata.ResourceVersion)
 	require.Equal(t, count, len(after.Items))
 	for i, item := range after.Items {
@@ -240,6 +269,6 @@ func TestAClusterContinuesAfterAnImportFromEtcd(t *testing.T) {
 	events, err := watch(ctx, p, after.Metadata.ResourceVersion, 1)
 	require.NoError(t, err)
 	require.Equal(t, "MODIFIED object-0007", events[0].Type+" "+events[0].Object.Metadata.Name)
-	p.startControllers(t)
+	p.StartControllers(t)
 	checkControllers(t, p)
 }

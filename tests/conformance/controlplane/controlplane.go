@@ -1,6 +1,6 @@
-package kubernetes
-
-// Starts the control plane, and calls its API as plain JSON: Kubernetes' own client takes minutes to compile.
+// Package controlplane starts Kubernetes' control plane from the programs in KUBERNETES_PROGRAMS. It calls the API as
+// plain JSON, because Kubernetes' own client takes minutes to compile.
+package controlplane
 
 import (
 	"context"
@@ -15,7 +15,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -27,39 +26,33 @@ import (
 	"quorate/conformance/rig"
 )
 
-// object has the fields that the tests read from objects, lists and errors.
-type object struct {
-	Metadata struct {
-		Name, UID, Continue string
-		ResourceVersion     int64 `json:",string"`
-	}
-	Data  map[string]string
-	Items []object
-	Code  int
-}
-
-// refusal is a response with an error code.
-type refusal struct {
-	code int
+// Refusal is a response with an error code.
+type Refusal struct {
+	Code int
 	body string
 }
 
-func (r refusal) Error() string { return fmt.Sprintf("%d: %s", r.code, r.body) }
+func (r Refusal) Error() string { return fmt.Sprintf("%d: %s", r.Code, r.body) }
 
-func hasCode(err error, code int) bool {
-	var r refusal
-	return errors.As(err, &r) && r.code == code
+// HasCode reports whether an error is a Refusal with this code.
+func HasCode(err error, code int) bool {
+	var r Refusal
+	return errors.As(err, &r) && r.Code == code
 }
 
 // The API server creates its own certificate, and listens only on loopback.
 var web = http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: true}}
 
-type controlPlane struct {
-	dir, address, token string
+// Plane has the files and the address of a control plane. Its programs end with the test.
+type Plane struct {
+	// Address is the API server's HOST:PORT.
+	Address    string
+	dir, token string
 }
 
-func newControlPlane(t *testing.T) *controlPlane {
-	p := &controlPlane{rig.Dir(t), rig.Address(t), rand.Text()}
+// New creates the keys and an administrator. It starts no program.
+func New(t *testing.T) *Plane {
+	p := &Plane{rig.Address(t), rig.Dir(t), rand.Text()}
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	require.NoError(t, err)
 	for name, text := range map[string]string{
@@ -71,21 +64,25 @@ current-context: test
 contexts: [{name: test, context: {cluster: test, user: test}}]
 clusters: [{name: test, cluster: {server: "https://%s", insecure-skip-tls-verify: true}}]
 users: [{name: test, user: {token: %q}}]
-`, p.address, p.token),
+`, p.Address, p.token),
 	} {
 		require.NoError(t, os.WriteFile(filepath.Join(p.dir, name), []byte(text), 0o600))
 	}
 	return p
 }
 
-func (p *controlPlane) start(t *testing.T, program string, flags ...string) *rig.Process {
+// Kubeconfig returns the file with the administrator's credentials.
+func (p *Plane) Kubeconfig() string { return filepath.Join(p.dir, "kubeconfig") }
+
+func (p *Plane) start(t *testing.T, program string, flags ...string) *rig.Process {
 	command := exec.Command(filepath.Join(os.Getenv("KUBERNETES_PROGRAMS"), program), flags...)
 	command.Dir = p.dir
 	return rig.Start(t, command)
 }
 
-func (p *controlPlane) startAPIServer(t *testing.T, store []string, flags ...string) *rig.Process {
-	host, port, err := net.SplitHostPort(p.address)
+// StartAPIServer starts an API server on the etcd URLs in store, and waits until it serves.
+func (p *Plane) StartAPIServer(t *testing.T, store []string, flags ...string) *rig.Process {
+	host, port, err := net.SplitHostPort(p.Address)
 	require.NoError(t, err)
 	server := p.start(t, "kube-apiserver", append(flags, "--etcd-servers="+strings.Join(store, ","),
 		"--bind-address="+host, "--secure-port="+port, "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
@@ -95,20 +92,26 @@ func (p *controlPlane) startAPIServer(t *testing.T, store []string, flags ...str
 	for _, path := range []string{"/readyz", "/api/v1/namespaces/default"} {
 		rig.Await(t, "kube-apiserver serves "+path, func() error {
 			require.True(t, server.Running(), "kube-apiserver has ended")
-			return p.call("GET", path, "", nil)
+			return p.Call("GET", path, "", nil)
 		})
 	}
 	return server
 }
 
-// startControllers starts a controller manager, which ends if it cannot renew its leadership.
-func (p *controlPlane) startControllers(t *testing.T) *rig.Process {
-	return p.start(t, "kube-controller-manager", "--kubeconfig=kubeconfig", "--secure-port=0",
-		"--service-account-private-key-file=accounts.key", "--flex-volume-plugin-dir=plugins")
+// StartControllers starts a controller manager, which ends if it cannot renew its leadership.
+func (p *Plane) StartControllers(t *testing.T, flags ...string) *rig.Process {
+	return p.start(t, "kube-controller-manager", append(flags, "--kubeconfig=kubeconfig", "--secure-port=0",
+		"--service-account-private-key-file=accounts.key", "--root-ca-file=certs/apiserver.crt", "--flex-volume-plugin-dir=plugins")...)
 }
 
-func (p *controlPlane) open(ctx context.Context, method, path, body string) (io.ReadCloser, error) {
-	request, err := http.NewRequestWithContext(ctx, method, "https://"+p.address+path, strings.NewReader(body))
+// StartScheduler starts the only scheduler.
+func (p *Plane) StartScheduler(t *testing.T) *rig.Process {
+	return p.start(t, "kube-scheduler", "--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false")
+}
+
+// Open sends a request as the administrator, and returns the body of the response. A PATCH is a merge patch.
+func (p *Plane) Open(ctx context.Context, method, path, body string) (io.ReadCloser, error) {
+	request, err := http.NewRequestWithContext(ctx, method, "https://"+p.Address+path, strings.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
@@ -124,16 +127,16 @@ func (p *controlPlane) open(ctx context.Context, method, path, body string) (io.
 	if response.StatusCode/100 != 2 {
 		defer response.Body.Close()
 		text, _ := io.ReadAll(response.Body)
-		return nil, refusal{response.StatusCode, string(text)}
+		return nil, Refusal{response.StatusCode, string(text)}
 	}
 	return response.Body, nil
 }
 
-// call sends a request, and decodes the response into result unless that is nil.
-func (p *controlPlane) call(method, path, body string, result *object) error {
+// Call sends a request, and decodes the response into result unless that is nil.
+func (p *Plane) Call(method, path, body string, result any) error {
 	ctx, cancel := context.WithTimeout(context.Background(), rig.Patience)
 	defer cancel()
-	response, err := p.open(ctx, method, path, body)
+	response, err := p.Open(ctx, method, path, body)
 	if err != nil {
 		return err
 	}
@@ -143,20 +146,4 @@ func (p *controlPlane) call(method, path, body string, result *object) error {
 		return err
 	}
 	return json.Unmarshal(text, result)
-}
-
-// list reads a collection in pages, and returns them as one.
-func (p *controlPlane) list(t *testing.T, path string) (all object) {
-	for pages := 0; pages == 0 || all.Metadata.Continue != ""; pages++ {
-		var page object
-		rig.Await(t, "a page is listed", func() error {
-			return p.call("GET", path+"&limit=200&continue="+url.QueryEscape(all.Metadata.Continue), "", &page)
-		})
-		require.LessOrEqual(t, len(page.Items), 200)
-		if pages > 0 {
-			require.Equal(t, all.Metadata.ResourceVersion, page.Metadata.ResourceVersion, "pages of different revisions")
-		}
-		all.Metadata, all.Items = page.Metadata, append(all.Items, page.Items...)
-	}
-	return all
 }
