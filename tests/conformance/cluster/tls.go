@@ -33,13 +33,13 @@ func (c *Cluster) secure(options Options, host net.IP) ([]string, error) {
 		return nil, nil
 	}
 	certFile, keyFile := c.CertFile(), c.KeyFile()
-	ca, caKey, err := issue(c.CAFile(), &x509.Certificate{
+	ca, caKey, err := Issue(c.CAFile(), &x509.Certificate{
 		Subject: pkix.Name{CommonName: "ca"}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	}, nil, nil)
 	if err != nil {
 		return nil, err
 	}
-	cert, key, err := issue(certFile, &x509.Certificate{
+	cert, key, err := Issue(certFile, &x509.Certificate{
 		Subject: pkix.Name{CommonName: "node"}, IPAddresses: []net.IP{host}, DNSNames: []string{"peer", XDSName},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}, ca, caKey)
@@ -69,8 +69,8 @@ func (c *Cluster) secure(options Options, host net.IP) ([]string, error) {
 	return flags, nil
 }
 
-// issue writes a certificate for a new key. Without a CA, the certificate signs itself.
-func issue(file string, template, ca *x509.Certificate, caKey *ecdsa.PrivateKey) (*x509.Certificate, *ecdsa.PrivateKey, error) {
+// Issue writes a certificate for a new key. Without a CA, the certificate signs itself.
+func Issue(file string, template, ca *x509.Certificate, caKey *ecdsa.PrivateKey) (*x509.Certificate, *ecdsa.PrivateKey, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, nil, err

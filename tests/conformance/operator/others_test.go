@@ -1,0 +1,120 @@
+package operator
+
+// The steps that create a second cluster.
+
+import (
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"quorate/conformance/cluster"
+	"quorate/conformance/operator/standin"
+)
+
+func (w *world) createSecret(t *testing.T, name string, data map[string][]byte) {
+	text, err := json.Marshal(data)
+	require.NoError(t, err)
+	w.must(t, "POST", core+"secrets", fmt.Sprintf(`{"metadata": {"name": %q}, "data": %s}`, name, text))
+}
+
+// backUp waits for a scheduled backup, and returns its path on the claim `backups`.
+func backUp(t *testing.T, c qc) string {
+	c.must(t, "POST", core+"persistentvolumeclaims", `{"metadata": {"name": "backups"},
+		"spec": {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}}`)
+	folder := filepath.Join(c.folder(t, "backups"), c.name)
+	require.NoError(t, os.MkdirAll(folder, 0o755))
+	// These files save the test from waiting for three backups.
+	const oldest, older, foreign = "quorate-20200101T030000Z.qrb", "quorate-20200102T030000Z.qrb", "notes.txt"
+	for _, name := range []string{oldest, older, foreign} {
+		require.NoError(t, os.WriteFile(filepath.Join(folder, name), nil, 0o600))
+	}
+	c.change(t, `"backup": {"schedule": "* * * * *", "keep": 2, "claimName": "backups"}`)
+	cronJobs := "/apis/batch/v1/namespaces/team/cronjobs"
+	await(t, "a backup has succeeded", func() error {
+		job := get[struct {
+			Status struct{ LastSuccessfulTime string }
+		}](t, c.world, cronJobs+"/"+c.name+"-backup")
+		return unless(job.Status.LastSuccessfulTime != "", "%s", describe(get[standin.List[standin.Pod]](t, c.world, core+"pods").Items))
+	})
+	c.change(t, `"backup": null`)
+	await(t, "the backups have ended", func() error {
+		left := len(uids(t, c.world, cronJobs)) + len(get[standin.List[any]](t, c.world, core+"pods?labelSelector=job-name").Items)
+		return unless(left == 0, "%d objects are left", left)
+	})
+	files, err := filepath.Glob(filepath.Join(folder, "*.qrb"))
+	require.NoError(t, err)
+	require.Len(t, files, 2)
+	require.NoFileExists(t, filepath.Join(folder, oldest))
+	require.FileExists(t, filepath.Join(folder, foreign))
+	return filepath.Join(c.name, filepath.Base(files[1]))
+}
+
+func backUpAndRestore(t *testing.T, c qc) {
+	c.awaitWrite(t)
+	acknowledged := c.revision(t)
+	path := backUp(t, c)
+	output, err := exec.Command(release.Program, "backup", "verify", "--output=json", filepath.Join(c.folder(t, "backups"), path)).Output()
+	require.NoError(t, err)
+	var backup struct{ Header struct{ Revision int } }
+	require.NoError(t, json.Unmarshal(output, &backup))
+	require.GreaterOrEqual(t, backup.Header.Revision, acknowledged)
+
+	original, restored := c.resource(t).Status, qc{c.world, "restored"}
+	c.createSecret(t, "restored-admin", map[string][]byte{"token": c.admin(t)["token"]})
+	c.disturb(t, func() {
+		require.NoError(t, restored.create(fmt.Sprintf(`"size": 3, "version": %q, "storage": {"size": "1Gi"},
+			"restore": {"claimName": "backups", "path": %q}, %s`, original.Version, path, calm)))
+		status := restored.settle(t).Status
+		require.NotEqual(t, original.ClusterID, status.ClusterID)
+		require.Equal(t, original.FeatureLevel, status.FeatureLevel)
+	})
+	// The benchmark writes each key once.
+	requireSame(t, slices.DeleteFunc(c.keys(t), func(k key) bool { return k.ModRevision > backup.Header.Revision }), restored.keys(t))
+	restored.remove(t)
+}
+
+// useGivenCertificates also checks that the claims go with the resource if the user asks for that.
+func useGivenCertificates(t *testing.T, shop qc) {
+	c, dir := qc{shop.world, "given"}, t.TempDir()
+	ca, caKey, err := cluster.Issue(filepath.Join(dir, "ca.crt"), &x509.Certificate{
+		Subject: pkix.Name{CommonName: "ca"}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+	}, nil, nil)
+	require.NoError(t, err)
+	certificate, key, err := cluster.Issue(filepath.Join(dir, "tls.crt"), &x509.Certificate{
+		DNSNames:    []string{"given.team.svc", c.host("*")},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+	}, ca, caKey)
+	require.NoError(t, err)
+	der, err := x509.MarshalPKCS8PrivateKey(key)
+	require.NoError(t, err)
+	files := map[string][]byte{"tls.key": pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})}
+	for _, name := range []string{"ca.crt", "tls.crt"} {
+		files[name], err = os.ReadFile(filepath.Join(dir, name))
+		require.NoError(t, err)
+	}
+
+	claims := uids(t, c.world, core+"persistentvolumeclaims")
+	require.NoError(t, c.create(`"size": 3, "version": "0.1.0", "storage": {"size": "1Gi", "whenDeleted": "Delete"},
+		"tls": {"secretName": "own"}, `+calm))
+	c.until(t, "the missing Secret is reported", func(r resource) bool { return r.Status.Conditions.Get("Degraded").Reason == "SecretMissing" })
+	c.createSecret(t, "own", files)
+	c.settle(t)
+	require.Equal(t, []string{certificate.SerialNumber.String()}, slices.Compact(c.certificates(t)))
+
+	c.remove(t)
+	await(t, "its claims are gone", func() error {
+		left := uids(t, c.world, core+"persistentvolumeclaims")
+		return unless(len(left) == len(claims), "%v", left)
+	})
+	require.Equal(t, claims, uids(t, c.world, core+"persistentvolumeclaims"))
+	require.Equal(t, files, get[standin.Secret](t, c.world, core+"secrets/own").Data)
+}
