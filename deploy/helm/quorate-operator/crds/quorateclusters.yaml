@@ -43,7 +43,11 @@ spec:
               x-kubernetes-validations:
                 - rule: '!has(self.restore) || (has(oldSelf.restore) && self.restore == oldSelf.restore)'
                   message: restore applies only at creation; create another QuorateCluster
-                - rule: self.?tls.?secretName.orValue('') == oldSelf.?tls.?secretName.orValue('')
+                # The API server cannot estimate the cost of comparing optional values, and would refuse this schema.
+                - rule: >-
+                    has(self.tls) && has(self.tls.secretName)
+                    ? has(oldSelf.tls) && has(oldSelf.tls.secretName) && self.tls.secretName == oldSelf.tls.secretName
+                    : !(has(oldSelf.tls) && has(oldSelf.tls.secretName))
                   message: tls.secretName cannot change; change the contents of the Secret
               properties:
                 size:
@@ -70,7 +74,10 @@ spec:
                   type: object
                   required: [size]
                   x-kubernetes-validations:
-                    - rule: self.?storageClassName == oldSelf.?storageClassName
+                    - rule: >-
+                        has(self.storageClassName)
+                        ? has(oldSelf.storageClassName) && self.storageClassName == oldSelf.storageClassName
+                        : !has(oldSelf.storageClassName)
                       message: storageClassName cannot change
                   properties:
                     size:
