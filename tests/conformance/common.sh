@@ -64,13 +64,6 @@ install_etcd() {
     go build -o "$ETCD_PROGRAM" go.etcd.io/etcd/server/v3
 }
 
-# Installs a package of conda-forge into the folder $TOOLS/NAME-VERSION. Usage: install_from_conda_forge NAME VERSION
-install_from_conda_forge() {
-    [[ ! -d $TOOLS/$1-$2/bin ]] || return 0
-    have micromamba || { echo "micromamba is missing; install it, so that this part can take $1 from conda-forge" >&2 && return 1; }
-    micromamba create --yes --quiet --prefix "$TOOLS/$1-$2" --override-channels --channel conda-forge "$1=$2"
-}
-
 # Installs the programs of the Go package `controlplane`.
 # Never start the kubelet that comes with them: it changes kernel settings of the whole machine.
 install_kubernetes() {

@@ -70,7 +70,7 @@ func newWorld(t *testing.T) *world {
 
 // helm installs or upgrades the chart, and waits until only the new operator runs.
 func (w *world) helm(t *testing.T, verb string, flags ...string) {
-	command := exec.Command(os.Getenv("HELM_PROGRAM"), append([]string{
+	command := exec.Command("helm", append([]string{
 		verb, "quorate-operator", "../../../deploy/helm/quorate-operator", "--kubeconfig", w.Kubeconfig(), "--namespace", "operator",
 		"--set", "image.repository=operator,image.tag=test,nodeImage.repository=node",
 	}, flags...)...)
