@@ -245,9 +245,9 @@ impl World {
         let member = |id| self.members().iter().find(|it| it.id == id).unwrap();
         match *action {
             Action::DeletePod { index, ref uid } => {
-                if self.pods.get(&index).is_some_and(|pod| pod.uid.to_string() == *uid) {
-                    self.check_deletion(index, seen.pods[&index].ready);
-                }
+                // Otherwise the pod is gone, and the deletion fails.
+                let pod = self.pods.get(&index).filter(|pod| pod.uid.to_string() == *uid);
+                pod.inspect(|_| self.check_deletion(index, seen.pods[&index].ready));
             }
             Action::RemoveMember { id } => {
                 assert!(member(id).index >= Some(self.size()), "removed a wanted member");
