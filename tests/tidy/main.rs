@@ -117,7 +117,7 @@ const TABLES: &[(&str, &str)] = &[
     ("README.md", "Guarantees"),
     ("benches/balance/README.md", "Comparison with other balancers"),
     ("benches/resilience/README.md", "Comparison with other libraries"),
-    ("docs/reference/feature-comparison.md", "Features"),
+    ("docs/comparison.md", "Features"),
     ("docs/internals/found-bugs.md", "Faults and their tests"),
     ("docs/internals/permission-tests.md", "Known leaks"),
 ];
