@@ -415,6 +415,11 @@ impl Calls {
         }
     }
 
+    /// Whether a proposal that was sent before this term may still have to be sent again.
+    pub(crate) fn has_older(&self, term: Term) -> bool {
+        self.found.proposed.first().is_some_and(|&(sent, _)| sent < term)
+    }
+
     /// A snapshot replaced part of the log, and proposals in flight may be covered by it. `waiting`
     /// are the calls that wait in the new state; those stay, and their sessions
     /// are renewed from `renew_at` on. Returns the others, whose outcome is unknown.

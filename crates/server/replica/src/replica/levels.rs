@@ -25,7 +25,7 @@ const RAISE_RETRY: Duration = Duration::from_secs(1);
 /// Whether a command may be proposed or forwarded.
 pub(super) enum Admission {
     Now,
-    /// The level is not known yet, or is being raised.
+    /// The level is not known yet or is being raised, or earlier proposals must go first.
     Later,
     Refused(Refusal),
 }
@@ -58,6 +58,9 @@ impl Replica {
     /// The queued calls that may go to `leader` now. Refused ones are answered.
     pub(super) fn admitted(&mut self, leader: NodeId, jobs: &mut Jobs) -> Vec<u64> {
         let mut queued = self.calls.queued();
+        // Until an entry of this term is applied, a new proposal would overtake those that the
+        // previous leader has lost.
+        let would_overtake = self.calls.has_older(self.status.term);
         queued.retain(|&sequence| {
             let kind = self.calls.call(sequence).map(|call| &call.kind);
             let Some(CallKind::Propose { command, .. }) = kind else { return true };
@@ -67,6 +70,8 @@ impl Replica {
                     Some(outage) => self.refusal_in(outage),
                     None => refusal(Reason::NotLeader, message).with("leader_id", leader),
                 })
+            } else if would_overtake && !is_internal(sequence) {
+                Admission::Later
             } else {
                 self.admit(&command.clone(), leader)
             };

@@ -64,6 +64,28 @@ fn without_a_leader_only_what_may_be_in_the_log_is_unknown() {
 }
 
 #[test]
+fn a_change_of_leader_keeps_the_order_of_a_nodes_proposals() {
+    let mut world = World::new();
+    let leader = world.wait_for_leader();
+    world.wait_until_led_by(leader);
+    let [node, other] = world.others(leader);
+    world.swallow = true;
+    let lost = world.propose(node, put("a", "first"));
+    world.pass();
+    world.swallow = false;
+    world.standing.insert(node);
+    world.call(leader, CallKind::Transfer { target: Some(other) });
+    world.until("it follows", |world| world.nodes[&node].replica.status().leader == Some(other));
+    let later = world.propose(node, put("a", "second"));
+    world.pass_for(Duration::from_millis(50));
+    world.standing.clear();
+    for call in [lost, later] {
+        assert!(matches!(world.outcome(node, call), outcome::Result::Put(_)));
+    }
+    assert_eq!(world.value(node, "a").as_deref(), Some(&b"second"[..]));
+}
+
+#[test]
 fn a_retry_keeps_its_position_whatever_ended_the_call() {
     let causes: [fn(&mut World, NodeId, NodeId, NodeId); 3] = [
         |world, leader, node, other| world.cut.extend([(node, leader), (node, other)]),
