@@ -26,8 +26,11 @@ const calm = `"settings": {"heartbeat_interval": "250ms", "election_timeout_min"
 
 type resource struct {
 	Metadata standin.Metadata
-	Spec     struct{ Size int }
-	Status   struct {
+	Spec     struct {
+		Size    int
+		Storage struct{ Size string }
+	}
+	Status struct {
 		ObservedGeneration, FeatureLevel, ReadyMembers int
 		ClusterID, Version, Leader, Step               string
 		Members                                        []struct {

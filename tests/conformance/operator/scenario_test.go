@@ -27,6 +27,7 @@ var (
 	underLoad = []step{
 		{"grow", grow}, {"lose-volume", loseVolume}, {"delete-claim", deleteClaim}, {"setting", rollSetting}, {"renew", renew},
 		{"shrink", shrink}, {"restart-operator", restartOperator}, {"backup", backUpAndRestore}, {"missing-image", missImage},
+		{"single", runAlone}, {"delete-pods", deletePods}, {"expand", expand},
 		// This follows the backup, because only `quorate node` plays the next release. `quorate backup` refuses its level.
 		{"upgrade", upgrade}, {"invalid", refuseInvalid}, {"lose-quorum", loseQuorum},
 	}
@@ -103,6 +104,39 @@ func shrink(t *testing.T, c qc) {
 	require.Equal(t, claims, uids(t, c.world, core+"persistentvolumeclaims"))
 }
 
+// runAlone shrinks to one node, restarts it, and grows again on the claims that still have the data of removed members.
+func runAlone(t *testing.T, c qc) {
+	before := c.resource(t)
+	c.disturb(t, func() {
+		c.change(t, `"size": 1`)
+		events := c.record(func() { c.change(t, `"settings": {"calls_max": 2345}`) })
+		require.Equal(t, []string{c.pod(0)}, pods(events, standin.Stopping))
+		after := c.change(t, fmt.Sprint(`"size": `, before.Spec.Size))
+		require.Equal(t, before.ids()[c.pod(0)], after.ids()[c.pod(0)])
+		require.NotEqual(t, before.ids()[c.pod(1)], after.ids()[c.pod(1)])
+	})
+}
+
+// deletePods deletes all pods at once, so that every node gets a new address.
+func deletePods(t *testing.T, c qc) {
+	before := c.resource(t).ids()
+	c.disturb(t, func() {
+		c.must(t, "DELETE", core+"pods?labelSelector=quorate.dev/cluster="+c.name, "")
+		require.Equal(t, before, c.settle(t).ids())
+	})
+}
+
+// expand checks only the requests of the claims, because the stand-in's folders have no size.
+func expand(t *testing.T, c qc) {
+	events := c.record(func() {
+		for pod := range c.change(t, `"storage": {"size": "2Gi"}`).ids() {
+			claim := get[standin.Claim](t, c.world, core+"persistentvolumeclaims/data-"+pod)
+			require.Equal(t, "2Gi", claim.Spec.Resources.Requests["storage"])
+		}
+	})
+	require.Empty(t, pods(events, standin.Stopping))
+}
+
 // loseVolume empties the disk of pod 0, which has founded the cluster and now leads it.
 func loseVolume(t *testing.T, c qc) {
 	c.lead(t, c.pod(0))
@@ -160,14 +194,14 @@ func (c qc) roll(t *testing.T, spec string) resource {
 
 func rollSetting(t *testing.T, c qc) {
 	type setting struct{ Name, Value string }
-	for pod := range c.roll(t, `"settings": {"calls_max": 1234}, "listeners": ["etcd"]`).ids() {
+	for pod := range c.roll(t, `"settings": {"calls_max": 1234}, "listeners": ["etcd", "kafka", "xds", "flagd", "http"]`).ids() {
 		settings := ask[struct{ Settings []setting }](t, c, "cluster", "settings", "--endpoints", c.host(pod)+":7401").Settings
 		address := get[standin.Pod](t, c.world, core+"pods/"+pod).Status.PodIP
 		require.Subset(t, settings, []setting{{"calls_max", "1234"}, {"etcd_listen", address + ":7431"}})
 	}
 	type port struct{ Port int }
 	service := get[struct{ Spec struct{ Ports []port } }](t, c.world, core+"services/"+c.name)
-	require.ElementsMatch(t, []port{{7401}, {7431}}, service.Spec.Ports)
+	require.ElementsMatch(t, []port{{7401}, {7431}, {7441}, {7461}, {7471}, {7481}}, service.Spec.Ports)
 }
 
 // missImage checks that a rollout stops at the first pod that does not start, and that it can be undone.
@@ -260,7 +294,7 @@ func refuseInvalid(t *testing.T, c qc) {
 	size, version := fmt.Sprint(`"size": `, r.Spec.Size), fmt.Sprintf(`"version": %q`, r.Status.Version)
 	c.refuses(t, `"size": 0`, size, "size")
 	c.refuses(t, `"size": 4`, size, "size")
-	c.refuses(t, `"storage": {"size": "500Mi"}`, `"storage": {"size": "1Gi"}`, "size")
+	c.refuses(t, `"storage": {"size": "500Mi"}`, fmt.Sprintf(`"storage": {"size": %q}`, r.Spec.Storage.Size), "size")
 	c.refuses(t, `"version": "0.4.0"`, version, "version")
 	c.refuses(t, `"version": "latest"`, version, "version")
 	c.refuses(t, `"listeners": ["smtp"]`, `"listeners": null`, "listeners")
@@ -330,8 +364,8 @@ func deleteAndReturn(t *testing.T, c qc) {
 	claims := uids(t, c.world, core+"persistentvolumeclaims")
 	c.remove(t)
 	require.Equal(t, claims, uids(t, c.world, core+"persistentvolumeclaims"))
-	require.NoError(t, c.create(fmt.Sprintf(`"size": %d, "version": %q, "storage": {"size": "1Gi"}, %s`,
-		before.Spec.Size, before.Status.Version, calm)))
+	require.NoError(t, c.create(fmt.Sprintf(`"size": %d, "version": %q, "storage": {"size": %q}, %s`,
+		before.Spec.Size, before.Status.Version, before.Spec.Storage.Size, calm)))
 	after := c.settle(t)
 	require.Equal(t, before.Status.ClusterID, after.Status.ClusterID)
 	require.Equal(t, before.ids(), after.ids())

@@ -74,7 +74,7 @@ func Start(t *testing.T, plane *controlplane.Plane, images map[string]Image, obs
 	}
 	require.NoError(t, os.WriteFile(filepath.Join(s.dir, "host.conf"), []byte("multi on\n"), 0o644))
 	s.writeHosts()
-	require.NoError(t, plane.Call("POST", "/apis/storage.k8s.io/v1/storageclasses", `{"provisioner": "quorate.test/folders",
+	require.NoError(t, plane.Call("POST", "/apis/storage.k8s.io/v1/storageclasses", `{"provisioner": "quorate.test/folders", "allowVolumeExpansion": true,
 		"metadata": {"name": "folders", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}}`, nil))
 	t.Cleanup(s.tasks.Wait)
 	for i := range nodes {
