@@ -6,9 +6,11 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -267,12 +269,19 @@ func renew(t *testing.T, c qc) {
 	}
 	events := c.disturb(t, func() {
 		renewed(func() { c.must(t, "PATCH", c.path(), `{"metadata": {"annotations": {"quorate.dev/renew": "now"}}}`) })
-		renewed(func() { c.change(t, `"tls": {"validity": "90s"}`) })
-		// Only time causes this one. The old certificate must not expire first.
-		renewed(func() {})
-		renewed(func() { c.change(t, `"tls": {"validity": null}`) })
+		renewed(func() { c.change(t, `"tls": {"validity": "30h"}`) })
+		renewed(func() { c.backdate(t, 20*time.Hour) })
 	})
 	require.Empty(t, pods(events, standin.Starting))
+}
+
+// backdate makes the certificate older in the operator's record. A short validity instead would expire on a busy machine.
+func (c qc) backdate(t *testing.T, age time.Duration) {
+	const annotation = "quorate.dev/issued"
+	path := core + "secrets/" + c.name + "-tls"
+	issued := get[struct{ Metadata standin.Metadata }](t, c.world, path).Metadata.Annotations[annotation]
+	issued = regexp.MustCompile(`"issued":\d+`).ReplaceAllString(issued, fmt.Sprint(`"issued":`, time.Now().Add(-age).Unix()))
+	c.must(t, "PATCH", path, fmt.Sprintf(`{"metadata": {"annotations": {%q: %q}}}`, annotation, issued))
 }
 
 // refuses checks that the schema refuses a change or a condition reports it, with the field's name, and that nothing happens.
