@@ -22,7 +22,7 @@ const ROUNDS: u64 = 4;
 const FAULTS: u64 = 2;
 
 /// The number of seeds.
-const SEEDS: u64 = 2;
+const SEEDS: u64 = 4;
 
 /// The records of the workers.
 #[derive(Debug, Default)]

@@ -61,6 +61,10 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/guides/etcd.md", "needs etcd, Kubernetes and Patroni"),
     ("docs/guides/flink.md", "needs Flink; tests/conformance/flink runs its query"),
     ("docs/guides/python.md", "installs packages; `.ci/python` runs its examples"),
+    (
+        "docs/operations/kubernetes.md",
+        "needs Kubernetes; tests/conformance/operator does the same steps",
+    ),
     ("docs/operations/runbook.md", "needs the faults that its alerts report"),
     ("docs/operations/security.md", "needs a cluster with TLS"),
     ("docs/operations/permissions.md", "would lock the other pages out"),

@@ -22,7 +22,7 @@ use quorate_proto::{
 };
 use quorate_replica::from_store_error;
 use quorate_sql::{Catalog, Inspector, Object, Query, SqlError, Statement, is_stored};
-use quorate_state_machine::{SQL_BYTES_MAX, View, Wanted, definition_not_found};
+use quorate_state_machine::{Requires, SQL_BYTES_MAX, View, Wanted, definition_not_found};
 use quorate_store::StoreError;
 
 /// The most streams without a source in one statement. Each costs a sample and another planning.
@@ -129,7 +129,7 @@ impl Planner<'_> {
         Ok(Planned::Answer(responses))
     }
 
-    fn require(&self, wanted: &Vec<Wanted<'_>>) -> Result<(), Refusal> {
+    fn require(&self, wanted: &dyn Requires) -> Result<(), Refusal> {
         self.api.judged(self.view.clone(), self.call, wanted).map(drop)
     }
 
