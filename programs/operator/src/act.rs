@@ -37,17 +37,9 @@ pub struct Actor<'a> {
 }
 
 impl<'a> Actor<'a> {
-    pub fn new(
-        snapshot: &'a Snapshot,
-        nodes: Option<&'a Nodes>,
-        repository: &'a str,
-    ) -> Result<Self> {
+    pub fn new(snapshot: &'a Snapshot, nodes: Option<&'a Nodes>) -> Result<Self> {
         let spec = snapshot.spec.as_ref().map_err(|mistake| anyhow!("{mistake}"))?;
-        Ok(Self {
-            snapshot,
-            nodes,
-            manifests: Manifests { names: &snapshot.names, spec, repository },
-        })
+        Ok(Self { snapshot, nodes, manifests: Manifests { names: &snapshot.names, spec } })
     }
 
     pub async fn act(&self, action: &Action) -> Result<()> {

@@ -40,7 +40,9 @@ pub fn issue(names: &Names, plan: &Certificate, kept: Kept) -> Result<[(&'static
 
     let hosts = vec![
         format!("*.{}", names.domain()),
+        format!("*.{}.cluster.local", names.domain()),
         names.service_host(),
+        format!("{}.cluster.local", names.service_host()),
         format!("{}.{}", names.name, names.namespace),
         names.name.clone(),
     ];
@@ -95,6 +97,8 @@ mod tests {
         assert_ne!(old_ca, new_ca);
         assert!(is_good(&old_ca, &names.host(8), later));
         assert!(is_good(&new_ca, &names.service_host(), later + 999));
+        assert!(is_good(&new_ca, "shop.a.svc.cluster.local", later));
+        assert!(is_good(&new_ca, "shop-0.shop-nodes.a.svc.cluster.local", later));
         assert!(!is_good(&new_ca, &names.host(0), later + 1001));
         assert!(!is_good(&new_ca, "shop-0.shop-nodes.b.svc", later));
         assert!(!is_good(&other_ca, &names.host(0), later));

@@ -7,8 +7,8 @@ use quorate_operator_plan::{Backup, Kind, Listener, Object, Record, Restore, Spe
 use serde_json::{Value, json};
 
 use crate::names::{
-    ADMIN_PORT, CA, CERTIFICATE, CLIENT_PORT, CLUSTER, FOUNDING, KEY, Names, PEER_PORT, RECORD,
-    REVISION, TOKEN, VERSION,
+    ADMIN_PORT, CA, CERTIFICATE, CLIENT_PORT, CLUSTER, FOUNDING, IMAGE, KEY, Names, PEER_PORT,
+    RECORD, REVISION, TOKEN, VERSION,
 };
 
 // Where the volumes are mounted.
@@ -21,12 +21,13 @@ const BACKUPS: &str = "/backups";
 /// The user and group of the images.
 const USER: u32 = 65532;
 
+/// Ends a backup that hangs, in time for the next daily one.
+const BACKUP_DEADLINE_SECONDS: u32 = 12 * 3600;
+
 pub struct Manifests<'a> {
     pub names: &'a Names,
     /// Only for the fields that cannot change.
     pub spec: &'a Spec,
-    /// The repository of the nodes' image.
-    pub repository: &'a str,
 }
 
 impl Manifests<'_> {
@@ -48,26 +49,30 @@ impl Manifests<'_> {
                 "maxUnavailable": 1,
                 "selector": { "matchLabels": selector },
             }}),
-            Object::StatefulSet { replicas, template, founding, restore } => json!({ "spec": {
-                "replicas": replicas,
-                "serviceName": self.names.object(Kind::NodeService).1,
-                // No pod becomes ready without a quorum.
-                "podManagementPolicy": "Parallel",
-                "updateStrategy": { "type": "OnDelete" },
-                "selector": { "matchLabels": selector },
-                "template": self.node_pod(template, *founding, restore.as_ref()),
-                "volumeClaimTemplates": [{ "metadata": { "name": "data" }, "spec": self.claim() }],
-            }}),
+            Object::StatefulSet { replicas, template, image, founding, restore } => {
+                json!({ "spec": {
+                    "replicas": replicas,
+                    "serviceName": self.names.object(Kind::NodeService).1,
+                    // No pod becomes ready without a quorum.
+                    "podManagementPolicy": "Parallel",
+                    "updateStrategy": { "type": "OnDelete" },
+                    "selector": { "matchLabels": selector },
+                    "template": self.node_pod(template, image, *founding, restore.as_ref()),
+                    "volumeClaimTemplates": [{ "metadata": { "name": "data" }, "spec": self.claim() }],
+                }})
+            }
             Object::ClientService { listeners } => {
                 let ports = [NODE_PORTS[0]].into_iter().chain(listeners.iter().map(port));
                 json!({ "spec": { "selector": selector, "ports": service_ports(ports) } })
             }
-            Object::BackupJob { backup, template } => json!({ "spec": {
+            Object::BackupJob { backup, template, image } => json!({ "spec": {
                 "schedule": backup.schedule,
                 "timeZone": "Etc/UTC",
-                // A job that hangs must not prevent the next backup.
-                "concurrencyPolicy": "Replace",
-                "jobTemplate": { "spec": { "template": self.backup_pod(backup, template) } },
+                "concurrencyPolicy": "Forbid",
+                "jobTemplate": { "spec": {
+                    "activeDeadlineSeconds": BACKUP_DEADLINE_SECONDS,
+                    "template": self.backup_pod(backup, template, image),
+                }},
             }}),
         }
     }
@@ -153,7 +158,13 @@ impl Manifests<'_> {
         flags
     }
 
-    fn node_pod(&self, template: &Template, founding: bool, restore: Option<&Restore>) -> Value {
+    fn node_pod(
+        &self,
+        template: &Template,
+        image: &str,
+        founding: bool,
+        restore: Option<&Restore>,
+    ) -> Value {
         let names = self.names;
         let tls = self.spec.tls.secret_name.clone().unwrap_or_else(|| names.tls());
         let settings = json!({ "configMap": { "name": names.object(Kind::Settings).1 } });
@@ -164,7 +175,7 @@ impl Manifests<'_> {
         volumes.extend(founding.then(|| ("admin", ADMIN, secret(&names.admin(), &[TOKEN]))));
         // The founder verifies the backup in a temporary file beside it.
         volumes.extend(restore.map(|it| ("backups", BACKUPS, claim(&it.claim_name))));
-        let mut pod = self.pod(template, self.node_flags(template), volumes);
+        let mut pod = self.pod(template, image, self.node_flags(template), volumes);
         pod["terminationGracePeriodSeconds"] = 20.into();
         pod["topologySpreadConstraints"] = json!([
             self.spread("kubernetes.io/hostname", "DoNotSchedule"),
@@ -178,7 +189,6 @@ impl Manifests<'_> {
             json!([field("POD_NAME", "metadata.name"), field("POD_IP", "status.podIP")]);
         container["ports"] =
             ports.map(|(name, it)| json!({ "name": name, "containerPort": it })).collect();
-        container["resources"] = template.resources.clone();
         // Ten minutes for recovering the log, or an hour for a restore.
         container["startupProbe"] =
             probe("/startupz", 2, if restore.is_some() { 1800 } else { 300 });
@@ -190,6 +200,7 @@ impl Manifests<'_> {
         let annotations = json!({
             REVISION: template.revision(),
             VERSION: template.version,
+            IMAGE: image,
             FOUNDING: founding.to_string(),
         });
         let labels = names.metadata(String::new(), false).labels;
@@ -207,7 +218,7 @@ impl Manifests<'_> {
     }
 
     /// It has no labels, so that no Service or budget selects it.
-    fn backup_pod(&self, backup: &Backup, template: &Template) -> Value {
+    fn backup_pod(&self, backup: &Backup, template: &Template, image: &str) -> Value {
         let args = vec![
             "backup".to_owned(),
             "save".to_owned(),
@@ -221,7 +232,7 @@ impl Manifests<'_> {
             ("admin", ADMIN, secret(&self.names.admin(), &[TOKEN, CA])),
             ("backups", BACKUPS, claim(&backup.claim_name)),
         ];
-        let mut pod = self.pod(template, args, volumes);
+        let mut pod = self.pod(template, image, args, volumes);
         pod["restartPolicy"] = "Never".into();
         json!({ "spec": pod })
     }
@@ -230,10 +241,10 @@ impl Manifests<'_> {
     fn pod(
         &self,
         template: &Template,
+        image: &str,
         args: Vec<String>,
         volumes: Vec<(&str, &str, Value)>,
     ) -> Value {
-        let image = format!("{}:{}", self.repository, template.version);
         let (mounts, volumes): (Vec<_>, Vec<_>) = (volumes.into_iter())
             .map(|(name, path, mut source)| {
                 source["name"] = name.into();
@@ -257,7 +268,8 @@ impl Manifests<'_> {
             },
             "containers": [{
                 "name": "quorate",
-                "image": template.image.as_ref().unwrap_or(&image),
+                "image": image,
+                "resources": template.resources,
                 "args": args,
                 "terminationMessagePolicy": "FallbackToLogsOnError",
                 "securityContext": {

@@ -20,6 +20,7 @@ pub const CLUSTER: &str = "quorate.dev/cluster";
 // Annotations. Objects keep them, so they never change.
 pub const APPLIED: &str = "quorate.dev/applied";
 pub const FOUNDING: &str = "quorate.dev/founding";
+pub const IMAGE: &str = "quorate.dev/image";
 pub const ISSUED: &str = "quorate.dev/issued";
 pub const MEMBER: &str = "quorate.dev/member";
 pub const RENEW: &str = "quorate.dev/renew";
@@ -125,6 +126,14 @@ impl Names {
         let ApiResource { api_version, kind, .. } = resource();
         let (name, uid) = (self.name.clone(), self.uid.clone());
         OwnerReference { api_version, kind, name, uid, ..OwnerReference::default() }
+    }
+
+    /// Whether an object has the labels of this cluster.
+    pub fn has_labelled(&self, metadata: &ObjectMeta) -> bool {
+        let has = |key, value| {
+            metadata.labels.iter().any(|all| all.get(key).is_some_and(|it| it == value))
+        };
+        has(MANAGED_BY, OPERATOR) && has(CLUSTER, self.name.as_str())
     }
 
     pub fn owns(&self, metadata: &ObjectMeta) -> bool {

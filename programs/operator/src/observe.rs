@@ -12,12 +12,13 @@ use kube::{
     Api, Client, ResourceExt,
     api::{DynamicObject, ListParams},
 };
+use quorate_client::Token;
 use quorate_operator_plan::{self as plan, Cluster, Kind, Observed, Spec, digest};
 use serde::Deserialize;
 
 use crate::{
     names::{
-        APPLIED, CA, CLUSTER, FOUNDING, ISSUED, MANAGED_BY, MEMBER, NEXT_TOKEN, Names, OPERATOR,
+        APPLIED, CA, CERTIFICATE, CLUSTER, FOUNDING, IMAGE, ISSUED, KEY, MEMBER, NEXT_TOKEN, Names,
         RECORD, RENEW, REVISION, TOKEN, VERSION,
     },
     nodes::Nodes,
@@ -122,14 +123,20 @@ impl Snapshot {
             .map_err(|error| Cluster::Denied(format!("{error:#}")))
     }
 
-    pub fn observed(&self, resource: &DynamicObject, cluster: Cluster) -> Result<Observed> {
+    pub fn observed(
+        &self,
+        resource: &DynamicObject,
+        repository: &str,
+        cluster: Cluster,
+    ) -> Result<Observed> {
         let names = &self.names;
         let is_foreign = |object: &&DynamicObject| {
-            object.labels().get(MANAGED_BY).is_none_or(|manager| manager != OPERATOR)
-                || object.labels().get(CLUSTER) != Some(&names.name)
-                || names.is_doomed(&object.metadata)
+            !names.has_labelled(&object.metadata) || names.is_doomed(&object.metadata)
         };
-        let foreign = self.objects.values().find(is_foreign).map(|object| {
+        let has_foreign_job = self.objects.get(&Kind::BackupJob).filter(is_foreign).is_some();
+        let objects =
+            || self.objects.iter().filter(|it| !(has_foreign_job && *it.0 == Kind::BackupJob));
+        let foreign = objects().map(|(_, object)| object).find(is_foreign).map(|object| {
             let kind = object.types.as_ref().map_or("object", |types| &types.kind);
             format!("the {kind} {}", object.name_any())
         });
@@ -141,22 +148,29 @@ impl Snapshot {
             now: Timestamp::now().as_second().try_into()?,
             name: names.name.clone(),
             generation: resource.metadata.generation.unwrap_or(0),
+            repository: repository.to_owned(),
             spec: self.spec.clone(),
             renew: annotation(resource, RENEW).to_owned(),
             status: plan::Status::deserialize(&resource.data["status"]).unwrap_or_default(),
             record: record.with_context(|| format!("invalid {RECORD}; delete its ConfigMap"))?,
-            objects: self.objects.iter().map(|(kind, it)| (*kind, self.existing(it))).collect(),
+            objects: objects().map(|(kind, it)| (*kind, self.existing(it))).collect(),
             foreign: foreign.or_else(|| self.foreign_secret()),
+            has_foreign_job,
             pods: self.pods.iter().map(|(index, it)| (*index, pod(it))).collect(),
             claims: self.claims.iter().map(|(index, it)| (*index, self.claim(it))).collect(),
             tls: self.tls.as_ref().map(|secret| plan::Tls {
                 ca: ca(secret),
+                missing_key: [CERTIFICATE, KEY, CA]
+                    .into_iter()
+                    .find(|key| text(Some(secret), key).is_none_or(str::is_empty)),
                 certificate: serde_json::from_str(annotation(secret, ISSUED)).ok(),
                 owned: names.owns(&secret.metadata),
             }),
             admin: self.admin.as_ref().map(|secret| plan::Admin {
                 ca: ca(secret),
                 has_next: text(Some(secret), NEXT_TOKEN).is_some(),
+                foreign: !names.has_labelled(&secret.metadata)
+                    && text(Some(secret), TOKEN).is_none_or(|it| it.parse::<Token>().is_err()),
                 owned: names.owns(&secret.metadata),
             }),
             cluster,
@@ -209,10 +223,13 @@ pub fn replicas(object: &DynamicObject) -> String {
 
 fn pod(pod: &Pod) -> plan::Pod {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let mut containers = pod.status.iter().flat_map(|it| it.container_statuses.iter().flatten());
     plan::Pod {
         uid: pod.uid().unwrap_or_default(),
         revision: annotation(pod, REVISION).to_owned(),
         version: annotation(pod, VERSION).to_owned().try_into().ok(),
+        image: annotation(pod, IMAGE).to_owned(),
+        has_crashed: containers.any(|it| it.restart_count > 0),
         founding: annotation(pod, FOUNDING) == "true",
         ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
         terminating: pod.metadata.deletion_timestamp.is_some(),

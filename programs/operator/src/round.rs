@@ -86,7 +86,7 @@ async fn round(cached: &DynamicObject, context: &Context) -> Result<Duration> {
         Ok(nodes) => nodes.ask(&snapshot.names).await,
         Err(cluster) => cluster.clone(),
     };
-    let seen = snapshot.observed(&resource, cluster)?;
+    let seen = snapshot.observed(&resource, &context.repository, cluster)?;
     let (action, mut status) = decide(&seen);
 
     let reference = resource.object_ref(&names::resource());
@@ -94,7 +94,7 @@ async fn round(cached: &DynamicObject, context: &Context) -> Result<Duration> {
     let mut pause = if is_busy { PAUSE_BUSY } else { PAUSE_IDLE };
     if let Some(action) = &action {
         ensure!(context.leadership.is_held(), "the Lease has expired");
-        let actor = Actor::new(&snapshot, nodes.as_ref().ok(), &context.repository)?;
+        let actor = Actor::new(&snapshot, nodes.as_ref().ok())?;
         let doing = status.condition("Progressing").cloned().unwrap_or_default();
         let result = timeout(ACTION_TIMEOUT, actor.act(action)).await;
         match result.context("no response in time").flatten() {
@@ -113,7 +113,18 @@ async fn round(cached: &DynamicObject, context: &Context) -> Result<Duration> {
             Err(error) if is_conflict(&error) => return Err(error),
             Err(error) => {
                 let message = format!("{} failed: {}", doing.message, describe(&error));
-                status.set("Degraded", true, "ActionFailed", &message);
+                // A refusal may last, and must not hide a fault of the cluster.
+                let (reason, message) = match status
+                    .condition("Degraded")
+                    .filter(|it| is_warning(it))
+                {
+                    Some(fault) => (fault.reason.clone(), format!("{}; {message}", fault.message)),
+                    None => ("ActionFailed".to_owned(), message),
+                };
+                status.set("Degraded", true, &reason, &message);
+                if matches!(action, Action::Expand { .. } | Action::Own { .. }) {
+                    pause = PAUSE_IDLE;
+                }
             }
         }
     }

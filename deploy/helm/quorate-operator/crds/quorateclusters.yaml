@@ -85,9 +85,6 @@ spec:
                       type: string
                       maxLength: 9
                       pattern: '^[1-9][0-9]{0,6}[MGT]i?$'
-                      x-kubernetes-validations:
-                        - rule: '!quantity(self).isLessThan(quantity(oldSelf))'
-                          message: volumes cannot shrink
                     storageClassName:
                       description: Its storage class, if not the default one.
                       type: string

@@ -75,6 +75,7 @@ pub enum Object {
     StatefulSet {
         replicas: u32,
         template: Template,
+        image: String,
         founding: bool,
         restore: Option<Restore>,
     },
@@ -84,6 +85,7 @@ pub enum Object {
     BackupJob {
         backup: Backup,
         template: Template,
+        image: String,
     },
 }
 

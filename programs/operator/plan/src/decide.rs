@@ -67,9 +67,17 @@ struct Round<'a> {
 
 impl Round<'_> {
     fn next(&self) -> Next {
+        let mut next = self.obstacle().unwrap_or_else(|| self.duties());
+        if !self.record.founded && next.step.is_some() {
+            next.step = Some(Step::Founding);
+        }
+        next
+    }
+
+    fn duties(&self) -> Next {
         let members = Members::of(self.seen, self.record);
-        let mut next = (self.obstacle())
-            .or_else(|| self.ownership())
+        // Giving up an object protects data, so it waits for nothing.
+        let next = (self.ownership(false))
             .or_else(|| self.certificate())
             .or_else(|| self.admin())
             .or_else(|| self.objects(members.as_ref()))
@@ -78,10 +86,13 @@ impl Round<'_> {
                 Some(members) => self.with_quorum(members),
                 None => self.without_quorum(),
             });
-        if !self.record.founded && next.step.is_some() {
-            next.step = Some(Step::Founding);
+        if next.action.is_some() {
+            return next;
         }
-        next
+        // These need no quorum. A larger volume may even bring it back.
+        let Some(last) = self.expand().or_else(|| self.ownership(true)) else { return next };
+        let step = next.step.filter(|step| *step == Step::Founding).or(last.step);
+        Next { step, fault: next.fault, ..last }
     }
 
     fn obstacle(&self) -> Option<Next> {
@@ -101,8 +112,11 @@ impl Round<'_> {
     fn certificate(&self) -> Option<Next> {
         let Observed { now, renew, tls, .. } = self.seen;
         if let Some(name) = &self.spec.tls.secret_name {
-            let message = format!("create the Secret {name} with tls.crt, tls.key and ca.crt");
-            return tls.is_none().then(|| Next::report("SecretMissing", message));
+            let message = match tls {
+                Some(tls) => format!("add the key {} to the Secret {name}", tls.missing_key?),
+                None => format!("create the Secret {name} with tls.crt, tls.key and ca.crt"),
+            };
+            return Some(Next::report("SecretMissing", message));
         }
         let validity_seconds = self.spec.validity_seconds().expect("the validity was checked");
         let old = tls.as_ref().and_then(|tls| tls.certificate.as_ref());
@@ -110,6 +124,7 @@ impl Round<'_> {
         if old.is_some_and(|old| {
             (old.validity_seconds, &old.renew) == (validity_seconds, renew)
                 && !is_due(old.issued, validity_seconds)
+                && tls.as_ref().is_some_and(|tls| tls.missing_key.is_none())
         }) {
             return None;
         }
@@ -135,6 +150,14 @@ impl Round<'_> {
                 Some(Next::report("SecretMissing", message))
             }
             None => Some(Next::act(Step::Founding, Action::CreateAdmin, "creating the token")),
+            Some(admin) if admin.foreign => {
+                let message = format!(
+                    "the Secret {}-admin has no token of Quorate in the key `token`; \
+                     add one, or give the cluster another name",
+                    self.seen.name
+                );
+                Some(Next::report("NameInUse", message))
+            }
             Some(admin) => (admin.ca != self.seen.tls.as_ref()?.ca)
                 .then(|| Next::act(Step::Renewing, Action::PublishCa, "publishing the CA")),
         }
@@ -163,7 +186,8 @@ impl Round<'_> {
             restore: restore.clone(),
         };
         let template = spec.template.clone();
-        let set = Object::StatefulSet { replicas: record.replicas(), template, founding, restore };
+        let (replicas, image) = (record.replicas(), template.image(&seen.repository));
+        let set = Object::StatefulSet { replicas, template, image, founding, restore };
         let is_assigned = seen.claims.get(&0).is_some_and(|claim| claim.member == Some(FOUNDER));
         let assign = Action::Assign { index: 0, member: FOUNDER };
         (self.apply(step, settings))
@@ -180,14 +204,18 @@ impl Round<'_> {
             })
     }
 
-    fn ownership(&self) -> Option<Next> {
+    /// Takes, or gives up, one of the objects that outlive the resource by default.
+    fn ownership(&self, owned: bool) -> Option<Next> {
         let seen = self.seen;
-        let owned = self.spec.storage.when_deleted == WhenDeleted::Delete;
+        if owned != (self.spec.storage.when_deleted == WhenDeleted::Delete) {
+            return None;
+        }
+        let admin = seen.admin.as_ref().filter(|admin| !(owned && admin.foreign));
         let claims = seen.claims.iter().filter(|(_, claim)| !claim.terminating);
         let tls = seen.tls.as_ref().filter(|_| self.spec.tls.secret_name.is_none());
         let (object, _) = (claims.map(|(index, claim)| (Retained::Claim(*index), claim.owned)))
             .chain(tls.map(|tls| (Retained::Tls, tls.owned)))
-            .chain(seen.admin.as_ref().map(|admin| (Retained::Admin, admin.owned)))
+            .chain(admin.map(|admin| (Retained::Admin, admin.owned)))
             .find(|(_, is_owned)| *is_owned != owned)?;
         let action = Action::Own { object, owned };
         Some(Next::act(Step::Configuring, action, "applying storage.whenDeleted"))
@@ -201,8 +229,11 @@ impl Round<'_> {
             return None;
         }
         let name = self.seen.pod_name(0);
+        let needs_image = self.seen.needs_image(0, &self.spec.template);
         Some(match pod.filter(|pod| !pod.terminating) {
-            Some(pod) if founded || pod.revision != self.spec.template.revision() => {
+            Some(pod)
+                if founded || needs_image || pod.revision != self.spec.template.revision() =>
+            {
                 let action = Action::DeletePod { index: 0, uid: pod.uid.clone() };
                 Next::act(Step::Founding, action, format!("restarting {name}"))
             }
@@ -226,7 +257,13 @@ impl Round<'_> {
         }
         match members.next(self.spec) {
             Some(next) if next.action.is_some() => next,
-            waiting => self.backup().or_else(|| self.expand()).or(waiting).unwrap_or_default(),
+            waiting if self.seen.has_foreign_job && self.spec.backup.is_some() => {
+                let name = &self.seen.name;
+                let message = format!("the CronJob {name}-backup has another owner; rename it");
+                let fault = members.fault().or(Some(Fault { reason: "NameInUse", message }));
+                Next { fault, ..waiting.unwrap_or_default() }
+            }
+            waiting => self.backup().or(waiting).unwrap_or_default(),
         }
     }
 
@@ -258,7 +295,8 @@ impl Round<'_> {
         match self.spec.backup.clone() {
             Some(backup) if self.seen.is_open() => {
                 let template = self.spec.template.clone();
-                self.apply(Step::Configuring, Object::BackupJob { backup, template })
+                let image = template.image(&self.seen.repository);
+                self.apply(Step::Configuring, Object::BackupJob { backup, template, image })
             }
             None if self.seen.objects.contains_key(&Kind::BackupJob) => {
                 Some(Next::act(Step::Configuring, Action::DeleteBackupJob, "ending the backups"))
@@ -269,7 +307,7 @@ impl Round<'_> {
 
     fn expand(&self) -> Option<Next> {
         let (&index, _) = self.seen.claims.iter().find(|(index, claim)| {
-            self.record.seats.contains_key(index)
+            self.record.seats.get(index).is_some_and(|seat| claim.member == Some(seat.member))
                 && claim.bound
                 && !claim.terminating
                 && claim.bytes < self.record.storage_bytes
@@ -293,8 +331,9 @@ impl Round<'_> {
         let revision = spec.template.revision();
         let responds = |index| seen.view().is_some_and(|view| view.has_node_at(index));
         let failed = seen.pods.iter().find(|(index, pod)| {
-            pod.revision != revision
-                && Some(&pod.revision) != record.revision.as_ref()
+            let is_trial =
+                pod.revision != revision && Some(&pod.revision) != record.revision.as_ref();
+            (is_trial || seen.needs_image(**index, &spec.template))
                 && !(pod.ready || pod.terminating || responds(**index))
                 && seen.claims.get(index).is_some_and(|claim| !claim.terminating)
         });
@@ -307,6 +346,15 @@ impl Round<'_> {
             Cluster::Silent(why) => format!("no node answers ({why})"),
             _ => "no majority of the voters answers".to_owned(),
         };
+        if record.cluster_id.is_none() && record.seats.keys().eq([&0]) && !seen.is_open() {
+            // Only a claim says that there is a cluster, and nothing shows whether it is empty.
+            let message = format!(
+                "{cause}; the claim data-{0} is from an earlier resource, so no new cluster is \
+                 founded; if this cluster never ran, delete the resource and then the claim data-{0}",
+                seen.pod_name(0)
+            );
+            return Next::report("NoQuorum", message);
+        }
         let message = format!(
             "{cause}; start the pods that are down, and keep their claims; if most volumes are lost, \
              restore a backup into a new QuorateCluster (docs/operations/kubernetes.md#a-lost-quorum)"

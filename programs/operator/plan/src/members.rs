@@ -74,7 +74,12 @@ impl<'a> Members<'a> {
             let name = self.name(voter);
             let claim = voter.index.and_then(|index| self.seen.claims.get(&index));
             let (reason, message) = if let Some(why) = self.why_down(voter) {
-                ("MemberDown", format!("{name} {why}; if its data is lost, delete its claim"))
+                // A pod that only stops or starts gives no reason to doubt its data.
+                let pod = voter.index.and_then(|index| self.seen.pods.get(&index));
+                let fails = pod.is_some_and(|pod| pod.has_crashed && !pod.terminating)
+                    && self.view.node(voter.id).is_none();
+                let advice = if fails { "; if its data is lost, delete its claim" } else { "" };
+                ("MemberDown", format!("{name} {why}{advice}"))
             } else if claim.is_some_and(|claim| claim.terminating) {
                 ("ClaimDeleted", format!("the claim of {name} is deleted when the pod stops"))
             } else {
@@ -219,8 +224,10 @@ impl<'a> Members<'a> {
     /// a failed rollout, and the leader last.
     fn roll(&self, spec: &Spec) -> Option<Next> {
         let revision = spec.template.revision();
-        let is_outdated =
-            |index| self.seen.pods.get(index).is_some_and(|it| it.revision != revision);
+        let is_outdated = |index: &u32| {
+            self.seen.pods.get(index).is_some_and(|it| it.revision != revision)
+                || self.seen.needs_image(*index, &spec.template)
+        };
         let outdated = self.seated.iter().rev().filter(|(index, _)| is_outdated(index));
         let Some((&index, member)) = outdated.min_by_key(|(_, member)| {
             let works = member.state == MemberState::Voter && self.is_up(member);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Kind, Record, Spec, Status, Version};
+use crate::{Kind, Record, Spec, Status, Template, Version};
 
 /// The input of [`decide`](crate::decide).
 #[derive(Clone, Debug)]
@@ -16,6 +16,8 @@ pub struct Observed {
     /// The name of the resource.
     pub name: String,
     pub generation: i64,
+    /// The repository of the nodes' image.
+    pub repository: String,
     /// The specification, or why it cannot be read.
     pub spec: Result<Spec, String>,
     /// The annotation whose change renews the certificate; empty if there is none.
@@ -26,6 +28,8 @@ pub struct Observed {
     pub objects: BTreeMap<Kind, Existing>,
     /// An object that has a name that the cluster needs, and another owner.
     pub foreign: Option<String>,
+    /// Whether the CronJob's name is taken. Only backups need it.
+    pub has_foreign_job: bool,
     pub pods: BTreeMap<u32, Pod>,
     pub claims: BTreeMap<u32, Claim>,
     pub tls: Option<Tls>,
@@ -48,9 +52,13 @@ pub struct Pod {
     /// The [revision](crate::Template::revision) of its template.
     pub revision: String,
     pub version: Option<Version>,
+    /// The image in its template, before any admission controller changed it.
+    pub image: String,
     /// Whether it was created while its settings could found a cluster.
     pub founding: bool,
     pub ready: bool,
+    /// Whether its node has ended at least once.
+    pub has_crashed: bool,
     pub terminating: bool,
 }
 
@@ -71,6 +79,8 @@ pub struct Claim {
 pub struct Tls {
     /// The digest of the CA's certificate.
     pub ca: String,
+    /// A key that the nodes need, and that it lacks.
+    pub missing_key: Option<&'static str>,
     /// `None` if the operator has not issued it.
     pub certificate: Option<Certificate>,
     pub owned: bool,
@@ -100,6 +110,8 @@ pub struct Admin {
     pub ca: String,
     /// Whether it also has the token that comes next.
     pub has_next: bool,
+    /// Whether it only has the name: the operator has not created it, and it holds no token.
+    pub foreign: bool,
     pub owned: bool,
 }
 
@@ -183,6 +195,16 @@ impl Observed {
     /// Whether this resource has had a cluster, even if its record and its claims are lost.
     pub(crate) fn was_founded(&self) -> bool {
         self.status.cluster_id.is_some() || self.is_open()
+    }
+
+    /// Whether a pod is down, and differs from `template` only in the repository of its image.
+    pub(crate) fn needs_image(&self, index: u32, template: &Template) -> bool {
+        let responds = self.view().is_some_and(|view| view.has_node_at(index));
+        self.pods.get(&index).is_some_and(|pod| {
+            !(pod.ready || pod.terminating || responds)
+                && pod.revision == template.revision()
+                && pod.image != template.image(&self.repository)
+        })
     }
 
     pub(crate) fn pod_name(&self, index: u32) -> String {

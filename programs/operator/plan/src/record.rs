@@ -116,7 +116,10 @@ impl Record {
         if !self.founded {
             return Ok(());
         }
-        if bytes(&spec.storage.size) < Some(self.storage_bytes) {
+        // An expansion that has not reached every claim can be taken back.
+        let claims = self.seats.keys().filter_map(|index| seen.claims.get(index));
+        let smallest = claims.map(|claim| claim.bytes).min().unwrap_or(0);
+        if bytes(&spec.storage.size) < Some(smallest.min(self.storage_bytes)) {
             let size = &spec.storage.size;
             return Err(format!("storage.size is {size}, but volumes cannot shrink; set it back"));
         }

@@ -135,6 +135,11 @@ impl Template {
         digest(self)
     }
 
+    /// The image of the pods. The repository is the operator's, and no part of the revision.
+    pub fn image(&self, repository: &str) -> String {
+        self.image.clone().unwrap_or_else(|| format!("{repository}:{}", self.version))
+    }
+
     /// The settings as flags of `quorate node`. Unlike a shared file, flags reach one pod at a time.
     pub fn flags(&self) -> Result<Vec<String>, String> {
         let mut flags = Vec::new();

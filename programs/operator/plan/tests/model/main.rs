@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a broken model should panic")]
 
+mod mistakes;
 mod operator;
 mod schema;
 mod world;

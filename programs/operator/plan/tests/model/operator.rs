@@ -51,6 +51,8 @@ impl World {
                 uid: pod.uid.to_string(),
                 revision: pod.template.revision(),
                 version: Some(pod.template.version),
+                image: pod.image.clone(),
+                has_crashed: self.broken.contains(index),
                 founding: pod.founding,
                 ready: pod.ready,
                 terminating: pod.terminating,
@@ -66,6 +68,7 @@ impl World {
             now: self.now,
             name: "shop".to_owned(),
             generation: 1,
+            repository: self.repository.to_owned(),
             spec: Spec::deserialize(&self.spec).map_err(|error| error.to_string()),
             renew: self.renew.clone(),
             status: self.status.clone(),
@@ -75,16 +78,19 @@ impl World {
             },
             objects: self.objects.iter().map(|(kind, (it, _))| (*kind, existing(it))).collect(),
             foreign: None,
+            has_foreign_job: false,
             pods: pods.collect(),
             claims: claims.collect(),
             tls: self.tls.clone().map(|(it, owned)| plan::Tls {
                 ca: self.ca(),
+                missing_key: None,
                 certificate: Some(it),
                 owned,
             }),
             admin: self.admin.as_ref().map(|it| plan::Admin {
                 ca: it.ca.clone(),
                 has_next: it.next.is_some(),
+                foreign: false,
                 owned: it.owned,
             }),
             cluster: self.ask(),
@@ -301,7 +307,9 @@ impl World {
             return assert!(has_rest, "released a volume that the quorum needs");
         }
         if !self.has_quorum() {
-            let has_failed = pod.process.is_none() && pod.template.revision() != revision;
+            let is_outdated = pod.template.revision() != revision
+                || pod.image != self.template().image(self.repository);
+            let has_failed = pod.process.is_none() && is_outdated;
             return assert!(has_failed, "acted at a lost quorum");
         }
         assert!(

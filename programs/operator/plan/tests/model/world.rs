@@ -18,6 +18,8 @@ pub struct World {
     /// The source of uids and of the versions of objects.
     counter: u64,
     pub spec: Value,
+    /// No image can be pulled from the repository `wrong`.
+    pub repository: &'static str,
     pub renew: String,
     pub status: Status,
     pub objects: BTreeMap<Kind, (Object, u64)>,
@@ -37,6 +39,7 @@ pub struct World {
 pub struct Pod {
     pub uid: u64,
     pub template: Template,
+    pub image: String,
     pub founding: bool,
     /// Its copy of the ConfigMap.
     files: Option<Object>,
@@ -99,6 +102,7 @@ impl World {
             now: 0,
             counter: 0,
             spec,
+            repository: "quorate",
             renew: String::new(),
             status: Status::default(),
             objects: BTreeMap::new(),
@@ -177,7 +181,7 @@ impl World {
             self.claims.remove(&index);
             return;
         }
-        let Some(Object::StatefulSet { replicas, template, founding, .. }) =
+        let Some(Object::StatefulSet { replicas, template, image, founding, .. }) =
             self.controlled.clone()
         else {
             return;
@@ -192,7 +196,8 @@ impl World {
                 ..Claim::default()
             });
             let (process, behind, ready, terminating) = (None, false, false, false);
-            let pod = Pod { uid, template, founding, files, process, behind, ready, terminating };
+            let pod =
+                Pod { uid, template, image, founding, files, process, behind, ready, terminating };
             self.pods.insert(index, pod);
         }
     }
@@ -220,7 +225,11 @@ impl World {
         let Some(id) = record.seats.get(&index).map(|seat| seat.member) else { return };
         let level = self.cluster.as_ref().map_or(1, |cluster| cluster.level);
         let fails = pod.template.settings.contains_key("misspelt") || pod.supported_level() < level;
-        if fails || pod.terminating || self.broken.contains(&index) {
+        if fails
+            || pod.image.starts_with("wrong:")
+            || pod.terminating
+            || self.broken.contains(&index)
+        {
             return;
         }
         let state = self.members().iter().find(|it| it.id == id).map(|it| it.state);
