@@ -135,7 +135,7 @@ impl Planner<'_> {
 
     /// A name that the caller may not read is missing from its catalog.
     fn refuse(&self, error: SqlError) -> Refusal {
-        let wanted = error.missing.iter().map(|name| grants::of_definition(name)).collect();
+        let wanted: Vec<_> = error.missing.iter().map(|name| grants::of_definition(name)).collect();
         self.require(&wanted).err().unwrap_or_else(|| invalid_sql(error))
     }
 
