@@ -7,7 +7,8 @@ use crate::{ports::free_base_port, shell::Shell};
 /// Starts a node with these flags from each fixture, and runs the fixture's checks.
 async fn check_each(setup: &str, flags: &str) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
-    let fixtures = Vec::from_iter(fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()));
+    let entries = fs::read_dir(folder).expect("it exists");
+    let fixtures = Vec::from_iter(entries.map(|it| it.expect("it is readable").path()));
     assert!(!fixtures.is_empty());
     for fixture in fixtures {
         let base = free_base_port();
