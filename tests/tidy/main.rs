@@ -156,7 +156,8 @@ fn the_tests_that_tables_name_exist() {
             .flat_map(|cell| cell.split('`').skip(1).step_by(2))
             .filter(|name| !name.ends_with(".md"))
             .collect();
-        assert!(names.len() > 10, "the table of {page} was not read: {names:?}");
+        let least = if page.starts_with("README") { 15 } else { 20 };
+        assert!(names.len() > least, "the table of {page} was not read: {names:?}");
         for name in names {
             if let Some(parts) = name.strip_prefix(".ci/conformance ") {
                 for part in parts.split(' ') {
