@@ -243,6 +243,9 @@ fn how_to_start(
     model: &[Setting],
 ) -> Shown {
     let new = new.cloned().unwrap_or_default();
-    say(&format!("{}; start it with an empty directory:", sentence(&new)));
+    say(&format!(
+        "{}; with an empty directory, start its service, or run as the service's user:",
+        sentence(&new)
+    ));
     start_command(context, &new, list, model).into()
 }

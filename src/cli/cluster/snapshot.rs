@@ -1,17 +1,19 @@
 //! `quorate backup`: save a backup, verify a backup file.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, TryLockError},
     io,
     num::NonZeroUsize,
     path::Path,
 };
 
 use clap::{Args, Subcommand};
+use nix::sys::signal::Signal::{SIGINT, SIGTERM};
 use time::OffsetDateTime;
 
 use crate::cli::{
     Error,
+    child::Signals,
     output::{
         show::{self, Progress, Shown},
         table::{Table, is_exact},
@@ -28,6 +30,10 @@ use quorate_storage::backup::{self, BackupError, BackupFile};
 
 /// About how many bytes are copied between two progress updates.
 const PROGRESS_BYTES: u64 = 4 << 20;
+
+/// What `--keep` has in its directory besides the backups: a lock, and the unfinished files.
+const LOCK_FILE: &str = ".quorate-lock";
+const WORK_DIRECTORY: &str = ".quorate-partial";
 
 /// `quorate backup`.
 #[derive(Debug, Subcommand)]
@@ -69,6 +75,7 @@ pub struct VerifyArgs {
 
 impl SnapshotCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        let mut signals = Signals::of(&[SIGINT, SIGTERM])?;
         // If the work is dropped early, no file is left behind.
         let summary = tokio::select! {
             summary = async {
@@ -77,7 +84,7 @@ impl SnapshotCommand {
                     Self::Verify(args) => verify(args.file).await,
                 }
             } => summary?,
-            _ = tokio::signal::ctrl_c() => return Err(Error::failed("interrupted")),
+            _ = signals.next() => return Err(Error::failed("interrupted")),
         };
         context.show.answer(&summary, described)
     }
@@ -95,23 +102,43 @@ async fn verify(input: Input) -> Result<SnapshotSummary, Error> {
 }
 
 async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Error> {
-    let Some(keep) = args.keep else { return save_to(context, &args.file, &args).await };
+    let Some(keep) = args.keep else { return save_to(context, &args).await };
     let directory = args.file.path();
     if args.file.is_sequential() || directory.is_file() {
         return Err(Error::Usage(format!("--keep needs a directory, found {}", args.file)));
     }
     let failed = |error| Error::failed(format!("cannot use {}: {error}", directory.display()));
     fs::create_dir_all(directory).map_err(failed)?;
+    // Two backups at once could delete each other's file. NFS cannot lock a directory.
+    let lock = File::create(directory.join(LOCK_FILE)).map_err(failed)?;
+    lock.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => failed(io::Error::other("another backup is being saved there")),
+        TryLockError::Error(error) => failed(error),
+    })?;
+    // What a killed backup has left could fill the disk.
+    let work = directory.join(WORK_DIRECTORY);
+    if work.exists() {
+        fs::remove_dir_all(&work).map_err(failed)?;
+    }
     let name = dated_name(OffsetDateTime::now_utc());
-    let summary = save_to(context, &directory.join(&name).into(), &args).await?;
-    let mut others = Vec::new();
+    let (saved, path) = (work.join(&name), directory.join(&name));
+    BackupFile::check(&path, false).map_err(|error| Error::failed(error.to_string()))?;
+    fs::create_dir(&work).map_err(failed)?;
+    let summary = receive(context, &saved, &args).await?;
+    fs::rename(&saved, &path)
+        .and_then(|()| fs::remove_dir_all(&work))
+        .and_then(|()| File::open(directory)?.sync_all())
+        .map_err(failed)?;
+    show::say(&format!("saved to {}", path.display()));
+
+    // Files that a wrong clock has dated later neither count nor are deleted.
+    let mut older = Vec::new();
     for entry in fs::read_dir(directory).map_err(failed)? {
         let other = entry.map_err(failed)?.file_name().into_string().ok();
-        others.extend(other.filter(|other| is_dated_name(other) && *other != name));
+        older.extend(other.filter(|other| is_dated_name(other) && *other < name));
     }
-    // The new file stays even if a wrong clock has dated others later.
-    others.sort_unstable();
-    for old in others.iter().rev().skip(keep.get() - 1) {
+    older.sort_unstable();
+    for old in older.iter().rev().skip(keep.get() - 1) {
         let path = directory.join(old);
         fs::remove_file(&path).map_err(failed)?;
         show::say(&format!("deleted {}", path.display()));
@@ -129,11 +156,8 @@ fn is_dated_name(name: &str) -> bool {
     name.replace(|c: char| c.is_ascii_digit(), "0") == "quorate-00000000T000000Z.qrb"
 }
 
-async fn save_to(
-    context: &Context,
-    output: &Output,
-    args: &SaveArgs,
-) -> Result<SnapshotSummary, Error> {
+async fn save_to(context: &Context, args: &SaveArgs) -> Result<SnapshotSummary, Error> {
+    let output = &args.file;
     file::reserve([output])?;
     if output.is_stdout() && context.show.terminal {
         return Err(Error::Usage("a backup is binary; redirect it to a file or a pipe".to_owned()));

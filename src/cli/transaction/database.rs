@@ -32,7 +32,7 @@ static PROGRAM: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = PROGRAM.is_some())]
 pub struct DatabaseArgs {
-    /// Arguments for the program quorate-db; install it with `cargo install --path programs/db`
+    /// Arguments for the program quorate-db; the packages have it, or run `cargo install --path programs/db`
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<OsString>,
 }

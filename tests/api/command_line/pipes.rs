@@ -197,12 +197,18 @@ async fn only_a_successful_backup_deletes_the_oldest_ones_and_no_other_file() {
     let unreachable =
         "quorate backup save b --keep 1 --endpoints 127.0.0.1:1 --timeout 100ms 2>err";
     assert_eq!(shell.ok(&format!("{old}; {unreachable} || ls b | wc -l")).await.trim(), "4");
-    shell.expect("quorate backup save b --keep 3", 0, "deleted b/quorate-20010101T").await;
-    assert_eq!(shell.ok("find b -empty | cut -c 11-14 | sort").await, "2000\n2002\n2999\n");
-    let newest =
-        "find b -type f ! -empty -delete; quorate backup save b --keep 1; rm b/quorate-2000.qrb
-        quorate backup verify b/*";
+    let overlap = "flock b/.quorate-lock quorate backup save b --keep 1";
+    shell.expect(overlap, 1, "another backup is being saved there").await;
+    let after_kill = "touch b/.quorate-partial/left; quorate backup save b --keep 2";
+    shell.expect(after_kill, 0, "deleted b/quorate-20010101T").await;
+    let empty = shell.ok("find b -empty ! -name .quorate-lock | cut -c 11-14 | sort").await;
+    assert_eq!(empty, "2000\n2002\n2999\n");
+    let newest = "find b -type f ! -empty -delete; quorate backup save b --keep 1
+        rm b/quorate-2000.qrb b/quorate-2999*; quorate backup verify b/*";
     shell.expect(newest, 0, "complete").await;
+    let stopped = "quorate backup save c --keep 1 --endpoints 127.0.0.1:1 --timeout 1m &
+        until test -d c/.quorate-partial; do sleep 0.05; done; kill $!; wait $!";
+    shell.expect(stopped, 1, "interrupted").await;
     shell.expect("quorate backup save - --keep 1", 2, "needs a directory").await;
 }
 

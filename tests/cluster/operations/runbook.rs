@@ -23,6 +23,9 @@ quorate node --config 1.toml --bootstrap --check
 [ ! -e data-1 ]
 sed 's/node-1-key/node-2-key/' 1.toml > wrong.toml
 quorate node --config wrong.toml --check || echo "checked: $?"
+# Even root cannot open this lock.
+mkdir -p locked/lock
+quorate node --config 1.toml --bootstrap --data-dir locked --check 2>&1 || true
 for n in 1 2 3; do start $n --bootstrap; done
 until quorate user create operator --role admin --dns operator; do sleep 0.2; done
 unset QUORATE_TOKEN_FILE
@@ -157,6 +160,7 @@ async fn one_settings_file_serves_the_first_start_restarts_replacements_and_a_re
     for expected in [
         "founds the cluster as node 1",
         "checked: 2",
+        "write to locked",
         "run `quorate cluster replace 3`",
         "refused: 1",
         "run `quorate cluster replace 3`",

@@ -75,6 +75,7 @@ has_programs_and_documents() {
     grep -q '^#compdef quorate' "$1"/share/zsh/*/_quorate
     grep -q '^complete -c quorate' "$1/share/fish/vendor_completions.d/quorate.fish"
     has_licences "$1"
+    (cd "$1/share/doc/quorate" && ls docs/operations/deploy.md deploy/prometheus/alerts.yml examples/sql/cafe.jsonl proto/quorate)
     # It also checks that the unit's programs exist.
     systemd-analyze verify --recursive-errors=no quorate.service
 }
@@ -86,7 +87,10 @@ has_licences() {
 }
 
 test_the_archive_runs_the_quick_start() {
+    # Some distributions have this link.
+    rm -rf /usr/local/{,share/}man && mkdir /usr/local/man && ln -s ../man /usr/local/share/man
     follow_guide 'tar -x'
+    [[ -L /usr/local/share/man ]]
     follow_guide useradd
     has_programs_and_documents /usr/local
     up quorate
@@ -106,7 +110,9 @@ service() {
 
 test_the_package_founds_a_cluster_only_on_request_and_a_purge_keeps_the_data() {
     rm -f /etc/dpkg/dpkg.cfg.d/* # Some machines' settings leave out manual pages.
+    groupadd --system quorate # An administrator may have prepared it.
     follow_guide 'apt install'
+    [[ -z $(dpkg --verify quorate) ]]
     has_programs_and_documents /usr
     [[ $(stat -c '%U:%G %a' /etc/quorate /var/lib/quorate | xargs) == 'root:quorate 750 quorate:quorate 700' ]]
     [[ $(systemctl --root / is-enabled quorate) == disabled ]]
@@ -169,6 +175,10 @@ test_the_image_starts_a_node_that_writes_as_its_user() {
     entry_point >node.out 2>&1 &
     await entry_point kv put greeting hello
     [[ $(stat -c %u "$files/var/lib/quorate/data") == 65532 ]]
+    # This needs a temporary file.
+    entry_point backup save - >backup.qrb
+    "$files/usr/local/bin/quorate" backup verify backup.qrb
+    [[ $(stat -c '%g %a' "$files/var/lib/quorate") == '0 770' ]]
 }
 
 test_the_image_of_the_operator_has_the_resource_of_the_chart() {

@@ -174,6 +174,10 @@ impl DataDir {
         let absolute = std::path::absolute(path).map_err(failed)?;
         let nearest = absolute.ancestors().find(|it| it.exists()).unwrap_or(&absolute);
         access(nearest.join("."), Access::WRITE_OK).map_err(|error| failed(error.into()))?;
+        if path.join(LOCK_FILE).exists() {
+            // Another user, usually root, may have run a node here.
+            OpenOptions::new().write(true).open(path.join(LOCK_FILE)).map_err(failed)?;
+        }
         if Identity::read(path)?.is_some_and(|it| it.log_begun) && !has_files(path, WAL_DIRECTORY) {
             return Err(Error::Missing { what: format!("the log in {}", path.display()) });
         }
