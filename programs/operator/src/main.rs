@@ -11,6 +11,7 @@ mod names;
 mod nodes;
 mod observe;
 mod round;
+mod watched;
 
 use std::{io::Write, net::SocketAddr, process::ExitCode, sync::Arc};
 

@@ -156,6 +156,7 @@ impl Snapshot {
             objects: objects().map(|(kind, it)| (*kind, self.existing(it))).collect(),
             foreign: foreign.or_else(|| self.foreign_secret()),
             has_foreign_job,
+            backup_failed: objects().any(|(kind, it)| *kind == Kind::BackupJob && has_failed(it)),
             pods: self.pods.iter().map(|(index, it)| (*index, pod(it))).collect(),
             claims: self.claims.iter().map(|(index, it)| (*index, self.claim(it))).collect(),
             tls: self.tls.as_ref().map(|secret| plan::Tls {
@@ -169,8 +170,8 @@ impl Snapshot {
             admin: self.admin.as_ref().map(|secret| plan::Admin {
                 ca: ca(secret),
                 has_next: text(Some(secret), NEXT_TOKEN).is_some(),
-                foreign: !names.has_labelled(&secret.metadata)
-                    && text(Some(secret), TOKEN).is_none_or(|it| it.parse::<Token>().is_err()),
+                has_token: text(Some(secret), TOKEN).is_some_and(|it| it.parse::<Token>().is_ok()),
+                given: !names.has_labelled(&secret.metadata),
                 owned: names.owns(&secret.metadata),
             }),
             cluster,
@@ -221,15 +222,24 @@ pub fn replicas(object: &DynamicObject) -> String {
     object.data["spec"]["replicas"].as_u64().map(|it| format!(" x{it}")).unwrap_or_default()
 }
 
+/// Whether the last run of a CronJob has ended without success. Its times sort as text.
+fn has_failed(job: &DynamicObject) -> bool {
+    let status = &job.data["status"];
+    status["active"][0].is_null()
+        && status["lastScheduleTime"].as_str() > status["lastSuccessfulTime"].as_str()
+}
+
 fn pod(pod: &Pod) -> plan::Pod {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let mut containers = pod.status.iter().flat_map(|it| it.container_statuses.iter().flatten());
+    let container = pod.status.as_ref().and_then(|it| it.container_statuses.as_ref()?.first());
+    let waiting = container.and_then(|it| it.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
     plan::Pod {
         uid: pod.uid().unwrap_or_default(),
         revision: annotation(pod, REVISION).to_owned(),
         version: annotation(pod, VERSION).to_owned().try_into().ok(),
         image: annotation(pod, IMAGE).to_owned(),
-        has_crashed: containers.any(|it| it.restart_count > 0),
+        has_crashed: container.is_some_and(|it| it.restart_count > 0),
+        lacks_image: waiting.is_some_and(|reason| reason.contains("Image")),
         founding: annotation(pod, FOUNDING) == "true",
         ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
         terminating: pod.metadata.deletion_timestamp.is_some(),

@@ -22,6 +22,7 @@ use crate::{
     lease::{ACTION_TIMEOUT, Leadership},
     names::{self, OPERATOR},
     observe::Snapshot,
+    watched::Watched,
 };
 
 /// The pause after an action, during an operation or a fault, and at rest.
@@ -50,13 +51,13 @@ impl Context {
 }
 
 pub async fn reconcile(
-    cached: Arc<DynamicObject>,
+    cached: Arc<Watched>,
     context: Arc<Context>,
 ) -> Result<controller::Action, std::convert::Infallible> {
     let result = timeout(ROUND_TIMEOUT, round(&cached, &context)).await;
     let pause = result.context("the round took too long").flatten().unwrap_or_else(|error| {
         if !is_conflict(&error) {
-            warn!(cluster = title(&cached), error = describe(&error), "round failed");
+            warn!(cluster = title(&*cached), error = describe(&error), "round failed");
         }
         PAUSE_BUSY
     });
@@ -64,7 +65,7 @@ pub async fn reconcile(
 }
 
 pub fn retry(
-    _: Arc<DynamicObject>,
+    _: Arc<Watched>,
     never: &std::convert::Infallible,
     _: Arc<Context>,
 ) -> controller::Action {
@@ -72,7 +73,7 @@ pub fn retry(
 }
 
 /// Returns the pause until the next round.
-async fn round(cached: &DynamicObject, context: &Context) -> Result<Duration> {
+async fn round(cached: &Watched, context: &Context) -> Result<Duration> {
     let (client, name) = (context.client.clone(), cached.name_any());
     let namespace = cached.namespace().unwrap_or_default();
     let api = Api::<DynamicObject>::namespaced_with(client.clone(), &namespace, &names::resource());
@@ -144,7 +145,7 @@ async fn round(cached: &DynamicObject, context: &Context) -> Result<Duration> {
     Ok(pause)
 }
 
-fn title(resource: &DynamicObject) -> String {
+fn title(resource: &impl ResourceExt) -> String {
     format!("{}/{}", resource.namespace().unwrap_or_default(), resource.name_any())
 }
 

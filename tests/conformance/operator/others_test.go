@@ -12,7 +12,9 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -117,4 +119,33 @@ func useGivenCertificates(t *testing.T, shop qc) {
 	})
 	require.Equal(t, claims, uids(t, c.world, core+"persistentvolumeclaims"))
 	require.Equal(t, files, get[standin.Secret](t, c.world, core+"secrets/own").Data)
+}
+
+// reportFaults checks that a founding and a backup that cannot succeed do not look like progress.
+func reportFaults(t *testing.T, shop qc) {
+	c := qc{shop.world, "faulty"}
+	reports := func(c qc, reason, text string) {
+		c.until(t, text+" is reported", func(r resource) bool {
+			fault := r.Status.Conditions.Get("Degraded")
+			return fault.Reason == reason && strings.Contains(fault.Message, text)
+		})
+	}
+	c.createSecret(t, "faulty-admin", shop.admin(t))
+	require.NoError(t, c.create(`"size": 1, "version": "0.1.0", "storage": {"size": "1Gi"}, "image": "node:missing"`))
+	reports(c, "NameInUse", "the Secret faulty-admin")
+	require.Equal(t, shop.admin(t), c.admin(t))
+	c.must(t, "DELETE", core+"secrets/faulty-admin", "")
+	reports(c, "FoundingFailed", "node:missing")
+	require.NoError(t, c.patch(`"image": null, "settings": {"log_levle": "debug"}`))
+	reports(c, "FoundingFailed", "kubectl logs faulty-0")
+	c.change(t, `"settings": null`)
+
+	// A Job fails only after ten minutes of retries, so the test writes the status that the controller would.
+	c.change(t, `"backup": {"schedule": "0 0 29 2 *", "claimName": "backups"}`)
+	status := "/apis/batch/v1/namespaces/team/cronjobs/faulty-backup/status"
+	c.must(t, "PATCH", status, fmt.Sprintf(`{"status": {"lastScheduleTime": %q}}`, time.Now().UTC().Format(time.RFC3339)))
+	reports(c, "BackupFailed", "faulty-backup")
+	c.must(t, "PATCH", status, fmt.Sprintf(`{"status": {"lastSuccessfulTime": %q}}`, time.Now().UTC().Format(time.RFC3339)))
+	reports(c, "NoFault", "")
+	c.remove(t)
 }

@@ -33,7 +33,7 @@ var (
 		// This follows the backup, because only `quorate node` plays the next release. `quorate backup` refuses its level.
 		{"upgrade", upgrade}, {"invalid", refuseInvalid}, {"lose-quorum", loseQuorum},
 	}
-	atRest = []step{{"delete", deleteAndReturn}, {"given-tls", useGivenCertificates}}
+	atRest = []step{{"delete", deleteAndReturn}, {"given-tls", useGivenCertificates}, {"faults", reportFaults}}
 )
 
 func TestNoAcknowledgedWriteIsLostInTheLifeOfACluster(t *testing.T) {
@@ -303,11 +303,14 @@ func refuseInvalid(t *testing.T, c qc) {
 	size, version := fmt.Sprint(`"size": `, r.Spec.Size), fmt.Sprintf(`"version": %q`, r.Status.Version)
 	c.refuses(t, `"size": 0`, size, "size")
 	c.refuses(t, `"size": 4`, size, "size")
-	c.refuses(t, `"storage": {"size": "500Mi"}`, fmt.Sprintf(`"storage": {"size": %q}`, r.Spec.Storage.Size), "size")
+	c.refuses(t, `"storage": {"size": "600Mi"}`, fmt.Sprintf(`"storage": {"size": %q}`, r.Spec.Storage.Size), "size")
 	c.refuses(t, `"version": "0.4.0"`, version, "version")
 	c.refuses(t, `"version": "latest"`, version, "version")
 	c.refuses(t, `"listeners": ["smtp"]`, `"listeners": null`, "listeners")
 	c.refuses(t, `"settings": {"data_dir": "/other"}`, `"settings": {"data_dir": null}`, "data_dir")
+	require.ErrorContains(t, c.patch(`"settings": {"nested": [[1]]}`), "settings.nested")
+	require.ErrorContains(t, c.patch(`"settings": {"nested": {"a": 1}}`), "settings.nested")
+	c.refuses(t, `"backup": {"schedule": "@daily", "claimName": "../other"}`, `"backup": null`, "claimName")
 	c.refuses(t, `"tls": {"validity": "1s"}`, `"tls": {"validity": null}`, "validity")
 	c.refuses(t, `"restore": {"claimName": "backups", "path": "old.qrb"}`, `"restore": null`, "restore")
 }

@@ -81,7 +81,7 @@ spec:
                       message: storageClassName cannot change
                   properties:
                     size:
-                      description: Its size, such as 10Gi. It can grow if the storage class allows that.
+                      description: Its size, such as 10Gi, and at least 512Mi. It can grow if the storage class allows that.
                       type: string
                       maxLength: 9
                       pattern: '^[1-9][0-9]{0,6}[MGT]i?$'
@@ -98,11 +98,14 @@ spec:
                   description: The protocols to serve besides Quorate's own.
                   type: array
                   x-kubernetes-list-type: set
+                  maxItems: 5
                   items: { type: string, enum: [etcd, kafka, xds, flagd, http] }
                 settings:
                   description: Keys of the table [node], with text, numbers or booleans. Those that the operator sets are refused.
                   type: object
-                  x-kubernetes-preserve-unknown-fields: true
+                  maxProperties: 200
+                  # A schema cannot list several types.
+                  additionalProperties: { x-kubernetes-preserve-unknown-fields: true, maxLength: 4096, maxItems: 0, maxProperties: 0 }
                 tls:
                   description: The certificate of the nodes.
                   type: object
@@ -117,8 +120,8 @@ spec:
                     secretName:
                       description: A Secret with tls.crt, tls.key and ca.crt, to use instead.
                       type: string
-                      minLength: 1
                       maxLength: 253
+                      pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'
                 backup:
                   description: Scheduled backups.
                   type: object
@@ -137,7 +140,8 @@ spec:
                     claimName:
                       description: The claim that receives them, in a folder with the name of this resource.
                       type: string
-                      minLength: 1
+                      maxLength: 253
+                      pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'
                 restore:
                   description: The backup from which the cluster is created.
                   type: object
@@ -146,8 +150,8 @@ spec:
                     claimName:
                       description: The claim that has it.
                       type: string
-                      minLength: 1
                       maxLength: 253
+                      pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'
                     path:
                       description: Its path in that claim.
                       type: string
@@ -159,17 +163,21 @@ spec:
                   properties:
                     requests:
                       type: object
+                      maxProperties: 100
                       additionalProperties: { x-kubernetes-int-or-string: true }
                     limits:
                       type: object
+                      maxProperties: 100
                       additionalProperties: { x-kubernetes-int-or-string: true }
                 nodeSelector:
                   description: As in a pod.
                   type: object
+                  maxProperties: 100
                   additionalProperties: { type: string }
                 tolerations:
                   description: As in a pod.
                   type: array
+                  maxItems: 100
                   items:
                     type: object
                     properties:
@@ -181,6 +189,7 @@ spec:
                 imagePullSecrets:
                   description: As in a pod.
                   type: array
+                  maxItems: 100
                   items:
                     type: object
                     required: [name]

@@ -5,7 +5,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ .Release.Name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ quote .Release.Namespace }}
 ---
 # The operator cannot list Secrets, or delete a claim, a Secret or a StatefulSet.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -13,7 +13,7 @@ kind: {{ $kind }}
 metadata:
   name: {{ $name }}
   {{- with $watched }}
-  namespace: {{ . }}
+  namespace: {{ quote . }}
   {{- end }}
 rules:
   - { apiGroups: [quorate.dev], resources: [quorateclusters], verbs: [get, list, watch] }
@@ -31,17 +31,17 @@ kind: {{ $kind }}Binding
 metadata:
   name: {{ $name }}
   {{- with $watched }}
-  namespace: {{ . }}
+  namespace: {{ quote . }}
   {{- end }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ $name }} }
 subjects:
-  - { kind: ServiceAccount, name: {{ .Release.Name }}, namespace: {{ .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ .Release.Name }}, namespace: {{ quote .Release.Namespace }} }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ $name }}-lease
-  namespace: {{ $watched | default .Release.Namespace }}
+  namespace: {{ $watched | default .Release.Namespace | quote }}
 rules:
   # RBAC cannot restrict `create` to a name.
   - { apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create] }
@@ -51,7 +51,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: {{ $name }}-lease
-  namespace: {{ $watched | default .Release.Namespace }}
+  namespace: {{ $watched | default .Release.Namespace | quote }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-lease }
 subjects:
-  - { kind: ServiceAccount, name: {{ .Release.Name }}, namespace: {{ .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ .Release.Name }}, namespace: {{ quote .Release.Namespace }} }

@@ -140,9 +140,10 @@ impl Round<'_> {
     }
 
     fn admin(&self) -> Option<Next> {
+        // An existing cluster or a backup would not know a new token.
+        let has_users = self.record.founded || self.spec.restore.is_some();
         match &self.seen.admin {
-            // An existing cluster or a backup would not know a new token.
-            None if self.record.founded || self.spec.restore.is_some() => {
+            None if has_users => {
                 let message = format!(
                     "create the Secret {}-admin with an administrator's token in the key `token`",
                     self.seen.name
@@ -150,7 +151,14 @@ impl Round<'_> {
                 Some(Next::report("SecretMissing", message))
             }
             None => Some(Next::act(Step::Founding, Action::CreateAdmin, "creating the token")),
-            Some(admin) if admin.foreign => {
+            Some(admin) if admin.given && !has_users => {
+                let name = &self.seen.name;
+                let message = format!(
+                    "the Secret {name}-admin has another owner; delete it, or use another name"
+                );
+                Some(Next::report("NameInUse", message))
+            }
+            Some(admin) if admin.given && !admin.has_token => {
                 let message = format!(
                     "the Secret {}-admin has no token of Quorate in the key `token`; \
                      add one, or give the cluster another name",
@@ -210,7 +218,7 @@ impl Round<'_> {
         if owned != (self.spec.storage.when_deleted == WhenDeleted::Delete) {
             return None;
         }
-        let admin = seen.admin.as_ref().filter(|admin| !(owned && admin.foreign));
+        let admin = seen.admin.as_ref().filter(|admin| !(owned && admin.given));
         let claims = seen.claims.iter().filter(|(_, claim)| !claim.terminating);
         let tls = seen.tls.as_ref().filter(|_| self.spec.tls.secret_name.is_none());
         let (object, _) = (claims.map(|(index, claim)| (Retained::Claim(*index), claim.owned)))
@@ -238,10 +246,23 @@ impl Round<'_> {
                 Next::act(Step::Founding, action, format!("restarting {name}"))
             }
             _ => Next {
-                fault: self.denial(),
+                fault: self.denial().or_else(|| self.founder_fault()),
                 ..Next::wait(Step::Founding, format!("waiting for {name}"))
             },
         })
+    }
+
+    /// Why waiting alone will not end the founding.
+    fn founder_fault(&self) -> Option<Fault> {
+        let pod = self.seen.pods.get(&0).filter(|pod| !pod.terminating)?;
+        let name = self.seen.pod_name(0);
+        let message = match self.seen.view().and_then(|view| view.node(FOUNDER)) {
+            Some(node) => format!("{name} has the alarm {}", node.alarm.as_ref()?),
+            None if pod.lacks_image => format!("{name} cannot pull the image {}", pod.image),
+            None if pod.has_crashed => format!("{name} has failed; see `kubectl logs {name}`"),
+            None => return None,
+        };
+        Some(Fault { reason: "FoundingFailed", message })
     }
 
     fn denial(&self) -> Option<Fault> {

@@ -30,6 +30,8 @@ pub struct Observed {
     pub foreign: Option<String>,
     /// Whether the CronJob's name is taken. Only backups need it.
     pub has_foreign_job: bool,
+    /// Whether the last scheduled backup has ended without success.
+    pub backup_failed: bool,
     pub pods: BTreeMap<u32, Pod>,
     pub claims: BTreeMap<u32, Claim>,
     pub tls: Option<Tls>,
@@ -59,6 +61,8 @@ pub struct Pod {
     pub ready: bool,
     /// Whether its node has ended at least once.
     pub has_crashed: bool,
+    /// Whether its image cannot be pulled.
+    pub lacks_image: bool,
     pub terminating: bool,
 }
 
@@ -110,8 +114,9 @@ pub struct Admin {
     pub ca: String,
     /// Whether it also has the token that comes next.
     pub has_next: bool,
-    /// Whether it only has the name: the operator has not created it, and it holds no token.
-    pub foreign: bool,
+    pub has_token: bool,
+    /// Whether the operator has not created it.
+    pub given: bool,
     pub owned: bool,
 }
 

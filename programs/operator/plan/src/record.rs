@@ -19,6 +19,8 @@ pub(crate) const FOUNDER: u64 = 1;
 pub struct Record {
     /// Once this is true, no node may found a cluster.
     pub founded: bool,
+    /// Whether the cluster was to begin with a backup.
+    pub restores: bool,
     /// `None` until a quorum has answered.
     pub cluster_id: Option<String>,
     /// The highest feature level that was seen.
@@ -59,6 +61,7 @@ impl Record {
         let seats = seen.claims.iter().filter_map(|(index, it)| Some((*index, seat(it.member?))));
         Self {
             founded,
+            restores: seen.spec.as_ref().is_ok_and(|spec| spec.restore.is_some()),
             cluster_id: seen.status.cluster_id.clone(),
             level: 0,
             level_version: None,
@@ -114,6 +117,11 @@ impl Record {
     pub(crate) fn check(&self, seen: &Observed, spec: &Spec) -> Result<(), String> {
         let (wanted, level) = (spec.template.version, self.level);
         if !self.founded {
+            if self.restores && spec.restore.is_none() {
+                return Err("restore was removed before it succeeded; delete the resource and \
+                            its claim, and create it again"
+                    .to_owned());
+            }
             return Ok(());
         }
         // An expansion that has not reached every claim can be taken back.

@@ -13,6 +13,8 @@ use crate::digest;
 const VALIDITY_DEFAULT_SECONDS: u64 = 90 * 86_400;
 /// The longest validity: far less than the third that remains of a CA when it is renewed.
 const VALIDITY_MAX_SECONDS: u64 = 365 * 86_400;
+/// The smallest volume: twice what a node keeps free by default.
+const STORAGE_BYTES_MIN: u64 = 512 << 20;
 
 /// What the user wants.
 #[derive(Clone, Debug, Deserialize)]
@@ -110,8 +112,9 @@ impl Spec {
         if ![1, 3, 5, 7, 9].contains(&self.size) {
             return Err(format!("size is {}; use 1, 3, 5, 7 or 9", self.size));
         }
-        if bytes(&self.storage.size).is_none() {
-            return Err(format!("storage.size is {:?}; use a size like 10Gi", self.storage.size));
+        if bytes(&self.storage.size) < Some(STORAGE_BYTES_MIN) {
+            let size = &self.storage.size;
+            return Err(format!("storage.size is {size:?}; use a size like 10Gi, at least 512Mi"));
         }
         if self.feature_level == Some(0) {
             return Err("featureLevel is 0; levels begin at 1".to_owned());

@@ -96,7 +96,18 @@ impl Status {
             }
             None => status.set("Progressing", false, "Idle", ""),
         }
-        match next.fault.clone().or_else(|| members.as_ref()?.fault()) {
+        let fault = |reason, message| Fault { reason, message };
+        let found = match &members {
+            Some(members) => members.fault().or_else(|| {
+                let message =
+                    format!("the last Job of the CronJob {}-backup has failed", seen.name);
+                seen.backup_failed.then(|| fault("BackupFailed", message))
+            }),
+            // The operator does not act, so no step has found this.
+            None => (record.founded && next.step.is_none())
+                .then(|| fault("NoQuorum", "no majority of the voters answers".to_owned())),
+        };
+        match next.fault.clone().or(found) {
             Some(fault) => status.set("Degraded", true, fault.reason, &fault.message),
             None => status.set("Degraded", false, "NoFault", ""),
         }

@@ -28,6 +28,10 @@ fn a_wrong_repository_can_be_corrected_and_restarts_no_pod_that_works() {
         world.repository = "wrong";
         world.actions();
         assert!(world.cluster.is_none());
+        assert_only_reports(
+            &world.observe(),
+            "FoundingFailed: shop-0 cannot pull the image wrong:",
+        );
         world.repository = "quorate";
         world.converge();
 
@@ -49,7 +53,7 @@ fn the_claim_of_a_cluster_that_never_ran_is_reported() {
     let mut world = World::new(0, spec(3));
     world.broken.insert(0);
     world.actions();
-    assert_only_reports(&world.observe(), "NoFault");
+    assert_only_reports(&world.observe(), "FoundingFailed: shop-0 has failed");
     world.recreate();
     world.broken.clear();
     world.actions();
@@ -68,8 +72,15 @@ fn a_secret_of_another_is_neither_changed_nor_owned() {
     world.converge();
     let mut seen = world.observe();
     let admin = seen.admin.as_mut().unwrap();
-    (admin.foreign, admin.owned, admin.ca) = (true, false, "another".to_owned());
-    assert_only_reports(&seen, "NameInUse: the Secret shop-admin");
+    (admin.given, admin.owned) = (true, false);
+    assert_only_reports(&seen, "NoFault");
+    let admin = seen.admin.as_mut().unwrap();
+    (admin.has_token, admin.ca) = (false, "another".to_owned());
+    assert_only_reports(&seen, "NameInUse: the Secret shop-admin has no token");
+    // A new cluster needs no token, so this one is of another cluster.
+    let mut new = Observed { tls: seen.tls, admin: seen.admin, ..World::new(0, spec(1)).observe() };
+    (new.admin.as_mut().unwrap().has_token, new.tls.as_mut().unwrap().owned) = (true, false);
+    assert_only_reports(&new, "NameInUse: the Secret shop-admin has another owner");
 
     let mut seen = world.observe();
     seen.tls.as_mut().unwrap().owned = false;
@@ -147,5 +158,35 @@ fn only_a_node_that_crashes_gets_the_advice_to_delete_its_claim() {
         let fault = outcome(&seen).1;
         assert!(fault.starts_with("MemberDown: shop-1"), "{fault}");
         assert_eq!(fault.contains("delete its claim"), has_crashed && !terminating);
+    }
+}
+
+#[test]
+fn a_restore_that_is_removed_before_it_succeeds_founds_no_empty_cluster() {
+    let mut world = World::new(0, spec(1));
+    world.admin = World::running(0, 1).admin;
+    world.spec["restore"] = json!({ "claimName": "backups", "path": "missing.qrb" });
+    world.broken.insert(0);
+    world.actions();
+    world.spec = spec(1);
+    assert_eq!((world.actions(), world.reason("SpecValid")), (vec![], "Invalid"));
+}
+
+#[test]
+fn a_failed_backup_and_a_paused_cluster_without_a_quorum_are_faults() {
+    let mut world = World::running(0, 1);
+    assert_only_reports(&Observed { backup_failed: true, ..world.observe() }, "BackupFailed");
+    world.spec["paused"] = true.into();
+    assert_only_reports(&world.observe(), "NoFault");
+    world.break_machine(0);
+    assert_only_reports(&world.observe(), "NoQuorum");
+}
+
+#[test]
+fn a_volume_on_which_a_node_cannot_write_is_refused() {
+    for (size, validity) in [("511Mi", "False"), ("512Mi", "True")] {
+        let mut world = World::new(0, spec(1));
+        world.spec["storage"]["size"] = size.into();
+        assert_eq!(decide(&world.observe()).1.condition("SpecValid").unwrap().status, validity);
     }
 }

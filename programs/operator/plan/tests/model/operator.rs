@@ -53,6 +53,7 @@ impl World {
                 version: Some(pod.template.version),
                 image: pod.image.clone(),
                 has_crashed: self.broken.contains(index),
+                lacks_image: pod.image.starts_with("wrong:"),
                 founding: pod.founding,
                 ready: pod.ready,
                 terminating: pod.terminating,
@@ -79,6 +80,7 @@ impl World {
             objects: self.objects.iter().map(|(kind, (it, _))| (*kind, existing(it))).collect(),
             foreign: None,
             has_foreign_job: false,
+            backup_failed: false,
             pods: pods.collect(),
             claims: claims.collect(),
             tls: self.tls.clone().map(|(it, owned)| plan::Tls {
@@ -90,7 +92,8 @@ impl World {
             admin: self.admin.as_ref().map(|it| plan::Admin {
                 ca: it.ca.clone(),
                 has_next: it.next.is_some(),
-                foreign: false,
+                has_token: true,
+                given: false,
                 owned: it.owned,
             }),
             cluster: self.ask(),

@@ -59,3 +59,25 @@ fn the_schema_has_every_field_of_the_status() {
         assert_eq!(keys(status.pointer(path).unwrap()), keys(allowed.pointer(path).unwrap()));
     }
 }
+
+/// One operator reads the resources of all namespaces, within its memory limit.
+#[test]
+fn every_list_and_map_of_the_specification_is_bounded() {
+    fn check(path: &str, schema: &Value) {
+        if let Some(fields) = schema["properties"].as_object() {
+            return fields.iter().for_each(|(key, it)| check(&format!("{path}.{key}"), it));
+        }
+        let is_any = schema["x-kubernetes-preserve-unknown-fields"] == true;
+        for (kind, limit, inner) in
+            [("array", "maxItems", "items"), ("object", "maxProperties", "additionalProperties")]
+        {
+            if is_any {
+                assert_eq!(schema[limit], 0, "{path} can be nested");
+            } else if schema["type"] == kind {
+                assert!(schema[limit].is_u64(), "{path} has no {limit}");
+                check(path, &schema[inner]);
+            }
+        }
+    }
+    check("spec", &schema("spec"));
+}
