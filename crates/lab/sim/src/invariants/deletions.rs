@@ -3,7 +3,10 @@
 use prost::Message as _;
 
 use crate::invariants::Broken;
-use quorate_proto::command::v1::{Command, Outcome, command::Op, outcome};
+use quorate_proto::{
+    command::v1::{Command, Outcome, command::Op, outcome},
+    kv::v1::{TxnResponse, response_op::Response},
+};
 use quorate_raft::{Entry, Payload};
 use quorate_state_machine::{Applied, ChangeFilter, ChangeKind, ChangePlace, Keyspace, View};
 use quorate_types::KeyRange;
@@ -23,6 +26,8 @@ pub(crate) fn check_deletions(
     // The same entry may release keys of an ended session, which has no limit.
     let deleted_nothing = |(_, outcome): &(_, Outcome)| match &outcome.result {
         Some(outcome::Result::DeleteRange(response)) => response.deleted == 0,
+        Some(outcome::Result::Txn(response)) => !has_deleted(response),
+        Some(outcome::Result::Write(response)) => !response.keys.as_ref().is_some_and(has_deleted),
         result => matches!(result, Some(outcome::Result::Refusal(_))),
     };
     if applied.outcomes.iter().any(deleted_nothing) {
@@ -42,4 +47,12 @@ pub(crate) fn check_deletions(
     }
     let message = format!("{count} deletions are kept; the limit is {} bytes", limited.bytes_max);
     Err(Broken::new("deletions-within-limit", message))
+}
+
+fn has_deleted(txn: &TxnResponse) -> bool {
+    txn.responses.iter().any(|op| match &op.response {
+        Some(Response::DeleteRange(response)) => response.deleted > 0,
+        Some(Response::Txn(nested)) => has_deleted(nested),
+        _ => false,
+    })
 }

@@ -496,7 +496,8 @@ fn is_short(seed: u64) -> bool {
 fn a_deletion_beyond_its_limit() {
     let rules = ["deletions-within-limit"];
     finds_among(Planted::DeletionLimitIgnored, DELETION_LIMITS_FROM, 80, &rules, is_short);
-    assert_eq!(sweep([4_549].into_iter()), None, "this plan releases keys in such an entry");
+    let released = sweep([4_549, 4_870, 19_772].into_iter());
+    assert_eq!(released, None, "these plans release keys in an entry that deletes none");
 }
 
 #[test]
