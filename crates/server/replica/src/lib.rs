@@ -35,7 +35,7 @@ pub use limits::snapshot_space::{NoSpace, SnapshotSize};
 pub use members::directory::{Directory, Peer};
 pub use members::founding::MembersError;
 pub use members::levels::Support;
-pub use members::program::supported_level;
+pub use members::program::{machine_config, supported_level};
 pub use read_error::from_store_error;
 pub use scrub::ScrubPeers;
 pub use start::tuning::Tuning;

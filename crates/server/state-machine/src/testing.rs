@@ -172,7 +172,7 @@ impl Harness {
 
     /// Applies one payload as the next entry.
     pub fn apply_payload(&mut self, payload: Payload) -> Applied {
-        self.try_apply(payload).expect("the store is in memory")
+        self.try_apply(payload).expect("the entry can be applied")
     }
 
     /// The same, with a state that may be damaged.

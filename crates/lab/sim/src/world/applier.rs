@@ -1,7 +1,10 @@
 //! Simulates the applier thread: it applies runs of entries, sends and installs snapshots in the
 //! order of its jobs, and completes the calls of its node.
 
-use std::sync::{Arc, PoisonError};
+use std::{
+    panic::resume_unwind,
+    sync::{Arc, PoisonError},
+};
 
 use crate::{
     invariants::{Broken, Checks, Probed},
@@ -112,6 +115,8 @@ impl World {
             Err(error @ ApplyError::Unknown { .. }) => {
                 return self.too_old(node, &error.to_string());
             }
+            // It is reported like any other panic.
+            Err(ApplyError::Failed(failure)) => resume_unwind(Box::new(failure.panic_message)),
             applied => applied.map_err(|error| {
                 Broken::new("state-store", format!("node {} cannot apply: {error}", node + 1))
             })?,

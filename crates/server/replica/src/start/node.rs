@@ -42,7 +42,7 @@ use quorate_raft::{
     Append, Config, HardMark, LogMark, LogStart, Membership, Restored, RoleKind, Status,
 };
 use quorate_runtime::Clock;
-use quorate_state_machine::{Head, Machine, MachineConfig};
+use quorate_state_machine::{Head, Machine};
 use quorate_storage::{DataDir, Loaded, RecoveredLog, Wal, WalOptions};
 use quorate_types::{LogIndex, NodeId, Term};
 
@@ -154,8 +154,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     } = options;
     // The state first, because a backup may only be restored if there is no log.
     let store = open_state(&data, backup.as_deref())?;
-    let config =
-        MachineConfig { supported_level: crate::supported_level(), ..MachineConfig::default() };
+    let config = crate::machine_config();
     let machine = Machine::open(store, config.clone())?;
     let wal_options = WalOptions { segment_bytes: tuning.segment_bytes, ..WalOptions::default() };
     let loaded = Loaded { from: machine.head().index, bytes: tuning.memory_log_bytes() };

@@ -70,7 +70,7 @@ impl Applier {
         if let Err(error) = done {
             let error = match error {
                 ApplyError::Store(error) => ApplyError::Store(with_advice(error)),
-                unknown @ ApplyError::Unknown { .. } => unknown,
+                other => other,
             };
             self.shared.fail(error.to_string());
             return false;

@@ -1,7 +1,8 @@
 //! Applies log entries to the state, in one atomic batch for each run of entries.
 //!
 //! The same entries give the same state, byte for byte, however they are divided into runs. An
-//! entry that no version can decode changes nothing; one with an unknown command stops the machine.
+//! entry that no version can decode changes nothing; one with an unknown command stops the machine,
+//! and so does one that panics (`failure.rs`).
 
 use std::sync::Arc;
 
@@ -14,10 +15,11 @@ use crate::{
         caller::{self, Callers},
         command::{self, COMMAND_VERSION, Command, validate},
         dedup,
+        failure::{self, ApplyFailure, Panic, Work},
         level::{self, FIRST_LEVEL},
         outcome::{Decision, invalid},
         request_id::Requests,
-        settings::MachineConfig,
+        settings::{MachineConfig, PlantedPanic},
         timers,
     },
     auth::{audit, history, usage},
@@ -44,7 +46,7 @@ const RUN_BYTES_MAX: usize = 16 << 20;
 /// The most timers that one entry handles.
 const TIMERS_PER_ENTRY_MAX: usize = 64;
 
-/// Why entries were not applied. The node must stop; its stored state is that before the run.
+/// Why entries were not applied. The stored state is that before the run.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// The store failed.
@@ -61,6 +63,9 @@ pub enum ApplyError {
         /// What is unknown.
         part: String,
     },
+    /// The next entry panics. The state stays readable, so the node need not stop.
+    #[error("{0}")]
+    Failed(ApplyFailure),
 }
 
 /// The state machine.
@@ -73,6 +78,8 @@ pub struct Machine {
     requests: Requests,
     callers: Callers,
     next_timer: Option<LogTime>,
+    /// The entry that panicked; only those before it are still applied.
+    panicked: Option<(Entry, Panic)>,
 }
 
 impl Machine {
@@ -99,6 +106,7 @@ impl Machine {
             requests,
             callers: Callers::default(),
             next_timer,
+            panicked: None,
         })
     }
 
@@ -127,17 +135,24 @@ impl Machine {
     }
 
     /// Applies consecutive entries in one atomic batch. Entries at or below the head are skipped. A
-    /// run that becomes large ends early: [`Applied::head`] is its end, and the caller applies the
-    /// rest.
+    /// run ends early if it becomes large, and before an entry that panics: [`Applied::head`] is its
+    /// end, and the caller applies the rest.
     ///
     /// # Errors
-    /// If the store fails or an entry is unknown: the node must stop.
+    /// If the store fails or an entry is unknown: the node must stop. [`ApplyError::Failed`] if the
+    /// entry after the head panics, and then at every later call.
     ///
     /// # Panics
     /// If an entry is missing between the head and the run.
     pub fn apply(&mut self, entries: &[Entry]) -> Result<Applied, ApplyError> {
         let first = entries.partition_point(|entry| entry.index <= self.head.index);
-        let entries = &entries[first..];
+        let mut entries = &entries[first..];
+        if let Some((failed, panic)) = &self.panicked {
+            if failed.index == self.head.index.next() {
+                return Err(ApplyError::Failed(panic.describe(failed, self.store.as_ref())));
+            }
+            entries = &entries[..entries.partition_point(|entry| entry.index < failed.index)];
+        }
         if entries.is_empty() {
             let (head, next_timer) = (self.head.clone(), self.next_timer());
             return Ok(Applied {
@@ -153,15 +168,38 @@ impl Machine {
             WriteBuffer::new(self.store.as_ref(), &self.config, head, self.counters, requests);
         buffer.expect_timers_from(self.next_timer);
         buffer.reserve(entries.len());
-        for entry in entries {
-            assert_eq!(entry.index, buffer.head.index.next(), "entries are applied without a gap");
-            apply_entry(&mut buffer, &mut self.callers, entry)?;
-            if buffer.weight > RUN_BYTES_MAX {
-                break;
+        let is_gapless =
+            entries.iter().zip(1..).all(|(it, n)| it.index == self.head.index.forward(n));
+        assert!(is_gapless, "entries are applied without a gap");
+        let mut current = &entries[0];
+        let run = failure::catch(|| -> Result<Finished, ApplyError> {
+            for entry in entries {
+                current = entry;
+                apply_entry(&mut buffer, &mut self.callers, entry)?;
+                if buffer.weight > RUN_BYTES_MAX {
+                    break;
+                }
             }
-        }
+            Ok(buffer.finish())
+        });
         let Finished { batch, mut applied, counters, requests, timers_moved, timers_from } =
-            buffer.finish();
+            match run {
+                Ok(finished) => finished?,
+                Err(panic) => {
+                    // The run has changed only these two, so its earlier entries can be applied again.
+                    self.requests = dedup::load(self.store.as_ref())?;
+                    self.callers = Callers::default();
+                    if planted(Planted::UnknownCommandSkipped) {
+                        let mut entries = entries.to_vec();
+                        entries[current.index.since(self.head.index) as usize - 1].payload =
+                            Payload::Noop;
+                        self.config.planted_panic = None;
+                        return self.apply(&entries);
+                    }
+                    self.panicked = Some((current.clone(), panic));
+                    return self.apply(entries);
+                }
+            };
         assert!(applied.head.time >= self.head.time, "log time never goes back");
         self.store.commit_changes(batch)?;
         if timers_moved {
@@ -187,6 +225,7 @@ fn apply_entry(
 ) -> Result<(), ApplyError> {
     buffer.enter(entry);
     if buffer.counters.restored {
+        Work::Step("restore").begin();
         match &entry.payload {
             // These two carry the time of the backup, but the leap of revisions needs the current
             // time.
@@ -199,27 +238,39 @@ fn apply_entry(
         }
     }
     buffer.begin();
+    Work::Step("timers").begin();
     fire_timers(buffer)?;
+    Work::Step("usage").begin();
     usage::settle(buffer)?;
     buffer.begin();
+    Work::Payload.begin();
     match &entry.payload {
         Payload::Noop => {}
         Payload::Membership(membership) => buffer.head.membership = membership.clone(),
         Payload::Command(data) => apply_command(buffer, callers, data)?,
     }
+    let is_planted = buffer.config.planted_panic == Some(PlantedPanic::Entry(entry.index));
+    assert!(!is_planted, "{}", PlantedPanic::MESSAGE);
     if buffer.counters.ended_sessions > 0 {
+        Work::Step("ended-sessions").begin();
         // It gets a revision of its own, because it is not part of the command.
         buffer.begin();
         ending::step(buffer)?;
     }
+    Work::Step("shard-members").begin();
     shard::follow_instances(buffer)?;
+    Work::Step("compaction").begin();
     compaction::step(buffer)?;
     kv::retention::keep_scheduling(buffer);
+    Work::Step("consumer-groups").begin();
     group::sweep(buffer)?;
     group::keep_counting(buffer);
+    Work::Step("decisions").begin();
     transaction::drop_excess(buffer)?;
+    Work::Step("usage").begin();
     usage::settle(buffer)?;
     usage::keep_counting(buffer)?;
+    Work::Step("final-checks").begin();
     timers::keep_working(buffer);
     check_head(buffer);
     Ok(())
@@ -238,6 +289,7 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     let mut has_passed = false;
     for _ in 0..TIMERS_PER_ENTRY_MAX {
         let Some(Timer { deadline, kind, key }) = buffer.due_timer()? else { break };
+        Work::Timer(kind).begin();
         match kind {
             timers::WAIT => lock::time_out(buffer, &key)?,
             timers::LOCK_DELAY => lock::end_delay(buffer, &key)?,
@@ -280,6 +332,9 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
                     "timer {deadline:?} is of the unknown kind {kind}"
                 )));
             }
+        }
+        if let Some(PlantedPanic::Timer(name)) = &buffer.config.planted_panic {
+            assert!(name != timers::name(kind), "{}", PlantedPanic::MESSAGE);
         }
     }
     Ok(())

@@ -6,6 +6,7 @@ mod caller;
 pub(crate) mod command;
 pub(crate) mod dedup;
 pub(crate) mod effect;
+mod failure;
 #[cfg(test)]
 mod handle_tests;
 pub(crate) mod level;
@@ -17,4 +18,5 @@ pub(crate) mod request_id;
 pub(crate) mod settings;
 pub(crate) mod timers;
 
+pub use failure::ApplyFailure;
 pub use machine::{ApplyError, Machine};

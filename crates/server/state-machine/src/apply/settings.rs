@@ -2,7 +2,7 @@
 //! simulator change them: every real node uses the defaults, which belong to a feature level.
 
 use crate::apply::level::FEATURE_LEVEL;
-use quorate_types::Duration;
+use quorate_types::{Duration, LogIndex};
 
 const RETAINED_REVISIONS: u64 = 100_000;
 const REMEMBERED_REQUESTS: u64 = 500_000;
@@ -33,6 +33,8 @@ pub struct MachineConfig {
     pub unfinished_max: u32,
     /// The highest feature level that the machine follows.
     pub supported_level: u32,
+    /// A bug that stops the machine.
+    pub planted_panic: Option<PlantedPanic>,
 }
 
 impl Default for MachineConfig {
@@ -46,6 +48,34 @@ impl Default for MachineConfig {
             history_window: HISTORY_WINDOW,
             unfinished_max: UNFINISHED_MAX,
             supported_level: FEATURE_LEVEL,
+            planted_panic: None,
+        }
+    }
+}
+
+/// Where the state machine panics on purpose, after it has changed rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PlantedPanic {
+    /// In a put of this key. The message quotes the key.
+    Put(String),
+    /// In a timer with this name, such as `lock-wait`.
+    Timer(String),
+    /// In the entry with this index, whatever it is.
+    Entry(LogIndex),
+}
+
+impl PlantedPanic {
+    /// How the message of such a panic begins.
+    pub const MESSAGE: &str = "a planted panic";
+
+    /// Reads `put:KEY`, `timer:NAME` or `entry:INDEX`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.split_once(':')? {
+            ("put", key) => Some(Self::Put(key.to_owned())),
+            ("timer", name) => Some(Self::Timer(name.to_owned())),
+            ("entry", index) => Some(Self::Entry(LogIndex::new(index.parse().ok()?))),
+            _ => None,
         }
     }
 }

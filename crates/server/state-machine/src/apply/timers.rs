@@ -50,6 +50,33 @@ pub(crate) const PRODUCERS: u8 = 32;
 /// The age of an empty group of Kafka's clients; the key is its name.
 pub(crate) const KAFKA_GROUP: u8 = 33;
 
+/// The name of a kind, for operators.
+pub(crate) const fn name(kind: u8) -> &'static str {
+    match kind {
+        WAIT => "lock-wait",
+        AGE => "event-age",
+        SWEEP => "event-sweep",
+        WORK => "leftover-work",
+        GROUP => "group-delivery",
+        LOCK_DELAY => "lock-delay",
+        ADMIT => "lock-admission",
+        QUERY_SWEEP => "query-sweep",
+        GROUP_COUNT => "group-count",
+        HISTORY => "namespace-history",
+        RETENTION => "key-retention",
+        PREFIX_PASS => "prefix-pass",
+        DECISIONS => "decision-age",
+        DECISION_HISTORY => "decision-history",
+        SHARD_PASS => "shard-pass",
+        SHARD_DEADLINE => "shard-deadline",
+        KEY_COMPACTION => "key-compaction",
+        ERASURE => "erasure",
+        PRODUCERS => "kafka-producers",
+        KAFKA_GROUP => "kafka-group",
+        _ => "of an unknown kind",
+    }
+}
+
 /// The interval between entries that do leftover work, in log time.
 pub(crate) const WORK_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -7,6 +7,7 @@ use crate::{
         command::{Command, client_request},
         effect::Keyspace,
         outcome::{Decision, invalid, session_not_found},
+        settings::PlantedPanic,
     },
     limits::{LOCK_NAME_BYTES_MAX, check_key, check_range, check_value},
     lock,
@@ -77,6 +78,9 @@ pub(crate) fn put(buffer: &mut WriteBuffer<'_>, request: &PutRequest) -> Decisio
     // A kept value is copied, or the feed would keep the store's block with it.
     let value = kept.map_or_else(|| request.value.clone(), |it| Bytes::copy_from_slice(&it.value));
     let revision = buffer.write_bound(Keyspace::User, key, value, binding)?.value();
+    if let Some(PlantedPanic::Put(fatal)) = &buffer.config.planted_panic {
+        assert!(key != fatal.as_bytes(), "{} in the put of {fatal}", PlantedPanic::MESSAGE);
+    }
     let response = PutResponse { revision, prev_kv: prev.filter(|_| request.prev_kv) };
     Ok(lease::check_size(buffer, binding)?.map(|()| response))
 }

@@ -68,7 +68,8 @@ fn states(rng: &mut Rng) -> [MapStore; 2] {
             let command = Command { version: 1, ..Command::decode(command.as_slice()).unwrap() };
             // The machine's own fuzzer judges the outcome.
             let payload = quorate_raft::Payload::Command(command.encode_to_vec().into());
-            if harness.try_apply(payload).is_err() {
+            if let Err(error) = harness.try_apply(payload) {
+                assert!(!matches!(error, crate::ApplyError::Failed(_)), "{error:?}");
                 let store = Arc::clone(&harness.store);
                 harness.machine = crate::Machine::open(store, MachineConfig::default()).unwrap();
             }
