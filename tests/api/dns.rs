@@ -13,8 +13,7 @@ use crate::{PROGRAM, settle};
 
 /// A node that answers DNS queries about these instances; `None` without dig.
 async fn node(instances: impl IntoIterator<Item = RegisterRequest>) -> Option<Cluster> {
-    if Command::new("dig").arg("-v").output().await.is_err() {
-        crate::skip::without("dig");
+    if !crate::skip::installed("dig") {
         return None;
     }
     let settings = "dns_listen = '127.0.0.1:0'\ndns_domain = 'q.test'";

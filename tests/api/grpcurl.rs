@@ -40,12 +40,8 @@ fn program() -> Command {
 }
 
 /// Whether it is installed. Without it, the calling test is skipped.
-pub(crate) async fn is_there() -> bool {
-    if program().arg("-version").output().await.is_ok_and(|output| output.status.success()) {
-        return true;
-    }
-    crate::skip::without("grpcurl");
-    false
+pub(crate) fn is_there() -> bool {
+    crate::skip::installed("grpcurl")
 }
 
 /// Runs it until it exits.
@@ -131,7 +127,7 @@ fn form(value: &Value) -> Value {
 
 #[tokio::test]
 async fn every_service_speaks_to_grpcurl_as_the_command_line_prints() {
-    if !is_there().await {
+    if !is_there() {
         return;
     }
     let mut cluster = settled().await;

@@ -32,7 +32,7 @@ async fn a_node_without_a_lab_has_none() {
     for command in ["links", "heal"] {
         assert!(cli.fails(&["lab", command], 1).await.contains("without --lab"));
     }
-    if grpcurl::is_there().await {
+    if grpcurl::is_there() {
         let listed = grpcurl::run(&["-plaintext", &cluster.endpoint(1), "list"]).await.stdout;
         assert!(listed.contains("quorate.kv.v1.KvService"), "{listed}");
         assert!(!listed.contains("LabService"), "{listed}");
@@ -41,7 +41,7 @@ async fn a_node_without_a_lab_has_none() {
 
 #[tokio::test]
 async fn a_lab_is_found_by_reflection() {
-    if !grpcurl::is_there().await {
+    if !grpcurl::is_there() {
         return;
     }
     let cluster = lab().await;

@@ -46,7 +46,7 @@ async fn observers_see_each_leader_and_a_killed_one_is_replaced_with_a_larger_to
 
 #[tokio::test]
 async fn grpcurl_campaigns_renews_and_resigns() {
-    if !grpcurl::is_there().await {
+    if !grpcurl::is_there() {
         return;
     }
     let cluster = Cluster::processes(PROGRAM, 1).await;

@@ -9,7 +9,7 @@ use std::{env, fs, os::unix::fs::symlink, path::Path};
 
 use crate::{
     command_line::sql_shell::type_tour,
-    eventually, grpcurl,
+    eventually,
     ports::free_base_port,
     shell::{Job, Shell},
 };
@@ -129,13 +129,8 @@ async fn the_readme_and_the_guides_work_one_after_the_other_on_one_cluster() {
     symlink(Path::new(ROOT).join("examples"), shell.dir.path().join("examples")).unwrap();
     let up = shell.start(&format!("quorate up --dns --xds --http --base-port {base_port}"));
     eventually("the cluster", async || up.output().contains("leader").then_some(())).await;
-    let mut missing_tools = Vec::from_iter((!grpcurl::is_there().await).then_some("grpcurl"));
-    for tool in ["curl", "dig", "kcat"] {
-        if shell.run(&format!("command -v {tool}")).await.0 != 0 {
-            crate::skip::without(tool);
-            missing_tools.push(tool);
-        }
-    }
+    let mut missing_tools = vec!["curl", "dig", "grpcurl", "kcat"];
+    missing_tools.retain(|tool| !crate::skip::installed(tool));
     // The status in the guide to deployment is that of a new cluster too.
     let revisions = |table: &str| {
         let rows = table.lines().skip_while(|row| !row.contains("REVISION")).take(4);
@@ -190,6 +185,14 @@ pub(crate) async fn type_page(shell: Shell, base_port: u16, page: &str) -> Shell
 impl Reader {
     async fn page(&mut self, name: &str) {
         let page = read(name);
+        // The first command writes the data that the others show.
+        if page
+            .lines()
+            .find(|line| line.starts_with("$ "))
+            .is_some_and(|it| has(it, &self.missing_tools))
+        {
+            return println!("skipped: {name}");
+        }
         let mut parts = Vec::from_iter(page.split("```").map(str::to_owned));
         for block in parts.iter_mut().skip(1).step_by(2) {
             match block.split_once('\n').expect("a block has lines") {
@@ -309,8 +312,21 @@ fn matches(shown: &str, output: &str, is_exact: bool) -> bool {
         Vec::from_iter(words).join(" ")
     };
     let (shown, output) = (normal(shown), normal(output));
-    let mut parts = shown.split("...").map(str::trim);
-    let rest = parts.next().and_then(|first| output.strip_prefix(first));
-    let rest = parts.fold(rest, |rest, part| Some(rest?.split_once(part)?.1));
-    rest.is_some_and(|rest| rest.is_empty() || shown.ends_with("..."))
+    let mut parts = Vec::from_iter(shown.split("...").map(str::trim)).into_iter();
+    let (first, last) = (parts.next().unwrap_or_default(), parts.next_back());
+    let Some(last) = last else { return shown == output };
+    // The last part belongs at the end, even if it also occurs earlier.
+    let between = output.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
+    parts.fold(between, |rest, part| Some(rest?.split_once(part)?.1)).is_some()
+}
+
+#[test]
+fn dots_stand_for_any_text_even_if_it_looks_like_what_follows() {
+    assert!(matches("a ... ... 0 0", "a 7 9 0 0", false));
+    assert!(matches("a ... 0 0", "a 10 0 0", true));
+    assert!(matches("a ... b ...", "a x b y", true));
+    for output in ["a 7 0 1", "b 7 0 0", "a 0"] {
+        assert!(!matches("a ... 0 0", output, true), "{output}");
+    }
+    assert!(!matches("a ... b ... c", "a c", true) && !matches("a", "a b", false));
 }

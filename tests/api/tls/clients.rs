@@ -98,7 +98,7 @@ async fn nodes_in_a_tests_own_process_speak_tls_too() {
 
 #[tokio::test]
 async fn grpcurl_is_let_in_with_the_ca_and_not_with_another() {
-    if !crate::grpcurl::is_there().await {
+    if !crate::grpcurl::is_there() {
         return;
     }
     let cluster = Cluster::builder(1).program(PROGRAM).tls().start().await;

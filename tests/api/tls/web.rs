@@ -59,8 +59,8 @@ async fn off_loopback_the_page_does_not_start_without_tls_and_authentication() {
 
 #[tokio::test]
 async fn the_operators_page_needs_a_login_or_certificate_and_has_no_faults() {
-    if Command::new("curl").arg("--version").output().await.is_err() {
-        return crate::skip::without("curl");
+    if !crate::skip::installed("curl") {
+        return;
     }
     let cluster = Cluster::builder(1).tls().start().await;
     let pki = Pki::new();

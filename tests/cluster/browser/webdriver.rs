@@ -64,6 +64,9 @@ pub(crate) struct Browser {
 impl Browser {
     /// Starts the browser; `None` without `chromedriver`.
     pub(crate) fn start() -> Option<Self> {
+        if !crate::skip::installed("chromedriver") {
+            return None;
+        }
         let dir = tempfile::tempdir().expect("a directory");
         let log = dir.path().join("driver.log");
         let driver = Command::new("chromedriver")
@@ -72,11 +75,8 @@ impl Browser {
             .stdin(Stdio::null())
             .stdout(fs::File::create(&log).expect("a file"))
             .stderr(Stdio::null())
-            .spawn();
-        let Ok(driver) = driver else {
-            crate::skip::without("chromedriver");
-            return None;
-        };
+            .spawn()
+            .expect("chromedriver starts");
         let mut browser = Self { driver, port: 0, session: "/session".to_owned(), dir };
         browser.port = until("the port of chromedriver", || {
             let text = fs::read_to_string(&log).unwrap_or_default();

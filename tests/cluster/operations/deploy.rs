@@ -1,6 +1,6 @@
 //! The files in `deploy/` against the real program and the validators of Kubernetes and systemd.
 
-use std::{env, fs, net::SocketAddr, path::Path};
+use std::{fs, net::SocketAddr, path::Path};
 
 use quorate::{
     health::{
@@ -13,20 +13,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::{net::UnixDatagram, process::Command, time::timeout};
 
-use crate::{LIMIT, PROGRAM, eventually, page};
+use crate::{LIMIT, PROGRAM, eventually, page, skip::installed};
 
 const MANIFEST: &str = include_str!("../../../deploy/kubernetes/quorate.yaml");
 const CERTIFICATES: &str = include_str!("../../../deploy/kubernetes/certificates.sh");
 const UNIT: &str = include_str!("../../../deploy/systemd/quorate.service");
-
-pub(crate) fn installed(tool: &str) -> bool {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let found = env::split_paths(&path).any(|folder| folder.join(tool).exists());
-    if !found {
-        crate::skip::without(tool);
-    }
-    found
-}
 
 /// Writes a file into `dir`, runs a command there, and returns its output.
 async fn run(dir: &Path, (name, text): (&str, &str), command: &str) -> Result<String, String> {

@@ -18,7 +18,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{CALM, LIMIT, PROGRAM, eventually, operations::deploy::installed, proto};
+use crate::{CALM, LIMIT, PROGRAM, eventually, proto, skip::installed};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus");
 const CONFIG: &str = include_str!("../../../deploy/prometheus/prometheus.yml");

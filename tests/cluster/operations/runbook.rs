@@ -5,10 +5,7 @@ use std::{env, fs, path::Path, process::Stdio};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{process::Command, time::timeout};
 
-use crate::{
-    LIMIT, PROGRAM,
-    operations::{deploy::installed, up::free_base_port},
-};
+use crate::{LIMIT, PROGRAM, operations::up::free_base_port, skip::installed};
 
 const PAGE: &str = include_str!("../../../docs/operations/cluster.md");
 const DEPLOY: &str = include_str!("../../../docs/operations/deploy.md");

@@ -295,14 +295,14 @@ async fn what_stands_in_the_way_is_named_and_nothing_starts() {
 
 #[tokio::test]
 async fn with_dns_it_prints_a_dig_command_that_finds_the_nodes() {
+    if !crate::skip::installed("dig") {
+        return;
+    }
     let mut up = Up::start_with(tempfile::tempdir().expect("a directory"), &["--dns"]).await;
     let line = up.say("dig @").await;
     eventually("dig to find three nodes", async || {
-        let Ok(dig) = Command::new("dig").args(line.split_whitespace().skip(1)).output().await
-        else {
-            crate::skip::without("dig");
-            return Some(());
-        };
+        let dig = Command::new("dig").args(line.split_whitespace().skip(1)).output().await;
+        let dig = dig.expect("dig starts");
         String::from_utf8_lossy(&dig.stdout).contains("ANSWER: 3,").then_some(())
     })
     .await;

@@ -8,6 +8,7 @@ use crate::events::Events;
 use crate::expressions::{Dice, dialects};
 use crate::queries::{Generated, generate};
 use crate::run::{Checked, Log, Table, report, rounded, same_rows};
+use crate::skip;
 
 const SEEDS: u64 = 600;
 
@@ -16,12 +17,7 @@ const QUERIES_PER_LOG: u64 = 25;
 
 #[test]
 fn generated_queries_give_the_results_of_duckdb() {
-    let Some(mut duckdb) = DuckDb::start() else {
-        // The test harness would hide what `eprintln!` prints.
-        let line = "skipped the comparison with DuckDB: no Python has it (`pip install duckdb`)\n";
-        let _ = std::io::stderr().write_all(line.as_bytes());
-        return;
-    };
+    let Some(mut duckdb) = DuckDb::start() else { return };
     let setting = |name, default| env::var(name).map_or(default, |n| n.parse().expect("a number"));
     let first = setting("QUORATE_SQL_FIRST", 0);
     let seeds: Vec<u64> = (first..first + setting("QUORATE_SQL_SEEDS", SEEDS)).collect();
@@ -99,10 +95,11 @@ pub(crate) struct DuckDb(Child);
 
 impl DuckDb {
     pub(crate) fn start() -> Option<Self> {
-        let named = env::var("QUORATE_DUCKDB_PYTHON").ok();
-        let python = || Command::new(named.as_deref().unwrap_or("python3"));
-        if !python().args(["-c", "import duckdb"]).output().is_ok_and(|out| out.status.success()) {
-            assert_eq!(named, None, "this Python cannot import duckdb");
+        let program = env::var("QUORATE_DUCKDB_PYTHON").unwrap_or_else(|_| "python3".to_owned());
+        let python = || Command::new(&program);
+        let import = || python().args(["-c", "import duckdb"]).output();
+        let has_duckdb = || import().is_ok_and(|output| output.status.success());
+        if !skip::installed(&program) || !skip::unless_missing("DuckDB", has_duckdb()) {
             return None;
         }
         let script = ["-c", include_str!("duck.py")];

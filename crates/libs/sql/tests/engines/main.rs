@@ -9,4 +9,6 @@ mod flink;
 mod patterns;
 mod queries;
 mod run;
+#[path = "../../../../../tests/cluster/skip.rs"]
+mod skip;
 mod zones;
