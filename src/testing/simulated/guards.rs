@@ -9,7 +9,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{sweep::faults, *};
 use quorate_client::{FencingToken, LockGuard, LostReason};
-use quorate_types::Rng;
 
 /// The minimum TTL, because it is lost most often.
 const TTL: Duration = Duration::from_secs(1);
@@ -21,7 +20,7 @@ const WORKERS: u64 = 3;
 const ROUNDS: u64 = 4;
 const FAULTS: u64 = 2;
 
-/// The number of seeds.
+/// The default number of seeds.
 const SEEDS: u64 = 4;
 
 /// The records of the workers.
@@ -33,44 +32,48 @@ struct Said {
     over: BTreeSet<FencingToken>,
     grants: u64,
     lapsed: u64,
-    refused: u64,
 }
 
 #[test]
 fn no_two_guards_claim_one_lock_at_a_time_whatever_the_faults() {
     let mut lapsed = 0;
-    for seed in 1..=SEEDS {
-        println!("seed {seed}");
-        let said = run(seed);
-        println!("{} grants, {} lapsed, {} refused", said.grants, said.lapsed, said.refused);
-        assert!(said.grants > 5, "hardly anything was done");
+    let seeds = seeds::run_each(SEEDS, |seed| {
+        let (said, trace) = run(seed);
         lapsed += said.lapsed;
-    }
-    assert!(lapsed > 0, "no guard ever lapsed: the faults are too mild");
+        trace
+    });
+    assert!(lapsed > 0 || seeds < SEEDS, "no guard ever lapsed: the faults are too mild");
 }
 
-fn run(seed: u64) -> Said {
+#[test]
+fn a_seed_gives_the_same_grants_at_the_same_times_and_the_same_state() {
+    assert_eq!(run(1).1, run(1).1);
+}
+
+fn run(seed: u64) -> (Said, Vec<String>) {
     let (said, stop) = (Rc::new(RefCell::new(Said::default())), CancellationToken::new());
     let workers = |world: &World| {
         let worker = |number| -> Beside {
             let rng = Rng::new(seed).stream(&worker(number));
-            let (client, said) = (world.client(), Rc::clone(&said));
-            let stop = stop.clone();
-            (self::worker(number), Box::pin(work(number, client, said, rng, stop)))
+            let (world, said, stop) = (world.clone(), Rc::clone(&said), stop.clone());
+            (self::worker(number), Box::pin(work(number, world, said, rng, stop)))
         };
         (0..WORKERS).map(worker).collect()
     };
-    let ended = stop.clone();
-    simulate_beside(Setup::new(seed, 3), workers, async move |world: World| {
+    let (ended, seen) = (stop.clone(), Rc::clone(&said));
+    let trace = simulate_beside(Setup::new(seed, 3), workers, async move |world: World| {
         let mut rng = Rng::new(seed).stream("faults");
         for _ in 0..ROUNDS {
             faults(&world, Rng::new(rng.below(u64::MAX)), FAULTS).await;
             cut_off(&world, &mut rng).await;
         }
+        assert!(world.0.gone.borrow().is_empty(), "a node has ended by itself");
         world.leader(&[]).await;
         ended.cancel();
+        world.converge().await;
+        assert!(seen.borrow().grants > 5, "hardly anything was done");
     });
-    said.take()
+    (said.take(), trace)
 }
 
 fn worker(number: u64) -> String {
@@ -102,37 +105,40 @@ async fn cut_off(world: &World, rng: &mut Rng) {
 /// Acquires the lock repeatedly, and holds it for a while or until it is lost.
 async fn work(
     number: u64,
-    client: Client,
+    world: World,
     said: Rc<RefCell<Said>>,
     mut rng: Rng,
     stop: CancellationToken,
 ) {
-    let client = client.with_timeout(Duration::from_secs(2));
+    let client = world.client().with_timeout(Duration::from_secs(2));
     while !stop.is_cancelled() {
         let asked = client.locks().lock("jobs").ttl(TTL).wait(4 * TTL).acquire();
-        let Ok(guard) = asked.await else {
-            pause(TTL / 10).await;
-            continue;
+        let guard = match asked.await {
+            Ok(guard) => guard,
+            Err(error) => {
+                world.note(format!("{} gets no lock: {:?}", worker(number), error.code()));
+                pause(TTL / 10).await;
+                continue;
+            }
         };
+        world.note(format!("{} has token {}", worker(number), guard.fencing_token()));
         said.borrow_mut().grants += 1;
         // Usually long enough for a fault.
         let span = rng.between(TTL, 4 * TTL);
         let work = async {
             tokio::select! {
+                biased;
                 held = guard.while_held(pause(span)) => held,
                 () = say(number, &guard, &said) => unreachable!("it never ends"),
             }
         };
         let done = work.await;
+        world.note(format!("{} stops claiming: {done:?}", worker(number)));
         {
             let mut said = said.borrow_mut();
             said.claims.remove(&number);
             said.over.insert(guard.fencing_token());
-            match done {
-                Ok(()) => {}
-                Err(LostReason::Lapsed { .. }) => said.lapsed += 1,
-                Err(_) => said.refused += 1,
-            }
+            said.lapsed += u64::from(matches!(done, Err(LostReason::Lapsed { .. })));
         }
         if rng.below(2) == 0 {
             drop(guard);

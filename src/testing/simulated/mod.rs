@@ -9,6 +9,7 @@ mod clocks;
 mod guards;
 mod outages;
 mod peers;
+mod seeds;
 mod streams;
 mod sweep;
 
@@ -19,6 +20,8 @@ use std::{
     path::{Path, PathBuf},
     pin::Pin,
     rc::Rc,
+    thread,
+    time::UNIX_EPOCH,
 };
 
 use tempfile::TempDir;
@@ -31,7 +34,7 @@ use crate::server::{Config, Scope, Server, ValidConfig};
 use quorate_client::Client;
 use quorate_proto::cluster::v1::{NodeStatus, Role, StatusRequest};
 use quorate_storage::free_bytes;
-use quorate_types::Duration;
+use quorate_types::{Duration, Rng};
 
 /// The maximum simulated time of a run.
 const RUN_MAX: Duration = Duration::from_secs(600);
@@ -42,6 +45,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The minimum latency of messages, and the default maximum.
 const LATENCY_MIN: Duration = Duration::from_millis(1);
 const LATENCY_MAX: Duration = Duration::from_millis(10);
+
+/// What the wall clocks show at the start, since the Unix epoch.
+const START: Duration = Duration::from_secs(1_800_000_000);
 
 const CLIENT_PORT: u16 = 7401;
 const PEER_PORT: u16 = 7402;
@@ -66,6 +72,17 @@ struct Inner {
     /// The nodes that have ended, by themselves or on request.
     gone: RefCell<BTreeSet<u64>>,
     trace: RefCell<Vec<String>>,
+}
+
+/// Prints the trace if the run fails.
+struct Report(World);
+
+impl Drop for Report {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            println!("{}", self.0.0.trace.borrow().join("\n"));
+        }
+    }
 }
 
 /// The options of a run.
@@ -117,8 +134,10 @@ where
         stops: (1..=nodes).map(|id| (id, Notify::new())).collect(),
         trace: RefCell::default(),
     }));
+    let _report = Report(world.clone());
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
+        .epoch(UNIX_EPOCH + START)
         .simulation_duration(RUN_MAX)
         .min_message_latency(LATENCY_MIN)
         .max_message_latency(latency_max)
@@ -127,7 +146,10 @@ where
         let (world, config) = (world.clone(), config(id, nodes, dir.path(), settings));
         sim.host(name(id), move || serve(id, config.clone(), world.clone()));
     }
+    let mut hosts = Vec::from_iter(world.ids().map(name));
+    hosts.push("client".to_owned());
     for (name, work) in beside(&world) {
+        hosts.push(name.clone());
         sim.client(name, async move {
             work.await;
             Ok(())
@@ -138,7 +160,17 @@ where
         scenario.await;
         Ok(())
     });
+    let hosts = Vec::from_iter(hosts.into_iter().map(|host| sim.lookup(host)));
+    let links = (0..nodes as usize).flat_map(|a| (a + 1..hosts.len()).map(move |b| (a, b)));
+    let links = Vec::from_iter(links.map(|(a, b)| (hosts[a], hosts[b])));
+    let mut rng = Rng::new(seed).stream("latencies");
     loop {
+        // turmoil would draw a latency for each message. But the order in which a host sends within
+        // a step is not the seed's: tokio wakes the readers of a `watch`, and drops the tasks of a
+        // crashed host, in an order of its own.
+        for &(a, b) in &links {
+            sim.set_link_latency(a, b, latency(&mut rng, latency_max));
+        }
         let finished = sim.step().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         for order in world.0.orders.take() {
             match order {
@@ -153,6 +185,13 @@ where
     drop(sim);
     quorate_runtime::simulated::seed(None);
     world.0.trace.take()
+}
+
+/// Whole milliseconds up to `max`, usually few.
+fn latency(rng: &mut Rng, max: Duration) -> Duration {
+    let choices = (max - LATENCY_MIN).as_millis() as u64 + 1;
+    let bound = 1 + rng.below(choices);
+    LATENCY_MIN + Duration::from_millis(rng.below(bound))
 }
 
 /// Runs a node until it is stopped. A crash drops this future.
@@ -337,7 +376,7 @@ impl World {
         soon("a leader", looking).await
     }
 
-    /// Waits until all nodes have applied the same entries and have equal states.
+    /// Waits until all nodes have applied the same entries and have equal states, and notes the hash.
     async fn converge(&self) {
         let looking = async {
             loop {
@@ -348,7 +387,7 @@ impl World {
                     hashes.push(hash.map(|hash| (hash.applied_index, hash.full_hash)).ok());
                 }
                 if hashes[0].is_some() && hashes.iter().all(|hash| *hash == hashes[0]) {
-                    return;
+                    return self.note(format!("index and hash: {:?}", hashes[0]));
                 }
                 pause(Duration::from_millis(50)).await;
             }

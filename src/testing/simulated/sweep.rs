@@ -1,8 +1,6 @@
 //! Runs with random faults from a seed, and one seed that is run twice.
-//!
-//! `QUORATE_TURMOIL_SEEDS=N` runs N seeds; `QUORATE_TURMOIL_SEED=S` runs only seed S.
 
-use std::{collections::BTreeSet, env};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
@@ -12,7 +10,6 @@ use quorate_proto::{
     event::v1::{AppendRequest, Event, ReadRequest, SubscribeRequest},
     lock::v1::{AcquireRequest, ReleaseRequest},
 };
-use quorate_types::Rng;
 
 /// The default number of seeds.
 const SEEDS: u64 = 2;
@@ -41,15 +38,7 @@ impl WriteOutcome {
 
 #[test]
 fn whatever_the_faults_acknowledged_is_there_once_and_refused_is_not() {
-    let number = |name: &str| env::var(name).ok().map(|text| text.parse::<u64>().expect("digits"));
-    if let Some(seed) = number("QUORATE_TURMOIL_SEED") {
-        println!("{:#?}", run(seed, FAULTS));
-        return;
-    }
-    for seed in 1..=number("QUORATE_TURMOIL_SEEDS").unwrap_or(SEEDS) {
-        println!("QUORATE_TURMOIL_SEED={seed}");
-        run(seed, FAULTS);
-    }
+    seeds::run_each(SEEDS, |seed| run(seed, FAULTS));
 }
 
 #[test]

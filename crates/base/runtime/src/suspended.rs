@@ -12,6 +12,10 @@ const SHORTEST: Duration = Duration::from_millis(100);
 /// grows, and is always zero if the system has no clock that counts suspensions.
 pub fn suspended() -> Duration {
     static KNOWN: Known = Known(AtomicU64::new(u64::MAX));
+    #[cfg(feature = "simulated")]
+    if crate::simulated::is_on() {
+        return Duration::ZERO;
+    }
     #[cfg(target_os = "linux")]
     {
         use rustix::time::{ClockId, Timespec, clock_gettime};

@@ -227,6 +227,7 @@ impl Calls {
         // A port that accepts connections but sends nothing is no server: servers start with
         // SETTINGS.
         tokio::select! {
+            biased;
             () = calls.heard.spoken() => {}
             () = calls.closed.cancelled() => return Err("closed before the first message".into()),
         }

@@ -84,6 +84,7 @@ impl Discovered {
         let (sender, changes) = mpsc::channel(CHANGES_WAITING_MAX);
         tokio::spawn(async move {
             tokio::select! {
+                biased;
                 () = send_changes(resolver, &sender) => {}
                 () = sender.closed() => {}
             }

@@ -102,6 +102,7 @@ where
             };
             let suspicion = Arc::clone(&self.suspicion);
             tokio::select! {
+                biased;
                 () = stop.cancelled() => break,
                 change = next_change(&mut self.discover) => self.take_changes(change).await,
                 Some(reported) = self.events.recv() => self.take_events(reported),
@@ -489,6 +490,7 @@ async fn keep(shared: Arc<Shared>, endpoint: Endpoint, reporter: Reporter) {
                 std::future::pending().await
             };
             tokio::select! {
+                biased;
                 why = closed => why,
                 why = watching => why,
             }

@@ -81,6 +81,7 @@ impl LaneTask {
         loop {
             let (mut up, began) = (false, Instant::now());
             let ended = select! {
+                biased;
                 () = self.link.stop.cancelled() => None,
                 () = self.shared.cut(self.link.peer, Way::To) => Some(Err(CUT.to_owned())),
                 ended = self.attempt(&mut up) => Some(ended),
@@ -92,6 +93,7 @@ impl LaneTask {
                 backoff.reset();
             }
             select! {
+                biased;
                 () = self.link.stop.cancelled() => return,
                 _ = timeout(backoff.next_pause(&mut rng), self.link.nudge.notified()) => {}
             }

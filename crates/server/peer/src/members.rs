@@ -41,6 +41,7 @@ pub(crate) async fn until_left<T>(
 ) {
     let (mut reader, mut changes) = (pin!(reader), directory.watch());
     select! {
+        biased;
         () = &mut reader => return,
         _ = changes.wait_for(|()| sender.is_some_and(|node| directory.has_left(node))) => {}
     }
