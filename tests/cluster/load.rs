@@ -5,7 +5,7 @@
 //! know which faults the cluster has.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
     time::Duration,
 };
@@ -201,7 +201,22 @@ impl Written {
         // Hashing and reading take long in a debug build.
         let client = client.with_timeout(LIMIT);
         self.check_puts(range(&client, b"load/").await);
-        self.check_appends(&events(&client, "").await);
+        let all = events(&client, "").await;
+        for (event, position) in all.iter().zip(1..) {
+            assert_eq!(event.position, position, "the global order has no gaps");
+        }
+        self.check_appends(&all);
+    }
+
+    /// The same, if other clients have appended and deleted events.
+    pub(crate) async fn check_own(&self, client: &Client) {
+        let client = client.with_timeout(LIMIT);
+        self.check_puts(range(&client, b"load/").await);
+        let mut own = Vec::new();
+        for stream in BTreeSet::from_iter(self.appends.iter().map(|append| &append.stream)) {
+            own.extend(events(&client, stream).await);
+        }
+        self.check_appends(&own);
     }
 
     fn check_puts(&self, mut found: BTreeMap<Bytes, KeyValue>) {
@@ -231,8 +246,7 @@ impl Written {
     fn check_appends(&self, found: &[RecordedEvent]) {
         let mut by_id: HashMap<&str, &RecordedEvent> = HashMap::new();
         let mut versions: HashMap<&str, u64> = HashMap::new();
-        for (event, position) in found.iter().zip(1..) {
-            assert_eq!(event.position, position, "the global order has no gaps");
+        for event in found {
             let version = versions.entry(&event.stream).or_default();
             *version += 1;
             assert_eq!(event.version, *version, "a stream has no gaps: {event:?}");
@@ -257,8 +271,6 @@ impl Written {
                 }
             }
         }
-        // The streams of a query that runs beside the load.
-        by_id.retain(|_, event| !["in", "out"].contains(&event.stream.as_str()));
         assert!(by_id.is_empty(), "no client appended these: {by_id:?}");
     }
 }

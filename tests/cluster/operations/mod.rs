@@ -9,5 +9,6 @@ pub(crate) mod runbook;
 pub(crate) mod slow_requests;
 #[cfg(feature = "otel")]
 pub(crate) mod spans;
+pub(crate) mod tour;
 pub(crate) mod up;
 pub(crate) mod upgrades;

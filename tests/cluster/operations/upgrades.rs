@@ -17,7 +17,7 @@ use crate::{
     CALM, PROGRAM, eventually,
     failures::{catch_up::write_bulk, failover::same_state},
     load::Load,
-    operations::members::copy,
+    operations::{members::copy, tour},
     page,
     services::queries,
 };
@@ -109,38 +109,51 @@ async fn upgrade_under_load(old: &str, new: &str, new_level: u32) {
     let hold = format!("--feature-level-max={level}");
     let sums = "INSERT INTO STREAM 'out' SELECT SUM(n) AS n FROM t GROUP BY MOD(n, 1)";
     let client = queries::create(&cluster, sums).await;
-    let count = async |n| {
+    let folder = tempfile::tempdir().expect("a directory");
+    // Every area works with the old command line, and all members have the same state and level.
+    let round = async |cluster: &Cluster, n, level| {
         queries::append(&client, n..n + 1).await;
         queries::processed(&client, n).await;
+        // The level for tests changes none of those commands.
+        if old != PROGRAM {
+            tour::run(cluster, old, folder.path(), &format!("round{n}")).await;
+        }
+        for id in cluster.ids() {
+            assert_eq!(status(cluster, id).await.feature_level, level, "node {id}, round {n}");
+        }
     };
-    count(1).await;
+    let mut load = Load::start(&cluster, 2);
+    round(&cluster, 1, level).await;
 
     // Each version leads, and sends a snapshot to the other.
-    let mut load = Load::start(&cluster, 2);
     catch_up(&mut cluster, 1, new, 2).await;
     load.progress(20).await;
     catch_up(&mut cluster, 2, old, 1).await;
     load.progress(20).await;
-    count(2).await;
+    round(&cluster, 2, level).await;
 
     // One held node keeps the way back open for all.
     switch(&mut cluster, 2, new, &[&hold]).await;
     switch(&mut cluster, 3, new, &[]).await;
     lead(&cluster, 1).await;
     load.progress(20).await;
-    count(3).await;
-    for id in cluster.ids() {
+    round(&cluster, 3, level).await;
+
+    // One node goes back, and leads. Then the others follow it.
+    switch(&mut cluster, 3, old, &[]).await;
+    lead(&cluster, 3).await;
+    round(&cluster, 4, level).await;
+    for id in [1, 2] {
         switch(&mut cluster, id, old, &[]).await;
     }
-    count(4).await;
 
     for id in cluster.ids() {
         switch(&mut cluster, id, new, &[]).await;
         load.progress(20).await;
     }
     raised(&cluster, new_level).await;
-    count(5).await;
-    load.stop().await.check(&client).await;
+    round(&cluster, 5, new_level).await;
+    load.stop().await.check_own(&client).await;
     assert_eq!(queries::numbers(&client).await.last(), Some(&15), "checkpoints were carried over");
     same_state(&cluster).await;
 }
