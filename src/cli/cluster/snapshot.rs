@@ -4,7 +4,7 @@ use std::{
     fs::{self, File, TryLockError},
     io,
     num::NonZeroUsize,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use clap::{Args, Subcommand};
@@ -26,7 +26,8 @@ use crate::cli::{
 use quorate_proto::cluster::v1::{
     SaveSnapshotRequest, SnapshotHeader, SnapshotSummary, save_snapshot_response::Part,
 };
-use quorate_storage::backup::{self, BackupError, BackupFile};
+use quorate_storage::backup::{self, BackupError, BackupFile, StoppedError, StoppedMember};
+use quorate_types::LogIndex;
 
 /// About how many bytes are copied between two progress updates.
 const PROGRESS_BYTES: u64 = 4 << 20;
@@ -38,9 +39,9 @@ const WORK_DIRECTORY: &str = ".quorate-partial";
 /// `quorate backup`.
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save the cluster's state to a file without interrupting it
+    /// Save the cluster's state to a file without interrupting it, or that of a stopped member
     #[command(
-        after_help = "Examples:\n  quorate backup save backup.qrb\n  quorate backup save /backups --keep 14 --endpoints 10.0.0.2:7401\n  quorate backup save - | gzip > backup.qrb.gz\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
+        after_help = "Examples:\n  quorate backup save backup.qrb\n  quorate backup save /backups --keep 14 --endpoints 10.0.0.2:7401\n  quorate backup save - | gzip > backup.qrb.gz\n  quorate backup save backup.qrb --data-dir /var/lib/quorate --until 5120\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
     )]
     Save(SaveArgs),
     /// Verify every byte of a backup and show its contents; exits with 1 if it is damaged
@@ -63,6 +64,13 @@ pub struct SaveArgs {
     /// Save the node's local state without asking a majority; for a node that is cut off
     #[arg(long)]
     stale: bool,
+    /// Read the data directory of a stopped member instead of asking a node; it is not changed
+    // No variable: QUORATE_DATA_DIR is a node's setting, and often set where backups run.
+    #[arg(long, value_name = "DIR", conflicts_with = "stale")]
+    data_dir: Option<PathBuf>,
+    /// The last entry of that member's log to apply; needed if some are not known to be committed
+    #[arg(long, value_name = "INDEX", requires = "data_dir")]
+    until: Option<u64>,
 }
 
 /// Flags of `backup verify`.
@@ -102,6 +110,13 @@ async fn verify(input: Input) -> Result<SnapshotSummary, Error> {
 }
 
 async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Error> {
+    if let Some(directory) = &args.data_dir
+        && !args.file.is_sequential()
+        && is_within(&args.file.target(), directory)
+    {
+        let (file, directory) = (&args.file, directory.display());
+        return Err(Error::Usage(format!("{file} is in {directory}; save it somewhere else")));
+    }
     let Some(keep) = args.keep else { return save_to(context, &args).await };
     let directory = args.file.path();
     if args.file.is_sequential() || directory.is_file() {
@@ -146,6 +161,13 @@ async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Erro
     Ok(summary)
 }
 
+/// Whether a path, which need not exist, is in a directory.
+fn is_within(path: &Path, directory: &Path) -> bool {
+    let path = Path::new(".").join(path);
+    let existing = path.ancestors().find_map(|it| it.canonicalize().ok());
+    existing.zip(directory.canonicalize().ok()).is_some_and(|(it, root)| it.starts_with(root))
+}
+
 /// Such names sort by their time.
 fn dated_name(time: OffsetDateTime) -> String {
     let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
@@ -185,6 +207,9 @@ async fn receive(
     args: &SaveArgs,
 ) -> Result<SnapshotSummary, Error> {
     BackupFile::check(path, args.force).map_err(backup_error)?;
+    if let Some(directory) = &args.data_dir {
+        return replay(directory, path, args).await;
+    }
     let request = SaveSnapshotRequest { stale: args.stale };
     let mut parts = context.client.cluster().save_snapshot(request).await?;
     let broken = |what: &str| Error::failed(format!("the snapshot is incomplete: {what}"));
@@ -213,6 +238,50 @@ async fn receive(
     drop(progress);
     let _remover = file.remover();
     blocking(move || file.finish()).await?.map_err(backup_error)
+}
+
+/// Makes the backup from the data directory of a stopped member.
+async fn replay(directory: &Path, path: &Path, args: &SaveArgs) -> Result<SnapshotSummary, Error> {
+    let (directory, beside) = (directory.to_owned(), path.to_owned());
+    let until = args.until.map(LogIndex::new);
+    let replayed = blocking(move || {
+        let member = StoppedMember::open(&directory, &beside, crate::server::machine_config())?;
+        let (term, index) = member.last();
+        show::say(&format!("{}: last term {term}, last index {index}", directory.display()));
+        member.replay(until)
+    });
+    let (header, chunks) = replayed.await?.map_err(stopped_error)?;
+    let mut file = BackupFile::create(path, &header, args.force).map_err(backup_error)?;
+    let _remover = file.remover();
+    let write = move || {
+        for chunk in chunks {
+            file.chunk(&chunk?)?;
+        }
+        file.finish()
+    };
+    blocking(write).await?.map_err(backup_error)
+}
+
+fn stopped_error(error: StoppedError) -> Error {
+    let hint = match &error {
+        StoppedError::NoData(_) => {
+            "name the data directory of a node, with the file `identity`".into()
+        }
+        StoppedError::InUse(_) => "stop its node, or save from the node without --data-dir".into(),
+        StoppedError::Uncommitted { committed, last } => format!(
+            "if this member has the highest last term, then index, among a majority, take all entries \
+             with --until {last}; --until {committed} may lack acknowledged writes"
+        ),
+        StoppedError::OutOfRange { until, first, .. } if until < first => {
+            format!("use --until {first} or later, another member, or an older backup")
+        }
+        StoppedError::OutOfRange { last, .. } => format!("use --until {last}, or another member"),
+        StoppedError::Entry { index, .. } => {
+            format!("--until {} saves the state before this entry", index.previous())
+        }
+        _ => return Error::failed(error.to_string()),
+    };
+    Error::with_hint(error.to_string(), hint)
 }
 
 fn backup_error(error: BackupError) -> Error {

@@ -34,3 +34,11 @@ async fn the_backup_of_each_release_is_restored_with_all_its_data() {
     let restore = "--initial-cluster 1=$PEER --restore backup.qrb";
     check_each(r#"cp "$FIXTURE/backup.qrb" ."#, restore).await;
 }
+
+#[tokio::test]
+async fn the_data_directory_of_each_release_gives_a_backup_with_all_its_data() {
+    let save = r#"tar -xzf "$FIXTURE/data.tar.gz" && mv data stopped
+        last=$({ quorate backup save /dev/null --data-dir stopped || true; } 2>&1 | sed -n 's/.*last index //p')
+        quorate backup save backup.qrb --data-dir stopped --until $last"#;
+    check_each(save, "--initial-cluster 1=$PEER --restore backup.qrb").await;
+}

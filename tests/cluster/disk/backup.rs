@@ -66,7 +66,7 @@ async fn verify(file: &Path) -> Output {
     quorate("127.0.0.1:1", &["-o", "proto-json", "cluster", "snapshot", "verify", file]).await
 }
 
-async fn token(client: &Client, name: &str) -> u64 {
+pub(crate) async fn token(client: &Client, name: &str) -> u64 {
     let ttl = Some(prost_types::Duration { seconds: 600, nanos: 0 });
     let request = AcquireRequest { name: name.to_owned(), ttl, ..Default::default() };
     client.locks().acquire(request).await.expect("granted").fencing_token

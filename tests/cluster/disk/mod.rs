@@ -8,3 +8,4 @@ pub(crate) mod erasure;
 pub(crate) mod low_space;
 pub(crate) mod old_data;
 pub(crate) mod scrub;
+pub(crate) mod stopped_member;

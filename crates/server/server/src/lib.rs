@@ -36,6 +36,8 @@ pub use auth::request_recovery;
 pub use drain::Scope;
 pub use error::Error;
 pub use quorate_api::OverloadControl;
+#[doc(hidden)]
+pub use quorate_replica::machine_config;
 pub use run::{check, run};
 pub use settings::sources::Sources;
 pub use settings::{Config, LogFormat, Settings, parse_bytes, parse_duration};

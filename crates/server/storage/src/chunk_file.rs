@@ -10,9 +10,9 @@ use std::{
 
 use bytes::Bytes;
 
-use quorate_state_machine::Chunks;
-use quorate_store::StoreError;
-use quorate_store::files::blocks;
+use crate::LOST_MEMBER;
+use quorate_state_machine::{Chunks, Delta};
+use quorate_store::{Store, StoreError, files::blocks};
 
 /// The largest chunk that is accepted, in bytes.
 const CHUNK_BYTES_MAX: u32 = 16 << 20;
@@ -78,4 +78,13 @@ impl Chunks for ChunkFile {
         }
         Ok(chunk.into())
     }
+}
+
+/// Opens an incremental snapshot whose merge was interrupted, and verifies it again: the store may
+/// have been lost or replaced meanwhile.
+pub(crate) fn checked_delta(store: &dyn Store, file: &Path) -> Result<Delta, StoreError> {
+    let damaged = |error| StoreError::Failed(format!("{}: {error}; {LOST_MEMBER}", file.display()));
+    let delta = ChunkFile::open(file).map_err(Into::into).and_then(Delta::open).map_err(damaged)?;
+    delta.verify_result(store.snapshot()).map_err(damaged)?;
+    Ok(delta)
 }

@@ -22,7 +22,8 @@ use std::{
 use rustix::fs::{Access, FlockOperation, access, flock};
 
 use crate::{
-    ChunkFile, Disks, Error, Identity, LOST_MEMBER, RecoveredLog, Step, Wal, WalOptions,
+    Disks, Error, Identity, LOST_MEMBER, RecoveredLog, Step, Wal, WalOptions,
+    chunk_file::checked_delta,
     joined::{self, JOINED_FILE},
     reached,
 };
@@ -34,14 +35,14 @@ use quorate_store::{
 use quorate_store::{Store, StoreError};
 use quorate_types::{ClusterId, Incarnation, NodeId};
 
-const LOCK_FILE: &str = "lock";
+pub(crate) const LOCK_FILE: &str = "lock";
 const RESERVE_FILE: &str = "reserve";
-const WAL_DIRECTORY: &str = "wal";
-const STATE_DIRECTORY: &str = "state";
+pub(crate) const WAL_DIRECTORY: &str = "wal";
+pub(crate) const STATE_DIRECTORY: &str = "state";
 const SNAPSHOT_DIRECTORY: &str = "snapshots";
-const STATE_FILE: &str = "rows";
+pub(crate) const STATE_FILE: &str = "rows";
 const INCOMING_FILE: &str = "incoming";
-const DELTA_FILE: &str = "delta";
+pub(crate) const DELTA_FILE: &str = "delta";
 
 /// Whether an empty directory may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -342,7 +343,7 @@ impl DataDir {
         if blocks::allocated(&file)? < bytes { blocks::reserve(&file, 0, bytes) } else { Ok(()) }
     }
 
-    /// Whether the file system can free a part of a file, as [`ChunkFile::release_through`] asks.
+    /// Whether the file system can free a part of a file, as [`crate::ChunkFile::release_through`] asks.
     #[must_use]
     pub fn can_release_blocks(&self) -> bool {
         // The file is far shorter, so it does not change.
@@ -363,13 +364,7 @@ impl DataDir {
         let file = self.inner.state(DELTA_FILE);
         if file.exists() {
             tracing::info!("completing the installation of a snapshot");
-            let damaged =
-                |error| StoreError::Failed(format!("{}: {error}; {LOST_MEMBER}", file.display()));
-            let delta = ChunkFile::open(&file).map_err(Into::into).and_then(Delta::open);
-            let delta = delta.map_err(damaged)?;
-            // The store may have been lost or replaced since the snapshot was verified.
-            delta.verify_result(store.snapshot()).map_err(damaged)?;
-            delta.merge(&store, || {}).map_err(unmerged)?;
+            checked_delta(&store, &file)?.merge(&store, || {}).map_err(unmerged)?;
             self.remove_delta()?;
         }
         Ok(Arc::new(store))

@@ -107,7 +107,7 @@ impl BackupFile {
 
 /// A file that is deleted when this is dropped.
 #[derive(Debug)]
-pub struct Partial(PathBuf);
+pub struct Partial(pub(super) PathBuf);
 
 impl Partial {
     /// Creates a new file that only this user may read.
@@ -118,11 +118,10 @@ impl Partial {
     }
 
     /// A file for rows: next to `path`, or in the temporary directory if that is not possible.
-    fn scratch(path: &Path) -> Result<Self, BackupError> {
+    pub(super) fn scratch(path: &Path) -> Result<(File, Self), BackupError> {
         let name = format!("quorate-verify-{}.rows", Uuid::new_v4());
         let made = Self::create(directory_of(path).join(&name));
-        let made = made.or_else(|_| Self::create(std::env::temp_dir().join(name)));
-        made.map(|(_, partial)| partial)
+        made.or_else(|_| Self::create(std::env::temp_dir().join(name)))
     }
 }
 
@@ -183,7 +182,7 @@ pub fn load(path: &Path, store: &dyn Store) -> Result<Loaded, BackupError> {
 /// # Errors
 /// Like [`load`], or if no cluster can be founded from the state.
 pub fn verify(path: &Path) -> Result<SnapshotSummary, BackupError> {
-    let rows = Partial::scratch(path)?;
+    let (_, rows) = Partial::scratch(path)?;
     let store: Arc<dyn Store> = Arc::new(Engine::open_path(&rows.0)?);
     // The store keeps the file open. Without a name, it disappears even if this process is killed.
     drop(rows);

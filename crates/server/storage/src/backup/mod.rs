@@ -1,17 +1,19 @@
 //! Backups: a snapshot of the state in a file outside any data directory.
 //!
 //! [`BackupFile`] writes one, complete or not at all. [`verify`] reads one from start to end and
-//! proves that a cluster can be founded from it. [`load`] fills a store from one. Nothing here
-//! changes a data directory.
+//! proves that a cluster can be founded from it. [`load`] fills a store from one.
+//! [`StoppedMember`] reads the state for one from a data directory. Nothing here changes a data directory.
 
 mod error;
 mod file;
 mod format;
 #[cfg(test)]
 mod fuzz;
+mod stopped;
 #[cfg(test)]
 mod tests;
 
 pub use error::BackupError;
 pub use file::{BackupFile, Loaded, Partial, digest_of, load, verify};
 pub use format::Digest;
+pub use stopped::{StoppedError, StoppedMember};

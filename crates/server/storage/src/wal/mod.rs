@@ -11,11 +11,13 @@ mod format;
 #[cfg(test)]
 mod fuzz;
 mod log;
+mod read_only;
 mod reader;
 mod recover;
 mod segment;
 mod state;
 
 pub use log::{Wal, WalOptions};
+pub(crate) use read_only::ReadOnlyLog;
 pub use reader::LogReader;
 pub use state::{Loaded, RecoveredLog};

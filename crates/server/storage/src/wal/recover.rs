@@ -39,6 +39,18 @@ pub(super) struct Recovered {
 /// If the log is known to have begun, its first segment must be complete. Otherwise an unfinished
 /// first segment means that there is no log yet.
 pub(super) fn read(files: &dyn Files, begun: bool, loaded: Loaded) -> Result<Recovered, Error> {
+    let (reader, end) = scan(files, begun, loaded)?;
+    reader.finish(end)
+}
+
+/// Reads all segments of a log that has begun, and writes nothing. The entries stay on the disk.
+pub(super) fn inspect(files: &dyn Files) -> Result<Recovered, Error> {
+    let loaded = Loaded { from: LogIndex::new(u64::MAX), bytes: 0 };
+    Ok(scan(files, true, loaded)?.0.out)
+}
+
+/// Reads the valid part of the log, and checks that nothing is missing.
+fn scan(files: &dyn Files, begun: bool, loaded: Loaded) -> Result<(Reader<'_>, End), Error> {
     let names = files.list().map_err(|error| Error::io("list", files.path_of(""), error))?;
     let sequences = sequences(&names);
     if begun && sequences.is_empty() {
@@ -70,7 +82,11 @@ pub(super) fn read(files: &dyn Files, begun: bool, loaded: Loaded) -> Result<Rec
             end = Some((opened, reached));
         }
     }
-    reader.finish(end, left)
+    if let Some((first, last)) = reader.out.log.missing() {
+        let what = format!("entries {first} to {last} of the log {}", files.path_of(""));
+        return Err(Error::Missing { what });
+    }
+    Ok((reader, End { last: end, unfinished: left.to_vec() }))
 }
 
 fn missing_segment(files: &dyn Files, sequence: u64) -> Error {
@@ -100,6 +116,14 @@ struct Reached {
     /// Up to where the last valid batch proves the log to be durable.
     proven: SegmentOffset,
     damage: Option<Damage>,
+}
+
+/// Where the valid part of the log ends.
+struct End {
+    /// Its last segment; `None` if there is no log yet.
+    last: Option<(Opened, Reached)>,
+    /// The sequence numbers of the segments after it.
+    unfinished: Vec<u64>,
 }
 
 /// A batch with a valid header and damaged records.
@@ -291,21 +315,13 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Cuts a torn tail, checks that nothing is missing, and opens the last segment.
-    fn finish(
-        mut self,
-        end: Option<(Opened, Reached)>,
-        unfinished: &[u64],
-    ) -> Result<Recovered, Error> {
-        if let Some((first, last)) = self.out.log.missing() {
-            let what = format!("entries {first} to {last} of the log {}", self.files.path_of(""));
-            return Err(Error::Missing { what });
-        }
+    /// Cuts a torn tail, and opens the last segment.
+    fn finish(mut self, End { last: end, unfinished }: End) -> Result<Recovered, Error> {
         if end.is_none() {
             // An unfinished first segment; nothing in it was ever acknowledged.
             self.remove(&[1])?;
         }
-        self.remove(unfinished)?;
+        self.remove(&unfinished)?;
         if let Some((opened, reached)) = end {
             self.out.tail = Some(self.tail(&opened, reached)?);
             // The last process may have ended before the mark was durable.

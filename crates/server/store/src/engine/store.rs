@@ -27,7 +27,7 @@ use super::{
     space::{DATA_START, PAGE, Result, Space, lock},
     view::View,
 };
-use crate::files::{DiskFiles, Files};
+use crate::files::{DiskFiles, File, Files};
 use crate::{
     Batch, INDEX_TABLE, Reader, Rows, Store, StoreError,
     changes::{Changes, Value},
@@ -123,6 +123,18 @@ impl Engine {
             Ok([files.open(name)?, writer])
         };
         let handles = handles().map_err(|error| StoreError::Failed(format!("{path}: {error}")))?;
+        Self::with_handles(path, handles, options)
+    }
+
+    /// Opens a store with two handles of its file, which needs no name. `path` is for messages.
+    ///
+    /// # Errors
+    /// As [`Engine::open`].
+    pub fn with_handles(
+        path: String,
+        handles: [Box<dyn File>; 2],
+        options: EngineOptions,
+    ) -> Result<Self> {
         let space = Space::new(path, handles, options.small() as u64).into();
         let context = Arc::new(Context { space, options, cache: Mutex::default() });
         let checkpoint = Checkpoint::open(&context)?;

@@ -24,6 +24,7 @@ pub struct DiskFiles {
     directory: PathBuf,
     /// A file that is emptied if a new one does not fit otherwise.
     reserve: Option<PathBuf>,
+    is_writable: bool,
 }
 
 impl DiskFiles {
@@ -38,7 +39,20 @@ impl DiskFiles {
                 sync_directory(parent)?;
             }
         }
-        Ok(Self { directory: directory.into(), reserve: None })
+        Ok(Self { directory: directory.into(), reserve: None, is_writable: true })
+    }
+
+    /// A directory whose files [`Files::open`] opens only for reading.
+    pub fn read_only(directory: &Path) -> Self {
+        Self { directory: directory.into(), reserve: None, is_writable: false }
+    }
+
+    /// Opens one file for reading and writing.
+    ///
+    /// # Errors
+    /// The error of the operating system.
+    pub fn open_file(path: &Path) -> io::Result<Box<dyn File>> {
+        Ok(Box::new(DiskFile(OpenOptions::new().read(true).write(true).open(path)?)))
     }
 
     /// Empties the file `reserve` when a new file does not fit otherwise.
@@ -86,7 +100,7 @@ impl Files for DiskFiles {
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
         let path = self.directory.join(name);
-        Ok(Box::new(DiskFile(OpenOptions::new().read(true).write(true).open(path)?)))
+        Ok(Box::new(DiskFile(OpenOptions::new().read(true).write(self.is_writable).open(path)?)))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
