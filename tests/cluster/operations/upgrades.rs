@@ -114,8 +114,8 @@ async fn upgrade_under_load(old: &str, new: &str, new_level: u32) {
     let round = async |cluster: &Cluster, n, level| {
         queries::append(&client, n..n + 1).await;
         queries::processed(&client, n).await;
-        // The level for tests changes none of those commands.
-        if old != PROGRAM {
+        // The level for tests changes none of these commands, so one round is enough for it.
+        if old != PROGRAM || n == 3 {
             tour::run(cluster, old, folder.path(), &format!("round{n}")).await;
         }
         for id in cluster.ids() {
