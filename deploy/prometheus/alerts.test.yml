@@ -354,6 +354,27 @@ tests:
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateSlowDisk", cluster="a", instance="n1"}' }
 
+  - name: an entry cannot be applied
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x9 }
+      - { series: 'quorate_apply_failed_index{job="quorate", cluster="a", instance="n1", work=""}', values: 0x4 stale }
+      - { series: 'quorate_apply_failed_index{job="quorate", cluster="a", instance="n1", work="the command Put of user ada"}', values: _x5 123456789x4 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateApplyFailed", cluster="a", instance="n1", work="the command Put of user ada"}' }
+    alert_rule_test:
+      - alertname: QuorateApplyFailed
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: quorate, cluster: a, instance: n1, severity: critical, work: the command Put of user ada }
+            exp_annotations:
+              summary: 'n1 cannot apply entry 123456789: the command Put of user ada panicked.'
+              runbook_url: docs/operations/runbook.md#quorateapplyfailed
+
   - name: a state differs
     interval: 1m
     input_series:

@@ -27,6 +27,13 @@ groups:
           summary: '{{ or $labels.cluster $labels.job }} has no leader.'
           runbook_url: docs/operations/runbook.md#quoratenoleader
 
+      - alert: QuorateApplyFailed
+        expr: quorate_apply_failed_index > 0
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} cannot apply entry {{ $value | printf "%.0f" }}: {{ $labels.work }} panicked.'
+          runbook_url: docs/operations/runbook.md#quorateapplyfailed
+
       - alert: QuorateTargetsVanished
         expr: |
           (

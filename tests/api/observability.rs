@@ -13,6 +13,7 @@ fn exported() -> BTreeSet<(String, String)> {
     let named = Named::default();
     named.add_group("a group", Default::default());
     named.add_shard_set("a set", 0, 0, 0);
+    named.add_apply_failure(0, "");
     named.add_quota("shop", "keys", Some(0), 1);
     quorate_net::Meter::certificate_expires(&metrics, "client", "ca", 0);
     let health = quorate::health::Health::new();

@@ -1,4 +1,5 @@
-//! Members whose disk has lost acknowledged entries, or has failed a checksum (rules 33 to 35).
+//! Members whose disk has lost acknowledged entries, or has failed a checksum, and members that
+//! cannot apply an entry (rules 33 to 36).
 
 use quorate_raft::{Input, RoleKind};
 
@@ -104,4 +105,20 @@ fn rule_35_a_damaged_leader_hands_over_to_an_intact_voter_only() {
     network.step(3, Input::Damaged(false));
     network.run(ms(10_000));
     assert_eq!((network.leader(), network.term(1)), (Some(3), term.next()));
+}
+
+#[test]
+fn rule_36_a_member_that_cannot_apply_leads_only_while_no_other_can() {
+    let mut network = Network::new(3);
+    network.elect(1);
+    let term = network.term(1);
+    for id in [1, 2, 3] {
+        network.step(id, Input::ApplyFailed(true));
+    }
+    network.run(ms(10_000));
+    assert!(network.leader().is_some() && network.term(1) <= term.next());
+    assert!([1, 2, 3].iter().all(|&id| !network.raft(id).is_fit_to_lead()));
+    network.step(3, Input::ApplyFailed(false));
+    network.run(ms(10_000));
+    assert_eq!(network.leader(), Some(3));
 }

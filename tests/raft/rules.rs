@@ -98,6 +98,21 @@ fn rule_02_no_campaign_before_a_restart_has_applied_what_was_committed() {
 }
 
 #[test]
+fn rule_36_a_member_that_cannot_apply_campaigns_unless_it_has_missed_a_membership() {
+    let hard = HardState { term: t(1), vote: None, commit: i(2) };
+    for (second, role) in
+        [(entry(2, 1), RoleKind::PreCandidate), (change(2, 1, voters(3)), RoleKind::Follower)]
+    {
+        let entries = vec![entry(1, 1), second];
+        let restored = Restored { hard, entries, membership: voters(3), ..Restored::default() };
+        let mut network = Network::of(3, &restored, |_| {});
+        network.step(1, Input::ApplyFailed(true));
+        network.time_out(1);
+        assert_eq!(network.role(1), role);
+    }
+}
+
+#[test]
 fn rule_02_no_campaign_while_a_membership_learnt_later_is_not_applied() {
     let restored = Restored { membership: Membership::of([n(1)]), ..Restored::default() };
     let mut network = Network::of(3, &restored, |_| {});

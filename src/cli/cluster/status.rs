@@ -23,6 +23,7 @@ use quorate_proto::{
     },
     discovery::v1::{Instance, ResolveRequest},
 };
+use quorate_state_machine::ApplyFailure;
 use quorate_types::Duration;
 
 /// The refresh interval of `--watch`.
@@ -53,7 +54,14 @@ impl StatusArgs {
             let shown = context.show.answer(&answer, |answer| table(answer, &roster).into());
             shown.or_else(Error::unless_closed)?;
             answer.nodes.iter().filter_map(size_warning).for_each(|warning| say(&warning));
-            return trouble(&answer).map_or(Ok(()), |what| Err(Error::failed(what)));
+            return match trouble(&answer) {
+                None => Ok(()),
+                Some(what) if answer.nodes.iter().any(cannot_apply) => Err(Error::with_hint(
+                    what,
+                    "keep the data directories, and follow QuorateApplyFailed in docs/operations/runbook.md",
+                )),
+                Some(what) => Err(Error::failed(what)),
+            };
         }
         let mut turns = interval_at(Instant::now(), WATCH_INTERVAL);
         loop {
@@ -161,7 +169,8 @@ fn trouble(answer: &StatusResponse) -> Option<String> {
     let damaged =
         answering().map(|node| node.state_difference.clone()).filter(|text| !text.is_empty());
     // Without a leader no node can serve, and that is reported once.
-    let unfit = answering().filter(|node| is_led && !node.problem.is_empty());
+    let unfit =
+        answering().filter(|node| (is_led && !node.problem.is_empty()) || cannot_apply(node));
     let unfit = unfit.map(|node| format!("node {} {}", node.node_id, node.problem));
     let invalid = answering().filter(|node| node.alarms().any(|it| it == Alarm::SettingsInvalid));
     let invalid = invalid.map(|node| {
@@ -170,6 +179,11 @@ fn trouble(answer: &StatusResponse) -> Option<String> {
     let all = leaderless.into_iter().chain(silent).chain(unfit).chain(damaged).chain(invalid);
     let all = Vec::from_iter(all);
     (!all.is_empty()).then(|| all.join(", "))
+}
+
+/// Whether a node has stopped at an entry.
+fn cannot_apply(node: &NodeStatus) -> bool {
+    node.problem.starts_with(ApplyFailure::PREFIX)
 }
 
 /// The warning for a node whose state is nearly too large for a successor with the same disk.
@@ -251,6 +265,9 @@ fn role(node: &NodeStatus, members: &[Member]) -> (String, Paint) {
     };
     let is_unfit = !node.problem.is_empty() && node.catch_up_needs_bytes == 0;
     let (text, paint) = match node.role() {
+        _ if cannot_apply(node) => {
+            (format!("{text}, {}{}", ApplyFailure::PREFIX, node.applied_index + 1), Paint::Bad)
+        }
         Role::Follower if is_unfit => (format!("{text}, not ready"), Paint::Bad),
         _ => (text.to_owned(), paint),
     };
@@ -321,6 +338,26 @@ mod tests {
             table(&answer, &Roster::default()).render(false).contains("2   follower, not ready")
         );
         assert_eq!(trouble(&answer).as_deref(), Some("node 2 does not catch up"));
+    }
+
+    #[test]
+    fn an_entry_that_cannot_be_applied_is_named_also_without_a_leader() {
+        let problem = "cannot apply entry 8: the timer erasure panicked".to_owned();
+        let (node_id, role, applied_index) = (1, Role::Follower.into(), 7);
+        let node = NodeStatus {
+            node_id,
+            reachable: true,
+            role,
+            applied_index,
+            problem,
+            ..Default::default()
+        };
+        let answer = StatusResponse { nodes: vec![node], ..Default::default() };
+        let text = table(&answer, &Roster::default()).render(false);
+        assert!(text.contains("follower, cannot apply entry 8"), "{text}");
+        let expected =
+            "the cluster has no leader, node 1 cannot apply entry 8: the timer erasure panicked";
+        assert_eq!(trouble(&answer).as_deref(), Some(expected));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Cases in which nodes die.
+//! Cases in which nodes die or stop applying.
 
 use futures_util::future::join_all;
 use quorate::testing::Cluster;
@@ -6,6 +6,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use super::client::{Etcd, assert_error, key, kv_of, next, put, watch};
+use crate::operations::upgrades::program_with;
 
 pub(super) async fn writes_across_the_death_of_the_leader_are_applied_once(cluster: &mut Cluster) {
     let leader = cluster.wait_for_leader().await;
@@ -51,4 +52,23 @@ pub(super) async fn streams_end_without_a_leader_and_only_hasleader_gets_that_te
     let ended = next(&mut empty.responses).await.expect_err("it ends");
     assert!(ended.code() == Code::Unavailable && !ended.message().contains("no leader"), "{ended}");
     assert_error(demanding.kv().range(key("a")).await, Code::Unavailable, "etcdserver: no leader");
+}
+
+#[tokio::test]
+async fn a_node_that_cannot_apply_an_entry_ends_its_calls_and_serves_only_serializable_reads() {
+    let (_dir, faulty) = program_with("QUORATE_TEST_PANIC=put:fatal");
+    let cluster = Cluster::builder(1).program(faulty).etcd().start().await;
+    let etcd = Etcd::at(&cluster, 1);
+    etcd.put(put("a", "1")).await;
+    let mut watches = etcd.watches().await;
+    watches.create(watch("a")).await.expect("it is created");
+    let unknown = etcd.kv().put(put("fatal", "")).await.expect_err("it is never applied");
+    assert!(unknown.message().contains("timed out"), "{unknown}");
+    assert_eq!(next(&mut watches.responses).await.expect_err("it ends").code(), Code::Unavailable);
+    let elsewhere = "this member cannot reach a leader; use another";
+    assert_error(etcd.kv().put(put("a", "2")).await, Code::Unavailable, elsewhere);
+    assert_error(etcd.kv().range(key("a")).await, Code::Unavailable, elsewhere);
+    let mut serializable = key("a");
+    serializable.serializable = true;
+    assert_eq!(etcd.range(serializable).await.kvs[0].value, "1");
 }

@@ -1,5 +1,6 @@
 //! Nodes that crash, pause, stop, move or fall behind.
 
+pub(crate) mod apply_failure;
 pub(crate) mod catch_up;
 pub(crate) mod circuits;
 pub(crate) mod drain;

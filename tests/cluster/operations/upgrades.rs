@@ -35,9 +35,14 @@ pub(crate) fn previous() -> Option<String> {
 
 /// A program that supports the level for tests, in a directory that must be kept.
 fn next_release() -> (TempDir, String) {
+    program_with("QUORATE_TEST_LEVEL=1")
+}
+
+/// The program with a variable of its environment set, in a directory that must be kept.
+pub(crate) fn program_with(assignment: &str) -> (TempDir, String) {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("quorate").display().to_string();
-    let script = format!("#!/bin/sh\nQUORATE_TEST_LEVEL=1 exec '{PROGRAM}' \"$@\"\n");
+    let script = format!("#!/bin/sh\n{assignment} exec '{PROGRAM}' \"$@\"\n");
     // A file that this process has open for writing at another test's fork cannot be executed.
     let write = r#"printf %s "$1" >"$0" && chmod +x "$0""#;
     let written = Command::new("sh").args(["-c", write, &path, &script]).status();

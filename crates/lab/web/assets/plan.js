@@ -24,6 +24,7 @@ export const FAULTS = {
   damage: ['Damage a file', { node: 0, file: 'newest_segment', how: 'truncated', for_ms: 2000 }],
   alarm: ['Fail a checksum', { node: 0 }],
   slow_apply: ['Slow apply', outage],
+  panic: ['Panic in an entry', outage],
   jump: ['Clock jump', { node: 0, by_ms: 10_000 }],
   repair_time: ['Repair log time', { node: 0 }],
   transfer: ['Transfer leadership', { to: 1 }],

@@ -45,7 +45,7 @@ pub struct GroupCounts {
 
 type Labels = Vec<(&'static str, String)>;
 
-/// The series of one scrape that contain names of consumer groups, shard sets and namespaces.
+/// The series of one scrape that contain names of consumer groups, shard sets, namespaces and users.
 #[derive(Debug, Default)]
 pub struct Named {
     lag: Family<Labels, Gauge>,
@@ -56,6 +56,7 @@ pub struct Named {
     broken: Family<Labels, Counter>,
     usage: Family<Labels, Gauge>,
     quota: Family<Labels, Gauge>,
+    failed_index: Family<Labels, Gauge>,
 }
 
 impl Named {
@@ -86,6 +87,12 @@ impl Named {
         }
     }
 
+    /// Adds the entry that the node cannot apply, and the work that failed; 0 is none.
+    pub fn add_apply_failure(&self, index: u64, work: &str) {
+        // The encoder does not escape values.
+        set(&self.failed_index, &vec![("work", work.replace(['"', '\\'], ""))], index);
+    }
+
     /// The series as OpenMetrics text without its end, to precede [`Metrics::encode`](crate::Metrics::encode).
     #[must_use]
     pub fn encode(self) -> String {
@@ -96,6 +103,11 @@ impl Named {
             ("shards_unowned", "Shards of a set that have no owner", self.unowned),
             ("namespace_usage", "What a namespace uses of a resource", self.usage),
             ("namespace_quota", "What a namespace may use of a resource", self.quota),
+            (
+                "apply_failed_index",
+                "The entry that this node cannot apply; 0 if none",
+                self.failed_index,
+            ),
         ] {
             registry.register(name, help, gauges);
         }

@@ -179,7 +179,8 @@ impl RaftService for PeerService {
         let inbox = self.inbox()?;
         // After a restart, the state changes until the log is applied. The sender asks again.
         let status = inbox.status();
-        if status.applied_index < status.commit_index {
+        let has_stopped = inbox.node().is_some_and(|node| node.apply_failure().is_some());
+        if status.applied_index < status.commit_index && !has_stopped {
             return Err(Status::unavailable("the node still applies its own log"));
         }
         let summary = receive::summarize(&self.shared, inbox, request.into_inner());

@@ -1,4 +1,5 @@
-//! Members with damaged data: a log that may have lost its end, and a failed checksum.
+//! Members with damaged data: a log that may have lost its end, a failed checksum, and an entry that
+//! cannot be applied.
 //!
 //! An older copy of a log is a valid log, so a restarted member cannot know whether it still has what
 //! it acknowledged. Its log is *unverified* until a leader has brought it up to date (rule 34). The
@@ -67,6 +68,12 @@ impl Raft {
             && self.now.since(*since) < ABSENT_VOTER_WAIT
     }
 
+    /// Whether another member should lead, because this one's state is damaged or has stopped. The
+    /// others need not distinguish the two (rules 35 and 36).
+    pub(crate) const fn is_damaged(&self) -> bool {
+        self.damaged || self.apply_failed
+    }
+
     /// A leader with damaged data cannot send a snapshot, so it hands over to an intact voter that has
     /// all committed entries (rule 35). Without one, it keeps leading.
     pub(crate) fn leave_damaged_disk(&mut self, ready: &mut Ready) {
@@ -74,7 +81,7 @@ impl Raft {
             return;
         }
         let Role::Leader(leading) = &self.role else { return };
-        if !self.damaged || leading.transfer.is_some() || self.now < self.hand_over_from {
+        if !self.is_damaged() || leading.transfer.is_some() || self.now < self.hand_over_from {
             return;
         }
         let fit = leading.progress.iter().filter(|(id, member)| {
@@ -86,7 +93,11 @@ impl Raft {
         let best = fit.max_by_key(|(id, member)| (member.matched, member.contact, Reverse(**id)));
         let Some((&target, _)) = best else { return };
         self.hand_over_from = self.now.after(HAND_OVER_RETRY);
-        tracing::warn!(node = %self.config.id, to = %target, "this node's data is damaged: transferring leadership");
+        if self.apply_failed {
+            tracing::warn!(node = %self.config.id, to = %target, "this node cannot apply entries: transferring leadership");
+        } else {
+            tracing::warn!(node = %self.config.id, to = %target, "this node's data is damaged: transferring leadership");
+        }
         self.begin_transfer(target, None, false, ready);
     }
 }

@@ -256,7 +256,8 @@ impl Raft {
     }
 
     /// Rule 2: no campaign while a committed membership is not applied, nor before everything is
-    /// applied that was committed before a restart.
+    /// applied that was committed before a restart. A member that cannot apply need not wait for the
+    /// latter: it may be the only one whose log can win (rule 36).
     fn may_campaign(&self) -> bool {
         let unapplied = self.log.memberships(self.applied, self.hard.commit).next().is_some();
         // A peer may have sent the largest possible term, after which no election is possible.
@@ -264,7 +265,7 @@ impl Raft {
         self.membership.is_voter(self.config.id)
             && term_left
             && !self.stalled
-            && self.applied >= self.campaign_floor
+            && (self.applied >= self.campaign_floor || self.apply_failed)
             && !unapplied
     }
 
@@ -277,7 +278,9 @@ impl Raft {
     ) {
         let granted = verdict.is_ok();
         let echo = granted && request.pre_vote;
-        let could_lead = self.membership.is_voter(self.config.id) && !self.stalled;
+        let could_lead = self.membership.is_voter(self.config.id)
+            && !self.stalled
+            && (!self.apply_failed || self.may_campaign());
         let message = Message::VoteResponse(VoteResponse {
             term: if echo { request.term } else { self.hard.term },
             granted,

@@ -153,7 +153,8 @@ pub struct HeartbeatResponse {
     pub round: u64,
     /// The follower's wall clock; zero if unknown.
     pub clock: LogTime,
-    /// Whether the follower's data is damaged, so that it should not lead (rule 35).
+    /// Whether the follower's data is damaged or its state machine has stopped, so that it should not
+    /// lead (rules 35 and 36).
     pub damaged: bool,
 }
 

@@ -16,6 +16,8 @@ pub struct Peer {
     pub state: &'static str,
     /// Whether it answered within the longest election timeout.
     pub recent: bool,
+    /// Whether it has reported that its data is undamaged and that it applies entries.
+    pub intact: bool,
 }
 
 impl Raft {
@@ -41,6 +43,7 @@ impl Raft {
                 ProgressState::Snapshot { .. } => "snapshot",
             },
             recent: progress.heard && self.is_recent(progress.contact),
+            intact: progress.intact,
         });
         peers.collect()
     }

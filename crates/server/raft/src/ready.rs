@@ -133,6 +133,8 @@ pub enum Input {
     DiskStalled(bool),
     /// Whether this member's data has failed a checksum or differs from that of the others.
     Damaged(bool),
+    /// Whether the state machine has stopped at an entry that it cannot apply (rule 36).
+    ApplyFailed(bool),
     /// Only time has passed.
     Tick,
 }

@@ -259,7 +259,7 @@ impl Raft {
             term: self.hard.term,
             round: heartbeat.round,
             clock,
-            damaged: self.damaged,
+            damaged: self.is_damaged(),
         };
         ready.messages.push((from, Message::HeartbeatResponse(response)));
     }

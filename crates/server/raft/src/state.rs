@@ -38,6 +38,8 @@ pub struct Raft {
     pub(crate) stalled: bool,
     /// Whether this member's data has failed a checksum or differs from that of the others.
     pub(crate) damaged: bool,
+    /// Whether its state machine has stopped at an entry that it cannot apply.
+    pub(crate) apply_failed: bool,
     /// A damaged leader does not try to hand over again before this time.
     pub(crate) hand_over_from: Instant,
     pub(crate) verification: Verification,

@@ -54,6 +54,7 @@ impl Raft {
             lost: BTreeMap::new(),
             stalled: false,
             damaged: false,
+            apply_failed: false,
             hand_over_from: now,
             verification: if restored.restarted {
                 Verification::AwaitsLeader
@@ -108,6 +109,7 @@ impl Raft {
             }
             Input::DiskStalled(stalled) => self.on_disk_stalled(stalled, ready),
             Input::Damaged(damaged) => self.damaged = damaged,
+            Input::ApplyFailed(failed) => self.apply_failed = failed,
             Input::Tick => {}
         }
         // Timeouts come after the input: a process that was paused handles the messages that

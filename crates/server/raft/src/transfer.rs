@@ -40,7 +40,10 @@ impl Raft {
     /// Whether this follower's disk works, and it has all that its leader has reported as committed.
     #[must_use]
     pub fn is_fit_to_lead(&self) -> bool {
-        !self.stalled && !self.damaged && !self.lags && self.accepted.leader_term == self.hard.term
+        !self.stalled
+            && !self.is_damaged()
+            && !self.lags
+            && self.accepted.leader_term == self.hard.term
     }
 
     pub(crate) fn on_transfer(

@@ -25,7 +25,7 @@ use quorate_proto::{
     command::v1::{Actor, Command, Origin, Outcome, Reason, Refusal, command},
     refusal,
 };
-use quorate_state_machine::{View, cancellation, may_wait, properties};
+use quorate_state_machine::{ApplyFailure, View, cancellation, may_wait, properties};
 use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, SessionId, Term};
 
 /// The time limit of one read.
@@ -297,6 +297,12 @@ impl Handle {
     #[must_use]
     pub fn is_far_behind(&self) -> bool {
         self.shared.is_far_behind.load(Ordering::Relaxed)
+    }
+
+    /// The entry that this node cannot apply, if there is one.
+    #[must_use]
+    pub fn apply_failure(&self) -> Option<Arc<ApplyFailure>> {
+        self.shared.apply_failure.load_full()
     }
 
     /// Reports when this node cannot serve.

@@ -4,6 +4,7 @@
 //! driver carries out the jobs on threads; the simulator uses actors that delay, fail and crash.
 //! Both run this code. It never waits, so a stalled store or disk never delays a tick.
 
+mod apply_failure;
 mod batch;
 mod disk_space;
 mod duties;
@@ -198,7 +199,7 @@ impl Replica {
                     self.step(now, Input::Message { from, message }, jobs);
                 }
             }
-            Event::Call(call) => self.calls.insert(now, call),
+            Event::Call(call) => self.on_call(now, call, jobs),
             Event::Abandoned { sequence, cancellation } => {
                 self.on_abandoned(now, sequence, cancellation);
             }
@@ -231,6 +232,7 @@ impl Replica {
             Event::Installed(installed) => self.on_installed(now, installed, jobs),
             Event::Persisted { hard, log } => self.on_persisted(now, hard, log, jobs),
             Event::Applied(report) => self.on_applied(now, report, jobs),
+            Event::ApplyFailed(index) => self.on_apply_failed(now, index, jobs),
             Event::StatePersisted { index } => self.on_state_persisted(now, index, jobs),
             Event::PurgeDue(due) => self.purge.due = due,
             Event::LogWiped { through } => self.on_log_wiped(now, through),
@@ -365,7 +367,7 @@ impl Replica {
     /// When everything before its term is applied, the leader starts the session timers.
     fn begin_leading(&mut self, now: Instant) {
         let ready = self.lead_from.is_some_and(|from| self.applied >= from);
-        if ready && !self.lessor.leading() {
+        if ready && !self.lessor.leading() && !self.has_failed() {
             self.lessor.lead(now);
         }
     }
@@ -395,6 +397,7 @@ impl Replica {
         };
         self.step(now, received, jobs);
         self.step(now, Input::Applied { index: installed.index }, jobs);
+        self.end_apply_failure(now, jobs);
     }
 
     fn on_state_persisted(&mut self, now: Instant, index: LogIndex, jobs: &mut Jobs) {

@@ -41,7 +41,7 @@ use quorate_proto::{
     group::v1::ListRequest,
 };
 use quorate_runtime::tcp::TcpListener;
-use quorate_state_machine::{Rights, View, Wanted};
+use quorate_state_machine::{ApplyFailure, Rights, View, Wanted};
 use quorate_store::StoreError;
 use quorate_types::Duration;
 
@@ -197,6 +197,8 @@ async fn metrics(
     // The view comes first, so that the rights are not older than the names.
     let view = health.handle.view();
     let now = health.handle.wall();
+    let failure = health.handle.apply_failure();
+    let public = failure_series(failure.as_deref(), true);
     let measure = move || {
         // A state that cannot be read also fails below, which is logged.
         if let Ok(counts) = view.counts() {
@@ -212,7 +214,7 @@ async fn metrics(
             api.metrics().set_in_doubt(it.in_doubt, oldest, scan);
         }
         let check = |principal| api.check(&principal, &Vec::<Wanted<'_>>::new(), "metrics");
-        Ok::<_, Refusal>(named(&view, principal.map(check).transpose()?))
+        Ok::<_, Refusal>(named(&view, principal.map(check).transpose()?, failure.as_deref()))
     };
     // It counts the newest events, which takes too long for the thread of the connections.
     let named = match quorate_runtime::blocking(measure).await {
@@ -226,20 +228,24 @@ async fn metrics(
     };
     let named = named.unwrap_or_else(|error| {
         tracing::warn!(%error, "consumer groups and namespaces are not measured");
-        String::new()
+        public.encode()
     });
     let text = health.registry.metrics() + &named + &health.handle.metrics().encode();
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
 }
 
 /// The series with names that a caller may read; `None` is one without a credential.
-fn named(view: &View, rights: Option<Arc<Rights>>) -> Result<String, StoreError> {
+fn named(
+    view: &View,
+    rights: Option<Arc<Rights>>,
+    failure: Option<&ApplyFailure>,
+) -> Result<String, StoreError> {
     let rights = match rights {
         Some(rights) => rights,
         None => Arc::new(view.rights_of(Actor::default())?),
     };
+    let named = failure_series(failure, rights.is_restricted());
     let view = if rights.is_restricted() { view.clone().seen_by(rights) } else { view.clone() };
-    let named = Named::default();
     // A cluster has no more groups or namespaces than fit into a page.
     for it in view.groups(&ListRequest::default())?.groups {
         let counts = GroupCounts { lag: it.lag, parked: it.parked_count, missed: it.missed_count };
@@ -256,4 +262,17 @@ fn named(view: &View, rights: Option<Arc<Rights>>) -> Result<String, StoreError>
         named.add_quota(&it.name, "writes_per_second", None, quotas.writes_per_second());
     }
     Ok(named.encode())
+}
+
+/// The series of the entry that this node cannot apply.
+fn failure_series(failure: Option<&ApplyFailure>, is_restricted: bool) -> Named {
+    let named = Named::default();
+    match failure {
+        None => named.add_apply_failure(0, ""),
+        Some(ApplyFailure { index, work, .. }) if is_restricted => {
+            named.add_apply_failure(index.value(), &ApplyFailure::without_user(work));
+        }
+        Some(ApplyFailure { index, work, .. }) => named.add_apply_failure(index.value(), work),
+    }
+    named
 }

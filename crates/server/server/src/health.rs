@@ -14,6 +14,7 @@ use quorate_net::Tls;
 use quorate_proto::cluster::v1::NodeStatus;
 use quorate_replica::{Handle, LAG_ENTRIES_MAX};
 use quorate_resilience::layers::scope::Task;
+use quorate_state_machine::ApplyFailure;
 
 /// The cluster service, which also works without a leader.
 const OPERATOR_SERVICE: &str = "quorate.cluster.v1.ClusterService";
@@ -33,7 +34,10 @@ fn outcomes(status: &NodeStatus, registered: bool, has_expired: bool) -> [Outcom
                     "this node is not registered with the cluster, or has not caught up yet",
                 )
             }),
-            problem => Some(Outcome::failing(format!("this node {problem}"))),
+            // Anyone may read the outcomes.
+            problem => {
+                Some(Outcome::failing(format!("this node {}", ApplyFailure::without_user(problem))))
+            }
         },
         (lag > LAG_ENTRIES_MAX)
             .then(|| Outcome::failing(format!("{lag} committed log entries are not applied yet"))),

@@ -125,6 +125,7 @@ pub fn draw(seed: u64) -> Plan {
         });
         faults.extend(damage::draw(&settings, &mut root.stream("damage")));
     }
+    faults.extend(super::panics::draw(&settings, &mut root.stream("panics")));
     faults.sort_by_key(|timed| timed.at_ms);
     let mut intents =
         generate(&shape(&settings, &mut root.stream("shape")), &mut root.stream("intents"));

@@ -158,6 +158,14 @@ pub enum Fault {
         /// For how long.
         for_ms: u64,
     },
+    /// The node's program panics in one of the next entries, also after a restart. Nodes that have
+    /// this fault at the same time fail at the same entry.
+    Panic {
+        /// The node.
+        node: u64,
+        /// When it is restarted with a corrected program.
+        for_ms: u64,
+    },
     /// The node detects too little free disk space.
     Short {
         /// The node.
@@ -303,7 +311,7 @@ impl Fault {
 
     /// The names of all faults.
     #[must_use]
-    pub const fn names() -> [&'static str; 22] {
+    pub const fn names() -> [&'static str; 23] {
         [
             "crash",
             "kill",
@@ -316,6 +324,7 @@ impl Fault {
             "disk",
             "stall",
             "slow_apply",
+            "panic",
             "short",
             "partition",
             "one_way",
@@ -358,6 +367,7 @@ impl Fault {
             | Self::Disk { for_ms, .. }
             | Self::Stall { for_ms, .. }
             | Self::SlowApply { for_ms, .. }
+            | Self::Panic { for_ms, .. }
             | Self::Short { for_ms, .. }
             | Self::Partition { for_ms, .. }
             | Self::OneWay { for_ms, .. }
@@ -410,6 +420,7 @@ impl Fault {
             | Self::Disk { node, .. }
             | Self::Stall { node, .. }
             | Self::SlowApply { node, .. }
+            | Self::Panic { node, .. }
             | Self::Short { node, .. }
             | Self::Jump { node, .. }
             | Self::RepairTime { node } => vec![node],

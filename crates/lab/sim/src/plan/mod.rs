@@ -9,6 +9,7 @@ pub(crate) mod damage;
 mod draw;
 mod fault;
 mod file;
+pub(crate) mod panics;
 #[cfg(test)]
 mod tests;
 

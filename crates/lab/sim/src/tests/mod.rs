@@ -3,6 +3,7 @@
 mod damage;
 mod groups;
 mod leases;
+mod panics;
 mod planted;
 mod scenes;
 mod shards;

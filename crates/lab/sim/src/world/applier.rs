@@ -1,10 +1,7 @@
 //! Simulates the applier thread: it applies runs of entries, sends and installs snapshots in the
 //! order of its jobs, and completes the calls of its node.
 
-use std::{
-    panic::resume_unwind,
-    sync::{Arc, PoisonError},
-};
+use std::sync::{Arc, PoisonError};
 
 use crate::{
     invariants::{Broken, Checks, Probed},
@@ -86,7 +83,11 @@ impl World {
                     entries.append(more);
                     process.jobs.pop_front();
                 }
-                self.apply(node, &entries)?;
+                if process.held.is_empty() {
+                    self.apply(node, &entries)?;
+                } else {
+                    process.held.append(&mut entries);
+                }
             }
             Some(ApplyJob::Send(send)) => self.send_snapshot(node, send),
             Some(ApplyJob::Install(transfer, store)) => self.install(node, *transfer, store)?,
@@ -97,7 +98,8 @@ impl World {
         Ok(())
     }
 
-    fn apply(&mut self, node: usize, entries: &[Entry]) -> Result<(), Broken> {
+    fn apply(&mut self, node: usize, run: &[Entry]) -> Result<(), Broken> {
+        let (entries, rest) = self.split_at_panic(node, run);
         let lines = self.checks.tenants.as_mut().map(|tenants| tenants.follow(entries));
         for line in lines.transpose()?.into_iter().flatten() {
             self.trace_line(|| line);
@@ -111,16 +113,32 @@ impl World {
         let before = process.machine.head().clone();
         let probed =
             self.plan.settings.probes.then(|| Probed::of(&View::new(process.store.snapshot())));
-        let applied = match process.machine.apply(entries) {
+        let applied = match process.machine.apply(run) {
             Err(error @ ApplyError::Unknown { .. }) => {
                 return self.too_old(node, &error.to_string());
             }
-            // It is reported like any other panic.
-            Err(ApplyError::Failed(failure)) => resume_unwind(Box::new(failure.panic_message)),
+            Err(ApplyError::Failed(failure)) => {
+                self.stop_applying(node, failure, rest);
+                return Ok(());
+            }
             applied => applied.map_err(|error| {
                 Broken::new("state-store", format!("node {} cannot apply: {error}", node + 1))
             })?,
         };
+        if let Some(fatal) = rest.first() {
+            if applied.head.index >= fatal.index {
+                let message =
+                    format!("n{} has passed {:?}, in which it panics", node + 1, fatal.index);
+                return Err(Broken::new("no-entry-skipped", message));
+            }
+            process.jobs.push_front(ApplyJob::Apply(rest.to_vec()));
+        }
+        // Only a panic ends a simulated run early; the next one reports it.
+        let done = entries.partition_point(|entry| entry.index <= applied.head.index);
+        let (entries, left) = entries.split_at(done);
+        if !left.is_empty() {
+            process.jobs.push_front(ApplyJob::Apply(left.to_vec()));
+        }
         if let Some(probed) = probed {
             probed.check(&before, entries, &applied, &View::new(process.store.snapshot()))?;
         }
@@ -259,6 +277,11 @@ impl World {
             Ok(machine) => machine,
             Err(error) => return self.too_old(node, error.message()),
         };
+        if !process.held.is_empty() {
+            self.counts.count("snapshots that end a panic");
+            process.jobs.push_front(ApplyJob::Apply(core::mem::take(&mut process.held)));
+            process.stopped_since = None;
+        }
         let head = process.machine.head().clone();
         process.feed.installed(feed_head(&head));
         let view = View::new(store.snapshot());

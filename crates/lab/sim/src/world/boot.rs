@@ -213,6 +213,8 @@ impl World {
             writing: None,
             jobs: VecDeque::new(),
             applying: false,
+            held: Vec::new(),
+            stopped_since: None,
             purge_due: None,
             pending: BTreeMap::new(),
             asking: BTreeMap::new(),

@@ -57,6 +57,7 @@ impl World {
                 self.damage(index(node), file, how, for_ms)
             }
             Fault::Alarm { node } => self.raise_alarm(index(node)),
+            Fault::Panic { node, .. } => self.plant_panic(index(node)),
             Fault::Pause { node, for_ms } => {
                 let (node, until) = (index(node), until(for_ms));
                 let me = &mut self.nodes[node];
@@ -165,6 +166,7 @@ impl World {
                 self.nodes[node].store.files.heal();
                 self.after(Duration::ZERO, WorldEvent::Start { node });
             }
+            Fault::Panic { node, .. } => self.correct_program(index(node)),
             Fault::Short { node, .. } => self.check_disk_space(index(node)),
             Fault::Partition { side, .. } => {
                 self.cut_side(&side, false);
@@ -190,6 +192,7 @@ impl World {
             me.store.files.heal();
             (me.stalled_until, me.slow_until, me.short_until) =
                 (Instant::ZERO, Instant::ZERO, Instant::ZERO);
+            self.correct_program(node);
             self.resume(node);
             self.check_disk_space(node);
             self.after(Duration::ZERO, WorldEvent::Start { node });

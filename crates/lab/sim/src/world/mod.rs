@@ -13,6 +13,7 @@ mod faults;
 mod links;
 mod net;
 mod node;
+mod panics;
 mod service;
 mod state;
 mod turn;

@@ -18,7 +18,7 @@ use quorate_replica::{
     Directory, Feed, Support,
     replica::{Event, Replica, WalJob},
 };
-use quorate_state_machine::{Machine, MachineConfig};
+use quorate_state_machine::{Machine, MachineConfig, PlantedPanic};
 use quorate_storage::{Disks, Wal};
 use quorate_store::files::MemoryFiles;
 use quorate_types::{ClusterId, Instant, LogIndex, NodeId, Rng};
@@ -72,6 +72,8 @@ pub(super) struct Node {
     pub(super) may_lack_tail: bool,
     /// Whether each of its processes meets a wrong checksum.
     pub(super) has_alarm: bool,
+    /// The entry in which its program panics.
+    pub(super) panics_at: Option<LogIndex>,
     /// Older copies of its files, by name.
     pub(super) copies: BTreeMap<String, Vec<u8>>,
     /// Whether its log was created, as in its identity.
@@ -114,6 +116,10 @@ pub(super) struct Process {
     /// The queue of the applier.
     pub(super) jobs: VecDeque<ApplyJob>,
     pub(super) applying: bool,
+    /// The entry that the applier cannot apply, and those that it has received after it.
+    pub(super) held: Vec<Entry>,
+    /// Since when its replica knows that.
+    pub(super) stopped_since: Option<Instant>,
     /// The purge that its replica was last asked for.
     pub(super) purge_due: Option<u64>,
     /// The calls of clients.
@@ -181,6 +187,7 @@ impl Node {
             damaged: false,
             may_lack_tail: false,
             has_alarm: false,
+            panics_at: None,
             copies: BTreeMap::new(),
             log_begun: false,
             wiped: false,
@@ -200,7 +207,12 @@ impl Node {
 
     /// The configuration of its state machine.
     pub(super) fn machine(&self, settings: &Settings) -> MachineConfig {
-        MachineConfig { supported_level: self.support.supported, ..settings.machine() }
+        let planted_panic = self.panics_at.map(PlantedPanic::Entry);
+        MachineConfig {
+            supported_level: self.support.supported,
+            planted_panic,
+            ..settings.machine()
+        }
     }
 
     /// The process, if this start of it is still running.

@@ -88,6 +88,7 @@ impl World {
         }
         self.check_turn(node, &jobs)?;
         self.check_levels(node, &jobs)?;
+        self.check_stopped(node, &jobs)?;
         if let Some(term) = led_in {
             self.promises.led(now, (node, term), &renewed, &appends(&jobs))?;
         }

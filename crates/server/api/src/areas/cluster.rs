@@ -21,7 +21,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{Needs, Peer, from_store_error};
-use quorate_state_machine::{self as machine, View};
+use quorate_state_machine::{self as machine, ApplyFailure, View};
 use quorate_types::{Duration, LogTime, NodeId, Revision};
 
 /// The time limit for a node's status.
@@ -318,8 +318,9 @@ impl Read for ListMembersRequest {
     }
 }
 
-/// Removes what may quote a key from the status of a node.
+/// Removes what may quote a key or name a user from the status of a node.
 fn hide_names(status: &mut NodeStatus) {
+    status.problem = ApplyFailure::without_user(&status.problem);
     if !status.state_difference.is_empty() {
         const HIDDEN: &str = "the state differs or is damaged; an administrator sees where";
         status.problem = status.problem.replace(&status.state_difference, HIDDEN);

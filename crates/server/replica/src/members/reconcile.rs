@@ -103,7 +103,9 @@ impl Reconciler {
         let heirs = peers
             .iter()
             .filter(|peer| healthy.contains(&peer.id) && state(peer.id) == MemberState::Voter);
-        let rank = |peer: &&Peer| (roster.get(peer.id).map(|member| member.priority), peer.matched);
+        let rank = |peer: &&Peer| {
+            (peer.intact, roster.get(peer.id).map(|member| member.priority), peer.matched)
+        };
         heirs.max_by_key(rank).map(|peer| Step::HandOver(peer.id))
     }
 }

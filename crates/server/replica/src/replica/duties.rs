@@ -48,7 +48,7 @@ impl Replica {
         self.watch_applier(now, jobs);
         if let Some(leader) = self.status.leader {
             let is_far = self.lag.observe(now, self.applied, self.raft.known_commit());
-            let is_stalled = self.service.outage.is_some();
+            let is_stalled = self.service.outage.is_some() && !self.has_failed();
             self.is_far_behind = (is_far || is_stalled) && leader != self.config.raft.id;
         }
         self.follow_roster(now, time, jobs);
@@ -66,7 +66,7 @@ impl Replica {
     /// A leader whose state machine makes no progress hands over, like one whose disk stalled (rule
     /// 21). If no node takes over, it keeps leading and tries again later.
     fn watch_applier(&mut self, now: Instant, jobs: &mut Jobs) {
-        if self.status.role != RoleKind::Leader || !self.raft.is_applying() {
+        if self.status.role != RoleKind::Leader || !self.raft.is_applying() || self.has_failed() {
             self.applier_moved_at = now;
         } else if self.applier_moved_at.after(APPLIER_STALL) <= now {
             self.applier_moved_at = now;
@@ -80,7 +80,11 @@ impl Replica {
     fn introduce(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
         let due = self.introduced_at == Instant::ZERO
             || self.introduced_at.after(INTRODUCTION_RETRY) <= now;
-        if (self.founded && self.registered) || self.status.leader.is_none() || !due {
+        if (self.founded && self.registered)
+            || self.status.leader.is_none()
+            || !due
+            || self.has_failed()
+        {
             return;
         }
         if !self.founded {

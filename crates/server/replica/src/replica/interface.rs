@@ -129,6 +129,9 @@ pub enum Event {
     },
     /// Entries were applied.
     Applied(AppliedReport),
+    /// The entry with this index cannot be applied. Nothing more is applied, unless a snapshot is
+    /// installed.
+    ApplyFailed(LogIndex),
     /// The state is durable up to this index.
     StatePersisted {
         /// The last durable entry.

@@ -25,7 +25,8 @@ const RAISE_RETRY: Duration = Duration::from_secs(1);
 /// Whether a command may be proposed or forwarded.
 pub(super) enum Admission {
     Now,
-    /// The level is not known yet or is being raised, or earlier proposals must go first.
+    /// The level is not known yet or is being raised, earlier proposals must go first, or this node
+    /// cannot apply entries.
     Later,
     Refused(Refusal),
 }
@@ -87,6 +88,9 @@ impl Replica {
 
     /// Decides on a command for `leader`, which may be this node.
     pub(super) fn admit(&mut self, command: &Bytes, leader: NodeId) -> Admission {
+        if self.has_failed() {
+            return Admission::Later;
+        }
         let invalid = |message| Admission::Refused(refusal(Reason::InvalidArgument, message));
         let me = self.config.raft.id;
         let need = match need(command) {

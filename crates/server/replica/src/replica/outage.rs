@@ -4,6 +4,8 @@
 //! were never proposed are refused; those that may be in the log get an unknown outcome. The driver
 //! publishes the outage, which ends the streams (`outages.rs`).
 
+use core::fmt;
+
 use crate::{
     calls::{CallKind, Reply, Stage, is_internal},
     replica::{Jobs, Replica, routing::no_quorum, state::Outage},
@@ -12,6 +14,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
+use quorate_state_machine::ApplyFailure;
 use quorate_types::{Duration, Instant, Planted, planted};
 
 /// A node waits for a leader for this many of the longest election timeouts, and at least as long
@@ -21,14 +24,14 @@ const ELECTION_TIMEOUTS: u32 = 3;
 /// A follower that lacks committed entries must apply one within this time.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
-impl Outage {
-    /// What is wrong with the node, to follow its name.
-    #[must_use]
-    pub const fn describe(self) -> &'static str {
+/// What is wrong with the node, to follow its name.
+impl fmt::Display for Outage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoLeader => "has known no leader for several election timeouts",
-            Self::Stalled => "lacks committed entries and does not catch up",
-            Self::Unheard => "hears its leader, and cannot reach it",
+            Self::NoLeader => f.write_str("has known no leader for several election timeouts"),
+            Self::Stalled => f.write_str("lacks committed entries and does not catch up"),
+            Self::Unheard => f.write_str("hears its leader, and cannot reach it"),
+            Self::ApplyFailed(index) => write!(f, "{}{}", ApplyFailure::PREFIX, index.value()),
         }
     }
 }
@@ -43,8 +46,14 @@ impl Replica {
     pub(crate) fn refusal_in(&self, outage: Outage) -> Refusal {
         let me = self.config.raft.id;
         let refused = match self.status.leader {
+            // The leader may have stopped too, so it is not recommended.
+            _ if matches!(outage, Outage::ApplyFailed(_)) => {
+                let message =
+                    format!("node {me} {outage}: use another node, and see `quorate status`");
+                refusal(Reason::NoQuorum, message)
+            }
             Some(leader) => {
-                let message = format!("node {me} {}: use another node", outage.describe());
+                let message = format!("node {me} {outage}: use another node");
                 refusal(Reason::NotLeader, message).with("leader_id", leader)
             }
             None => no_quorum(),
@@ -77,6 +86,7 @@ impl Replica {
             }
             _ => is_stalled.then_some(Outage::Stalled),
         };
+        let outage = service.failed_at.map(Outage::ApplyFailed).or(outage);
         if core::mem::replace(&mut service.outage, outage) != outage
             && let Some(outage) = outage
             && !planted(Planted::WaitersOutliveLeader)
@@ -85,8 +95,8 @@ impl Replica {
         }
     }
 
-    /// Later calls need no such step: they wait for a leader only briefly, and a stalled node refuses
-    /// commands.
+    /// Later calls need no such step: they wait for a leader only briefly, and a node that has stalled
+    /// or failed refuses commands.
     fn end_calls(&mut self, now: Instant, outage: Outage, jobs: &mut Jobs) {
         let ended = self.calls.take(|call, _| {
             let needs_state = matches!(call.kind, CallKind::Propose { .. });
@@ -102,9 +112,8 @@ impl Replica {
             }
         }
         let message = format!(
-            "node {} {}, so the outcome is unknown: retry at another node with the same request id",
-            self.config.raft.id,
-            outage.describe()
+            "node {} {outage}, so the outcome is unknown: retry at another node with the same request id",
+            self.config.raft.id
         );
         self.end_as_unknown(now, unknown, &message, jobs);
     }

@@ -84,8 +84,8 @@ impl Replica {
 
     fn report_purge(&mut self, now: Instant) {
         self.purge.next_step = Some(now.after(REPORT_RETRY));
-        // Without a leader, reports would pile up.
-        if self.status.leader.is_some() {
+        // Reports that cannot be proposed would pile up.
+        if self.status.leader.is_some() && !self.has_failed() {
             let (node_id, purge) = (self.config.raft.id.value(), self.purge.number);
             self.call_own(now, Op::ReportPurge(ReportPurge { node_id, purge }));
         }

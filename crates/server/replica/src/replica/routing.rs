@@ -314,6 +314,12 @@ impl Replica {
     /// whether their sessions exist. Their indexes only grow, so the ones that are ready come
     /// first.
     pub(super) fn renew_confirmed(&mut self, now: Instant, jobs: &mut Jobs) {
+        if self.has_failed() {
+            // The next leader answers them.
+            for (_, route, _) in core::mem::take(&mut self.confirmed_renewals) {
+                self.reroute_after_leader_loss(now, route, jobs);
+            }
+        }
         let applied = self.applied;
         let ready = |(index, ..): &(LogIndex, Route, SessionId)| *index <= applied;
         while self.lessor.leading()

@@ -142,12 +142,16 @@ pub enum Outage {
     Stalled,
     /// It hears a leader that has not heard it for several election timeouts.
     Unheard,
+    /// It cannot apply the entry with this index.
+    ApplyFailed(LogIndex),
 }
 
 /// Whether this node can serve (`outage.rs`).
 #[derive(Debug, Default)]
 pub(super) struct Service {
     pub(super) outage: Option<Outage>,
+    /// The entry that this node cannot apply (`apply_failure.rs`).
+    pub(super) failed_at: Option<LogIndex>,
     pub(super) leaderless_since: Option<Instant>,
     pub(super) unheard_since: Option<Instant>,
     /// Since when it has lacked committed entries at this applied index.

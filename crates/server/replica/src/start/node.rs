@@ -189,6 +189,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         merging: Default::default(),
         wants_full_snapshot: AtomicBool::new(false),
         is_far_behind: AtomicBool::new(false),
+        apply_failure: Default::default(),
         holds_log: AtomicBool::new(false),
         snapshot_space: Mutex::default(),
         driver: Inputs::default(),
@@ -248,8 +249,14 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         taken: Vec::new(),
         persisting: Vec::new(),
     };
-    let mut applier =
-        Applier { machine, config, shared: Arc::clone(&shared), transport, purge_due: None };
+    let mut applier = Applier {
+        machine,
+        config,
+        shared: Arc::clone(&shared),
+        transport,
+        purge_due: None,
+        held: Vec::new(),
+    };
     applier.notice_purge()?;
 
     #[cfg(any(test, feature = "simulated"))]

@@ -1,5 +1,6 @@
 //! The thread that owns the state machine. It applies committed entries, completes the calls of
-//! this node and publishes the changes.
+//! this node and publishes the changes. At an entry that cannot be applied it stops applying, but still
+//! sends and installs snapshots.
 
 use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed, mpsc::Receiver};
 
@@ -16,7 +17,9 @@ use crate::{
 };
 use quorate_proto::command::v1::Outcome;
 use quorate_raft::{Entry, SendSnapshot};
-use quorate_state_machine::{ApplyError, Head, Machine, MachineConfig, SnapshotError, View};
+use quorate_state_machine::{
+    ApplyError, ApplyFailure, Head, Machine, MachineConfig, SnapshotError, View,
+};
 use quorate_storage::{LOST_MEMBER, Step, reached, with_advice};
 use quorate_store::StoreError;
 use quorate_types::Instant;
@@ -32,6 +35,9 @@ pub(crate) struct Applier {
     pub(crate) transport: Arc<dyn Transport>,
     /// The last [`Event::PurgeDue`].
     pub(crate) purge_due: Option<u64>,
+    /// The entry that cannot be applied, and the few batches that the core has handed out after it.
+    /// A snapshot may end among them.
+    pub(crate) held: Vec<Entry>,
 }
 
 impl Applier {
@@ -62,7 +68,7 @@ impl Applier {
                 self.apply(&entries, committed)
             }
             ApplierJob::Install(prepared, reply) => {
-                self.install(*prepared, reply).map_err(Into::into)
+                self.install(*prepared, reply).map_err(Into::into).and_then(|()| self.resume())
             }
             ApplierJob::Send(send) => self.send_snapshot(send).map_err(Into::into),
             ApplierJob::Stop => return false,
@@ -79,10 +85,33 @@ impl Applier {
     }
 
     fn apply(&mut self, mut entries: &[Entry], committed: Instant) -> Result<(), ApplyError> {
-        while !entries.is_empty() {
-            entries = self.apply_run(entries, committed)?;
+        while !entries.is_empty() && self.held.is_empty() {
+            match self.apply_run(entries, committed) {
+                Err(ApplyError::Failed(failure)) => {
+                    self.report(failure);
+                    break;
+                }
+                rest => entries = rest?,
+            }
         }
+        self.held.extend_from_slice(entries);
         Ok(())
+    }
+
+    fn report(&self, failure: ApplyFailure) {
+        let ApplyFailure { index, ref work, ref location, .. } = failure;
+        tracing::error!(index = index.value(), %work, location, "cannot apply an entry: applying nothing further");
+        self.shared.apply_failure.store(Some(Arc::new(failure)));
+        self.shared.send(Event::ApplyFailed(index));
+    }
+
+    /// Applies the held entries if a snapshot has ended the failure.
+    fn resume(&mut self) -> Result<(), ApplyError> {
+        if self.shared.apply_failure.load().is_some() {
+            return Ok(());
+        }
+        let held = core::mem::take(&mut self.held);
+        self.apply(&held, self.shared.clock.now())
     }
 
     /// Applies as many entries as fit into one batch of the store, and returns the rest.
@@ -154,6 +183,7 @@ impl Applier {
         }
         self.switch(prepared.state, &head)?;
         reached(Step::Opened);
+        self.shared.apply_failure.store(None);
         self.shared.wants_full_snapshot.store(false, Relaxed);
         self.shared.metrics.record_snapshot_installed(incremental);
         self.shared.reached_level(self.machine.feature_level());

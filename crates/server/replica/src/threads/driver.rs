@@ -30,6 +30,7 @@ use crate::{
     time::clock_watch::ClockWatch,
 };
 use quorate_metrics::{Queue, ReadStage, Stage};
+use quorate_proto::command::v1::Reason;
 use quorate_raft::{Diverged, Entry, Payload, ReadLog, RoleKind};
 use quorate_storage::{LOST_MEMBER, with_advice};
 use quorate_types::{Instant, LogIndex, NodeId};
@@ -246,7 +247,8 @@ impl Driver {
         }
         self.shared.outage.send_replace(outage.map(|outage| {
             let refusal = self.replica.refusal_in(outage);
-            let leader = self.replica.status().leader;
+            let leader =
+                self.replica.status().leader.filter(|_| refusal.reason() == Reason::NotLeader);
             match leader.and_then(|leader| self.shared.directory.client_address_of(leader)) {
                 Some(address) => (outage, refusal.with("leader_address", address)),
                 None => (outage, refusal),

@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio::sync::{oneshot, watch};
 
 use crate::{
@@ -25,7 +25,7 @@ use quorate_metrics::Metrics;
 use quorate_proto::cluster::v1::{Alarm, NodeStatus, Role};
 use quorate_raft::{Entry, HardMark, LogMark, RoleKind, SendSnapshot, Status};
 use quorate_runtime::Clock;
-use quorate_state_machine::{Delta, Head, View};
+use quorate_state_machine::{ApplyFailure, Delta, Head, View};
 use quorate_storage::{DataDir, PendingState};
 use quorate_store::Store;
 use quorate_types::{Instant, NodeId, Term};
@@ -122,6 +122,8 @@ pub(crate) struct Shared {
     pub(crate) wants_full_snapshot: AtomicBool,
     /// Whether this follower sends writers to other nodes until it has caught up.
     pub(crate) is_far_behind: AtomicBool,
+    /// The entry at which the applier has stopped.
+    pub(crate) apply_failure: ArcSwapOption<ApplyFailure>,
     /// Whether entries are kept on disk for a member that lags.
     pub(crate) holds_log: AtomicBool,
     pub(crate) snapshot_space: Mutex<SnapshotSpace>,
@@ -228,12 +230,18 @@ impl Shared {
     }
 
     /// Why this node cannot serve or vote, to follow its name.
-    fn problem(&self) -> Option<&'static str> {
+    fn problem(&self) -> Option<String> {
+        if let Some(failure) = &*self.apply_failure.load() {
+            return Some(failure.to_string());
+        }
         let stranger = (!self.directory.may_vote())
             .then_some("may not vote before its first contact with the other members");
-        let outage = self.outage.borrow().as_ref().map(|(outage, _)| outage.describe());
+        let outage = self.outage.borrow().as_ref().map(|(outage, _)| outage.to_string());
         let is_far = self.is_far_behind.load(Ordering::Relaxed);
-        stranger.or(outage).or(is_far.then_some("is far behind the leader"))
+        stranger
+            .map(str::to_owned)
+            .or(outage)
+            .or_else(|| is_far.then(|| "is far behind the leader".to_owned()))
     }
 
     /// The status of this node.
@@ -275,7 +283,7 @@ impl Shared {
             catch_up_needs_bytes: self.space.catch_up_needs(),
             state_difference: self.scrub.difference.load().as_deref().cloned().unwrap_or_default(),
             alarms: self.alarms().map(i32::from).collect(),
-            problem: self.problem().unwrap_or_default().to_owned(),
+            problem: self.problem().unwrap_or_default(),
             clock: Some(self.faults.wall().to_timestamp()),
         }
     }

@@ -14,7 +14,7 @@ use std::{
 use prost::Message as _;
 
 use crate::{
-    apply::timers,
+    apply::{settings::PlantedPanic, timers},
     auth::{rights::ANONYMOUS, rows::UserRow},
 };
 use quorate_proto::command::v1::Command;
@@ -105,7 +105,8 @@ fn install_hook() {
         }
         LOCATION.set(info.location().map(|at| format!("{}:{}", at.file(), at.line())));
         let backtrace = Backtrace::capture();
-        if backtrace.status() == BacktraceStatus::Captured {
+        let is_planted = message_of(info.payload()).starts_with(PlantedPanic::MESSAGE);
+        if backtrace.status() == BacktraceStatus::Captured && !is_planted {
             tracing::error!(%backtrace, "the state machine panicked");
         }
     }));

@@ -45,7 +45,14 @@ impl Leader {
         let roster = self.state.view().roster().unwrap();
         let peers = roster.membership().members().into_iter().skip(1).map(|id| {
             let matched = LogIndex::new(if caught_up.contains(&id.value()) { 9 } else { 8 });
-            Peer { id, matched, next: matched.next(), state: "replicate", recent: true }
+            Peer {
+                id,
+                matched,
+                next: matched.next(),
+                state: "replicate",
+                recent: true,
+                intact: true,
+            }
         });
         self.reconciler.observe(self.now, LogIndex::new(9), Duration::ZERO);
         let step =

@@ -1,0 +1,47 @@
+//! A member that cannot apply a committed entry (decision 49).
+//!
+//! It keeps voting and storing entries, so that the others can continue and nothing is lost. It
+//! proposes nothing, runs no timers of sessions, and refuses all calls except transfers of the
+//! leadership. It never skips the entry: only another program, or the snapshot of a member that has
+//! applied it, ends this.
+
+use crate::{
+    calls::{Call, CallKind, Reply},
+    replica::{Jobs, Replica, state::Outage},
+};
+use quorate_raft::Input;
+use quorate_types::{Instant, LogIndex};
+
+impl Replica {
+    /// Whether this node has stopped applying entries.
+    pub(super) const fn has_failed(&self) -> bool {
+        self.service.failed_at.is_some()
+    }
+
+    /// The open calls end later in this turn, as in any outage. The core hands over.
+    pub(super) fn on_apply_failed(&mut self, now: Instant, index: LogIndex, jobs: &mut Jobs) {
+        self.service.failed_at = Some(index);
+        // The state no longer tells which sessions exist. The next leader starts all timers again.
+        self.lessor.follow();
+        self.renew_confirmed(now, jobs);
+        self.step(now, Input::ApplyFailed(true), jobs);
+    }
+
+    /// A snapshot has replaced the state, so it has the effects of the failed entry.
+    pub(super) fn end_apply_failure(&mut self, now: Instant, jobs: &mut Jobs) {
+        if self.service.failed_at.take().is_some() {
+            self.step(now, Input::ApplyFailed(false), jobs);
+        }
+    }
+
+    /// Takes a call of this node's services, or refuses it at once.
+    pub(super) fn on_call(&mut self, now: Instant, call: Call, jobs: &mut Jobs) {
+        match self.service.failed_at {
+            Some(index) if !matches!(call.kind, CallKind::Transfer { .. }) => {
+                let refusal = self.refusal_in(Outage::ApplyFailed(index));
+                jobs.replies.push((call.sequence, Reply::Refused(refusal)));
+            }
+            _ => self.calls.insert(now, call),
+        }
+    }
+}
