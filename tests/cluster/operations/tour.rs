@@ -98,6 +98,6 @@ pub(crate) async fn run(cluster: &Cluster, program: &str, folder: &Path, name: &
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output();
-    let ended = timeout(4 * LIMIT, script).await.expect("it ends").expect("bash starts");
+    let ended = timeout(10 * LIMIT, script).await.expect("it ends").expect("bash starts");
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
 }

@@ -108,7 +108,7 @@ async fn a_cluster_is_upgraded_to_the_next_release_under_load() {
 }
 
 async fn upgrade_under_load(old: &str, new: &str, new_level: u32) {
-    let settings = "retained_log_bytes = 1048576\n";
+    let settings = format!("{CALM}retained_log_bytes = 1048576\n");
     let mut cluster = Cluster::builder(3).program(old).settings(settings).start().await;
     let level = status(&cluster, 1).await.supported_feature_level;
     let hold = format!("--feature-level-max={level}");
