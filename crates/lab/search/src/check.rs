@@ -1,0 +1,111 @@
+//! Applies a log, and checks the invariants of the state machine on the way.
+//!
+//! A leader applies each entry alone. A follower starts again from snapshots and applies long runs.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use crate::{
+    log::{Log, Step},
+    member::{Error, Member},
+};
+use quorate_raft::Entry;
+use quorate_state_machine::Applied;
+
+/// A violated invariant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// The name of the invariant.
+    pub rule: &'static str,
+    /// What was found.
+    pub detail: String,
+    /// The index of the entry after which it was found.
+    pub index: usize,
+}
+
+/// Applies a whole log.
+///
+/// # Errors
+/// The first violated invariant.
+pub fn check(log: &Log) -> Result<(), Failure> {
+    let mut checker = Checker::new(log);
+    for step in &log.steps {
+        checker.follow(step)?;
+    }
+    checker.finish()
+}
+
+#[derive(Debug)]
+pub(crate) struct Checker {
+    pub(crate) leader: Member,
+    follower: Member,
+    /// The entries that the follower has not applied yet.
+    backlog: Vec<Entry>,
+    index: usize,
+}
+
+impl Checker {
+    pub(crate) fn new(log: &Log) -> Self {
+        let (leader, follower) = (Member::new(log.config()), Member::new(log.config()));
+        Self { leader, follower, backlog: Vec::new(), index: 0 }
+    }
+
+    pub(crate) fn follow(&mut self, step: &Step) -> Result<Applied, Failure> {
+        if step.sends_snapshot || step.restores {
+            self.finish()?;
+        }
+        self.index += 1;
+        if step.sends_snapshot {
+            self.follower = self.require("snapshot-continues", |this| this.leader.copy())?;
+        }
+        let (entry, applied) = self.require("entry-applies", |this| this.leader.follow(step))?;
+        if step.restores {
+            self.require("snapshot-continues", |this| this.follower.follow(step))?;
+        } else {
+            self.backlog.push(entry);
+        }
+        Ok(applied)
+    }
+
+    /// Checks the invariants that read the whole state.
+    pub(crate) fn finish(&mut self) -> Result<(), Failure> {
+        self.require("snapshot-continues", Self::catch_up)
+    }
+
+    fn catch_up(&mut self) -> Result<(), Error> {
+        let (leader, follower) = (&self.leader, &mut self.follower);
+        while follower.machine.head().index < leader.machine.head().index {
+            follower.apply(&self.backlog)?;
+        }
+        self.backlog.clear();
+        let (ours, theirs) = (leader.state(), follower.state());
+        if ours.hash != theirs.hash {
+            let differs = ours.rows.iter().rfind(|(key, row)| theirs.rows.get(*key) != Some(row));
+            return Err(format!("the follower has another state, as in {differs:?}").into());
+        }
+        if leader.outcome_hash != follower.outcome_hash {
+            return Err("the follower has other outcomes".into());
+        }
+        if leader.machine.next_timer() != follower.machine.next_timer() {
+            return Err("the follower has another next timer".into());
+        }
+        Ok(())
+    }
+
+    /// Turns an error or a panic of `action` into a failure.
+    pub(crate) fn require<T>(
+        &mut self,
+        rule: &'static str,
+        action: impl FnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Failure> {
+        let detail = match catch_unwind(AssertUnwindSafe(|| action(self))) {
+            Ok(Ok(result)) => return Ok(result),
+            Ok(Err(error)) => error.to_string(),
+            Err(panic) => {
+                let text = panic.downcast_ref::<String>().map(String::as_str);
+                let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+                format!("panic: {}", text.unwrap_or_default())
+            }
+        };
+        Err(Failure { rule, detail, index: self.index })
+    }
+}

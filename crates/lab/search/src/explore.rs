@@ -1,0 +1,444 @@
+//! Makes a log from a seed, while it applies the log: each command is generated for the state before it.
+//!
+//! Each seed prefers other commands, names, limits and paces of time (swarm testing; Groce et al., 2012).
+//! Besides the clients, it plays what nodes propose, from the same reads of the state as they do.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use uuid::Uuid;
+
+use crate::{
+    check::{Checker, Failure},
+    log::{Log, Step},
+    member::Error,
+    requests::{
+        CLUSTER_ID, COMMAND, Generator, NAMES, OPERATIONS, Operation, PERSONAL_STREAM, Schema,
+        TENANTS, chance, operation_of, pick, token_hash,
+    },
+};
+use quorate_proto::{
+    auth::v1::{
+        CreateNamespaceRequest, CreateTokenRequest, CreateUserRequest, InitRequest, Mode, Quotas,
+        Secret, UpdateNamespaceRequest,
+    },
+    cluster::v1::MemberState,
+    command::v1::{Actor, Command, FoundCluster, Origin, RegisterMember, command::Op, outcome},
+    event::v1::{AppendRequest, Event},
+    kv::v1::PutRequest,
+    shard::v1::DescribeRequest,
+};
+use quorate_state_machine::{Applied, COMMAND_VERSION, Requirement, Requires as _, View};
+use quorate_types::{NodeId, Rng, SessionId};
+
+/// The log time of the first entry: a day in 2026, in milliseconds.
+const START_MS: u64 = 1_790_000_000_000;
+/// The pauses of a jump of time, in milliseconds: beyond each kind of timer.
+const JUMPS_MS: &[u64] = &[200, 1_000, 3_000, 61_000, 700_000, 4_000_000, 90_000_000, 700_000_000];
+
+/// How many consecutive commands a seed prefers together.
+const NEIGHBOURS: usize = 10;
+
+/// For each command, how many were applied and how many of those were not refused.
+#[derive(Clone, Debug, Default)]
+pub struct Counts(pub BTreeMap<&'static str, (u64, u64)>);
+
+impl Counts {
+    /// Adds those of another log.
+    pub fn add(&mut self, other: &Self) {
+        for (name, (applied, accepted)) in &other.0 {
+            let sum = self.0.entry(name).or_default();
+            *sum = (sum.0 + applied, sum.1 + accepted);
+        }
+    }
+
+    /// The numbers of all applied and of all accepted commands.
+    #[must_use]
+    pub fn total(&self) -> (u64, u64) {
+        self.0.values().fold((0, 0), |sum, count| (sum.0 + count.0, sum.1 + count.1))
+    }
+
+    /// The commands that were always refused, or never applied.
+    #[must_use]
+    pub fn never_accepted(&self) -> Vec<&'static str> {
+        self.0.iter().filter(|(_, (_, accepted))| *accepted == 0).map(|(name, _)| *name).collect()
+    }
+}
+
+/// The result of one seed.
+#[derive(Debug)]
+pub struct Exploration {
+    /// The log, up to the failure if there is one.
+    pub log: Log,
+    /// The counts of all commands up to the level, including those that the log lacks.
+    pub counts: Counts,
+    /// The first violated invariant.
+    pub result: Result<(), Failure>,
+}
+
+/// Makes and checks the log of a seed, whose feature level is at most `level`.
+#[must_use]
+pub fn explore(seed: u64, level: u32) -> Exploration {
+    let mut rng = Rng::new(seed);
+    let log = Log { scale: pick(&mut rng, &[0, 0, 1, 2, 8]), steps: Vec::new() };
+    let operations = || OPERATIONS.iter().filter(|operation| operation.level <= level);
+    let mut weights = Vec::from_iter(operations().map(|_| pick(&mut rng, &[0, 1, 1, 1, 2, 4])));
+    // The commands of a feature are neighbours in the proto, so this makes a few features meet often.
+    for _ in 0..rng.below(5) {
+        let first = (rng.below(weights.len() as u64 + NEIGHBOURS as u64) as usize)
+            .saturating_sub(NEIGHBOURS);
+        weights
+            .iter_mut()
+            .skip(first)
+            .take(NEIGHBOURS)
+            .for_each(|weight| *weight = 10 * (*weight).min(2));
+    }
+    let weighted =
+        operations().zip(weights).flat_map(|(it, weight)| core::iter::repeat_n(it, weight));
+    let weighted = weighted.collect();
+    let mut explorer = Explorer {
+        checker: Checker::new(&log),
+        generator: Generator::new(Schema::native(), rng.stream("requests")),
+        counts: Counts(operations().map(|operation| (&*operation.name, (0, 0))).collect()),
+        pace: pick(&mut rng, &[2, 10, 10, 40]),
+        log,
+        rng,
+        level,
+        weighted,
+        actors: Vec::new(),
+        offers: BTreeMap::new(),
+        foundings: 0,
+    };
+    let result = explorer.run();
+    Exploration { log: explorer.log, counts: explorer.counts, result }
+}
+
+struct Explorer {
+    log: Log,
+    checker: Checker,
+    generator: Generator,
+    rng: Rng,
+    counts: Counts,
+    level: u32,
+    /// Each operation as often as its weight.
+    weighted: Vec<&'static Operation>,
+    /// Before how many entries time passes, in percent.
+    pace: u64,
+    /// The administrator and the user of each tenant, if the cluster started with users.
+    actors: Vec<Actor>,
+    /// The session with which each node runs queries.
+    offers: BTreeMap<u64, u64>,
+    foundings: u128,
+}
+
+impl Explorer {
+    fn run(&mut self) -> Result<(), Failure> {
+        self.found(Step { elapsed_ms: START_MS, ..Step::default() })?;
+        if chance(&mut self.rng, 50) {
+            self.create_tenants()?;
+            if chance(&mut self.rng, 3) {
+                self.fill_history()?;
+            }
+        }
+        if chance(&mut self.rng, 50) {
+            let names = NAMES.into_iter().chain([PERSONAL_STREAM]);
+            self.append(names.flat_map(|name| vec![name.to_owned(); 20]))?;
+        }
+        if chance(&mut self.rng, 5) {
+            // These are more streams than one step of a pass visits.
+            for numbers in [0..100, 100..200] {
+                self.append(numbers.map(|number| format!("{}{number}", NAMES[0])))?;
+            }
+        }
+        for _ in 0..pick(&mut self.rng, &[300, 600, 1_500]) {
+            let step = self.next_step();
+            match self.rng.below(1_000) {
+                0 => self.found(Step { restores: true, ..step })?,
+                1..15 => self.change_membership(step)?,
+                15..30 => self.repeat(step)?,
+                30..50 => drop(self.follow(step)?),
+                _ => {
+                    let command = self.generate();
+                    self.propose(step, command)?;
+                }
+            }
+        }
+        self.idle()?;
+        self.checker.finish()
+    }
+
+    fn next_step(&mut self) -> Step {
+        let rng = &mut self.rng;
+        let elapsed_ms = match chance(rng, self.pace) {
+            true if chance(rng, 15) => pick(rng, JUMPS_MS),
+            true => pick(rng, &[1, 5, 10, 10]),
+            false => 0,
+        };
+        let (starts_term, sends_snapshot) = (chance(rng, 1), chance(rng, 2));
+        Step { elapsed_ms, starts_term, sends_snapshot, ..Step::default() }
+    }
+
+    fn cluster_id(&self) -> Uuid {
+        Uuid::from_u128(CLUSTER_ID.as_u128() + self.foundings)
+    }
+
+    fn found(&mut self, step: Step) -> Result<(), Failure> {
+        self.foundings += 1;
+        self.follow(Step { voters: vec![1, 2, 3], ..step })?;
+        let member = |node_id: u64| RegisterMember {
+            node_id,
+            incarnation: Uuid::from_u128(node_id.into()).to_string(),
+            peer_address: format!("127.0.0.1:{node_id}"),
+            client_address: format!("127.0.0.1:{node_id}"),
+        };
+        let state_format = self.rng.below(u64::from(self.level) + 1) as u32;
+        self.propose_own(Op::FoundCluster(FoundCluster {
+            cluster_id: self.cluster_id().to_string(),
+            members: (1..=3).map(member).collect(),
+            state_format,
+        }))
+    }
+
+    fn propose_own(&mut self, op: Op) -> Result<(), Failure> {
+        self.propose(Step::default(), Command { op: Some(op), ..Command::default() })
+    }
+
+    fn create_tenants(&mut self) -> Result<(), Failure> {
+        let secret = |number| Some(Secret { sha256: token_hash(number).into(), scram: None });
+        let mode = pick(&mut self.rng, &[Mode::Enforce, Mode::Enforce, Mode::Observe]).into();
+        let init = InitRequest { secret: secret(0), mode, ..Default::default() };
+        self.propose_own(Op::InitAuth(init))?;
+        for (number, tenant) in (1..).zip(TENANTS) {
+            let bytes = pick(&mut self.rng, &[None, None, Some(2_000), Some(20_000)]);
+            self.propose_own(Op::CreateNamespace(CreateNamespaceRequest {
+                name: tenant.to_owned(),
+                quotas: Some(Quotas { bytes, ..Quotas::default() }),
+                ..Default::default()
+            }))?;
+            let (user, roles) = (format!("{tenant}/app"), vec![format!("{tenant}/admin")]);
+            let creation = CreateUserRequest { name: user.clone(), roles, ..Default::default() };
+            self.propose_own(Op::CreateUser(creation))?;
+            let token = CreateTokenRequest { user, secret: secret(number), ..Default::default() };
+            self.propose_own(Op::CreateToken(token))?;
+        }
+        self.actors = self.checker.require("state-is-readable", |checker| {
+            let view = checker.leader.view();
+            (0..3).map(|number| Ok(view.rights_of_token(&token_hash(number))?.actor())).collect()
+        })?;
+        Ok(())
+    }
+
+    /// Replaces so many bytes of a tenant that its history has to be compacted. No random log has as many.
+    fn fill_history(&mut self) -> Result<(), Failure> {
+        self.propose_own(Op::UpdateNamespace(UpdateNamespaceRequest {
+            name: TENANTS[0].to_owned(),
+            quotas: Some(Quotas { bytes: Some(1 << 20), ..Quotas::default() }),
+            ..Default::default()
+        }))?;
+        let put = PutRequest { key: NAMES[0].into(), ..PutRequest::default() };
+        self.propose_own(Op::Put(PutRequest { value: vec![0; 128 << 10].into(), ..put.clone() }))?;
+        let again = Op::Put(PutRequest { keep_value: true, ..put });
+        (0..260).try_for_each(|_| self.propose_own(again.clone()))
+    }
+
+    /// Appends an event to each of these streams.
+    fn append(&mut self, streams: impl Iterator<Item = String>) -> Result<(), Failure> {
+        let event = |stream| Event { stream, r#type: "a".to_owned(), ..Event::default() };
+        let events = streams.map(event).collect();
+        self.propose_own(Op::Append(AppendRequest { events, ..AppendRequest::default() }))
+    }
+
+    /// Moves the membership to the roster, as a leader does.
+    fn change_membership(&mut self, mut step: Step) -> Result<(), Failure> {
+        let roster =
+            self.checker.require("state-is-readable", |it| Ok(it.leader.view().roster()?))?;
+        for member in roster.members() {
+            match member.state() {
+                MemberState::Leaving | MemberState::Reserved => {}
+                _ if member.learner || chance(&mut self.rng, 10) => {
+                    step.learners.push(member.node_id)
+                }
+                _ => step.voters.push(member.node_id),
+            }
+        }
+        self.follow(step).map(drop)
+    }
+
+    /// Proposes a recent command again, as a client does after a timeout.
+    fn repeat(&mut self, step: Step) -> Result<(), Failure> {
+        let earlier = self.log.steps.iter().rev().nth(self.rng.below(20) as usize);
+        match earlier.map(Step::decode_command) {
+            Some(command) if command.op.is_some() => self.propose(step, command),
+            _ => Ok(()),
+        }
+    }
+
+    /// A command that a leader would admit.
+    fn generate(&mut self) -> Command {
+        let time = self.checker.leader.machine.head();
+        let now_ms = time.time.before(time.time_offset).as_millis();
+        self.generator.set_cluster(self.cluster_id(), now_ms);
+        let level = self.checker.leader.machine.feature_level().max(1);
+        loop {
+            let operation = pick(&mut self.rng, &self.weighted);
+            let message = self.generator.generate(&operation.message, |it| operation.is_valid(it));
+            let Some((op, needed)) = operation.decode(&message) else { continue };
+            let new_level = match &op {
+                Op::FoundCluster(it) => it.state_format,
+                Op::RaiseStateFormat(it) => it.state_format,
+                _ => 0,
+            };
+            if needed <= level && new_level <= self.level {
+                return Command { actor: self.actor(&op), op: Some(op), ..Command::default() };
+            }
+        }
+    }
+
+    /// Mostly the tenant whose name the command has.
+    fn actor(&mut self, op: &Op) -> Option<Actor> {
+        let mut is_own = false;
+        op.requires(&mut |requirement| is_own |= matches!(requirement, Requirement::Node));
+        if self.actors.is_empty() || chance(&mut self.rng, if is_own { 98 } else { 20 }) {
+            return None;
+        }
+        let tenant = TENANTS.iter().position(|it| self.generator.focus().starts_with(it));
+        Some(match tenant {
+            _ if chance(&mut self.rng, 8) => pick(&mut self.rng, &self.actors),
+            Some(tenant) if chance(&mut self.rng, 70) => self.actors[1 + tenant],
+            _ => self.actors[0],
+        })
+    }
+
+    fn follow(&mut self, step: Step) -> Result<Applied, Failure> {
+        self.log.steps.push(step.clone());
+        self.checker.follow(&step)
+    }
+
+    /// Applies a command, counts it, and learns from what it has done.
+    fn propose(&mut self, step: Step, command: Command) -> Result<(), Failure> {
+        let sequence = self.log.steps.len() as u64 + 1;
+        let origin = Origin { node_id: 1 + self.rng.below(3), boot: 1, sequence };
+        let command = Command { version: COMMAND_VERSION, origin: Some(origin), ..command };
+        let applied = self.follow(Step { command: command.encode_to_vec().into(), ..step })?;
+        let op = command.op.expect("only commands with an operation are proposed");
+        let own = applied.outcomes.iter().find(|(to, _)| *to == origin);
+        let result = own.and_then(|(_, outcome)| outcome.result.as_ref());
+        let is_accepted = !matches!(result, Some(outcome::Result::Refusal(_)));
+        let count = self.counts.0.entry(&operation_of(&op).name).or_default();
+        *count = (count.0 + 1, count.1 + u64::from(is_accepted));
+        if !is_accepted {
+            return Ok(());
+        }
+        if let (Op::AssignQueries(it), Some(outcome::Result::OpenSession(offer))) = (&op, result) {
+            self.offers.insert(it.node_id, offer.session_id);
+        }
+        if let Op::Acquire(it) = &op {
+            let [node_id, boot, sequence] = [origin.node_id, origin.boot, sequence].map(Into::into);
+            let name = it.name.as_str().into();
+            let call =
+                [("name", name), ("node_id", node_id), ("boot", boot), ("sequence", sequence)];
+            self.generator.note(call);
+        }
+        for (to, outcome) in &applied.outcomes {
+            let request = &self.log.steps[to.sequence as usize - 1].command;
+            let response = ("quorate.command.v1.Outcome", &outcome.encode_to_vec()[..]);
+            self.generator.learn((COMMAND, request), response);
+        }
+        let (generator, offers, rng) = (&mut self.generator, &self.offers, &mut self.rng);
+        self.checker.require("state-is-readable", |checker| {
+            let view = checker.leader.view();
+            observe_queries(&view, offers, generator)?;
+            observe(&view, generator, rng)
+        })?;
+        // Most erasures of a busy name meet a command that stores the name again.
+        if matches!(op, Op::EraseStream(_)) && chance(&mut self.rng, 40) {
+            self.idle()?;
+        }
+        Ok(())
+    }
+
+    /// Lets background work proceed.
+    fn idle(&mut self) -> Result<(), Failure> {
+        (0..12).try_for_each(|_| self.follow(Step { elapsed_ms: 10, ..Step::default() }).map(drop))
+    }
+}
+
+/// Learns what the owners of queries read before a commit.
+fn observe_queries(
+    view: &View,
+    offers: &BTreeMap<u64, u64>,
+    generator: &mut Generator,
+) -> Result<(), Error> {
+    for (&node, &session) in offers {
+        for query in view.query_share(NodeId::new(node), SessionId::new(session))?.queries {
+            let Some(row) = view.owned_query(query.id, query.epoch)? else { continue };
+            generator.note([
+                ("name", query.name.as_str().into()),
+                ("stream", query.streams.output.as_str().into()),
+                ("query_id", query.id.into()),
+                ("epoch", query.epoch.into()),
+                ("sequence", row.sequence.into()),
+            ]);
+        }
+    }
+    Ok(())
+}
+
+/// Learns some of the numbers that no outcome has.
+fn observe(view: &View, generator: &mut Generator, rng: &mut Rng) -> Result<(), Error> {
+    let (head, name) = (view.head()?, pick(rng, &NAMES));
+    let mut learn = |message: &str, encoded: Vec<u8>| {
+        let request = DescribeRequest { name: name.to_owned(), ..Default::default() };
+        let request = ("quorate.shard.v1.DescribeRequest", &request.encode_to_vec()[..]);
+        generator.learn(request, (message, &encoded));
+    };
+    match rng.below(8) {
+        0 => {
+            for instance in view.instances()?.iter().take(6) {
+                learn("quorate.discovery.v1.Instance", instance.encode_to_vec());
+            }
+        }
+        1 | 2 => {
+            let request = DescribeRequest { name: name.to_owned(), ..Default::default() };
+            for shard in view.describe_shards(&request)?.unwrap_or_default().shards.iter().take(6) {
+                generator.note([
+                    ("name", name.into()),
+                    ("shard", u64::from(shard.number).into()),
+                    ("fencing_token", shard.fencing_token.into()),
+                    ("session_id", pick(rng, &[shard.session_id, shard.next_session_id]).into()),
+                ]);
+            }
+        }
+        3 => {
+            let definitions = view.definitions(&Default::default())?.unwrap_or_default();
+            learn("quorate.sql.v1.ListDefinitionsResponse", definitions.encode_to_vec());
+            let users = view.users(&Default::default())?;
+            learn("quorate.auth.v1.ListUsersResponse", users.encode_to_vec());
+        }
+        4 => {
+            let sessions = view.sessions()?;
+            if let Some(it) = sessions.get(rng.below(sessions.len() as u64 + 1) as usize) {
+                let (id, epoch) = (it.session.value().into(), it.epoch.into());
+                let term = head.term.value().into();
+                generator.note([("session_id", id), ("epoch", epoch), ("term", term)]);
+            }
+        }
+        5 => {
+            let node_id = 1 + rng.below(3);
+            if let Some(purge) = view.purge_due(node_id)? {
+                generator.note([("node_id", node_id.into()), ("purge", purge.into())]);
+            }
+        }
+        6 => {
+            if let Some((group, revision)) = view.kafka_group(name)? {
+                let generation = ("generation", u64::from(group.generation).into());
+                generator.note([("name", name.into()), generation, ("revision", revision.into())]);
+            }
+        }
+        _ => generator.note([
+            ("revision", pick(rng, &[head.revision, head.kv_revision()]).value().into()),
+            ("ms", (head.time_offset.as_millis() as u64).into()),
+        ]),
+    }
+    Ok(())
+}

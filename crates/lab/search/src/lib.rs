@@ -1,0 +1,19 @@
+//! A search for faults where features meet, and the recorded logs of releases; only used in tests.
+//!
+//! [`requests`] generates messages from the descriptors of the protos, all on the same few names.
+//! [`explore`] makes a [`Log`] of such commands, [`check`] applies it and checks the invariants, and
+//! [`shrink`] reduces a log that fails. `docs/internals/search.md` explains how to run it.
+
+mod check;
+mod explore;
+mod log;
+mod member;
+pub mod recording;
+pub mod requests;
+mod shrink;
+mod store;
+
+pub use check::{Failure, check};
+pub use explore::{Counts, Exploration, explore};
+pub use log::Log;
+pub use shrink::shrink;

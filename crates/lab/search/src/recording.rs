@@ -1,0 +1,183 @@
+//! Logs that a release has applied, with the hashes of its state and its outcomes after each entry.
+//!
+//! Later versions must apply them in the same way, or the members of a cluster would differ during an
+//! upgrade. A recording is made once, with the code of the release, and never renewed.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::{
+    explore::explore,
+    log::{Log, Step},
+    member::{Error, Member},
+    requests::{OPERATIONS, operation_of},
+};
+use quorate_proto::command::v1::{command::Op, outcome};
+use quorate_state_machine::Applied;
+
+/// The first bytes of the keys of some tables, which no level changes.
+const HEAD_TABLE: u8 = 0x01;
+const TIMER_TABLE: u8 = 0x50;
+const REQUEST_TABLES: core::ops::RangeInclusive<u8> = 0x60..=0x63;
+
+/// The logs of a release.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Recording {
+    #[prost(message, repeated, tag = "1")]
+    logs: Vec<Log>,
+}
+
+/// Something that happens in a log.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Feature {
+    /// This command does more than an empty entry would have done.
+    Effect(&'static str),
+    /// A timer of this kind fires.
+    Timer(u8),
+    /// This command is refused for this reason.
+    Refusal(&'static str, i32),
+    /// This command writes (true) or deletes a row of this table.
+    Change(&'static str, u8, bool),
+    /// A timer of this kind fires in an empty entry that writes (true) or deletes a row of this table.
+    TimerChange(u8, u8, bool),
+}
+
+impl Feature {
+    /// A recording must have each command and each timer.
+    const fn weight(&self) -> usize {
+        if matches!(self, Self::Effect(_) | Self::Timer(_)) { 1_000 } else { 1 }
+    }
+}
+
+/// The commands up to a feature level.
+pub fn commands(level: u32) -> impl Iterator<Item = &'static str> {
+    OPERATIONS.iter().filter(move |it| it.level <= level).map(|operation| &*operation.name)
+}
+
+impl Recording {
+    /// Explores so many seeds, and keeps the logs that add most features for their size, up to
+    /// `bytes_max`. A log ends before an entry that this program cannot apply.
+    #[must_use]
+    pub fn record(seeds: u64, level: u32, bytes_max: usize) -> Self {
+        let candidate = |seed| {
+            let found = explore(seed, level);
+            let mut log = found.log;
+            log.steps.truncate(found.result.err().map_or(usize::MAX, |failure| failure.index - 1));
+            let features = stamp(&mut log).expect("these entries were applied before");
+            (prost::Message::encoded_len(&log), log, features)
+        };
+        let mut candidates: Vec<_> = (0..seeds).map(candidate).collect();
+        let (mut recording, mut bytes) = (Self::default(), 0);
+        loop {
+            candidates.retain(|(size, _, new)| !new.is_empty() && bytes + size <= bytes_max);
+            let gain = |at: &usize| {
+                let (size, _, new) = &candidates[*at];
+                (new.iter().map(Feature::weight).sum::<usize>() << 30) / size
+            };
+            let Some(best) = (0..candidates.len()).max_by_key(gain) else { return recording };
+            let (size, log, features) = candidates.swap_remove(best);
+            candidates.iter_mut().for_each(|(_, _, new)| new.retain(|it| !features.contains(it)));
+            bytes += size;
+            recording.logs.push(log);
+        }
+    }
+
+    /// Applies the logs.
+    ///
+    /// # Errors
+    /// A description of the first entry after which the state or an outcome is not the recorded one.
+    pub fn replay(&self) -> Result<(), String> {
+        for (number, log) in self.logs.iter().enumerate() {
+            let mut member = Member::new(log.config());
+            for (index, step) in (1..).zip(&log.steps) {
+                let difference = match member.follow(step) {
+                    Err(error) => error.to_string(),
+                    Ok(_) if member.state().hash != step.state_hash => "another state".to_owned(),
+                    Ok(_) if member.outcome_hash != step.outcome_hash => "another outcome".into(),
+                    Ok(_) => continue,
+                };
+                return Err(format!("entry {index} of log {number} leads to {difference}: {step}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// What happens in the logs.
+    ///
+    /// # Errors
+    /// If an entry cannot be applied.
+    pub fn features(&self) -> Result<BTreeSet<Feature>, Error> {
+        let mut features = BTreeSet::new();
+        for log in &self.logs {
+            features.extend(stamp(&mut log.clone())?);
+        }
+        Ok(features)
+    }
+}
+
+/// Applies a log and writes the hashes into it. Returns what happens in it.
+fn stamp(log: &mut Log) -> Result<BTreeSet<Feature>, Error> {
+    let (mut member, mut features) = (Member::new(log.config()), BTreeSet::new());
+    for step in &mut log.steps {
+        let op = step.decode_command().op;
+        let name = op.as_ref().map_or("none", |op| &*operation_of(op).name);
+        let mut without = None;
+        if !features.contains(&Feature::Effect(name)) {
+            let other = without.insert(member.fork()?);
+            other.follow(&Step { command: Bytes::new(), ..step.clone() })?;
+        }
+        let (entry, applied) = member.follow(step)?;
+        (step.state_hash, step.outcome_hash) = (member.state().hash, member.outcome_hash);
+        let changes = member.state().changes;
+        let fired = changes.iter().filter_map(|(key, row)| {
+            let (deadline, rest) = key.strip_prefix(&[TIMER_TABLE])?.split_first_chunk()?;
+            (row.is_none() && u64::from_be_bytes(*deadline) <= entry.time.as_millis())
+                .then(|| rest[0])
+        });
+        let fired: BTreeSet<u8> = fired.collect();
+        features.extend(fired.iter().copied().map(Feature::Timer));
+        let tables = || changes.iter().map(|(key, row)| (key[0], row.is_some()));
+        if let Some(reason) = refusal(step, &applied) {
+            features.insert(Feature::Refusal(name, reason));
+            continue;
+        }
+        let has_effect = match op {
+            None | Some(Op::AdvanceTime(_)) => {
+                for &kind in &fired {
+                    features
+                        .extend(tables().map(|(table, it)| Feature::TimerChange(kind, table, it)));
+                }
+                !fired.is_empty()
+            }
+            // It only returns the number of its entry.
+            Some(Op::InitProducer(_)) => true,
+            Some(_) => without.is_some_and(|without| differs(&member, &without)),
+        };
+        features.extend(has_effect.then_some(Feature::Effect(name)));
+        if fired.is_empty() {
+            features.extend(tables().map(|(table, written)| Feature::Change(name, table, written)));
+        }
+    }
+    Ok(features)
+}
+
+/// Whether two states differ in more than the requests that they remember.
+fn differs(one: &Member, other: &Member) -> bool {
+    let changes = |member: &Member| {
+        let counts = |key: &Bytes| key[0] != HEAD_TABLE && !REQUEST_TABLES.contains(&key[0]);
+        BTreeSet::from_iter(member.state().changes.iter().filter(|(key, _)| counts(key)).cloned())
+    };
+    one.machine.head() != other.machine.head()
+        || one.machine.feature_level() != other.machine.feature_level()
+        || changes(one) != changes(other)
+}
+
+/// The reason for which the command of a step was refused.
+fn refusal(step: &Step, applied: &Applied) -> Option<i32> {
+    let origin = step.decode_command().origin;
+    match &applied.outcomes.iter().find(|(to, _)| Some(*to) == origin)?.1.result {
+        Some(outcome::Result::Refusal(refusal)) => Some(refusal.reason),
+        _ => None,
+    }
+}
