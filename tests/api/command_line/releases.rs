@@ -42,3 +42,26 @@ async fn the_data_directory_of_each_release_gives_a_backup_with_all_its_data() {
         quorate backup save backup.qrb --data-dir stopped --until $last"#;
     check_each(save, "--initial-cluster 1=$PEER --restore backup.qrb").await;
 }
+
+/// `crash.sh` beside the fixture shows what happened. Its last entry is the commit of the event 3.
+#[tokio::test]
+async fn a_data_directory_on_which_release_0_1_crashed_starts_with_all_its_data() {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.1.0/crashed.tar.gz");
+    let base = free_base_port();
+    let [client, peer] = [1, 11].map(|offset| format!("127.0.0.1:{}", base + offset));
+    let script = format!(
+        r#"tar -xzf '{}'
+        quorate node --data-dir data --listen {client} --peer-listen {peer} --admin-listen 127.0.0.1:0 \
+            --feature-level-max 1 &
+        has() {{ until quorate "${{@:2}}" 2>&1 | tr -s ' \n' ' ' | grep -- "$1"; do sleep 0.1; done; }}
+        has hello kv get greeting
+        has '"n":1.*"n":2.*"n":3' events read in
+        has 'paused.*erasure 1 is removing a stream of its output' sql -e 'SHOW QUERIES'
+        has 'state done' events erasure 1
+        quorate sql -e 'RESUME QUERY `out`'
+        has '^{{[^}}]*"version":1,[^}}]*{{"n":3}}[^{{]*$' events read out
+        has 'intact state' cluster scrub"#,
+        fixture.display()
+    );
+    Shell::new(&[client]).ok(&script).await;
+}

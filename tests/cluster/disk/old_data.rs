@@ -1,4 +1,4 @@
-//! Data of development versions from before the first release is refused, and stays as it is.
+//! Data of development versions is refused, and stays as it is.
 
 use std::{
     collections::BTreeMap,
@@ -6,6 +6,9 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
 };
+
+use quorate::testing::Cluster;
+use quorate_state_machine::LEVEL_DRAFT;
 
 use crate::PROGRAM;
 
@@ -22,6 +25,38 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     all
 }
 
+/// Adds the last line of a small file.
+fn sealed(text: &str) -> String {
+    format!("{text}checksum = \"{:08x}\"\n", crc32c::crc32c(text.as_bytes()))
+}
+
+/// Starts node 1 in a directory, which it must refuse for this version without a change.
+fn is_refused(dir: &Path, version: u32) {
+    let before = contents(dir);
+    let mut node = Command::new(PROGRAM);
+    node.args(["node", "--id=1", "--data-dir"]).arg(dir);
+    node.args(
+        ["--listen", "--peer-listen", "--admin-listen"].map(|it| format!("{it}=127.0.0.1:0")),
+    );
+    let output = node.output().expect("it runs");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{error}");
+    assert!(error.contains(&format!("format version {version}, from a development")), "{error}");
+    assert_eq!(contents(dir), before);
+}
+
+#[tokio::test]
+async fn a_data_directory_of_an_earlier_draft_of_the_level_is_refused_and_left_untouched() {
+    let mut cluster = Cluster::processes(PROGRAM, 1).await;
+    cluster.client().kv().set("key", "value").await.expect("it is written");
+    cluster.kill(1).await;
+    let file = cluster.data_dir(1).join("draft");
+    let text = fs::read_to_string(&file).expect("the node has recorded its draft");
+    assert!(text.contains(&format!("format = {LEVEL_DRAFT}\n")), "{text}");
+    fs::write(file, sealed(&format!("format = {}\n", LEVEL_DRAFT - 1))).expect("it is writable");
+    is_refused(cluster.data_dir(1), LEVEL_DRAFT - 1);
+}
+
 #[test]
 fn a_data_directory_of_an_earlier_format_is_refused_and_left_untouched() {
     for (format, last_line) in [(1, ""), (2, ""), (3, "raised = true\n"), (4, "")] {
@@ -30,23 +65,12 @@ fn a_data_directory_of_an_earlier_format_is_refused_and_left_untouched() {
             "format = {format}\nnode_id = 1\nincarnation = \"0191d7a4-3c5e-7cc2-b1f0-6b8a5f1d2e3c\"\n\
              log_begun = true\n{last_line}"
         );
-        let checksum = crc32c::crc32c(identity.as_bytes());
-        let identity = format!("{identity}checksum = \"{checksum:08x}\"\n");
+        let identity = sealed(&identity);
         fs::create_dir(dir.path().join("state")).expect("it is writable");
         for (name, text) in [("identity", &*identity), ("lock", "7\n"), ("state/incoming", "rows")]
         {
             fs::write(dir.path().join(name), text).expect("it is writable");
         }
-        let before = contents(dir.path());
-        let mut node = Command::new(PROGRAM);
-        node.args(["node", "--id=1", "--data-dir"]).arg(dir.path());
-        node.args(
-            ["--listen", "--peer-listen", "--admin-listen"].map(|it| format!("{it}=127.0.0.1:0")),
-        );
-        let output = node.output().expect("it runs");
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(1), "{error}");
-        assert!(error.contains(&format!("format version {format}, from a development")), "{error}");
-        assert_eq!(contents(dir.path()), before);
+        is_refused(dir.path(), format);
     }
 }

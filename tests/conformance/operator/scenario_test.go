@@ -74,7 +74,7 @@ func create(t *testing.T, c qc) {
 		require.NoError(t, c.create(`"size": 3, "version": "0.1.0", "storage": {"size": "1Gi"}, `+calm))
 		r := c.settle(t)
 		require.Equal(t, "0.1.0", r.Status.Version)
-		require.Equal(t, 1, r.Status.FeatureLevel)
+		require.Equal(t, 2, r.Status.FeatureLevel)
 	})
 	require.Contains(t, fmt.Sprint(ask[any](t, c, "auth", "status")), "ENFORCE")
 	await(t, "the budget allows one eviction", func() error {
@@ -244,7 +244,7 @@ func upgrade(t *testing.T, c qc) {
 	require.Equal(t, "0.2.0", c.roll(t, `"version": "0.2.0"`).Status.Version)
 	c.awaitRound(t)
 	for _, node := range c.status(t).Nodes {
-		require.Equal(t, []int{1, 1, next}, []int{node.FeatureLevel, node.AllowedFeatureLevel, node.SupportedFeatureLevel})
+		require.Equal(t, []int{2, 2, next}, []int{node.FeatureLevel, node.AllowedFeatureLevel, node.SupportedFeatureLevel})
 	}
 	events := c.disturb(t, func() {
 		c.change(t, confirmation, func(r resource) bool { return r.Status.FeatureLevel == next })
@@ -255,7 +255,7 @@ func upgrade(t *testing.T, c qc) {
 		return unless(!slices.ContainsFunc(nodes, func(n node) bool { return n.FeatureLevel != next }), "%+v", nodes)
 	})
 	c.refuses(t, `"version": "0.1.0"`, `"version": "0.2.0"`, "version")
-	c.refuses(t, `"featureLevel": 1`, confirmation, "featureLevel")
+	c.refuses(t, `"featureLevel": 2`, confirmation, "featureLevel")
 }
 
 func renew(t *testing.T, c qc) {

@@ -32,7 +32,7 @@ pub use apply::command::{
     COMMAND_VERSION, Properties, cancellation, may_wait, properties, uses_reserve, validate,
 };
 pub use apply::effect::{Change, ChangeKind, Keyspace, SessionEffect};
-pub use apply::level::{FEATURE_LEVEL, FIRST_LEVEL, Need, TEST_LEVEL, need};
+pub use apply::level::{FEATURE_LEVEL, FIRST_LEVEL, LEVEL_DRAFT, Need, TEST_LEVEL, draft_of, need};
 pub use apply::outcome::{Decision, session_not_found};
 pub use apply::request_id::RequestId;
 pub use apply::settings::{Limits, MachineConfig, PlantedPanic};

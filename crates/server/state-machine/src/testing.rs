@@ -1,5 +1,10 @@
 //! A store and a harness for the machine's own tests.
 
+mod erased;
+mod recount;
+
+pub(crate) use recount::Recount;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},

@@ -4,6 +4,7 @@
 //! lock        held while a process works here; says which
 //! identity    node, disk incarnation, cluster
 //! disks       the disks of other members that this node has met
+//! draft       the draft of the feature level, until that is released
 //! joined      the members when this node joined; founders do not have it
 //! reserve     empty, but holds the disk space for one more segment of the log
 //! wal/        the log

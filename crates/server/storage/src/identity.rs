@@ -86,8 +86,9 @@ impl Identity {
     /// Reads the identity of a directory; `None` if there is none.
     ///
     /// # Errors
-    /// If the file cannot be read or is damaged.
+    /// If the file cannot be read or is damaged, or the directory has another format or draft.
     pub fn read(directory: &Path) -> Result<Option<Self>, Error> {
+        crate::draft::check(directory)?;
         sealed::read(directory, IDENTITY_FILE, Self::decode)
     }
 

@@ -8,6 +8,7 @@ pub mod backup;
 mod chunk_file;
 mod data_dir;
 mod disks;
+mod draft;
 mod error;
 #[cfg(test)]
 mod fuzz;
@@ -23,6 +24,7 @@ pub use data_dir::{
     Bootstrap, DataDir, PendingState, WeakDataDir, disk_bytes, free_bytes, with_advice,
 };
 pub use disks::Disks;
+pub use draft::record_draft;
 pub use error::Error;
 pub use error::LOST_MEMBER;
 pub use identity::Identity;

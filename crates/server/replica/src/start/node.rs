@@ -217,6 +217,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         tuning,
     });
     shared.measure_index();
+    shared.record_draft(machine.feature_level());
     let view = shared.view();
     if let Some(digest) = view.restored_from()? {
         shared.directory.restore_from(digest);

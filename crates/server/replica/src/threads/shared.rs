@@ -183,6 +183,14 @@ impl Shared {
     pub(crate) fn reached_level(&self, level: u32) {
         if self.feature_level.swap(level, Ordering::Relaxed) != level {
             tracing::info!(feature_level = level, "feature level raised");
+            self.record_draft(level);
+        }
+    }
+
+    /// A full disk must not stop the node here; the next start tries again.
+    pub(crate) fn record_draft(&self, level: u32) {
+        if let Err(error) = quorate_storage::record_draft(self.data.path(), level) {
+            tracing::warn!(%error, "could not record the draft of the feature level");
         }
     }
 

@@ -446,6 +446,32 @@ fn low_water_key(session: SessionId) -> Key {
     Key::of(Table::LowWater).u64(session.value())
 }
 
+/// Compares the counters of remembered requests with their rows.
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) fn recount(
+    recount: &crate::testing::Recount<'_>,
+    counters: &crate::rows::head::Counters,
+) -> Result<(), StoreError> {
+    let bytes_of = |rows: Vec<(Bytes, Bytes)>| -> Result<u64, StoreError> {
+        rows.into_iter().map(|(_, row)| Ok(decode::<RequestRow>(row)?.bytes())).sum()
+    };
+    let all = recount.rows(Key::of(Table::Request))?;
+    recount.equal("the bytes of outcomes", counters.request_bytes, bytes_of(all)?)?;
+    let (mut requests, mut windows) = (0, 0);
+    for (_, row) in recount.rows(Key::of(Table::RequestWindow))? {
+        let window: Window = decode(row)?;
+        let rows =
+            recount.reader.scan(&number_key(window.number(0)), Some(&number_key(window.end())));
+        let rows: Vec<_> = rows.collect::<Result<_, _>>()?;
+        recount.equal("a window's requests", window.count, rows.len() as u64)?;
+        recount.equal("a window's bytes", window.bytes, bytes_of(rows)?)?;
+        requests += window.count;
+        windows += u64::from(window.count > 0);
+    }
+    recount.equal("the requests of namespaces", counters.namespace_requests, requests)?;
+    recount.equal("windows", counters.request_windows, windows)
+}
+
 #[cfg(test)]
 mod late;
 #[cfg(test)]

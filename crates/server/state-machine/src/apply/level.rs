@@ -11,7 +11,11 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 use quorate_proto::command::v1::command::Op;
 
 /// The newest feature level that this program supports. The level is also the format of the state.
-pub const FEATURE_LEVEL: u32 = 1;
+pub const FEATURE_LEVEL: u32 = 2;
+
+/// Counts the changes of [`FEATURE_LEVEL`] before its release. Data of another draft is refused, because
+/// its entries were applied differently.
+pub const LEVEL_DRAFT: u32 = 1;
 
 /// The level that every node supports.
 pub const FIRST_LEVEL: u32 = 1;
@@ -65,6 +69,12 @@ pub(crate) fn too_old(level: u32, supported: u32) -> String {
         "the state has feature level {level}, but this program supports only levels up to \
          {supported}: use a newer version of Quorate"
     )
+}
+
+/// The draft of a level in this program; 0 for a released level.
+#[must_use]
+pub const fn draft_of(level: u32) -> u32 {
+    if level > FIRST_LEVEL { LEVEL_DRAFT } else { 0 }
 }
 
 /// Messages and enums; the first is `Command`.

@@ -28,6 +28,7 @@ use crate::{
     rows::{
         compaction,
         head::{self, Counters, Head},
+        tables::is_miscounted,
         write_buffer::{self, Finished, Timer, WriteBuffer},
     },
     session::ending,
@@ -175,7 +176,8 @@ impl Machine {
         let run = failure::catch(|| -> Result<Finished, ApplyError> {
             for entry in entries {
                 current = entry;
-                apply_entry(&mut buffer, &mut self.callers, entry)?;
+                apply_entry(&mut buffer, &mut self.callers, entry)
+                    .inspect_err(fail_if_miscounted)?;
                 if buffer.weight > RUN_BYTES_MAX {
                     break;
                 }
@@ -215,6 +217,16 @@ impl Machine {
         applied.next_timer = self.next_timer();
         self.requests = requests;
         Ok(applied)
+    }
+}
+
+/// A state that contradicts itself does so on every member, so it must not end the process either.
+fn fail_if_miscounted(error: &ApplyError) {
+    if let ApplyError::Store(error) = error
+        && is_miscounted(error)
+    {
+        tracing::error!(%error, "the state contradicts itself");
+        panic!("{error}");
     }
 }
 
@@ -408,7 +420,7 @@ fn decide(
             Ok(()) => execute(buffer, call, op)?,
             Err(denial) => Err(denial),
         };
-        return sql::pause_if_denied(buffer, commit, decision);
+        return sql::pause_if_refused(buffer, commit, decision);
     }
     // Before the request id, so that a stored outcome goes only to a caller that is still allowed.
     if let Err(denial) = caller::judge(buffer, op)? {

@@ -62,6 +62,8 @@ pub enum PlantedPanic {
     Timer(String),
     /// In the entry with this index, whatever it is.
     Entry(LogIndex),
+    /// In the commit of a query whose output is refused, as in release 0.1.0.
+    RefusedOutput,
 }
 
 impl PlantedPanic {

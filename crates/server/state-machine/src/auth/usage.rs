@@ -243,3 +243,26 @@ fn add(usage: &mut Usage, key: &[u8], value: Bytes) -> Result<(), StoreError> {
     };
     Ok(())
 }
+
+/// Compares the usage of each namespace with what a new one would count.
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) fn recount(recount: &crate::testing::Recount<'_>) -> Result<(), StoreError> {
+    let sessions = recount.rows(Key::of(Table::Session))?.into_iter().map(|(_, row)| decode(row));
+    let sessions = sessions.collect::<Result<Vec<crate::session::SessionRow>, _>>()?;
+    for (key, row) in recount.rows(namespace_key(b""))? {
+        let (name, stored) = (text(&key[1..])?, decode::<NamespaceRow>(row)?);
+        let own = sessions.iter().filter(|session| session.namespace == name).count();
+        recount.equal(&format!("the sessions of {name:?}"), stored.usage.sessions, own as u64)?;
+        if stored.counted_to.is_none() {
+            let mut new = NamespaceRow::default();
+            count(recount.reader, &name, &mut new, usize::MAX)?;
+            recount.equal(&format!("the keys of {name:?}"), stored.usage.keys, new.usage.keys)?;
+            recount.equal(
+                &format!("the bytes of {name:?}"),
+                stored.usage.bytes,
+                new.usage.bytes,
+            )?;
+        }
+    }
+    Ok(())
+}

@@ -13,6 +13,8 @@ mod change;
 mod deliver;
 mod erased;
 mod read;
+#[cfg(any(test, feature = "simulated"))]
+mod recount;
 mod removed;
 mod rows;
 mod settings;
@@ -22,6 +24,8 @@ pub(crate) use backlog::{count, keep_counting};
 pub(crate) use deliver::fall_due;
 pub(crate) use erased::{all_settings, drop_swept, forget_reasons, rewind};
 pub use read::{Seen, Supply};
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) use recount::recount;
 pub(crate) use removed::{
     Readers, forget_removals, is_spent, next_turn, note_removal, spend, spend_all,
 };

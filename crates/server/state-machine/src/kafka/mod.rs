@@ -18,6 +18,8 @@ pub use groups::GROUP_BYTES_MAX;
 pub(crate) use groups::expire_group;
 pub use produce::RECORDS_MAX;
 pub(crate) use producers::expire_producers;
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) use producers::recount;
 pub use read::{GroupSummary, TopicInfo};
 pub use rows::Partition;
 pub(crate) use rows::require_partitions;

@@ -325,3 +325,12 @@ pub(crate) fn expire_producers(
     buffer.save(totals_key(), &totals);
     Ok(())
 }
+
+/// Compares the number of producers with their rows.
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) fn recount(recount: &crate::testing::Recount<'_>) -> Result<(), StoreError> {
+    let totals = crate::rows::write_buffer::load::<Totals>(recount.reader, &totals_key())?;
+    let count = totals.unwrap_or_default().count;
+    recount.equal_rows("producers", count, Key::of(Table::KafkaProducer))?;
+    recount.equal_rows("queued producers", count, Key::of(Table::KafkaProducerQueue))
+}

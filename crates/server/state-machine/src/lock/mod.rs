@@ -18,6 +18,8 @@ pub use acquire::take_back;
 pub(crate) use grant::{admit, grant_to};
 pub use holds::lock_rows;
 pub(crate) use holds::{holder, is_held, is_taken};
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) use queue::recount;
 pub use read::lock_event;
 pub(crate) use release::{end_delay, leave_queues, release_ended, time_out};
 

@@ -33,7 +33,7 @@ fn filled() -> Harness {
     h.apply(Op::FoundCluster(FoundCluster {
         cluster_id: UUID.into(),
         members: vec![member],
-        state_format: crate::FEATURE_LEVEL,
+        state_format: crate::FIRST_LEVEL,
     }));
     h.apply(Op::OpenSession(OpenSessionRequest { owner: "me".into(), ..Default::default() }));
     let acquire = AcquireRequest { name: "l".into(), owner: "o".into(), ..Default::default() };

@@ -9,7 +9,7 @@ use prost::Message as _;
 use crate::{
     apply::{
         effect::Keyspace,
-        level::{FEATURE_LEVEL, TEST_LEVEL, too_old},
+        level::{FEATURE_LEVEL, TEST_LEVEL, draft_of, too_old},
     },
     auth::rights::AuthHead,
     duration,
@@ -340,6 +340,8 @@ struct HeadRow {
     counts: Counts,
     #[prost(message, optional, tag = "81")]
     decisions: Option<Decisions>,
+    #[prost(uint32, tag = "82")]
+    draft: u32,
 }
 
 /// The one field of the row that every call needs.
@@ -382,6 +384,13 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         .map_err(|error| StoreError::Corrupt(format!("the head row is malformed: {error}")))?;
     if row.format > FEATURE_LEVEL && row.format != TEST_LEVEL {
         return Err(StoreError::TooNew(too_old(row.format, FEATURE_LEVEL)));
+    }
+    if row.draft != draft_of(row.format) {
+        return Err(StoreError::TooNew(format!(
+            "the state has draft {} of feature level {}, from another development version of \
+             Quorate: use the program that wrote it",
+            row.draft, row.format
+        )));
     }
     let nodes = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();
     let head = Head {
@@ -447,6 +456,7 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         |ids: &std::collections::BTreeSet<NodeId>| ids.iter().map(|id| id.value()).collect();
     let row = HeadRow {
         format: counters.format,
+        draft: draft_of(counters.format),
         index: head.index.value(),
         term: head.term.value(),
         time_ms: head.time.as_millis(),
@@ -559,5 +569,7 @@ mod tests {
         assert_eq!(decode(&encode(&head, &counters)).unwrap(), (head, counters));
         let error = decode(&HeadRow { format: 99, ..HeadRow::default() }.encode_to_vec());
         assert!(error.unwrap_err().message().contains("feature level 99"));
+        let earlier = HeadRow { format: FEATURE_LEVEL, draft: 0, ..HeadRow::default() };
+        assert!(decode(&earlier.encode_to_vec()).unwrap_err().message().contains("draft 0"));
     }
 }

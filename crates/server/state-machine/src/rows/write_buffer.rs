@@ -237,6 +237,11 @@ impl<'a> WriteBuffer<'a> {
         self.counters.id_base + self.index.value()
     }
 
+    /// Whether the state has reached a feature level, so that entries are applied by its rules.
+    pub(crate) const fn has_level(&self, level: u32) -> bool {
+        self.counters.format >= level
+    }
+
     /// The user of the command that is being applied, and its namespace.
     pub(crate) fn requester(&self) -> Requester {
         self.rights.as_ref().map_or_else(Requester::default, |rights| Requester {

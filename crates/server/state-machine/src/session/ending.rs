@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use crate::{
     apply::{
+        budget::Allowance,
         command::{Command, Properties, client_request, done},
         dedup,
         effect::{Keyspace, SessionEffect},
@@ -75,6 +76,10 @@ impl Command for CloseSessionRequest {
             .is_none_or(|row| session::is_hidden(&row, buffer.rights.as_deref()))
         {
             return Ok(Err(session_not_found(session)));
+        }
+        if buffer.has_level(2) {
+            // The response promises a release, whatever the timers of this entry have used.
+            buffer.allowance = Allowance::new(buffer.config.limits.released);
         }
         end(buffer, &[session], End::Closed)?;
         done(CloseSessionResponse { revision: buffer.head.kv_revision().value() })

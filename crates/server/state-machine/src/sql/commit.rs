@@ -13,7 +13,8 @@ use super::{inputs::trimmed_key, roster::Roster};
 use crate::{
     apply::{
         command::{Command, Properties, done},
-        outcome::{Decision, invalid},
+        outcome::{Decision, invalid, or_refuse},
+        settings::PlantedPanic,
         timers::QUERY_SWEEP,
     },
     rows::{
@@ -165,7 +166,11 @@ impl Command for CommitQuery {
             return Ok(Err(invalid("the output of the last commit is not appended yet")));
         };
         if let Some(append) = append {
-            append.apply(buffer, call)?.expect("an append without ids and conditions succeeds");
+            let appended = append.apply(buffer, call)?;
+            let is_planted = buffer.config.planted_panic == Some(PlantedPanic::RefusedOutput);
+            assert!(appended.is_ok() || !is_planted, "{}", PlantedPanic::MESSAGE);
+            // `pause_if_refused` pauses the query.
+            or_refuse!(appended);
         }
         if query.draining && !row.owes_output() {
             query.draining = false;

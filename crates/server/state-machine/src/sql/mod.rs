@@ -17,4 +17,4 @@ pub use commit::QueryRow;
 pub(crate) use commit::sweep;
 pub use roster::{Assignment, OFFER_TTL, Share};
 pub use status::REASON_BYTES_MAX;
-pub(crate) use status::pause_if_denied;
+pub(crate) use status::pause_if_refused;

@@ -77,25 +77,32 @@ fn pause(
     roster.save(buffer)
 }
 
-/// Pauses the query of a node's commit that permissions or a quota have refused, instead of it.
-pub(crate) fn pause_if_denied(
+/// Pauses the query of a node's commit that was refused, instead of it. Only a refusal of the commit's
+/// own form or size goes back to the owner.
+pub(crate) fn pause_if_refused(
     buffer: &mut WriteBuffer<'_>,
     commit: &CommitQuery,
     decision: Result<Option<Outcome>, Refusal>,
 ) -> Decision<Option<Outcome>> {
-    let is_denial =
-        |it: &&Refusal| matches!(it.reason(), Reason::PermissionDenied | Reason::QuotaExceeded);
-    let Some(denial) =
-        decision.as_ref().err().filter(is_denial).filter(|_| buffer.rights.is_none())
+    let pauses = |it: &&Refusal| !matches!(it.reason(), Reason::InvalidArgument | Reason::TooLarge);
+    let Some(refusal) = decision.as_ref().err().filter(pauses).filter(|_| buffer.rights.is_none())
     else {
         return Ok(decision);
+    };
+    let reason = match refusal.metadata.get("erasure_id") {
+        // The reason outlasts the erasure, so it must not name the stream.
+        Some(id) => &format!(
+            "erasure {id} is removing a stream of its output: drop the query, or resume it after \
+             that erasure"
+        ),
+        None => &refusal.message,
     };
     buffer.rollback();
     let is_current =
         |query: &Assignment| (query.id, query.epoch) == (commit.query_id, commit.epoch);
     if let Some(query) = roster::find(buffer, is_current)? {
-        tracing::warn!(query = ?query.name, reason = denial.message, "query paused");
-        pause(buffer, commit.query_id, &denial.message, false)?;
+        tracing::warn!(query = ?query.name, reason, "query paused");
+        pause(buffer, commit.query_id, reason, false)?;
     }
     done(Done {})
 }

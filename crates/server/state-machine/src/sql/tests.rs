@@ -10,8 +10,10 @@ use quorate_proto::{
         CreateDefinitions, DropDefinition, ExpireSessions, ExpiredSession, PauseQuery,
         QueryStreams, Reason, ResumeQuery, command::Op,
     },
-    event::v1::{AppendRequest, DeleteStreamRequest, Event},
-    sql::v1::{Definition, ListDefinitionsRequest, ListQueriesRequest, ObjectKind, Progress},
+    event::v1::{AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event},
+    sql::v1::{
+        Definition, ListDefinitionsRequest, ListQueriesRequest, ObjectKind, Progress, QueryState,
+    },
 };
 use quorate_types::{NodeId, SessionId};
 
@@ -320,4 +322,39 @@ fn a_trim_reaches_exactly_the_queries_that_read_the_stream() {
         change(&mut h, remove(ObjectKind::Query, &format!("q{n}")));
     }
     assert!(h.state().keys().all(|key| key[0] < Table::Definition as u8));
+}
+
+#[test]
+fn a_commit_to_a_stream_that_is_being_erased_pauses_the_query_and_loses_no_result() {
+    for stream in ["q", "late-q"] {
+        let mut h = with_query();
+        let event = Event { r#type: "a".into(), stream: stream.into(), ..Event::default() };
+        let commit = |h: &Harness| {
+            let (events, progress) = (vec![event.clone()], Some(Progress::default()));
+            Op::CommitQuery(CommitQuery { events, progress, ..part(h, "a") })
+        };
+        h.apply(commit(&h));
+        let stream = stream.to_owned();
+        h.apply(Op::DeleteStream(DeleteStreamRequest {
+            stream: stream.clone(),
+            ..Default::default()
+        }));
+        h.apply(Op::EraseStream(EraseStreamRequest {
+            stream: stream.clone(),
+            ..Default::default()
+        }));
+        h.apply(commit(&h));
+        let status = h.view().queries(&ListQueriesRequest::default()).unwrap().unwrap();
+        assert_eq!(status.queries[0].state(), QueryState::Paused);
+        assert!(status.queries[0].reason.starts_with("erasure 1 is removing"), "{status:?}");
+        assert_eq!(committed(&h)[0], "a", "the refused commit has stored nothing");
+
+        for _ in 0..20 {
+            sweep(&mut h);
+        }
+        change(&mut h, Op::ResumeQuery(ResumeQuery { name: "q".into(), ..Default::default() }));
+        h.apply(commit(&h));
+        assert_eq!(committed(&h)[0], "a a");
+        assert_eq!(h.view().stream_bounds(&stream).unwrap().last, 1);
+    }
 }

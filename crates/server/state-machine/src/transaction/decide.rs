@@ -210,6 +210,19 @@ pub(crate) fn is_intervention(
     Ok(matches!(standing, Standing::Undecided(session) if session.user != rights.actor().user_id))
 }
 
+/// Replaces the name of a stream in the reason of a stored abort, which may quote a refused append.
+pub(crate) fn rename_stream_in_reason(
+    buffer: &mut WriteBuffer<'_>,
+    (key, row): (bytes::Bytes, bytes::Bytes),
+    (old, new): (&str, &str),
+) -> Result<(), StoreError> {
+    let mut row: DecisionRow = crate::rows::write_buffer::decode(row)?;
+    let [old, new] = [old, new].map(|name| format!("stream \"{name}\""));
+    row.reason = Settlement::fit_reason(&row.reason.replace(&old, &new));
+    buffer.save(key, &row);
+    Ok(())
+}
+
 fn aborted(cause: &str, reason: &str) -> DecisionRow {
     DecisionRow {
         cause: cause.to_owned(),

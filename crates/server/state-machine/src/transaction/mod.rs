@@ -13,8 +13,10 @@ mod rows;
 mod standing;
 mod write;
 
-pub(crate) use decide::is_intervention;
+pub(crate) use decide::{is_intervention, rename_stream_in_reason};
 pub use read::TransactionCounts;
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) use resources::recount;
 pub(crate) use retention::{age_history, drop_excess, drop_old};
 
 #[cfg(test)]

@@ -214,3 +214,15 @@ impl Command for ReportRequest {
         done(ReportResponse {})
     }
 }
+
+/// Compares the number of each resource's unfinished branches with their rows.
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) fn recount(recount: &crate::testing::Recount<'_>) -> Result<(), StoreError> {
+    use crate::rows::write_buffer::{decode, text};
+
+    for (key, row) in recount.rows(resource_key(""))? {
+        let (name, count) = (text(&key[1..])?, decode::<ResourceRow>(row)?.unfinished.into());
+        recount.equal_rows(&format!("the branches in {name:?}"), count, unfinished_of(&name))?;
+    }
+    Ok(())
+}

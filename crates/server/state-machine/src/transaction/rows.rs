@@ -31,7 +31,7 @@ pub(super) const BATCH_MAX: usize = 1_000;
 /// A branch within its resource: its transaction and its number. The order is that of the rows.
 pub(super) type BranchKey = (TransactionId, u32);
 
-/// A decision. Only the `finished` of its branches ever changes.
+/// A decision. Only the `finished` of its branches changes, and an erased name in its reason.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct DecisionRow {
     /// The user of its session; 0 without one.

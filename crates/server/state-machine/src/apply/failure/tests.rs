@@ -7,6 +7,8 @@ use uuid::Uuid;
 
 use crate::{
     ApplyError, ApplyFailure, Machine, MachineConfig, PlantedPanic,
+    apply::timers,
+    rows::tables::{Key, Table},
     testing::{Harness, MapStore},
 };
 use quorate_proto::{
@@ -15,6 +17,7 @@ use quorate_proto::{
     lock::v1::AcquireRequest,
 };
 use quorate_raft::{Entry, Payload};
+use quorate_store::{Batch, Store as _};
 use quorate_types::{LogIndex, LogTime, Term};
 
 fn config(planted: &str) -> MachineConfig {
@@ -86,4 +89,15 @@ fn a_failure_of_a_timer_is_not_blamed_on_the_command() {
     let put = puts(&["a"]).remove(0).payload;
     assert_eq!(failure(h.try_apply(put)).work, "the timer lock-wait");
     assert_eq!(h.store.rows(), before);
+}
+
+#[test]
+fn a_state_that_contradicts_itself_fails_like_a_panic() {
+    let mut h = Harness::new();
+    let timer = Key::of(Table::Timer).u64(1).u8(timers::ERASURE).u64(7);
+    h.store.commit(Batch { rows: [(timer.bytes(), Some(Default::default()))].into() }).unwrap();
+    h.machine = Machine::open(Arc::<MapStore>::clone(&h.store), config("")).unwrap();
+    let failure = failure(h.try_apply(Payload::Noop));
+    assert!(failure.work.starts_with("the timer"), "{failure}");
+    assert!(failure.panic_message.contains("counts more erasures"), "{failure:?}");
 }

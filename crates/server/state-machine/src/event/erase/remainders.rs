@@ -112,3 +112,19 @@ pub(super) fn list_role(row: &mut ErasureRow, stored: Bytes) -> Result<(), Store
     }
     Ok(())
 }
+
+/// Replaces the name in the list of an earlier erasure, which has asked the user to erase this stream.
+pub(super) fn mask_remainders(
+    buffer: &mut WriteBuffer<'_>,
+    row: &ErasureRow,
+    (key, stored): (Bytes, Bytes),
+) -> Result<(), StoreError> {
+    let (mut other, name, hash) =
+        (decode::<ErasureRow>(stored)?, &row.stream, &row.shown.stream_hash);
+    for remainder in &mut other.shown.remainders {
+        remainder.name = row.masked(&remainder.name);
+        remainder.detail = remainder.detail.replace(&format!("{name:?}"), &format!("{hash:?}"));
+    }
+    buffer.save(key, &other);
+    Ok(())
+}

@@ -7,8 +7,8 @@
 use bytes::Bytes;
 
 use super::{
-    mentions::{audit_without, outcome_names},
-    remainders::{list_objects, list_role},
+    mentions::{audit_without, contains, outcome_names},
+    remainders::{list_objects, list_role, mask_remainders},
     rows::{ErasureRow, Erasures, Stage},
 };
 use crate::{
@@ -26,6 +26,7 @@ use crate::{
         tables::{Fields, Key, Table, miscounted},
         write_buffer::WriteBuffer,
     },
+    transaction,
 };
 use quorate_proto::{
     AUDIT_STREAM,
@@ -49,11 +50,11 @@ pub(crate) fn continue_erasure(
     let mut row: ErasureRow = buffer.load(&key)?.ok_or_else(|| miscounted("erasures"))?;
     while !row.is_purging() && !is_spent(buffer) && run_stage(buffer, &mut row)? {
         (row.next_key, row.next_number) = (Bytes::new(), 0);
-        let last = if row.shown.erases_name { Stage::Audit } else { Stage::Objects };
-        if row.stage() == last {
-            finish(buffer, &mut row)?;
-        } else {
-            row.stage += 1;
+        // The later stages only remove the name.
+        let continues = row.shown.erases_name || row.stage() != Stage::Objects;
+        match row.stage().next(buffer.has_level(2)).filter(|_| continues) {
+            Some(next) => row.set_stage(next),
+            None => finish(buffer, &mut row)?,
         }
     }
     if !row.is_purging() {
@@ -77,6 +78,8 @@ fn run_stage(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool,
         Stage::Requests | Stage::Sequences if planted(Planted::ErasureKeepsOutcomes) => Ok(true),
         Stage::Requests => visit(buffer, row, Table::Request),
         Stage::Sequences => visit(buffer, row, Table::Sequence),
+        Stage::Decisions => visit(buffer, row, Table::Decision),
+        Stage::Erasures => visit(buffer, row, Table::Erasure),
         Stage::Notices => {
             let hash = &row.shown.stream_hash;
             let next = notices::erase_name(buffer, &row.stream, hash, row.next_number)?;
@@ -91,7 +94,7 @@ fn run_stage(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool,
     }
 }
 
-/// Continues a pass over the roles or the remembered outcomes. Returns whether it is complete.
+/// Continues a pass over a table whose rows may have the name. Returns whether it is complete.
 fn visit(
     buffer: &mut WriteBuffer<'_>,
     row: &mut ErasureRow,
@@ -107,13 +110,20 @@ fn visit(
         }
         for (key, value) in rows {
             spend(buffer, value.len());
-            row.next_key = if table == Table::Role {
-                list_role(row, value)?;
-                [&key[..], &[0]].concat().into()
-            } else {
-                let unwanted = |outcome: &Outcome| outcome_names(outcome, &row.stream);
-                dedup::drop_outcome(buffer, (key, value), until, &unwanted)?
-            };
+            row.next_key = [&key[..], &[0]].concat().into();
+            match table {
+                Table::Role => list_role(row, value)?,
+                Table::Request | Table::Sequence => {
+                    let unwanted = |outcome: &Outcome| outcome_names(outcome, &row.stream);
+                    row.next_key = dedup::drop_outcome(buffer, (key, value), until, &unwanted)?;
+                }
+                _ if !contains(&value, &row.stream) => {}
+                Table::Decision => {
+                    let names = (&*row.stream, &*row.shown.stream_hash);
+                    transaction::rename_stream_in_reason(buffer, (key, value), names)?;
+                }
+                _ => mask_remainders(buffer, row, (key, value))?,
+            }
         }
     }
     Ok(false)

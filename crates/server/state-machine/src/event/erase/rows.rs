@@ -48,7 +48,7 @@ impl Erasures {
     }
 }
 
-/// The stages of the removal, in their order.
+/// The stages of the removal. [`Stage::next`] has their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub(super) enum Stage {
@@ -60,6 +60,26 @@ pub(super) enum Stage {
     Sequences = 5,
     Notices = 6,
     Audit = 7,
+    Decisions = 8,
+    Erasures = 9,
+}
+
+impl Stage {
+    /// The stage after this one, at level 1 or from level 2 on; `None` after the last.
+    pub(super) const fn next(self, has_level_2: bool) -> Option<Self> {
+        Some(match self {
+            Self::Events => Self::Groups,
+            Self::Groups => Self::Objects,
+            Self::Objects => Self::Roles,
+            Self::Roles => Self::Requests,
+            Self::Requests => Self::Sequences,
+            Self::Sequences => Self::Notices,
+            Self::Notices if has_level_2 => Self::Decisions,
+            Self::Decisions => Self::Erasures,
+            Self::Notices | Self::Erasures => Self::Audit,
+            Self::Audit => return None,
+        })
+    }
 }
 
 /// One erasure.

@@ -6,7 +6,10 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::mentions::contains;
-use crate::{FEATURE_LEVEL, Limits, Machine, MachineConfig, Seen, Supply, testing::Harness};
+use crate::{
+    FEATURE_LEVEL, Limits, Machine, MachineConfig, Seen, Supply, rows::tables::Table,
+    testing::Harness,
+};
 use quorate_proto::{
     AUDIT_STREAM,
     auth::v1::{self as auth, Access, Grant, Kind},
@@ -18,7 +21,7 @@ use quorate_proto::{
     raft::v1::JoinRequest,
     session::v1::OpenSessionRequest,
     sql::v1::{Definition, ObjectKind},
-    transaction::v1::WriteRequest,
+    transaction::v1::{CommitRequest, WriteRequest},
 };
 use quorate_raft::{Membership, Payload};
 use quorate_types::NodeId;
@@ -489,4 +492,39 @@ fn an_entry_reads_a_bounded_part_of_the_audit_log_and_the_outcomes_above_a_quota
     assert!(usage(&h).unwrap().bytes < before);
     // A name that was erased can be erased again.
     ok(&mut h, erase("shop/s"));
+}
+
+#[test]
+fn the_name_leaves_the_reason_of_an_abort_and_the_list_of_an_earlier_erasure() {
+    let mut h = cluster();
+    ok(&mut h, append(NAME, "a", ""));
+    ok(&mut h, append("in", "a", ""));
+    ok(&mut h, Op::OpenSession(OpenSessionRequest::default()));
+    let transaction_id = format!("{}-{:x}-0", uuid(1).replace('-', ""), h.index().value());
+    let expected = Some(append_request::Expected::ExpectedVersion(7));
+    let events =
+        Some(Box::new(AppendRequest { expected, ..appending(NAME, vec![event("b")], "") }));
+    ok(
+        &mut h,
+        Op::CommitTransaction(CommitRequest { transaction_id, events, ..Default::default() }),
+    );
+    let (name, kind) = (NAME.to_owned(), ObjectKind::Query.into());
+    let definition = Some(Definition { name: name.clone(), kind, ..Default::default() });
+    let (inputs, output) = (vec!["in".into()], name.clone());
+    let streams = Some(command::QueryStreams { inputs, output, ..Default::default() });
+    let query = command::CreateDefinition { definition, streams, ..Default::default() };
+    let drop_query = command::DropDefinition { name, kind, ..Default::default() };
+    let tables_with_name = |h: &mut Harness, ops: Vec<Op>| {
+        ops.into_iter().for_each(|op| drop(ok(h, op)));
+        for _ in 0..100 {
+            h.now_ms += 10;
+            h.apply_payload(Payload::Noop);
+        }
+        let rows = h.state().into_iter().filter(|(_, row)| contains(row, NAME));
+        Vec::from_iter(rows.map(|(key, _)| key[0]))
+    };
+    let tables = tables_with_name(&mut h, vec![Op::CreateDefinition(query), erase("in")]);
+    assert!([Table::Decision, Table::Erasure].iter().all(|it| tables.contains(&(*it as u8))));
+    let as_advised = vec![Op::DropDefinition(drop_query), delete(NAME), erase(NAME)];
+    assert_eq!(tables_with_name(&mut h, as_advised), [0_u8; 0]);
 }
