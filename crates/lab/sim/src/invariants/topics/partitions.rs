@@ -100,9 +100,13 @@ impl Partitions {
         groups: &mut KafkaGroups,
     ) -> Result<(), Broken> {
         let names = streams_of(&it.name, it.partitions as usize);
-        let exists =
-            !self.of(&it.name, streams).is_empty() || names.iter().any(|it| streams.exists(it));
-        if configure(&names, it.limits, exists.then_some(Reason::TopicExists), step, streams)? {
+        let exists = (!self.of(&it.name, streams).is_empty()).then_some(Reason::TopicExists);
+        // The end of an erasure deletes the topic of its stream, so none is created meanwhile.
+        let obstacle = names.iter().find_map(|name| match streams.touch(name) {
+            stream if stream.exists => Some(Reason::TopicExists),
+            stream => stream.is_name_erased.then_some(Reason::ErasureRunning),
+        });
+        if configure(&names, it.limits, exists.or(obstacle), step, streams)? {
             let bases: Vec<u64> = names.iter().map(|name| streams.version(name)).collect();
             step.counts.add_events("topics recreated", u64::from(bases[0] > 0));
             self.created.insert(it.name.clone(), bases);
