@@ -6,7 +6,9 @@ use std::{fs, process::Stdio, time::Duration};
 use quorate::{
     client::{Range, Reason},
     pb::{
-        cluster::v1::{NodeStatus, SetPriorityRequest, StatusRequest},
+        cluster::v1::{
+            MemberState, NodeStatus, PromoteMemberRequest, SetPriorityRequest, StatusRequest,
+        },
         kv::v1::{RangeRequest, WatchRequest},
         lock::v1::AcquireRequest,
     },
@@ -110,8 +112,14 @@ async fn stop_all(cluster: &Cluster, user: &str) -> u64 {
         );
 
         let kv = cluster.client_at(id).with_timeout(Duration::from_secs(3)).kv();
-        let (write, read) = tokio::join!(kv.set("after", "1"), kv.get("before"));
-        for refused in [write.expect_err("it is refused"), read.expect_err("it may be stale")] {
+        // The client retries until its deadline, which may end an attempt before the refusal arrives.
+        let refusals = async || {
+            let (write, read) = tokio::join!(kv.set("after", "1"), kv.get("before"));
+            let both = [write.expect_err("it is refused"), read.expect_err("it may be stale")];
+            Some(both)
+                .filter(|both| both.iter().all(|it| it.reason() != Some(Reason::DeadlineExceeded)))
+        };
+        for refused in eventually("both refusals", refusals).await {
             assert_eq!(
                 (refused.reason(), refused.outcome_unknown()),
                 (Some(Reason::NoQuorum), false)
@@ -281,4 +289,29 @@ async fn a_node_that_has_stopped_continues_after_a_snapshot_that_covers_the_entr
     cluster.client_at(1).with_timeout(LIMIT).kv().set("again", "1").await.expect("it serves");
     assert_eq!(cluster.log(1).matches("cannot apply an entry").count(), 2);
     same_state(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_learner_that_cannot_apply_the_log_gets_no_vote_until_it_is_corrected() {
+    let (_dir, faulty) = program_with(PANIC);
+    let mut cluster = Cluster::processes(PROGRAM, 1).await;
+    let id = cluster.add_learner().await;
+    cluster.restart_as(id, &faulty, &[]).await;
+    let client = cluster.client_at(1).with_timeout(LIMIT);
+    client.kv().set(KEY, "1").await.expect("the voter applies it");
+    stopped(&cluster, id).await;
+    let bench = Bench::start(&cluster).await;
+    let promotion = PromoteMemberRequest { node_id: id, ..Default::default() };
+    client.cluster().promote_member(promotion).await.expect("it is recorded");
+    let state = async || {
+        let members = client.cluster().members(Default::default()).await.ok()?.members;
+        members.iter().find(|member| member.node_id == id).map(|member| member.state())
+    };
+    for _ in 0..5 {
+        Bench::progress(&cluster).await;
+        assert_eq!(state().await, Some(MemberState::CatchingUp));
+    }
+    cluster.restart_as(id, PROGRAM, &[]).await;
+    eventually("the vote", async || state().await.filter(|it| *it == MemberState::Voter)).await;
+    bench.finds_all_writes(&cluster).await;
 }

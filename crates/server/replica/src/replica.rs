@@ -195,6 +195,10 @@ impl Replica {
     fn on_event(&mut self, now: Instant, event: Event, jobs: &mut Jobs) {
         match event {
             Event::Message { from, mut message } => {
+                if let quorate_raft::Message::Heartbeat(heartbeat) = &message {
+                    self.service.first_commit.get_or_insert(heartbeat.known_commit);
+                    self.check_learner(now, jobs);
+                }
                 if self.has_space_for(&mut message) {
                     self.step(now, Input::Message { from, message }, jobs);
                 }

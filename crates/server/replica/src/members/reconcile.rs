@@ -71,7 +71,9 @@ impl Reconciler {
 
         let mut voters = current.voters.clone();
         voters.retain(|&node| state(node) == MemberState::Voter);
-        for member in healthy.iter().filter_map(|&node| roster.get(node)) {
+        // Storing the log is not enough for a vote: the member must have applied it too.
+        let proven = peers.iter().filter(|peer| peer.intact && healthy.contains(&peer.id));
+        for member in proven.filter_map(|peer| roster.get(peer.id)) {
             if member.state() == MemberState::CatchingUp {
                 voters.insert(NodeId::new(member.node_id));
                 voters.remove(&NodeId::new(member.replaces));

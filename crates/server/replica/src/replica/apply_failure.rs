@@ -30,7 +30,18 @@ impl Replica {
     /// A snapshot has replaced the state, so it has the effects of the failed entry.
     pub(super) fn end_apply_failure(&mut self, now: Instant, jobs: &mut Jobs) {
         if self.service.failed_at.take().is_some() {
-            self.step(now, Input::ApplyFailed(false), jobs);
+            self.step(now, Input::ApplyFailed(self.service.is_unproven), jobs);
+        }
+    }
+
+    /// A learner reports itself like a member that has stopped, until it has applied all that was
+    /// committed at its first heartbeat. So a program that cannot apply the log gets no vote, and
+    /// replaces no member (rule 36). It must run before that heartbeat is answered.
+    pub(super) fn check_learner(&mut self, now: Instant, jobs: &mut Jobs) {
+        let is_unproven = self.service.first_commit.is_some_and(|commit| self.applied < commit)
+            && !self.status.membership.is_voter(self.config.raft.id);
+        if core::mem::replace(&mut self.service.is_unproven, is_unproven) != is_unproven {
+            self.step(now, Input::ApplyFailed(is_unproven || self.has_failed()), jobs);
         }
     }
 

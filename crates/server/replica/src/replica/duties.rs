@@ -46,6 +46,7 @@ impl Replica {
         }
         self.introduce(now, time, jobs);
         self.watch_applier(now, jobs);
+        self.check_learner(now, jobs);
         if let Some(leader) = self.status.leader {
             let is_far = self.lag.observe(now, self.applied, self.raft.known_commit());
             let is_stalled = self.service.outage.is_some() && !self.has_failed();

@@ -152,6 +152,10 @@ pub(super) struct Service {
     pub(super) outage: Option<Outage>,
     /// The entry that this node cannot apply (`apply_failure.rs`).
     pub(super) failed_at: Option<LogIndex>,
+    /// The leader's commit index in the first heartbeat that this process has received.
+    pub(super) first_commit: Option<LogIndex>,
+    /// Whether this node is a learner that has not applied that index yet.
+    pub(super) is_unproven: bool,
     pub(super) leaderless_since: Option<Instant>,
     pub(super) unheard_since: Option<Instant>,
     /// Since when it has lacked committed entries at this applied index.
