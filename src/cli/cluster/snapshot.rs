@@ -248,7 +248,21 @@ async fn replay(directory: &Path, path: &Path, args: &SaveArgs) -> Result<Snapsh
         let member = StoppedMember::open(&directory, &beside, crate::server::machine_config())?;
         let (term, index) = member.last();
         show::say(&format!("{}: last term {term}, last index {index}", directory.display()));
-        member.replay(until)
+        if member.has_torn_tail() {
+            show::say(
+                "warning: a damaged write at the end of the log is left out; unless a crash has \
+                 interrupted it, this member does not count towards a majority",
+            );
+        }
+        member.replay(until).inspect(|_| {
+            if let Some(until) = until.filter(|until| *until < index) {
+                show::say(&format!(
+                    "warning: the backup lacks the entries from {} on; if any member has applied \
+                     them, it lacks acknowledged writes",
+                    until.next()
+                ));
+            }
+        })
     });
     let (header, chunks) = replayed.await?.map_err(stopped_error)?;
     let mut file = BackupFile::create(path, &header, args.force).map_err(backup_error)?;
@@ -277,9 +291,20 @@ fn stopped_error(error: StoppedError) -> Error {
         }
         StoppedError::OutOfRange { last, .. } => format!("use --until {last}, or another member"),
         StoppedError::Entry { index, .. } => {
-            format!("--until {} saves the state before this entry", index.previous())
+            format!(
+                "--until {} saves the state before this entry; if any member has applied it, later \
+                 writes were acknowledged, and only a corrected program saves them",
+                index.previous()
+            )
         }
-        _ => return Error::failed(error.to_string()),
+        // The advice for a node is to restore a backup, which the caller is trying to make.
+        _ => match error.to_string().strip_suffix(quorate_storage::LOST_MEMBER) {
+            Some(damage) => {
+                let hint = "save from another member; this one does not count towards a majority";
+                return Error::with_hint(damage.trim_end_matches([';', ':', ' ']).to_owned(), hint);
+            }
+            None => return Error::failed(error.to_string()),
+        },
     };
     Error::with_hint(error.to_string(), hint)
 }

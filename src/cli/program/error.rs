@@ -9,6 +9,7 @@ use tonic::Code;
 
 use quorate_client::{self as client, Reason};
 use quorate_net::Fault;
+use quorate_state_machine::ApplyFailure;
 
 /// The exit code of a lock that was lost while its command ran: 64 + ABORTED.
 pub(crate) const LOCK_LOST: u8 = refused(Code::Aborted);
@@ -212,6 +213,10 @@ fn hint_of(error: &client::Error) -> Option<String> {
         }
         (None, Code::Unavailable) => {
             "start a cluster with `quorate up`, or pass the nodes' addresses with --endpoints"
+        }
+        (Some(Reason::NoQuorum), _) if error.message().contains(ApplyFailure::PREFIX) => {
+            "follow QuorateApplyFailed in docs/operations/runbook.md; reads and `backup save` work \
+             with --stale"
         }
         (Some(Reason::NoQuorum | Reason::NotLeader), _) => {
             "a majority of the nodes must be running; see `quorate status`"

@@ -215,8 +215,10 @@ fn a_torn_tail_is_left_out_and_stays_but_damage_before_it_is_an_error() {
     damage(dir.path(), 12);
     let saved = save(dir.path(), None);
     assert_eq!((saved.holds(), saved.number_after("last index ")), ((11, 11), 11));
+    assert!(saved.stderr.contains("warning: a damaged write"), "{}", saved.stderr);
     damage(dir.path(), 8);
-    save(dir.path(), None).fails_with(&["corrupt", &dir.path().display().to_string()]);
+    let path = dir.path().display().to_string();
+    save(dir.path(), None).fails_with(&["corrupt", &path, "save from another member"]);
 }
 
 #[test]
@@ -305,7 +307,9 @@ fn an_entry_that_panics_names_the_until_that_works() {
         save_with(command, dir.path(), Some(until))
     };
     faulty(12).fails_with(&["cannot apply entry 9: the command Put", "--until 8 "]);
-    assert_eq!(faulty(8).holds(), (8, 8));
+    let saved = faulty(8);
+    assert_eq!(saved.holds(), (8, 8));
+    assert!(saved.stderr.contains("lacks the entries from 9 on"), "{}", saved.stderr);
 }
 
 #[test]

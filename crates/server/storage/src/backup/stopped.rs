@@ -126,6 +126,13 @@ impl StoppedMember {
         self.last
     }
 
+    /// Whether a damaged write follows that entry. A crash leaves one that was never acknowledged, but
+    /// later damage looks the same.
+    #[must_use]
+    pub const fn has_torn_tail(&self) -> bool {
+        self.log.is_torn
+    }
+
     /// Applies the entries through `until`, or all if they are known to be committed. Returns the
     /// header and the chunks of a backup.
     ///

@@ -18,16 +18,24 @@ pub(crate) struct ReadOnlyLog {
     pub(crate) last: LogIndex,
     /// The commit index at the last write.
     pub(crate) commit: LogIndex,
+    /// Whether a damaged write follows the last entry.
+    pub(crate) is_torn: bool,
     pub(crate) reader: LogReader,
 }
 
 impl ReadOnlyLog {
     /// Verifies a log that is known to have begun.
     pub(crate) fn open(files: impl Files + 'static) -> Result<Self, Error> {
-        let recovered = recover::inspect(&files)?;
+        let (recovered, is_torn) = recover::inspect(&files)?;
         let state = recovered.log.state;
         let reader = LogReader::new(Arc::new(files), recovered.extents);
-        Ok(Self { start: state.start, last: state.last, commit: state.hard.commit, reader })
+        Ok(Self {
+            start: state.start,
+            last: state.last,
+            commit: state.hard.commit,
+            is_torn,
+            reader,
+        })
     }
 
     /// The term of an entry from the start to the last one.

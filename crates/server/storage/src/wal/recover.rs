@@ -44,9 +44,11 @@ pub(super) fn read(files: &dyn Files, begun: bool, loaded: Loaded) -> Result<Rec
 }
 
 /// Reads all segments of a log that has begun, and writes nothing. The entries stay on the disk.
-pub(super) fn inspect(files: &dyn Files) -> Result<Recovered, Error> {
+/// Also returns whether a damaged write follows them.
+pub(super) fn inspect(files: &dyn Files) -> Result<(Recovered, bool), Error> {
     let loaded = Loaded { from: LogIndex::new(u64::MAX), bytes: 0 };
-    Ok(scan(files, true, loaded)?.0.out)
+    let (reader, end) = scan(files, true, loaded)?;
+    Ok((reader.out, end.last.is_some_and(|(_, reached)| reached.damage.is_some())))
 }
 
 /// Reads the valid part of the log, and checks that nothing is missing.
