@@ -25,6 +25,7 @@ mod raw_grpc;
 mod reload;
 mod retention;
 mod sagas;
+mod search;
 mod shards;
 mod shell;
 #[path = "../cluster/skip.rs"]

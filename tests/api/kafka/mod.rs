@@ -4,5 +4,6 @@ mod access;
 mod admin;
 mod client;
 mod groups;
+pub(crate) mod random;
 mod records;
 mod wire;

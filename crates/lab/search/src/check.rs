@@ -7,9 +7,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::{
     log::{Log, Step},
     member::{Error, Member},
+    requests::PERSONAL_STREAM,
 };
+use quorate_proto::{command::v1::outcome, event::v1::ErasureState};
 use quorate_raft::Entry;
-use quorate_state_machine::Applied;
+use quorate_state_machine::{Applied, ApplyError};
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,12 +43,16 @@ pub(crate) struct Checker {
     /// The entries that the follower has not applied yet.
     backlog: Vec<Entry>,
     index: usize,
+    /// The running erasure of the personal stream's name, unless a later command has stored it again.
+    erasure: Option<u64>,
+    /// After how many erasures the state was searched for the name.
+    pub(crate) erasures_checked: u64,
 }
 
 impl Checker {
     pub(crate) fn new(log: &Log) -> Self {
         let (leader, follower) = (Member::new(log.config()), Member::new(log.config()));
-        Self { leader, follower, backlog: Vec::new(), index: 0 }
+        Self { leader, follower, backlog: Vec::new(), index: 0, erasure: None, erasures_checked: 0 }
     }
 
     pub(crate) fn follow(&mut self, step: &Step) -> Result<Applied, Failure> {
@@ -63,12 +69,50 @@ impl Checker {
         } else {
             self.backlog.push(entry);
         }
+        self.require("erased-name-is-gone", |this| this.follow_erasure(step, &applied))?;
         Ok(applied)
+    }
+
+    pub(crate) const fn follows_erasure(&self) -> bool {
+        self.erasure.is_some()
+    }
+
+    fn follow_erasure(&mut self, step: &Step, applied: &Applied) -> Result<(), Error> {
+        let name = PERSONAL_STREAM.as_bytes();
+        if step.command.windows(name.len()).any(|part| part == name) {
+            match step.result(applied) {
+                Some(outcome::Result::Refusal(_)) => {}
+                Some(outcome::Result::EraseStream(started)) => {
+                    // Level 1 misses some rows, and cannot change.
+                    let is_complete = applied.feature_level >= 2;
+                    let of_name =
+                        started.erasure.as_ref().filter(|it| it.erases_name && is_complete);
+                    self.erasure = of_name.map(|erasure| erasure.erasure_id);
+                }
+                _ => self.erasure = None,
+            }
+        }
+        let Some(id) = self.erasure else { return Ok(()) };
+        let view = self.leader.view();
+        let erasure = view.erasure(id)?.map_err(|refusal| refusal.message)?;
+        if erasure.state() == ErasureState::Removing {
+            return Ok(());
+        }
+        (self.erasure, self.erasures_checked) = (None, self.erasures_checked + 1);
+        // A query that is still there may write the stream again at once.
+        if view.stream_bounds(PERSONAL_STREAM)?.exists {
+            return Ok(());
+        }
+        match view.row_with_erased_name(PERSONAL_STREAM, &erasure)? {
+            Some((key, value)) => Err(format!("the row {key:?} has it: {value:?}").into()),
+            None => Ok(()),
+        }
     }
 
     /// Checks the invariants that read the whole state.
     pub(crate) fn finish(&mut self) -> Result<(), Failure> {
-        self.require("snapshot-continues", Self::catch_up)
+        self.require("snapshot-continues", Self::catch_up)?;
+        self.require("counters-equal-rows", |this| Ok(this.leader.view().recount()?))
     }
 
     fn catch_up(&mut self) -> Result<(), Error> {
@@ -99,7 +143,12 @@ impl Checker {
     ) -> Result<T, Failure> {
         let detail = match catch_unwind(AssertUnwindSafe(|| action(self))) {
             Ok(Ok(result)) => return Ok(result),
-            Ok(Err(error)) => error.to_string(),
+            Ok(Err(error)) => match error.downcast_ref() {
+                Some(ApplyError::Failed(failure)) => {
+                    format!("{failure}: {}", failure.panic_message)
+                }
+                _ => error.to_string(),
+            },
             Err(panic) => {
                 let text = panic.downcast_ref::<String>().map(String::as_str);
                 let text = text.or_else(|| panic.downcast_ref::<&str>().copied());

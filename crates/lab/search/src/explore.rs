@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::{
     check::{Checker, Failure},
     log::{Log, Step},
-    member::Error,
+    observe::{observe, observe_queries},
     requests::{
         CLUSTER_ID, COMMAND, Generator, NAMES, OPERATIONS, Operation, PERSONAL_STREAM, Schema,
         TENANTS, chance, operation_of, pick, token_hash,
@@ -24,12 +24,14 @@ use quorate_proto::{
     },
     cluster::v1::MemberState,
     command::v1::{Actor, Command, FoundCluster, Origin, RegisterMember, command::Op, outcome},
-    event::v1::{AppendRequest, Event},
+    discovery::v1::RegisterRequest,
+    event::v1::{AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event},
     kv::v1::PutRequest,
-    shard::v1::DescribeRequest,
+    session::v1::OpenSessionRequest,
+    shard::v1::{DefineRequest, JoinRequest, ShardSet},
 };
-use quorate_state_machine::{Applied, COMMAND_VERSION, Requirement, Requires as _, View};
-use quorate_types::{NodeId, Rng, SessionId};
+use quorate_state_machine::{Applied, COMMAND_VERSION, FEATURE_LEVEL, Requirement, Requires as _};
+use quorate_types::Rng;
 
 /// The log time of the first entry: a day in 2026, in milliseconds.
 const START_MS: u64 = 1_790_000_000_000;
@@ -38,6 +40,9 @@ const JUMPS_MS: &[u64] = &[200, 1_000, 3_000, 61_000, 700_000, 4_000_000, 90_000
 
 /// How many consecutive commands a seed prefers together.
 const NEIGHBOURS: usize = 10;
+
+/// So many entries of an idle cluster are enough to erase any stream of a log.
+const ERASURE_STEPS_MAX: usize = 10_000;
 
 /// For each command, how many were applied and how many of those were not refused.
 #[derive(Clone, Debug, Default)]
@@ -72,15 +77,33 @@ pub struct Exploration {
     pub log: Log,
     /// The counts of all commands up to the level, including those that the log lacks.
     pub counts: Counts,
+    /// After how many erasures the state was searched for the erased name.
+    pub erasures_checked: u64,
     /// The first violated invariant.
     pub result: Result<(), Failure>,
 }
 
-/// Makes and checks the log of a seed, whose feature level is at most `level`.
+/// The program that a search tests.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Its highest feature level. A log may begin at a lower one.
+    pub level: u32,
+    /// Whether it panics like release 0.1.0 if the output of a query is refused. The generator does
+    /// not know that.
+    pub has_old_bug: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { level: FEATURE_LEVEL, has_old_bug: false }
+    }
+}
+
+/// Makes and checks the log of a seed.
 #[must_use]
-pub fn explore(seed: u64, level: u32) -> Exploration {
+pub fn explore(seed: u64, Options { level, has_old_bug }: Options) -> Exploration {
     let mut rng = Rng::new(seed);
-    let log = Log { scale: pick(&mut rng, &[0, 0, 1, 2, 8]), steps: Vec::new() };
+    let log = Log { scale: pick(&mut rng, &[0, 0, 1, 2, 8]), steps: Vec::new(), has_old_bug };
     let operations = || OPERATIONS.iter().filter(|operation| operation.level <= level);
     let mut weights = Vec::from_iter(operations().map(|_| pick(&mut rng, &[0, 1, 1, 1, 2, 4])));
     // The commands of a feature are neighbours in the proto, so this makes a few features meet often.
@@ -110,7 +133,8 @@ pub fn explore(seed: u64, level: u32) -> Exploration {
         foundings: 0,
     };
     let result = explorer.run();
-    Exploration { log: explorer.log, counts: explorer.counts, result }
+    let Explorer { log, counts, checker, .. } = explorer;
+    Exploration { log, counts, erasures_checked: checker.erasures_checked, result }
 }
 
 struct Explorer {
@@ -150,11 +174,15 @@ impl Explorer {
                 self.append(numbers.map(|number| format!("{}{number}", NAMES[0])))?;
             }
         }
+        if chance(&mut self.rng, 30) {
+            self.create_shards()?;
+        }
         for _ in 0..pick(&mut self.rng, &[300, 600, 1_500]) {
             let step = self.next_step();
             match self.rng.below(1_000) {
                 0 => self.found(Step { restores: true, ..step })?,
-                1..15 => self.change_membership(step)?,
+                1 | 2 => self.erase_personal_stream()?,
+                3..15 => self.change_membership(step)?,
                 15..30 => self.repeat(step)?,
                 30..50 => drop(self.follow(step)?),
                 _ => {
@@ -163,7 +191,7 @@ impl Explorer {
                 }
             }
         }
-        self.idle()?;
+        self.erase_personal_stream()?;
         self.checker.finish()
     }
 
@@ -191,7 +219,7 @@ impl Explorer {
             peer_address: format!("127.0.0.1:{node_id}"),
             client_address: format!("127.0.0.1:{node_id}"),
         };
-        let state_format = self.rng.below(u64::from(self.level) + 1) as u32;
+        let state_format = (self.rng.below(u64::from(self.level) + 3) as u32).min(self.level);
         self.propose_own(Op::FoundCluster(FoundCluster {
             cluster_id: self.cluster_id().to_string(),
             members: (1..=3).map(member).collect(),
@@ -239,6 +267,34 @@ impl Explorer {
         self.propose_own(Op::Put(PutRequest { value: vec![0; 128 << 10].into(), ..put.clone() }))?;
         let again = Op::Put(PutRequest { keep_value: true, ..put });
         (0..260).try_for_each(|_| self.propose_own(again.clone()))
+    }
+
+    /// Starts a shard set with members, which takes three commands that agree in four values.
+    fn create_shards(&mut self) -> Result<(), Failure> {
+        let name = pick(&mut self.rng, &NAMES).to_owned();
+        let set = ShardSet {
+            name: name.clone(),
+            service: name.clone(),
+            shard_count: 4,
+            ..Default::default()
+        };
+        self.propose_own(Op::DefineShards(DefineRequest { set: Some(set), ..Default::default() }))?;
+        for instance_id in ["a", "b", "c"].map(str::to_owned) {
+            self.propose_own(Op::OpenSession(OpenSessionRequest::default()))?;
+            let session_id = self.log.steps.len() as u64;
+            self.propose_own(Op::Register(RegisterRequest {
+                service: name.clone(),
+                instance_id: instance_id.clone(),
+                address: "127.0.0.1:1".to_owned(),
+                session_id,
+                ..Default::default()
+            }))?;
+            let join =
+                JoinRequest { name: name.clone(), instance_id, session_id, ..Default::default() };
+            self.propose_own(Op::JoinShards(join))?;
+            self.follow(Step { elapsed_ms: 1_000, ..Step::default() })?;
+        }
+        Ok(())
     }
 
     /// Appends an event to each of these streams.
@@ -349,96 +405,21 @@ impl Explorer {
             let view = checker.leader.view();
             observe_queries(&view, offers, generator)?;
             observe(&view, generator, rng)
-        })?;
-        // Most erasures of a busy name meet a command that stores the name again.
-        if matches!(op, Op::EraseStream(_)) && chance(&mut self.rng, 40) {
-            self.idle()?;
-        }
-        Ok(())
+        })
     }
 
-    /// Lets background work proceed.
-    fn idle(&mut self) -> Result<(), Failure> {
-        (0..12).try_for_each(|_| self.follow(Step { elapsed_ms: 10, ..Step::default() }).map(drop))
+    /// Erases it as its guide says. Most random erasures meet a command that stores the name again.
+    fn erase_personal_stream(&mut self) -> Result<(), Failure> {
+        let stream = PERSONAL_STREAM.to_owned();
+        let deletion = DeleteStreamRequest { stream: stream.clone(), ..Default::default() };
+        self.propose_own(Op::DeleteStream(deletion))?;
+        self.propose_own(Op::EraseStream(EraseStreamRequest { stream, ..Default::default() }))?;
+        for _ in 0..ERASURE_STEPS_MAX {
+            self.follow(Step { elapsed_ms: 10, ..Step::default() })?;
+            if !self.checker.follows_erasure() {
+                return Ok(());
+            }
+        }
+        self.checker.require("erasure-ends", |_| Err("it is still removing rows".into()))
     }
-}
-
-/// Learns what the owners of queries read before a commit.
-fn observe_queries(
-    view: &View,
-    offers: &BTreeMap<u64, u64>,
-    generator: &mut Generator,
-) -> Result<(), Error> {
-    for (&node, &session) in offers {
-        for query in view.query_share(NodeId::new(node), SessionId::new(session))?.queries {
-            let Some(row) = view.owned_query(query.id, query.epoch)? else { continue };
-            generator.note([
-                ("name", query.name.as_str().into()),
-                ("stream", query.streams.output.as_str().into()),
-                ("query_id", query.id.into()),
-                ("epoch", query.epoch.into()),
-                ("sequence", row.sequence.into()),
-            ]);
-        }
-    }
-    Ok(())
-}
-
-/// Learns some of the numbers that no outcome has.
-fn observe(view: &View, generator: &mut Generator, rng: &mut Rng) -> Result<(), Error> {
-    let (head, name) = (view.head()?, pick(rng, &NAMES));
-    let mut learn = |message: &str, encoded: Vec<u8>| {
-        let request = DescribeRequest { name: name.to_owned(), ..Default::default() };
-        let request = ("quorate.shard.v1.DescribeRequest", &request.encode_to_vec()[..]);
-        generator.learn(request, (message, &encoded));
-    };
-    match rng.below(8) {
-        0 => {
-            for instance in view.instances()?.iter().take(6) {
-                learn("quorate.discovery.v1.Instance", instance.encode_to_vec());
-            }
-        }
-        1 | 2 => {
-            let request = DescribeRequest { name: name.to_owned(), ..Default::default() };
-            for shard in view.describe_shards(&request)?.unwrap_or_default().shards.iter().take(6) {
-                generator.note([
-                    ("name", name.into()),
-                    ("shard", u64::from(shard.number).into()),
-                    ("fencing_token", shard.fencing_token.into()),
-                    ("session_id", pick(rng, &[shard.session_id, shard.next_session_id]).into()),
-                ]);
-            }
-        }
-        3 => {
-            let definitions = view.definitions(&Default::default())?.unwrap_or_default();
-            learn("quorate.sql.v1.ListDefinitionsResponse", definitions.encode_to_vec());
-            let users = view.users(&Default::default())?;
-            learn("quorate.auth.v1.ListUsersResponse", users.encode_to_vec());
-        }
-        4 => {
-            let sessions = view.sessions()?;
-            if let Some(it) = sessions.get(rng.below(sessions.len() as u64 + 1) as usize) {
-                let (id, epoch) = (it.session.value().into(), it.epoch.into());
-                let term = head.term.value().into();
-                generator.note([("session_id", id), ("epoch", epoch), ("term", term)]);
-            }
-        }
-        5 => {
-            let node_id = 1 + rng.below(3);
-            if let Some(purge) = view.purge_due(node_id)? {
-                generator.note([("node_id", node_id.into()), ("purge", purge.into())]);
-            }
-        }
-        6 => {
-            if let Some((group, revision)) = view.kafka_group(name)? {
-                let generation = ("generation", u64::from(group.generation).into());
-                generator.note([("name", name.into()), generation, ("revision", revision.into())]);
-            }
-        }
-        _ => generator.note([
-            ("revision", pick(rng, &[head.revision, head.kv_revision()]).value().into()),
-            ("ms", (head.time_offset.as_millis() as u64).into()),
-        ]),
-    }
-    Ok(())
 }

@@ -8,12 +8,13 @@ mod check;
 mod explore;
 mod log;
 mod member;
+mod observe;
 pub mod recording;
 pub mod requests;
 mod shrink;
 mod store;
 
 pub use check::{Failure, check};
-pub use explore::{Counts, Exploration, explore};
+pub use explore::{Counts, Exploration, Options, explore};
 pub use log::Log;
 pub use shrink::shrink;

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::requests::{COMMAND, Schema};
-use quorate_proto::command::v1::Command;
+use quorate_proto::command::v1::{Command, outcome};
 use quorate_raft::{Entry, Membership, Payload};
-use quorate_state_machine::{Head, Limits, MachineConfig};
+use quorate_state_machine::{Applied, Head, Limits, MachineConfig, PlantedPanic};
 use quorate_types::{Duration, NodeId, Term};
 
 /// The history of a cluster from its first entry.
@@ -21,6 +21,9 @@ pub struct Log {
     pub(crate) scale: u64,
     #[prost(message, repeated, tag = "2")]
     pub(crate) steps: Vec<Step>,
+    /// Whether the machines panic like release 0.1.0 if the output of a query is refused.
+    #[prost(bool, tag = "3")]
+    pub(crate) has_old_bug: bool,
 }
 
 /// An entry, and what happens before it. Without a command or voters, it is a leader's empty entry.
@@ -61,9 +64,11 @@ impl Log {
     }
 
     pub(crate) fn config(&self) -> MachineConfig {
-        let scale = self.scale;
+        let planted_panic = self.has_old_bug.then_some(PlantedPanic::RefusedOutput);
+        let (real, scale) =
+            (MachineConfig { planted_panic, ..MachineConfig::default() }, self.scale);
         if scale == 0 {
-            return MachineConfig::default();
+            return real;
         }
         MachineConfig {
             retained_revisions: 10 * scale,
@@ -73,7 +78,7 @@ impl Log {
             decision_window: Duration::from_secs(scale),
             history_window: Duration::from_secs(60 * scale),
             unfinished_max: 2 * scale as u32,
-            ..MachineConfig::default()
+            ..real
         }
     }
 }
@@ -96,6 +101,12 @@ impl Step {
             time: head.time.after(Duration::from_millis(self.elapsed_ms)),
             payload,
         }
+    }
+
+    /// The outcome of its command; `None` if the caller waits.
+    pub(crate) fn result<'a>(&self, applied: &'a Applied) -> Option<&'a outcome::Result> {
+        let origin = self.decode_command().origin;
+        applied.outcomes.iter().find(|(to, _)| Some(*to) == origin)?.1.result.as_ref()
     }
 
     pub(crate) fn decode_command(&self) -> Command {

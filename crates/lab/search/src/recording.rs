@@ -8,13 +8,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::{
-    explore::explore,
+    explore::{Options, explore},
     log::{Log, Step},
     member::{Error, Member},
     requests::{OPERATIONS, operation_of},
 };
 use quorate_proto::command::v1::{command::Op, outcome};
-use quorate_state_machine::Applied;
 
 /// The first bytes of the keys of some tables, which no level changes.
 const HEAD_TABLE: u8 = 0x01;
@@ -61,7 +60,7 @@ impl Recording {
     #[must_use]
     pub fn record(seeds: u64, level: u32, bytes_max: usize) -> Self {
         let candidate = |seed| {
-            let found = explore(seed, level);
+            let found = explore(seed, Options { level, ..Options::default() });
             let mut log = found.log;
             log.steps.truncate(found.result.err().map_or(usize::MAX, |failure| failure.index - 1));
             let features = stamp(&mut log).expect("these entries were applied before");
@@ -103,6 +102,27 @@ impl Recording {
         Ok(())
     }
 
+    /// A hash of all states and outcomes if each cluster is founded at another level.
+    ///
+    /// # Errors
+    /// If an entry cannot be applied.
+    pub fn hash_at(&self, level: u32) -> Result<u64, Error> {
+        let mut hash = 0_u64;
+        for log in &self.logs {
+            let mut member = Member::new(log.config());
+            for step in &log.steps {
+                let (mut step, mut command) = (step.clone(), step.decode_command());
+                if let Some(Op::FoundCluster(founding)) = &mut command.op {
+                    founding.state_format = level;
+                    step.command = prost::Message::encode_to_vec(&command).into();
+                }
+                member.follow(&step)?;
+                hash = hash.wrapping_add(member.state().hash).wrapping_add(member.outcome_hash);
+            }
+        }
+        Ok(hash)
+    }
+
     /// What happens in the logs.
     ///
     /// # Errors
@@ -138,8 +158,8 @@ fn stamp(log: &mut Log) -> Result<BTreeSet<Feature>, Error> {
         let fired: BTreeSet<u8> = fired.collect();
         features.extend(fired.iter().copied().map(Feature::Timer));
         let tables = || changes.iter().map(|(key, row)| (key[0], row.is_some()));
-        if let Some(reason) = refusal(step, &applied) {
-            features.insert(Feature::Refusal(name, reason));
+        if let Some(outcome::Result::Refusal(refusal)) = step.result(&applied) {
+            features.insert(Feature::Refusal(name, refusal.reason));
             continue;
         }
         let has_effect = match op {
@@ -171,13 +191,4 @@ fn differs(one: &Member, other: &Member) -> bool {
     one.machine.head() != other.machine.head()
         || one.machine.feature_level() != other.machine.feature_level()
         || changes(one) != changes(other)
-}
-
-/// The reason for which the command of a step was refused.
-fn refusal(step: &Step, applied: &Applied) -> Option<i32> {
-    let origin = step.decode_command().origin;
-    match &applied.outcomes.iter().find(|(to, _)| Some(*to) == origin)?.1.result {
-        Some(outcome::Result::Refusal(refusal)) => Some(refusal.reason),
-        _ => None,
-    }
 }

@@ -112,7 +112,8 @@ impl Setting {
         let text = match &*field.role {
             "sha256" => return token_hash(rng.below(12) as u8),
             "stream_id" => return vec![rng.below(3) as u8; 16],
-            "name" if is_in("Namespace") => tenant.to_owned(),
+            // Only an empty namespace can be deleted.
+            "name" if is_in("Namespace") => pick(rng, &[tenant, tenant, "empty"]).to_owned(),
             "name" if is_in(".lock.") || is_in("Lock") => match rng.below(12) {
                 0..4 => format!("{ELECTION_PREFIX}{name}"),
                 4 => format!("{SHARD_PREFIX}{name}/{}", rng.below(2)),

@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 use prost::Message as _;
 
 use quorate_search::recording::{Feature, Recording, commands};
-use quorate_state_machine::{FEATURE_LEVEL, FIRST_LEVEL};
+use quorate_state_machine::{FEATURE_LEVEL, FIRST_LEVEL, LEVEL_DRAFT};
 
 /// The largest size of a release's logs, in bytes.
 const BYTES_MAX: usize = 4 << 20;
@@ -46,6 +46,14 @@ fn every_command_and_timer_of_level_1_takes_effect_in_the_recorded_logs() {
     let timers = timers.into_iter().map(|(name, kind)| (name, Feature::Timer(kind)));
     let missing = commands.chain(timers).filter(|(_, feature)| !features.contains(feature));
     assert_eq!(Vec::from_iter(missing.map(|(name, _)| name)), [""; 0]);
+}
+
+#[test]
+fn a_change_of_the_unreleased_level_increases_its_draft() {
+    let hash = recording("0.1.0").hash_at(FEATURE_LEVEL).expect("the logs can be applied");
+    let advice =
+        "entries are applied differently now: increase LEVEL_DRAFT, and renew both numbers";
+    assert_eq!((LEVEL_DRAFT, hash), (1, 15_140_861_441_100_496_103), "{advice}");
 }
 
 #[test]

@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_search::{Counts, explore, shrink};
-use quorate_state_machine::FEATURE_LEVEL;
+use quorate_search::{Counts, Exploration, Failure, Log, Options, explore, shrink};
+use quorate_types::{Planted, Planting};
 
 /// Enough for each command to be accepted.
 const FIXED_SEEDS: u64 = 40;
@@ -17,9 +17,9 @@ fn number_from(variable: &str) -> Option<u64> {
 }
 
 /// Explores one seed, and panics with a small log if it fails.
-fn search(seed: u64) -> Counts {
-    let found = explore(seed, FEATURE_LEVEL);
-    let Err(failure) = found.result else { return found.counts };
+fn search(seed: u64) -> Exploration {
+    let found = explore(seed, Options::default());
+    let Err(failure) = found.result.clone() else { return found };
     let (log, failure) = shrink(found.log, failure);
     panic!(
         "QUORATE_SEARCH_SEED={seed} violates \"{}\" at entry {}: {}\n{log}",
@@ -38,9 +38,11 @@ fn no_sequence_of_commands_violates_an_invariant_and_each_command_is_accepted() 
     let duration = Duration::from_secs(number_from("QUORATE_SEARCH_SECONDS").unwrap_or(0));
     let first = uuid::Uuid::new_v4().as_u64_pair().1 % (1 << 48);
     let fresh = (first..).take_while(|_| start.elapsed() < duration);
-    let (mut counts, mut seeds) = (Counts::default(), 0);
+    let (mut counts, mut seeds, mut erasures) = (Counts::default(), 0, 0);
     for seed in (0..FIXED_SEEDS).chain(fresh) {
-        counts.add(&search(seed));
+        let found = search(seed);
+        counts.add(&found.counts);
+        erasures += found.erasures_checked;
         seeds += 1;
     }
     for (name, (applied, accepted)) in &counts.0 {
@@ -49,6 +51,8 @@ fn no_sequence_of_commands_violates_an_invariant_and_each_command_is_accepted() 
     let (applied, accepted) = counts.total();
     let share = 100 * accepted / applied;
     println!("{seeds} seeds, new ones from {first}: {applied} commands, {share} % accepted");
+    println!("{erasures} erasures were followed by a search for the name");
+    assert!(erasures > 0);
     assert_eq!(
         counts.never_accepted(),
         [""; 0],
@@ -56,28 +60,31 @@ fn no_sequence_of_commands_violates_an_invariant_and_each_command_is_accepted() 
     );
 }
 
+/// The first failure of the seeds from 0 on, after shrinking.
+fn first_failure(options: Options) -> (Log, Failure) {
+    let mut explorations = (0..1_000).map(|seed| explore(seed, options));
+    let found = explorations.find_map(|found| Some((found.log, found.result.err()?)));
+    let (log, failure) = found.expect("the search finds the bug");
+    shrink(log, failure)
+}
+
 #[test]
-#[ignore = "scratch"]
-fn scratch() {
-    let mut counts = Counts::default();
-    let mut seen = std::collections::BTreeMap::<String, u64>::new();
-    let first = number_from("F").unwrap_or(0);
-    for seed in first..first + number_from("N").unwrap() {
-        let found = explore(seed, FEATURE_LEVEL);
-        counts.add(&found.counts);
-        if let Err(failure) = found.result {
-            let key: String =
-                failure.detail.chars().filter(|c| !c.is_ascii_digit()).take(50).collect();
-            let count = seen.entry(key).or_default();
-            *count += 1;
-            if *count == 1 {
-                let (log, failure) = shrink(found.log, failure);
-                println!("SEED {seed} {failure:?}\n{log}");
-            }
-        }
+fn the_bug_of_release_0_1_is_found_and_shrunk_to_a_few_commands() {
+    let (log, failure) = first_failure(Options { has_old_bug: true, ..Options::default() });
+    assert!(failure.detail.contains("the command CommitQuery"), "{failure:?}");
+    let text = log.to_string();
+    assert!(log.command_count() <= 12 && text.contains("erase_stream"), "{text}");
+}
+
+#[test]
+fn each_invariant_finds_a_planted_bug() {
+    for (bug, rule) in [
+        (Planted::RequestsLostAtSnapshot, "snapshot-continues"),
+        (Planted::ReplacedValueCounted, "counters-equal-rows"),
+        (Planted::ErasureKeepsOutcomes, "erased-name-is-gone"),
+    ] {
+        let _planted = Planting::of(bug);
+        let (log, failure) = first_failure(Options::default());
+        assert_eq!(failure.rule, rule, "{bug:?}: {failure:?}\n{log}");
     }
-    for (name, (applied, accepted)) in &counts.0 {
-        print!("{name} {accepted}/{applied}; ");
-    }
-    println!("\n{:?} {seen:#?}", counts.total());
 }

@@ -1,0 +1,94 @@
+//! Reads the numbers that no outcome has, as the background work of a node does, and teaches them to the
+//! generator.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+
+use crate::{
+    member::Error,
+    requests::{Generator, NAMES, pick},
+};
+use quorate_proto::shard::v1::DescribeRequest;
+use quorate_state_machine::View;
+use quorate_types::{NodeId, Rng, SessionId};
+
+/// Learns what the owners of queries read before a commit.
+pub(crate) fn observe_queries(
+    view: &View,
+    offers: &BTreeMap<u64, u64>,
+    generator: &mut Generator,
+) -> Result<(), Error> {
+    for (&node, &session) in offers {
+        for query in view.query_share(NodeId::new(node), SessionId::new(session))?.queries {
+            let Some(row) = view.owned_query(query.id, query.epoch)? else { continue };
+            generator.note([
+                ("name", query.name.as_str().into()),
+                ("stream", query.streams.output.as_str().into()),
+                ("query_id", query.id.into()),
+                ("epoch", query.epoch.into()),
+                ("sequence", row.sequence.into()),
+            ]);
+        }
+    }
+    Ok(())
+}
+
+/// Learns some of the numbers that no outcome has.
+pub(crate) fn observe(view: &View, generator: &mut Generator, rng: &mut Rng) -> Result<(), Error> {
+    let (head, name) = (view.head()?, pick(rng, &NAMES));
+    let mut learn = |message: &str, encoded: Vec<u8>| {
+        let request = DescribeRequest { name: name.to_owned(), ..Default::default() };
+        let request = ("quorate.shard.v1.DescribeRequest", &request.encode_to_vec()[..]);
+        generator.learn(request, (message, &encoded));
+    };
+    match rng.below(8) {
+        0 => {
+            for instance in view.instances()?.iter().take(6) {
+                learn("quorate.discovery.v1.Instance", instance.encode_to_vec());
+            }
+        }
+        1 | 2 => {
+            let request = DescribeRequest { name: name.to_owned(), ..Default::default() };
+            for shard in view.describe_shards(&request)?.unwrap_or_default().shards.iter().take(6) {
+                generator.note([
+                    ("name", name.into()),
+                    ("shard", u64::from(shard.number).into()),
+                    ("fencing_token", shard.fencing_token.into()),
+                    ("session_id", pick(rng, &[shard.session_id, shard.next_session_id]).into()),
+                ]);
+            }
+        }
+        3 => {
+            let definitions = view.definitions(&Default::default())?.unwrap_or_default();
+            learn("quorate.sql.v1.ListDefinitionsResponse", definitions.encode_to_vec());
+            let users = view.users(&Default::default())?;
+            learn("quorate.auth.v1.ListUsersResponse", users.encode_to_vec());
+        }
+        4 => {
+            let sessions = view.sessions()?;
+            if let Some(it) = sessions.get(rng.below(sessions.len() as u64 + 1) as usize) {
+                let (id, epoch) = (it.session.value().into(), it.epoch.into());
+                let term = head.term.value().into();
+                generator.note([("session_id", id), ("epoch", epoch), ("term", term)]);
+            }
+        }
+        5 => {
+            let node_id = 1 + rng.below(3);
+            if let Some(purge) = view.purge_due(node_id)? {
+                generator.note([("node_id", node_id.into()), ("purge", purge.into())]);
+            }
+        }
+        6 => {
+            if let Some((group, revision)) = view.kafka_group(name)? {
+                let generation = ("generation", u64::from(group.generation).into());
+                generator.note([("name", name.into()), generation, ("revision", revision.into())]);
+            }
+        }
+        _ => generator.note([
+            ("revision", pick(rng, &[head.revision, head.kv_revision()]).value().into()),
+            ("ms", (head.time_offset.as_millis() as u64).into()),
+        ]),
+    }
+    Ok(())
+}
