@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 use nix::sys::signal::Signal::{SIGINT, SIGTERM};
 use time::OffsetDateTime;
 
+use super::status::cannot_apply;
 use crate::cli::{
     Error,
     child::Signals,
@@ -24,7 +25,8 @@ use crate::cli::{
     },
 };
 use quorate_proto::cluster::v1::{
-    SaveSnapshotRequest, SnapshotHeader, SnapshotSummary, save_snapshot_response::Part,
+    SaveSnapshotRequest, SnapshotHeader, SnapshotSummary, StatusRequest,
+    save_snapshot_response::Part,
 };
 use quorate_storage::backup::{self, BackupError, BackupFile, StoppedError, StoppedMember};
 use quorate_types::LogIndex;
@@ -237,7 +239,29 @@ async fn receive(
     }
     drop(progress);
     let _remover = file.remover();
-    blocking(move || file.finish()).await?.map_err(backup_error)
+    let summary = blocking(move || file.finish()).await?.map_err(backup_error)?;
+    if args.stale {
+        warn_of_stopped_source(context, header.applied_index).await;
+    }
+    Ok(summary)
+}
+
+/// Warns if the state at this index is that of a node that cannot apply the next entry. The backup is
+/// complete anyway, so a status that fails is no error.
+async fn warn_of_stopped_source(context: &Context, index: u64) {
+    let status = context.client.cluster().status(StatusRequest::default()).await;
+    let nodes = status.unwrap_or_default().nodes;
+    if nodes.iter().any(|node| cannot_apply(node) && node.applied_index == index) {
+        show::say(&omission(index + 1));
+    }
+}
+
+/// The warning for a backup that ends before this entry.
+fn omission(first: u64) -> String {
+    format!(
+        "warning: the backup lacks the entries from {first} on; if any member or an earlier program \
+         has applied them, it lacks acknowledged writes"
+    )
 }
 
 /// Makes the backup from the data directory of a stopped member.
@@ -256,11 +280,7 @@ async fn replay(directory: &Path, path: &Path, args: &SaveArgs) -> Result<Snapsh
         }
         member.replay(until).inspect(|_| {
             if let Some(until) = until.filter(|until| *until < index) {
-                show::say(&format!(
-                    "warning: the backup lacks the entries from {} on; if any member has applied \
-                     them, it lacks acknowledged writes",
-                    until.next()
-                ));
+                show::say(&omission(until.next().value()));
             }
         })
     });
@@ -292,7 +312,7 @@ fn stopped_error(error: StoppedError) -> Error {
         StoppedError::OutOfRange { last, .. } => format!("use --until {last}, or another member"),
         StoppedError::Entry { index, .. } => {
             format!(
-                "--until {} saves the state before this entry; if any member has applied it, later \
+                "--until {} saves the state before this entry; if any program has applied it, later \
                  writes were acknowledged, and only a corrected program saves them",
                 index.previous()
             )

@@ -182,7 +182,7 @@ fn trouble(answer: &StatusResponse) -> Option<String> {
 }
 
 /// Whether a node has stopped at an entry.
-fn cannot_apply(node: &NodeStatus) -> bool {
+pub(super) fn cannot_apply(node: &NodeStatus) -> bool {
     node.problem.starts_with(ApplyFailure::PREFIX)
 }
 

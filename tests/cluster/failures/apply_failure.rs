@@ -207,6 +207,7 @@ async fn a_stale_backup_of_a_stopped_node_needs_its_grant_and_has_all_acknowledg
     assert!(code != Some(0) && text.contains("lacks the grant") && !file.exists(), "{text}");
     let (code, text) = ended(quorate(&cluster, "backup save --stale").arg(&file)).await;
     assert!(code == Some(0) && text.contains(&format!("index {},", index - 1)), "{text}");
+    assert!(text.contains(&format!("the backup lacks the entries from {index} on")), "{text}");
 
     cluster.stop_all().await;
     for id in cluster.ids() {
@@ -313,5 +314,29 @@ async fn a_learner_that_cannot_apply_the_log_gets_no_vote_until_it_is_corrected(
     }
     cluster.restart_as(id, PROGRAM, &[]).await;
     eventually("the vote", async || state().await.filter(|it| *it == MemberState::Voter)).await;
+    bench.finds_all_writes(&cluster).await;
+}
+
+#[tokio::test]
+async fn the_level_does_not_rise_while_a_member_cannot_apply() {
+    let (_dir, faulty) = program_with(PANIC);
+    let held = "feature_level_max = 1\n";
+    let mut cluster = Cluster::builder(3).program(PROGRAM).settings(held).start().await;
+    let raised = ["--feature-level-max", "2"];
+    cluster.restart_as(1, &faulty, &raised).await;
+    cluster.wait_until_ready().await;
+    cluster.client_at(2).with_timeout(LIMIT).kv().set(KEY, "1").await.expect("the others apply it");
+    stopped(&cluster, 1).await;
+    for id in [2, 3] {
+        cluster.restart_as(id, PROGRAM, &raised).await;
+    }
+    let (bench, level) = (Bench::start(&cluster).await, |status: NodeStatus| status.feature_level);
+    for _ in 0..5 {
+        Bench::progress(&cluster).await;
+        assert_eq!(status(&cluster, 2).await.map(level), Some(1));
+    }
+    cluster.restart_as(1, PROGRAM, &raised).await;
+    eventually("the raise", async || status(&cluster, 2).await.map(level).filter(|it| *it == 2))
+        .await;
     bench.finds_all_writes(&cluster).await;
 }

@@ -49,7 +49,10 @@ impl Replica {
             return;
         }
         let state_format = self.levels.allowed_by(&self.followers_of_level());
-        if state_format > self.levels.applied {
+        // A member that cannot apply entries may need the previous program.
+        let has_stopped =
+            |peer: &quorate_raft::Peer| !peer.intact && self.levels.of(peer.id).is_some();
+        if state_format > self.levels.applied && !self.raft.peers().iter().any(has_stopped) {
             self.raise_at = now.after(RAISE_RETRY);
             let op = Op::RaiseStateFormat(RaiseStateFormat { state_format });
             self.propose_own(now, time, op, jobs);
