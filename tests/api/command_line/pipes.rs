@@ -164,7 +164,7 @@ async fn every_file_argument_takes_a_dash_or_refuses_it() {
         ("quorate check - - --oracle witness < history", 2, "only once"),
         ("quorate sim --seed 0 --history - --scene /dev/stdout", 2, "both"),
         ("head -c 999 backup | quorate cluster snapshot verify -", 1, "standard input"),
-        ("exec > >(:); wait $!; quorate cluster snapshot save -", 1, "cannot write"),
+        ("exec > >(:); wait $! || true; quorate cluster snapshot save -", 1, "cannot write"),
         ("quorate kv put k - < /dev/zero", 1, "more than"),
     ] {
         shell.expect(script, code, text).await;

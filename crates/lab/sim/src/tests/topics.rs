@@ -65,7 +65,8 @@ const REACHED: [&str; 19] = [
 #[test]
 fn topics_hold_if_nothing_is_planted_and_reach_each_case() {
     let mut counts = Counts::default();
-    for seed in (TOPICS_FROM..TOPICS_FROM + SWEEP).filter(|&seed| has_topics(seed)) {
+    // Few seeds reach a producer that is fenced off.
+    for seed in (TOPICS_FROM..=TOPICS_FROM + 2 * SWEEP).filter(|&seed| has_topics(seed)) {
         let report = run(&draw(seed), false);
         assert_eq!(report.broken, None, "seed {seed}");
         counts.add(&report.counts);
