@@ -9,7 +9,10 @@ use crate::{
     member::{Error, Member},
     requests::PERSONAL_STREAM,
 };
-use quorate_proto::{command::v1::outcome, event::v1::ErasureState};
+use quorate_proto::{
+    command::v1::outcome,
+    event::v1::{EraseStreamResponse, ErasureState},
+};
 use quorate_raft::Entry;
 use quorate_state_machine::{Applied, ApplyError};
 
@@ -45,6 +48,8 @@ pub(crate) struct Checker {
     index: usize,
     /// The running erasure of the personal stream's name, unless a later command has stored it again.
     erasure: Option<u64>,
+    /// The id of that stream's last erasure. A retry gets an id that is not higher.
+    last_erasure: u64,
     /// After how many erasures the state was searched for the name.
     pub(crate) erasures_checked: u64,
 }
@@ -52,7 +57,15 @@ pub(crate) struct Checker {
 impl Checker {
     pub(crate) fn new(log: &Log) -> Self {
         let (leader, follower) = (Member::new(log.config()), Member::new(log.config()));
-        Self { leader, follower, backlog: Vec::new(), index: 0, erasure: None, erasures_checked: 0 }
+        Self {
+            leader,
+            follower,
+            backlog: Vec::new(),
+            index: 0,
+            erasure: None,
+            last_erasure: 0,
+            erasures_checked: 0,
+        }
     }
 
     pub(crate) fn follow(&mut self, step: &Step) -> Result<Applied, Failure> {
@@ -82,12 +95,13 @@ impl Checker {
         if step.command.windows(name.len()).any(|part| part == name) {
             match step.result(applied) {
                 Some(outcome::Result::Refusal(_)) => {}
-                Some(outcome::Result::EraseStream(started)) => {
-                    // Level 1 misses some rows, and cannot change.
-                    let is_complete = applied.feature_level >= 2;
-                    let of_name =
-                        started.erasure.as_ref().filter(|it| it.erases_name && is_complete);
-                    self.erasure = of_name.map(|erasure| erasure.erasure_id);
+                Some(outcome::Result::EraseStream(EraseStreamResponse { erasure: Some(it) })) => {
+                    if it.erasure_id > self.last_erasure {
+                        self.last_erasure = it.erasure_id;
+                        // Level 1 misses some rows, and cannot change.
+                        let is_complete = it.erases_name && applied.feature_level >= 2;
+                        self.erasure = is_complete.then_some(it.erasure_id);
+                    }
                 }
                 _ => self.erasure = None,
             }

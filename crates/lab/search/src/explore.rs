@@ -342,6 +342,10 @@ impl Explorer {
             let new_level = match &op {
                 Op::FoundCluster(it) => it.state_format,
                 Op::RaiseStateFormat(it) => it.state_format,
+                // An owner writes only its query's streams, and only those are exceptions to an erasure.
+                Op::CommitQuery(it) if it.events.iter().any(|it| it.stream == PERSONAL_STREAM) => {
+                    continue;
+                }
                 _ => 0,
             };
             if needed <= level && new_level <= self.level {
