@@ -4,7 +4,7 @@ use std::{
     fs::{self, File, TryLockError},
     io,
     num::NonZeroUsize,
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
 };
 
 use clap::{Args, Subcommand};
@@ -165,9 +165,16 @@ async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Erro
 
 /// Whether a path, which need not exist, is in a directory.
 fn is_within(path: &Path, directory: &Path) -> bool {
-    let path = Path::new(".").join(path);
-    let existing = path.ancestors().find_map(|it| it.canonicalize().ok());
-    existing.zip(directory.canonicalize().ok()).is_some_and(|(it, root)| it.starts_with(root))
+    let mut resolved = std::env::current_dir().unwrap_or_default();
+    for part in path.components() {
+        if part == Component::ParentDir {
+            resolved.pop();
+        } else {
+            resolved.push(part);
+            resolved = resolved.canonicalize().unwrap_or(resolved);
+        }
+    }
+    directory.canonicalize().is_ok_and(|root| resolved.starts_with(root))
 }
 
 /// Such names sort by their time.
@@ -387,5 +394,21 @@ mod tests {
     fn sizes_are_read_at_a_glance() {
         let sizes = [0, 9_999, 10_000, 123_456, 9_999_999, 12_345_678_901].map(size);
         assert_eq!(sizes, ["0 B", "9999 B", "10.0 kB", "123.4 kB", "9999.9 kB", "12345.6 MB"]);
+    }
+
+    #[test]
+    fn a_path_through_a_missing_folder_or_a_link_is_found_in_its_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let data = root.path().join("data");
+        fs::create_dir(&data).unwrap();
+        std::os::unix::fs::symlink(&data, root.path().join("link")).unwrap();
+        for (path, is_in) in [
+            ("data/a/b", true),
+            ("missing/../data/a", true),
+            ("link/a", true),
+            ("data/../a", false),
+        ] {
+            assert_eq!(is_within(&root.path().join(path), &data), is_in, "{path}");
+        }
     }
 }
