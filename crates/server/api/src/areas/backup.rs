@@ -84,21 +84,9 @@ impl Watch for SaveSnapshotRequest {
 }
 
 fn header(view: &View) -> Result<SnapshotHeader, Refusal> {
-    let read = || Ok((view.head()?, view.cluster_id()?));
-    let (head, cluster) = read().map_err(|error| from_store_error(&error))?;
-    if head.index.is_zero() {
-        let words = "this node has no state yet; retry once the cluster has a leader";
-        return Err(refusal(Reason::NoQuorum, words));
-    }
-    Ok(SnapshotHeader {
-        cluster_id: cluster.map(|id| id.to_string()).unwrap_or_default(),
-        applied_index: head.index.value(),
-        term: head.term.value(),
-        time: Some(head.time_of_day().to_timestamp()),
-        revision: head.kv_revision().value(),
-        position: head.position.value(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-    })
+    let words = "this node has no state yet; retry once the cluster has a leader";
+    let header = view.backup_header().map_err(|error| from_store_error(&error))?;
+    header.ok_or_else(|| refusal(Reason::NoQuorum, words))
 }
 
 async fn stream(

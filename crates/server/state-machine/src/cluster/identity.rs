@@ -22,6 +22,7 @@ use crate::{
     },
 };
 use quorate_proto::{
+    cluster::v1::SnapshotHeader,
     command::v1::{
         Done, FoundCluster, Origin, Outcome, RaiseStateFormat, Reason, Refusal, RegisterMember,
         TestCommand,
@@ -200,6 +201,23 @@ impl View {
     /// If the store cannot be read.
     pub fn cluster_id(&self) -> Result<Option<ClusterId>, StoreError> {
         id(self.reader().as_ref())
+    }
+
+    /// The header of a backup of this state; `None` before the first entry.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn backup_header(&self) -> Result<Option<SnapshotHeader>, StoreError> {
+        let (head, cluster) = (self.head()?, self.cluster_id()?);
+        Ok((!head.index.is_zero()).then(|| SnapshotHeader {
+            cluster_id: cluster.map(|id| id.to_string()).unwrap_or_default(),
+            applied_index: head.index.value(),
+            term: head.term.value(),
+            time: Some(head.time_of_day().to_timestamp()),
+            revision: head.kv_revision().value(),
+            position: head.position.value(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+        }))
     }
 
     /// The digest of the backup that the cluster was founded from; `None` if it was founded empty.

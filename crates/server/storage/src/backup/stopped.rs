@@ -163,19 +163,8 @@ impl StoppedMember {
                 }
             })?;
         }
-        let (head, view) = (self.machine.head(), View::new(self.machine.store().snapshot()));
-        if head.index.is_zero() {
-            return Err(StoppedError::NoData(self.path));
-        }
-        let header = SnapshotHeader {
-            cluster_id: view.cluster_id()?.map(|id| id.to_string()).unwrap_or_default(),
-            applied_index: head.index.value(),
-            term: head.term.value(),
-            time: Some(head.time_of_day().to_timestamp()),
-            revision: head.kv_revision().value(),
-            position: head.position.value(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-        };
+        let view = View::new(self.machine.store().snapshot());
+        let header = view.backup_header()?.ok_or(StoppedError::NoData(self.path))?;
         Ok((header, SnapshotWriter::new(Arc::clone(view.reader()))))
     }
 }
