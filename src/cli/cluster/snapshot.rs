@@ -72,6 +72,7 @@ pub struct SaveArgs {
     data_dir: Option<PathBuf>,
     /// The last entry of that member's log to apply; needed if some are not known to be committed
     #[arg(long, value_name = "INDEX", requires = "data_dir")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     until: Option<u64>,
 }
 

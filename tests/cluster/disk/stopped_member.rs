@@ -174,7 +174,7 @@ async fn after_a_kill_of_all_members_the_best_of_a_majority_has_every_acknowledg
     let all = save(old.data_dir(id), Some(index));
     assert_eq!(all.holds().0, index);
     // The stored state may be later than the early index, if the node has just written it.
-    let stored = save(old.data_dir(id), Some(0));
+    let stored = save(old.data_dir(id), Some(1));
     let stored =
         if stored.stderr.contains("from index") { stored.number_after("from index ") } else { 0 };
     let short = save(old.data_dir(id), Some(early.max(stored)));
@@ -345,4 +345,11 @@ async fn memory_does_not_grow_with_the_log() {
     });
     assert!(ended.await.success());
     assert!((1..(ENTRIES << 10) / 2).contains(&peak_kib), "{peak_kib} KiB");
+}
+
+#[test]
+fn an_index_of_zero_is_refused_as_a_bad_flag() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let saved = save(dir.path(), Some(0));
+    assert!(saved.code == Some(2) && saved.stderr.contains("--until"), "{}", saved.stderr);
 }
