@@ -56,6 +56,9 @@ async fn rows() {
     let shed = GrpcLoadShedLayer::new(load_shed::ValidConfig::default());
     let each = concurrency_limit::Config::fixed(200).validate().expect("the figures work");
     let bulkhead = GrpcBulkheadLayer::new(each, |request| request.uri().path().into());
+    // The calls of the benchmark are health checks.
+    let (limit, rate) = (limit.limit_health_checks(), rate.limit_health_checks());
+    let (shed, bulkhead) = (shed.limit_health_checks(), bulkhead.limit_health_checks());
     let fallback = GrpcFallbackLayer::new(|_| ready(None));
     let channel = || bare.clone();
     // The server knows when the response is due, so the deadline layer runs on both sides.

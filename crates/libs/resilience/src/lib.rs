@@ -7,6 +7,7 @@
 //! contains the same patterns as tower layers.
 
 pub mod backoff;
+mod callback;
 pub mod circuit_breaker;
 pub mod concurrency_limit;
 pub mod deadline;
@@ -20,6 +21,8 @@ pub mod outlier;
 pub mod rate_limit;
 pub mod retry;
 pub mod retry_budget;
+#[cfg(all(test, feature = "all-layers"))]
+mod tests;
 
 pub use error::ConfigError;
 pub use quorate_types::{Duration, Instant, Rng};

@@ -14,13 +14,12 @@ pub struct LogLimit {
 }
 
 impl LogLimit {
-    /// Allows `per_second` messages on average, and up to `burst` at once.
-    ///
-    /// # Panics
-    /// If one of them is zero.
+    /// Allows `per_second` messages on average, and up to `burst` at once. Both are clamped to 1
+    /// to 1,000,000.
     #[must_use]
     pub fn new(per_second: u32, burst: u32) -> Self {
-        let config = Config { rate: per_second, burst, ..Config::default() };
+        let [rate, burst] = [per_second, burst].map(|count| count.clamp(1, 1_000_000));
+        let config = Config { rate, burst, ..Config::default() };
         let config = config.validate().expect("the limits of a log are small and above zero");
         Self { limiter: RateLimiter::new(config), omitted: AtomicU64::new(0) }
     }

@@ -171,7 +171,7 @@ impl ValidConfig {
                 return Decision::GiveUp(Why::PushedBack);
             }
             // Clients that got the same request should not return at once either.
-            Asked::After(span) => span + rng.between(Duration::ZERO, config.base),
+            Asked::After(span) => span.saturating_add(rng.between(Duration::ZERO, config.base)),
             Asked::Nothing => self.pause(failed.attempts, rng),
         };
         if failed.attempts >= config.attempts_max {
@@ -238,7 +238,7 @@ impl Pauses {
         let asked = asked.min(longest);
         // Clients that got the same request to wait should not return at the same time.
         let spread = self.rng.between(Duration::ZERO, asked / 2);
-        (asked + spread).min(longest).max(pause)
+        asked.saturating_add(spread).min(longest).max(pause)
     }
 
     /// The pause while the retry budget is exhausted.

@@ -15,11 +15,12 @@ use std::sync::{
 
 use crate::{
     backoff::Backoff,
+    callback::Panics,
     circuit_breaker::{
         Reason, Refused, State, Stats, Tally, Transition, ValidConfig, Verdict, Why, window::Window,
     },
 };
-use quorate_types::{Instant, Rng};
+use quorate_types::{Duration, Instant, Rng};
 
 /// Decides whether calls of one kind can be sent.
 ///
@@ -60,6 +61,7 @@ pub struct Breaker {
     counts: Counts,
     core: Mutex<Core>,
     observers: Mutex<Vec<Observer>>,
+    pub(crate) panics: Panics,
 }
 
 type Observer = Arc<dyn Fn(&Transition) + Send + Sync>;
@@ -82,6 +84,18 @@ impl Permit {
     /// its end, because a stream may last for hours.
     pub const fn answered(&mut self, now: Instant) {
         self.answered = Some(now);
+    }
+
+    /// The time since the response began; zero before that.
+    #[must_use]
+    pub fn response_age(&self, now: Instant) -> Duration {
+        now.since(self.answered.unwrap_or(now))
+    }
+
+    /// Whether the call is a probe of a half-open breaker.
+    #[must_use]
+    pub const fn is_probe(&self) -> bool {
+        self.probe != 0
     }
 }
 
@@ -145,6 +159,7 @@ impl Breaker {
             counts: Counts::default(),
             core: Mutex::new(core),
             observers: Mutex::default(),
+            panics: Panics::default(),
         }
     }
 
@@ -205,6 +220,14 @@ impl Breaker {
         self.notify(transition);
     }
 
+    /// Releases the slot of a probe whose result may take long, such as a stream without messages.
+    /// Its result still counts.
+    pub fn release_probe(&self, permit: &Permit) {
+        if permit.is_probe() {
+            self.core().probes.retain(|(number, _)| *number != permit.probe);
+        }
+    }
+
     /// Rejects all calls until [`reset`](Self::reset) or [`force_close`](Self::force_close).
     pub fn force_open(&self, now: Instant) {
         self.force(State::ForcedOpen, Reason::Forced, now);
@@ -223,7 +246,7 @@ impl Breaker {
 
     /// Calls `observer` after each state change, in the thread whose call caused it. Two changes
     /// in quick succession may be reported in either order: the one with the higher epoch is
-    /// later.
+    /// later. A panic of `observer` is logged and counted in [`Stats::panics`].
     pub fn observe(&self, observer: impl Fn(&Transition) + Send + Sync + 'static) {
         self.observers.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::new(observer));
     }
@@ -300,6 +323,7 @@ impl Breaker {
             slow: counts.slow.load(Relaxed),
             stale: counts.stale.load(Relaxed),
             opened: counts.opened.load(Relaxed),
+            panics: self.panics.count(),
         }
     }
 
@@ -448,7 +472,9 @@ impl Breaker {
     fn notify(&self, transition: Option<Transition>) {
         let Some(transition) = transition else { return };
         let observers = self.observers.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        observers.iter().for_each(|observer| observer(&transition));
+        for observer in observers {
+            self.panics.catch("observer of a breaker", || observer(&transition));
+        }
     }
 
     /// No operation leaves inconsistent data behind the lock, so poisoning is harmless.

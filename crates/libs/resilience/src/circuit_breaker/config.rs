@@ -32,8 +32,8 @@ pub struct Config {
     pub probes: u32,
     /// The number of successful probes after which it closes; at least 1. Default 1.
     pub probe_successes: u32,
-    /// After this time a probe releases its slot to another one, so that a hanging call or a long
-    /// stream does not keep the breaker half-open. Its result still counts. Default 10 s.
+    /// After this time a probe releases its slot to another one, so that a hanging call
+    /// does not keep the breaker half-open. Its result still counts. Default 10 s.
     pub probe_timeout: Duration,
 }
 

@@ -110,6 +110,8 @@ pub struct Stats {
     pub stale: u64,
     /// How often it opened automatically.
     pub opened: u64,
+    /// Panics of observers and of a layer's judge.
+    pub panics: u64,
 }
 
 impl State {

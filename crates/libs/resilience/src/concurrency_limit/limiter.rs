@@ -119,6 +119,8 @@ pub struct Stats {
     pub expired: u64,
     /// The number of changes of the limit.
     pub limit_changes: u64,
+    /// Panics of a layer's delay observer.
+    pub panics: u64,
 }
 
 impl<W> Limiter<W> {

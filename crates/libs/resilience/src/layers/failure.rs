@@ -12,7 +12,12 @@ use http::{HeaderMap, Response};
 use tonic::{Code, ConnectError, Status, TimeoutExpired, body::Body};
 use tonic_types::StatusExt as _;
 
-use super::{BoxError, NotSent, REFUSAL_DOMAIN, marks::RefusedHere, outcome::status_of};
+use super::{
+    BoxError, NotSent, REFUSAL_DOMAIN,
+    circuit_breaker::CIRCUIT_OPEN,
+    marks::{FailFast, RefusedHere},
+    outcome::status_of,
+};
 use crate::retry::Asked;
 use quorate_types::Duration;
 
@@ -55,10 +60,17 @@ impl Failure {
         if !matches!(code, Code::Unavailable | Code::ResourceExhausted | Code::Unknown) {
             return None;
         }
-        let asked = asked(headers, &status);
         let refusal = status.get_details_error_info();
         let refusal = refusal.as_ref().map(|info| (info.domain.as_str(), info.reason.as_str()));
         let here = response.extensions().get::<RefusedHere>().is_some();
+        let asked = match asked(headers, &status) {
+            _ if response.extensions().get::<FailFast>().is_some() => Asked::Never,
+            // The breaker of one server says nothing about the others, so do not wait for it.
+            Asked::After(_) if !here && refusal == Some((REFUSAL_DOMAIN, CIRCUIT_OPEN)) => {
+                Asked::Nothing
+            }
+            asked => asked,
+        };
         let claims_not_done = here
             || match refusal {
                 Some((QUORATE_DOMAIN, reason)) => !MAYBE_DONE.contains(&reason),

@@ -77,6 +77,11 @@ pub(super) fn must_report(budget: &Arc<RetryBudget>, extensions: &mut Extensions
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RefusedHere;
 
+/// In the extensions of a response: an open breaker of this process rejected the call, so an outer
+/// retry layer must return it instead of waiting for the breaker.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FailFast;
+
 /// The source of a status: the request was certainly not sent, so outer layers can repeat it,
 /// whatever its effect.
 #[derive(Clone, Debug)]

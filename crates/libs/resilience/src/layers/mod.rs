@@ -22,6 +22,8 @@ pub mod circuit_breaker;
 pub mod concurrency_limit;
 pub mod deadline;
 #[cfg(feature = "all-layers")]
+mod exempt;
+#[cfg(feature = "all-layers")]
 mod failure;
 #[cfg(feature = "all-layers")]
 pub mod fallback;
@@ -40,6 +42,8 @@ pub mod retry;
 pub mod scope;
 #[cfg(all(test, feature = "all-layers"))]
 mod tests;
+#[cfg(feature = "all-layers")]
+mod upload;
 
 use std::{future::Future, pin::Pin};
 
@@ -52,7 +56,12 @@ pub use concurrency_limit::{
 };
 pub use deadline::{Due, timeout_in};
 #[cfg(feature = "all-layers")]
-pub use deadline::{GrpcDeadline, GrpcDeadlineLayer, GrpcServerDeadline, GrpcServerDeadlineLayer};
+pub use deadline::{
+    GrpcDeadline, GrpcDeadlineLayer, GrpcResponseTimeout, GrpcResponseTimeoutLayer,
+    GrpcServerDeadline, GrpcServerDeadlineLayer,
+};
+#[cfg(feature = "all-layers")]
+pub use exempt::HEALTH_PATH_PREFIX;
 #[cfg(feature = "all-layers")]
 pub use fallback::{GrpcFallback, GrpcFallbackLayer};
 #[cfg(feature = "all-layers")]

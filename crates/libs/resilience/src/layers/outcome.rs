@@ -12,7 +12,7 @@ use http::{HeaderMap, Response, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tonic::{Code, Status, body::Body};
 
-use super::Due;
+use super::{Due, deadline::is_dropped_as_unanswered};
 
 /// The result of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +44,7 @@ impl Outcome {
             Self::Cancelled if due.is_some_and(|due| due.left().is_zero()) => {
                 Self::Status(Code::DeadlineExceeded)
             }
+            Self::Cancelled if is_dropped_as_unanswered() => Self::Status(Code::DeadlineExceeded),
             outcome => outcome,
         }
     }
@@ -125,11 +126,21 @@ pub(super) fn observe_status(
     due: Option<Due>,
     ended: impl FnOnce(Outcome, &HeaderMap) + Send + Unpin + 'static,
 ) -> Response<Body> {
+    observe_until(response, due, false, ended)
+}
+
+/// As [`observe_status`]; with `first_message`, that ends the call as a success.
+pub(super) fn observe_until(
+    response: Response<Body>,
+    due: Option<Due>,
+    first_message: bool,
+    ended: impl FnOnce(Outcome, &HeaderMap) + Send + Unpin + 'static,
+) -> Response<Body> {
     if let Some(code) = code_of(&response) {
         ended(Outcome::Status(code), response.headers());
         return response;
     }
-    response.map(|body| Body::new(Observed { body, due, ended: Some(ended) }))
+    response.map(|body| Body::new(Observed { body, due, first_message, ended: Some(ended) }))
 }
 
 /// A body whose end is reported.
@@ -137,6 +148,7 @@ struct Observed<F: FnOnce(Outcome, &HeaderMap)> {
     body: Body,
     /// `None` once it has returned data.
     due: Option<Due>,
+    first_message: bool,
     /// Taken when the end was reported.
     ended: Option<F>,
 }
@@ -168,6 +180,7 @@ impl<F: FnOnce(Outcome, &HeaderMap) + Unpin> HttpBody for Observed<F> {
                     let outcome = code_in(trailers).map_or(Outcome::Broken, Outcome::Status);
                     self.end(outcome, trailers);
                 }
+                None if self.first_message => self.end_without_status(Outcome::Status(Code::Ok)),
                 None => self.due = None,
             },
             // Without trailers there is no status, so the stream broke.

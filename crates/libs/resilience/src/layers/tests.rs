@@ -1,6 +1,8 @@
 //! Properties of every stack of layers, whatever callers and the service do: its limits hold while
 //! calls are in flight, and nothing remains afterwards.
 
+mod defaults;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
@@ -203,11 +205,12 @@ impl Stack {
         let works = "the figures work";
         let shed = GrpcLoadShedLayer::new(load_shed::ValidConfig::default());
         let breakers = GrpcCircuitBreakerLayer::new(breaker.validate().expect(works)).by_path();
-        let limit = GrpcConcurrencyLimitLayer::new(in_all.validate().expect(works));
+        let limit = GrpcConcurrencyLimitLayer::new(in_all.validate().expect(works)).count_streams();
         let path = |request: &Request<Body>| request.uri().path().to_owned();
         let bulkhead = GrpcBulkheadLayer::new(to_each.validate().expect(works), move |request| {
             path(request).into()
         });
+        let bulkhead = bulkhead.count_streams();
         let rate = GrpcRateLimitLayer::new(rate.validate().expect(works)).by_path();
         let rate = rate.wait(Duration::from_millis(60));
         let seen = Shared::default();

@@ -10,10 +10,12 @@ use http::{HeaderMap, Request, Response};
 use tonic::{Code, body::Body};
 
 use crate::{
+    callback::Panics,
     circuit_breaker::{Breaker, Reason, Refused, State, Transition, ValidConfig, Verdict, Why},
     layers::{
         Outcome,
         keyed::{Idle, KeyOf, Keyed},
+        marks::FailFast,
         refusal::Refusal,
     },
 };
@@ -34,6 +36,7 @@ pub(super) struct Shared {
     pub(super) circuits: Keyed<Circuit>,
     make: Make,
     pub(super) judge: Judge,
+    pub(super) ignores_streams: bool,
     pub(super) clock: Clock,
     pub(super) observers: Arc<Observers>,
     /// The state that new breakers are forced to.
@@ -55,19 +58,24 @@ pub(super) struct Circuit {
 
 /// The receivers of state changes.
 #[derive(Default)]
-pub(super) struct Observers(Mutex<Vec<Observer>>);
+pub(super) struct Observers {
+    all: Mutex<Vec<Observer>>,
+    pub(super) panics: Panics,
+}
 
 type Observer = Arc<dyn Fn(Option<&str>, &Transition) + Send + Sync>;
 
 impl Observers {
     pub(super) fn add(&self, observer: Observer) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(observer);
+        self.all.lock().unwrap_or_else(PoisonError::into_inner).push(observer);
     }
 
     fn notify(&self, key: Option<&str>, change: &Transition) {
         log(key, change);
-        let observers = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        observers.iter().for_each(|observer| observer(key, change));
+        let observers = self.all.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for observer in observers {
+            self.panics.catch("observer of a breaker", || observer(key, change));
+        }
     }
 }
 
@@ -113,6 +121,7 @@ impl Shared {
             circuits: Keyed::new(key_of, keys_max, only),
             make,
             judge,
+            ignores_streams: false,
             clock: Clock::start(),
             observers,
             forced: Mutex::new(None),
@@ -145,7 +154,11 @@ impl Circuit {
     /// The response to a rejected call.
     pub(super) fn refusal(&self, refused: Refused, now: Instant) -> Response<Body> {
         let of = self.key.as_deref().unwrap_or("this service");
-        let last = self.breaker.last_transition().map(|last| last.reason);
+        let last = self.breaker.last_transition();
+        // Only a probe that has just begun is worth waiting for.
+        let may_close_soon = refused.why == Why::ProbesOut
+            && last.is_some_and(|last| now.since(last.at) < PROBES_OUT_RETRY);
+        let last = last.map(|last| last.reason);
         let retry_after = match refused.why {
             Why::Open => refused.until.map(|until| until.since(now)),
             Why::ProbesOut => Some(PROBES_OUT_RETRY),
@@ -174,6 +187,10 @@ impl Circuit {
             facts.insert("key".to_owned(), key.to_string());
         }
         let (code, reason) = (Code::Unavailable, CIRCUIT_OPEN);
-        Refusal { code, reason, message, retry_after, facts }.into_response()
+        let mut response = Refusal { code, reason, message, retry_after, facts }.into_response();
+        if !may_close_soon {
+            response.extensions_mut().insert(FailFast);
+        }
+        response
     }
 }

@@ -102,12 +102,15 @@ impl CircuitBreakerHandle {
             sum.slow += stats.slow;
             sum.stale += stats.stale;
             sum.opened += stats.opened;
+            sum.panics += stats.panics;
         }
+        sum.panics += self.shared.observers.panics.count();
         sum
     }
 
     /// Calls `observer` after each state change of any breaker, with its key, in the call that
-    /// caused it; it should return quickly. It may use this handle.
+    /// caused it; it should return quickly. It may use this handle. Its panics are logged and
+    /// counted in [`Stats::panics`].
     pub fn observe(&self, observer: impl Fn(Option<&str>, &Transition) + Send + Sync + 'static) {
         self.shared.observers.add(Arc::new(observer));
     }

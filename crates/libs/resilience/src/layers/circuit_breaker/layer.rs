@@ -12,12 +12,16 @@ use crate::{
     layers::{
         Due, Outcome,
         circuit_breaker::CircuitBreakerHandle,
+        code_of,
         keyed::{KEYS_MAX, KeyOf},
         marks::RefusedHere,
-        outcome::observe_status,
+        outcome::observe_until,
     },
 };
-use quorate_types::Rng;
+use quorate_types::{Duration, Rng};
+
+/// A stream without messages is established once its response is this old.
+const ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
 
 /// The default evaluation of results: failures are those of [`Outcome::is_failure`], with two
 /// exceptions. UNIMPLEMENTED is caused by the caller's version, so it has no meaning, like a
@@ -77,6 +81,7 @@ struct Settings {
     key_of: Option<KeyOf>,
     keys_max: usize,
     judge: Judge,
+    ignores_streams: bool,
     seed: u64,
 }
 
@@ -90,6 +95,7 @@ impl GrpcCircuitBreakerLayer {
             key_of: None,
             keys_max: KEYS_MAX,
             judge,
+            ignores_streams: false,
             seed: quorate_runtime::seed(),
         })
     }
@@ -124,13 +130,21 @@ impl GrpcCircuitBreakerLayer {
 
     /// Sets how results are evaluated, with access to the headers or trailers that contain the
     /// status and its details; these are empty if the call ended without a status. Replaces
-    /// [`verdict`](Self::verdict).
+    /// [`verdict`](Self::verdict). If it panics, the default applies, and the statistics count that.
     #[must_use]
     pub fn judge(
         self,
         judge: impl Fn(Outcome, &HeaderMap) -> Verdict + Send + Sync + 'static,
     ) -> Self {
         Self::of(Settings { judge: Arc::new(judge), ..self.settings })
+    }
+
+    /// Ignores how a stream ends once it is established: its first message is its success, and one
+    /// without messages has no result after a second. Use it in front of a balancer, where the
+    /// streams of one lost endpoint must not open the breaker of all.
+    #[must_use]
+    pub fn ignore_established_streams(self) -> Self {
+        Self::of(Settings { ignores_streams: true, ..self.settings })
     }
 
     /// Sets the random seed for the duration of the open state; by default it comes from the
@@ -154,8 +168,9 @@ impl GrpcCircuitBreakerLayer {
     }
 
     fn of(settings: Settings) -> Self {
-        let Settings { config, key_of, keys_max, judge, seed } = settings.clone();
-        let shared = Shared::new(config, Rng::new(seed), judge, key_of, keys_max);
+        let Settings { config, key_of, keys_max, judge, ignores_streams, seed } = settings.clone();
+        let mut shared = Shared::new(config, Rng::new(seed), judge, key_of, keys_max);
+        shared.ignores_streams = ignores_streams;
         Self { settings, shared: Arc::new(shared) }
     }
 }
@@ -210,8 +225,8 @@ service!(
                     Ok(response)
                 }
                 Ok(response) => {
-                    call.answered();
-                    Ok(observe_status(response, due, move |outcome, status| {
+                    let first_message = call.answered(code_of(&response).is_none());
+                    Ok(observe_until(response, due, first_message, move |outcome, status| {
                         call.end(outcome, status)
                     }))
                 }
@@ -243,10 +258,14 @@ struct Call {
 
 impl Call {
     /// Records that the response has begun: however long the stream lasts, this is the latency.
-    fn answered(&mut self) {
-        if let Some(permit) = &mut self.permit {
-            permit.answered(self.shared.clock.now());
+    /// Returns whether its first message is its success.
+    fn answered(&mut self, continues: bool) -> bool {
+        let Some(permit) = &mut self.permit else { return false };
+        permit.answered(self.shared.clock.now());
+        if continues {
+            self.circuit.breaker.release_probe(permit);
         }
+        permit.is_probe() || self.shared.ignores_streams
     }
 
     fn end(mut self, outcome: Outcome, status: &HeaderMap) {
@@ -255,8 +274,19 @@ impl Call {
 
     fn record(&mut self, outcome: Outcome, status: &HeaderMap) {
         if let Some(permit) = self.permit.take() {
-            let verdict = (self.shared.judge)(outcome, status);
-            self.circuit.breaker.record(permit, verdict, self.shared.clock.now());
+            let (breaker, now) = (&self.circuit.breaker, self.shared.clock.now());
+            let judged = breaker.panics.catch("judge", || (self.shared.judge)(outcome, status));
+            let is_ignored =
+                self.shared.ignores_streams && permit.response_age(now) >= ESTABLISHED_AFTER;
+            let verdict = match judged.unwrap_or(verdict(outcome)) {
+                Verdict::Failure
+                    if is_ignored && outcome != Outcome::Status(Code::DeadlineExceeded) =>
+                {
+                    Verdict::Neutral
+                }
+                verdict => verdict,
+            };
+            breaker.record(permit, verdict, now);
         }
     }
 }

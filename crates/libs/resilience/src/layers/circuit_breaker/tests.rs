@@ -216,27 +216,10 @@ async fn a_probe_that_is_dropped_gives_its_place_back() {
     *says.lock().expect("not poisoned") = Answer::EndlessBody;
     let stream =
         client.ready().await.expect("it is always ready").call(to("/a")).await.expect("it answers");
-    let refused = call(&mut client, "/a").await.expect("it answers").expect("it has a status");
-    assert!(refused.message().contains("waits for its probes"), "a stream holds its place");
     drop(stream);
     *says.lock().expect("not poisoned") = Answer::Headers(Code::Ok);
     call(&mut client, "/a").await.expect("it answers");
     assert_eq!((layer.handle().state(), layer.handle().stats().neutral), (State::Closed, 2));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_stream_that_stays_does_not_keep_it_half_open() {
-    let layer = layer();
-    let (mut client, says) = client(&layer);
-    open(&mut client, "/a").await;
-    tokio::time::advance(Duration::from_secs(1)).await;
-    *says.lock().expect("not poisoned") = Answer::EndlessBody;
-    let _stream =
-        client.ready().await.expect("it is always ready").call(to("/a")).await.expect("it answers");
-    tokio::time::advance(Duration::from_secs(10)).await;
-    *says.lock().expect("not poisoned") = Answer::Headers(Code::Ok);
-    call(&mut client, "/a").await.expect("it answers");
-    assert_eq!(layer.handle().state(), State::Closed);
 }
 
 #[tokio::test(start_paused = true)]
@@ -383,6 +366,7 @@ async fn it_stands_between_a_tonic_client_and_a_tonic_server() {
     let address = listener.local_addr().expect("it is bound");
     let two = rate_limit::Config { rate: 1, period: Duration::from_secs(3_600), burst: 2 };
     let limit = GrpcRateLimitLayer::new(two.validate().expect("the figures work")).by_path();
+    let limit = limit.limit_health_checks();
     let limited = limit.handle();
     let (_reporter, health) = tonic_health::server::health_reporter();
     let server = Server::builder().layer(limit).add_service(health);

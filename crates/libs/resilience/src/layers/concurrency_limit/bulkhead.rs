@@ -8,13 +8,11 @@ use std::{borrow::Cow, fmt, sync::Arc};
 use http::Request;
 use tonic::body::Body;
 
-use super::{
-    entry::Entry,
-    layer::{Excepted, through},
-};
+use super::{entry::Entry, layer::through};
 use crate::{
     concurrency_limit::{Stats, ValidConfig},
     layers::{
+        exempt::Exempt,
         keyed::{KEYS_MAX, KeyOf, Keyed},
         service::take_ready,
     },
@@ -22,6 +20,8 @@ use crate::{
 use quorate_runtime::Clock;
 
 /// Gives the calls of each key their own limit and queue. Clones share the limits.
+///
+/// Health checks bypass them, and a stream counts only until it has begun.
 ///
 /// ```
 /// use quorate_resilience::{layers::concurrency_limit::GrpcBulkheadLayer, concurrency_limit::Config};
@@ -55,7 +55,8 @@ use quorate_runtime::Clock;
 #[derive(Clone)]
 pub struct GrpcBulkheadLayer {
     shared: Arc<Shared>,
-    excepted: Option<Excepted>,
+    exempt: Exempt,
+    counts_streams: bool,
 }
 
 struct Shared {
@@ -75,7 +76,7 @@ impl GrpcBulkheadLayer {
     }
 
     /// As [`new`](Self::new), with another maximum number of keys. Further keys share one limit of
-    /// this kind as long as all others have calls in flight.
+    /// this kind as long as all others have calls in flight; with zero, all keys do.
     #[must_use]
     pub fn with_keys_max(
         config: ValidConfig,
@@ -85,14 +86,27 @@ impl GrpcBulkheadLayer {
         let (clock, key): (_, KeyOf) = (Clock::start(), Arc::new(key));
         let rest = Arc::new(Entry::new(config, clock, "further keys".to_owned()));
         let entries = Keyed::new(Some(key), keys_max, rest);
-        Self { shared: Arc::new(Shared { config, clock, entries }), excepted: None }
+        let shared = Arc::new(Shared { config, clock, entries });
+        Self { shared, exempt: Exempt::default(), counts_streams: false }
     }
 
     /// Excludes calls, as
     /// [`GrpcConcurrencyLimitLayer::except`](super::GrpcConcurrencyLimitLayer::except) does.
     #[must_use]
     pub fn except(self, is: impl Fn(&Request<Body>) -> bool + Send + Sync + 'static) -> Self {
-        Self { excepted: Some(Arc::new(is)), ..self }
+        Self { exempt: self.exempt.with(is), ..self }
+    }
+
+    /// Applies the layer to `grpc.health.v1.Health` too, which bypasses it by default.
+    #[must_use]
+    pub fn limit_health_checks(self) -> Self {
+        Self { exempt: self.exempt.without_health_checks(), ..self }
+    }
+
+    /// As [`GrpcConcurrencyLimitLayer::count_streams`](super::GrpcConcurrencyLimitLayer::count_streams).
+    #[must_use]
+    pub fn count_streams(self) -> Self {
+        Self { counts_streams: true, ..self }
     }
 
     /// A handle for statistics.
@@ -161,10 +175,10 @@ service!(
     GrpcBulkhead<S>,
     S::Error,
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        if self.layer.excepted.as_ref().is_some_and(|excepted| excepted(&request)) {
+        if self.layer.exempt.contains(&request) {
             return Box::pin(self.inner.call(request));
         }
         let entry = self.layer.shared.entry(&request);
-        Box::pin(through(entry, 0, take_ready(&mut self.inner), request))
+        Box::pin(through(entry, 0, self.layer.counts_streams, take_ready(&mut self.inner), request))
     }
 );

@@ -18,6 +18,7 @@ use tokio::{
 use tonic::{Code, body::Body};
 
 use crate::{
+    callback::Panics,
     concurrency_limit::{self, Admission, Ended, Limiter, Next, Stats, Ticket, ValidConfig},
     layers::{Due, Outcome, keyed::Idle, refusal::Refusal},
     log_limit::LogOnce,
@@ -102,6 +103,7 @@ pub struct Entry {
     /// Its name in messages: `all calls`, or a key.
     name: String,
     delays: Option<Delays>,
+    panics: Panics,
     /// Tracks whether it rejects calls, for logging.
     refuses: LogOnce,
 }
@@ -117,6 +119,7 @@ impl Entry {
             machine: Mutex::new(Limiter::new(config, Rng::new(seed))),
             name,
             delays: None,
+            panics: Panics::default(),
             refuses: LogOnce::default(),
         }
     }
@@ -137,7 +140,7 @@ impl Entry {
     /// The current state and statistics.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        self.machine().stats()
+        Stats { panics: self.panics.count(), ..self.machine().stats() }
     }
 
     /// Waits for a slot, at most until `give_up_at`. Leaves the queue if dropped.
@@ -231,7 +234,7 @@ impl Entry {
 
     fn report_delay(&self, class: u8, delay: Duration, now: Instant) {
         if let Some(delays) = &self.delays {
-            delays(class, delay);
+            self.panics.catch("delay observer", || delays(class, delay));
         }
         if self.refuses.ended(now) {
             tracing::info!(name = self.name, "concurrency limit no longer rejects calls");

@@ -1,33 +1,34 @@
 //! A layer with one concurrency limit for all calls.
 //!
-//! A call holds its slot until the body of its response has ended or is dropped, so streams count
-//! as long as they are open. Its latency is the time from getting the slot until the response
-//! headers: for a unary call on a server its whole duration, and for a stream the part that
-//! depends on the load.
+//! A call holds its slot until its response begins, and that time is its latency: for a unary call
+//! on a server its whole duration, and for a stream the part that depends on the load. A call whose
+//! request is a stream releases its slot earlier, because it waits for its caller. So open streams
+//! cannot use up the limit.
 
-use std::{fmt, future::poll_fn, sync::Arc};
+use std::{fmt, future::poll_fn, pin::pin, sync::Arc};
 
 use http::{Request, Response};
-use tonic::body::Body;
+use tonic::{Code, body::Body};
 use tower::Service;
 
 use super::entry::{Arrival, ConcurrencyLimitHandle, Delays, Entry, sample_of};
 use crate::{
     concurrency_limit::{Ended, ValidConfig},
     layers::{
-        Due,
+        Due, Outcome, code_of,
+        exempt::Exempt,
         marks::RefusedHere,
         outcome::observe_status,
         service::{Classes, take_ready},
+        upload::Upload,
     },
 };
 use quorate_runtime::Clock;
 use quorate_types::Duration;
 
-/// Whether a call is excluded.
-pub(super) type Excepted = Arc<dyn Fn(&Request<Body>) -> bool + Send + Sync>;
-
 /// Limits the calls in flight, and queues or rejects the others. Clones share the limit.
+///
+/// Health checks bypass it, and a stream counts only until it has begun.
 ///
 /// ```
 /// use quorate_resilience::{
@@ -62,7 +63,8 @@ pub(super) type Excepted = Arc<dyn Fn(&Request<Body>) -> bool + Send + Sync>;
 pub struct GrpcConcurrencyLimitLayer {
     entry: Arc<Entry>,
     classes: Option<Classes>,
-    excepted: Option<Excepted>,
+    exempt: Exempt,
+    counts_streams: bool,
 }
 
 impl GrpcConcurrencyLimitLayer {
@@ -74,7 +76,7 @@ impl GrpcConcurrencyLimitLayer {
 
     /// A limit that also reports the class and the waiting time of each call, even if it is zero:
     /// for [`LoadShedHandle::observe`](crate::layers::load_shed::LoadShedHandle::observe), which
-    /// sheds load before the queue grows.
+    /// sheds load before the queue grows. A panic of `delays` is logged and counted in the statistics.
     #[must_use]
     pub fn with_delay_observer(
         config: ValidConfig,
@@ -85,7 +87,8 @@ impl GrpcConcurrencyLimitLayer {
 
     fn build(config: ValidConfig, delays: Option<Delays>) -> Self {
         let entry = Entry::new(config, Clock::start(), "all calls".to_owned());
-        Self { entry: Arc::new(entry.with_delay_observer(delays)), classes: None, excepted: None }
+        let entry = Arc::new(entry.with_delay_observer(delays));
+        Self { entry, classes: None, exempt: Exempt::default(), counts_streams: false }
     }
 
     /// Assigns a class to each call: 0 goes first and waits least, 7 last. Default: all are equal.
@@ -94,11 +97,23 @@ impl GrpcConcurrencyLimitLayer {
         Self { classes: Some(Arc::new(class)), ..self }
     }
 
-    /// Excludes calls, which then need no slot: long-lived streams. They would fill an adaptive
-    /// limit without providing data by which it could grow.
+    /// Excludes these calls besides health checks, so that they need no slot: long polls, for example.
     #[must_use]
     pub fn except(self, is: impl Fn(&Request<Body>) -> bool + Send + Sync + 'static) -> Self {
-        Self { excepted: Some(Arc::new(is)), ..self }
+        Self { exempt: self.exempt.with(is), ..self }
+    }
+
+    /// Applies the layer to `grpc.health.v1.Health` too, which bypasses it by default.
+    #[must_use]
+    pub fn limit_health_checks(self) -> Self {
+        Self { exempt: self.exempt.without_health_checks(), ..self }
+    }
+
+    /// Makes each call hold its slot until its response has ended or is dropped. This bounds the
+    /// number of open streams, which can then block all other calls.
+    #[must_use]
+    pub fn count_streams(self) -> Self {
+        Self { counts_streams: true, ..self }
     }
 
     /// A handle for statistics.
@@ -125,12 +140,18 @@ service!(
     GrpcConcurrencyLimit<S>,
     S::Error,
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        if self.layer.excepted.as_ref().is_some_and(|excepted| excepted(&request)) {
+        if self.layer.exempt.contains(&request) {
             return Box::pin(self.inner.call(request));
         }
         let class = self.layer.classes.as_ref().map_or(0, |classes| classes(&request));
         let entry = Arc::clone(&self.layer.entry);
-        Box::pin(through(entry, class, take_ready(&mut self.inner), request))
+        Box::pin(through(
+            entry,
+            class,
+            self.layer.counts_streams,
+            take_ready(&mut self.inner),
+            request,
+        ))
     }
 );
 
@@ -138,6 +159,7 @@ service!(
 pub(super) fn through<S>(
     entry: Arc<Entry>,
     class: u8,
+    counts_streams: bool,
     mut inner: S,
     mut request: Request<Body>,
 ) -> impl Future<Output = Result<Response<Body>, S::Error>>
@@ -166,14 +188,30 @@ where
             Ok(permit) => permit.answer_due(due),
             Err(why) => return Ok(entry.answer(why)),
         };
-        // Dropped on an error, which says nothing about the load.
-        let response = inner.call(request).await?;
+        let upload = (!counts_streams).then(|| Upload::of(&mut request));
+        let mut answer = pin!(inner.call(request));
+        // The permit is dropped on an error, which says nothing about the load.
+        let response = match &upload {
+            None => answer.await?,
+            Some(upload) => tokio::select! {
+                biased;
+                answered = &mut answer => answered?,
+                () = upload.is_stream() => {
+                    permit.end(Ended::Ignored);
+                    return answer.await;
+                }
+            },
+        };
         // A rejection by an inner layer says nothing about the load.
         if response.extensions().get::<RefusedHere>().is_some() {
             permit.end(Ended::Ignored);
             return Ok(response);
         }
         let latency = permit.age();
+        if !counts_streams && code_of(&response).is_none() {
+            permit.end(sample_of(Outcome::Status(Code::Ok), latency));
+            return Ok(response);
+        }
         Ok(observe_status(response, due, move |outcome, _| permit.end(sample_of(outcome, latency))))
     }
 }

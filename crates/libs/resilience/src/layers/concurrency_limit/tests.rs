@@ -232,6 +232,7 @@ fn streams() -> (Inner, Arc<Mutex<Vec<Frames>>>) {
 async fn a_stream_holds_its_place_until_it_ends_or_is_dropped() {
     let (inner, feeds) = streams();
     let layer = GrpcConcurrencyLimitLayer::new(valid(Config { queue_max: 0, ..Config::fixed(1) }));
+    let layer = layer.count_streams();
     let service = layer.layer(inner);
     let stream = start(&service, "/1").await.await.expect("it does not panic");
     assert_eq!(layer.handle().stats().in_flight, 1, "its headers came, not its end");
@@ -490,7 +491,7 @@ async fn what_a_layer_further_in_refuses_says_nothing_about_load() {
 
 #[tokio::test(start_paused = true)]
 async fn an_answer_that_its_deadline_ends_in_the_middle_counts_as_overload() {
-    let layer = adaptive();
+    let layer = adaptive().count_streams();
     let begun = service_fn(async |_: Request<Body>| {
         let body = StreamBody::new(tokio_stream::pending::<Result<Frame<Bytes>, Status>>());
         Ok::<_, Infallible>(Response::new(Body::new(body)))

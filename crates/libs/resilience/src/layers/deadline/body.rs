@@ -91,7 +91,7 @@ pub(super) async fn run<E>(
     }))
 }
 
-fn status(sentence: &str) -> Status {
+pub(super) fn status(sentence: &str) -> Status {
     let details = ErrorDetails::with_error_info("DEADLINE_EXCEEDED", REFUSAL_DOMAIN, []);
     Status::with_error_details(Code::DeadlineExceeded, sentence, details)
 }

@@ -3,12 +3,15 @@
 //! The client sends the remaining time in `grpc-timeout`, and ends the call and its stream at the
 //! deadline. The server passes the deadline to the handler as a [`Due`], and ends late calls. The
 //! calls of a handler inherit its deadline minus a margin. Both sides return DEADLINE_EXCEEDED,
-//! whereas tonic's own timeout returns CANCELLED and does not apply to streams.
+//! whereas tonic's own timeout returns CANCELLED and does not apply to streams. A response timeout
+//! is a default limit for calls without a deadline, which ends no stream.
 
 mod body;
 #[cfg(feature = "all-layers")]
 mod client;
 mod due;
+#[cfg(feature = "all-layers")]
+mod response;
 #[cfg(feature = "all-layers")]
 mod server;
 mod stats;
@@ -18,7 +21,9 @@ mod tests;
 pub use body::Held;
 #[cfg(feature = "all-layers")]
 pub use client::{GrpcDeadline, GrpcDeadlineLayer};
-pub use due::{Due, timeout_in};
+pub use due::{Due, is_dropped_as_unanswered, timeout_in};
+#[cfg(feature = "all-layers")]
+pub use response::{GrpcResponseTimeout, GrpcResponseTimeoutLayer};
 #[cfg(feature = "all-layers")]
 pub use server::{GrpcServerDeadline, GrpcServerDeadlineLayer};
 pub use stats::Stats;

@@ -9,6 +9,7 @@ use tonic::{Code, body::Body};
 use super::LoadShedHandle;
 use crate::{
     layers::{
+        exempt::Exempt,
         refusal::Refusal,
         service::{Classes, take_ready},
     },
@@ -22,7 +23,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// The `ErrorInfo` reason of rejected calls.
 pub const LOAD_SHED: &str = "LOAD_SHED";
 
-/// Rejects calls by class while a queue is not draining. Clones share the state.
+/// Rejects calls by class while a queue is not draining. Clones share the state. Health checks
+/// bypass it.
 ///
 /// ```
 /// use quorate_resilience::{layers::load_shed::GrpcLoadShedLayer, load_shed::ValidConfig, Duration};
@@ -57,13 +59,14 @@ pub const LOAD_SHED: &str = "LOAD_SHED";
 pub struct GrpcLoadShedLayer {
     handle: LoadShedHandle,
     classes: Option<Classes>,
+    exempt: Exempt,
 }
 
 impl GrpcLoadShedLayer {
     /// Starts without shedding.
     #[must_use]
     pub fn new(config: ValidConfig) -> Self {
-        Self { handle: LoadShedHandle::new(config), classes: None }
+        Self { handle: LoadShedHandle::new(config), classes: None, exempt: Exempt::default() }
     }
 
     /// Assigns a class to each call: 0 is shed last. By default all calls have class 0, which is
@@ -71,6 +74,12 @@ impl GrpcLoadShedLayer {
     #[must_use]
     pub fn by_class(self, class: impl Fn(&Request<Body>) -> u8 + Send + Sync + 'static) -> Self {
         Self { classes: Some(Arc::new(class)), ..self }
+    }
+
+    /// Applies the layer to `grpc.health.v1.Health` too, which bypasses it by default.
+    #[must_use]
+    pub fn limit_health_checks(self) -> Self {
+        Self { exempt: self.exempt.without_health_checks(), ..self }
     }
 
     /// A handle for statistics, and for reporting delays of queues behind the layer.
@@ -95,6 +104,9 @@ service!(
     GrpcLoadShed<S>,
     S::Error,
     fn call(&mut self, request: Request<Body>) -> Self::Future {
+        if self.layer.exempt.contains(&request) {
+            return Box::pin(self.inner.call(request));
+        }
         let class = self.layer.classes.as_ref().map_or(0, |classes| classes(&request));
         let handle = self.layer.handle();
         let mut inner = take_ready(&mut self.inner);

@@ -19,6 +19,7 @@ use tower::Layer;
 use crate::{
     layers::{
         Due,
+        exempt::Exempt,
         keyed::{Idle, KEYS_MAX, KeyOf, Keyed},
         refusal::Refusal,
     },
@@ -34,6 +35,8 @@ pub const RATE_LIMITED: &str = "RATE_LIMITED";
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// Limits the rate of calls on a client or server: see [the module](crate::layers::rate_limit).
+///
+/// Health checks bypass it.
 ///
 /// All services created by a layer or its clones share its limiters. Configure it before use: each
 /// configuration method creates new limiters.
@@ -71,6 +74,7 @@ struct Settings {
     config: ValidConfig,
     key_of: Option<KeyOf>,
     keys_max: usize,
+    exempt: Exempt,
     wait_max: Duration,
 }
 
@@ -78,7 +82,8 @@ impl GrpcRateLimitLayer {
     /// Uses one limiter for all calls, which rejects calls above the rate.
     #[must_use]
     pub fn new(config: ValidConfig) -> Self {
-        Self::of(Settings { config, key_of: None, keys_max: KEYS_MAX, wait_max: Duration::ZERO })
+        let (exempt, wait_max) = (Exempt::default(), Duration::ZERO);
+        Self::of(Settings { config, key_of: None, keys_max: KEYS_MAX, exempt, wait_max })
     }
 
     /// Lets a call wait until it is allowed, if that takes at most `wait_max` and at most half of
@@ -112,6 +117,12 @@ impl GrpcRateLimitLayer {
         Self::of(Settings { keys_max: keys.max(1), ..self.settings })
     }
 
+    /// Applies the layer to `grpc.health.v1.Health` too, which bypasses it by default.
+    #[must_use]
+    pub fn limit_health_checks(self) -> Self {
+        Self::of(Settings { exempt: self.settings.exempt.without_health_checks(), ..self.settings })
+    }
+
     /// A handle for statistics.
     #[must_use]
     pub fn handle(&self) -> RateLimitHandle {
@@ -123,6 +134,7 @@ impl GrpcRateLimitLayer {
         let shared = Shared {
             limiters: Keyed::new(settings.key_of.clone(), settings.keys_max, limiter),
             config: settings.config,
+            exempt: settings.exempt.clone(),
             wait_max: settings.wait_max,
             clock: Clock::start(),
             counts: Counts::default(),
@@ -148,6 +160,7 @@ impl fmt::Debug for GrpcRateLimitLayer {
 /// The shared state of a layer's services.
 struct Shared {
     limiters: Keyed<Limiter>,
+    exempt: Exempt,
     config: ValidConfig,
     wait_max: Duration,
     clock: Clock,
@@ -287,6 +300,9 @@ service!(
     S::Error,
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let shared = &self.shared;
+        if shared.exempt.contains(&request) {
+            return Box::pin(self.inner.call(request));
+        }
         let now = shared.clock.now();
         let new = |key: &Arc<str>| Arc::new(Limiter::new(shared.config, Some(Arc::clone(key))));
         let limiter = shared.limiters.of(&request, now, new);

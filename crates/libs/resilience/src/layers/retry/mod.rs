@@ -52,6 +52,8 @@ pub struct Attempts(pub u32);
 /// [`super::Repeatable`], or [`GrpcRetryLayer::repeatable`] returns `true` for its path. The layer
 /// has its own default budget; set one explicitly to share it between layers or services.
 ///
+/// A call that an open circuit breaker rejects fails at once.
+///
 /// Its errors are boxed, because it must inspect those of the inner service. Dropping a call ends
 /// its current attempt or pause.
 ///

@@ -24,7 +24,7 @@ pub struct Stats {
 pub struct GivenUp {
     /// They may have had an effect, and cannot safely be executed twice.
     pub not_repeatable: u64,
-    /// The other side requested no retries.
+    /// The other side requested no retries, or a circuit breaker is open.
     pub pushed_back: u64,
     /// The maximum number of attempts was reached.
     pub attempts: u64,
