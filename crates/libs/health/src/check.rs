@@ -49,9 +49,10 @@ pub(crate) trait Sealed {}
 /// The schedule and the criticality of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The pause between the end of a run and the next run. Above zero; default 5 s.
+    /// The pause between the end of a run and the next run. Above zero; default 5 s. With
+    /// `Duration::MAX` the check runs once.
     pub interval: Duration,
-    /// The time limit of a run. Above zero; default 2 s.
+    /// The time limit of a run. Above zero; default 2 s. `Duration::MAX` is no limit.
     pub timeout: Duration,
     /// How many results change the state.
     pub thresholds: Thresholds,

@@ -20,3 +20,8 @@ pub use check::{Check, Error, Local, Options};
 pub use registry::{Change, Health, Reporter};
 pub use report::{CheckStatus, Probe, Report, Snapshot};
 pub use state::{Outcome, State, Thresholds, Tracker, Verdict};
+
+/// The version of axum whose routers [`Health::router`] returns.
+pub use axum;
+#[cfg(feature = "tls")]
+pub use tokio_rustls::rustls;

@@ -1,7 +1,8 @@
 //! The registry: runs each check in a task of its own, and publishes the results.
 
-use std::{sync::Arc, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use tokio::{
     sync::{broadcast, watch},
     time::Instant,
@@ -9,8 +10,8 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
-    Check, CheckStatus, Error, Local, Options, Outcome, Probe, Report, Snapshot, State, Tracker,
-    Verdict,
+    Check, CheckStatus, Error, Local, Options, Outcome, Probe, Report, Snapshot, State, Thresholds,
+    Tracker, Verdict,
 };
 
 /// How many changes an observer may lag behind.
@@ -185,38 +186,28 @@ impl Health {
         Ok(Reporter {
             name: name.to_owned(),
             tracker: Tracker::new(State::Starting, options.thresholds),
+            is_finished: false,
             snapshot: self.snapshot.clone(),
             changes: self.changes.clone(),
         })
     }
 
     fn spawn(&self, mut reporter: Reporter, check: impl Check, options: Options) {
-        tokio::spawn(self.stop.clone().run_until_cancelled_owned(async move {
-            loop {
-                let began = Instant::now();
-                let outcome = check.run_within(options.timeout).await;
-                let change = reporter.record(outcome, began.elapsed());
-                if let Some(Change { check, from, to, detail }) = change {
-                    if (from, to) == (State::Starting, State::Passing) {
-                        tracing::debug!(check, %from, %to, "health changed");
-                    } else if to == State::Passing {
-                        tracing::info!(check, %from, %to, "health changed");
-                    } else {
-                        tracing::warn!(check, %from, %to, detail, "health changed");
-                    }
-                }
-                #[expect(clippy::disallowed_methods, reason = "the pause between two runs")]
-                tokio::time::sleep(options.interval).await;
-            }
-        }));
+        let stop = self.stop.clone();
+        tokio::spawn(async move {
+            stop.run_until_cancelled(reporter.run(check, options)).await;
+            reporter.finish();
+        });
     }
 }
 
-/// Reports the results of one check. If it is dropped, the check keeps its state.
+/// Reports the results of one check. If it is dropped, the check fails at once, so that a task that
+/// has died never looks healthy; [`Reporter::finish`] keeps the state instead.
 #[derive(Debug)]
 pub struct Reporter {
     name: String,
     tracker: Tracker,
+    is_finished: bool,
     snapshot: watch::Sender<Snapshot>,
     changes: broadcast::Sender<Change>,
 }
@@ -225,6 +216,34 @@ impl Reporter {
     /// Records a result, and logs nothing. Probes include it when this returns.
     pub fn report(&mut self, outcome: impl Into<Outcome>) {
         self.record(outcome.into(), Duration::ZERO);
+    }
+
+    /// Ends the reports. The check keeps its state permanently, as for a step of the startup.
+    pub fn finish(mut self) {
+        self.is_finished = true;
+    }
+
+    /// Runs a check indefinitely.
+    async fn run(&mut self, check: impl Check, options: Options) {
+        loop {
+            let began = Instant::now();
+            // A check can override `run_within`, or panic when its future is dropped.
+            let run = AssertUnwindSafe(async { check.run_within(options.timeout).await });
+            let outcome =
+                run.catch_unwind().await.unwrap_or_else(|_| Outcome::failing("the check panicked"));
+            let change = self.record(outcome, began.elapsed());
+            if let Some(Change { check, from, to, detail }) = change {
+                if (from, to) == (State::Starting, State::Passing) {
+                    tracing::debug!(check, %from, %to, "health changed");
+                } else if to == State::Passing {
+                    tracing::info!(check, %from, %to, "health changed");
+                } else {
+                    tracing::warn!(check, %from, %to, detail, "health changed");
+                }
+            }
+            #[expect(clippy::disallowed_methods, reason = "the pause between two runs")]
+            tokio::time::sleep(options.interval).await;
+        }
     }
 
     fn record(&mut self, outcome: Outcome, duration: Duration) -> Option<Change> {
@@ -245,5 +264,15 @@ impl Reporter {
             change.is_some()
         });
         change.inspect(|change| drop(self.changes.send(change.clone())))
+    }
+}
+
+impl Drop for Reporter {
+    fn drop(&mut self) {
+        if !self.is_finished && self.tracker.state() != State::Failing {
+            let at_once = Thresholds { failures: 1, successes: 1 };
+            self.tracker = Tracker::new(self.tracker.state(), at_once);
+            self.report(Outcome::failing("the task that reports this check has ended"));
+        }
     }
 }

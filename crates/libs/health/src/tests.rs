@@ -61,6 +61,83 @@ async fn an_optional_check_only_degrades() {
     assert_eq!(codes(&health).await, [200, 503, 200]);
 }
 
+#[tokio::test]
+async fn a_check_fails_when_its_reporting_task_dies_unless_that_has_finished() {
+    let health = Health::new();
+    let [mut migration, mut consumer] =
+        ["migration", "consumer"].map(|name| health.reporter(name, Options::default()).unwrap());
+    migration.report(Outcome::passing());
+    migration.finish();
+    consumer.report(Outcome::passing());
+    assert!(health.report(Probe::Readiness).ok);
+    let task = tokio::spawn(async move {
+        let _reporter = consumer;
+        panic!("on purpose")
+    });
+    task.await.unwrap_err();
+    let states = health.report(Probe::Readiness).checks.into_values().map(|check| check.state);
+    assert_eq!(Vec::from_iter(states), [State::Failing, State::Passing]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_check_that_panics_when_its_run_is_dropped_fails_and_runs_again() {
+    struct Panics;
+    impl Drop for Panics {
+        fn drop(&mut self) {
+            panic!("on purpose");
+        }
+    }
+    let health = Health::new();
+    let (mut changes, start) = (health.changes(), Instant::now());
+    let check = move || async move {
+        if start.elapsed().as_secs() == 5 {
+            let _panics = Panics;
+            pending::<()>().await;
+        }
+        Outcome::passing()
+    };
+    health.add("check", check, at_once()).unwrap();
+    for state in [State::Passing, State::Failing, State::Passing] {
+        assert_eq!(timeout(60 * SECOND, changes.recv()).await.unwrap().unwrap().to, state);
+    }
+}
+
+#[test]
+fn the_checks_of_a_runtime_that_has_ended_fail() {
+    let health = Health::new();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    runtime.block_on(async {
+        health.add("check", || async { Outcome::passing() }, Options::default()).unwrap();
+        health.watch().wait_for(|now| now.report(Probe::Readiness).ok).await.unwrap();
+    });
+    drop(runtime);
+    assert!(!health.report(Probe::Readiness).ok);
+}
+
+#[tokio::test(start_paused = true)]
+async fn options_of_zero_are_refused_and_the_largest_ones_mean_never() {
+    let health = Health::new();
+    let thresholds = |failures, successes| Options {
+        thresholds: Thresholds { failures, successes },
+        ..at_once()
+    };
+    let timeout = |timeout| Options { timeout, ..at_once() };
+    for zero in [timeout(Duration::ZERO), thresholds(0, 1), thresholds(1, 0)] {
+        health.reporter("zero", zero).unwrap_err();
+    }
+    let (passes, fails) = (|| async { Outcome::passing() }, || async { Outcome::failing("") });
+    health.add("a", passes, Options::every(Duration::MAX)).unwrap();
+    health.add("b", pending::<Outcome>, timeout(Duration::MAX)).unwrap();
+    health.add("c", fails, thresholds(u32::MAX, 1)).unwrap();
+    health.add("d", passes, thresholds(1, u32::MAX)).unwrap();
+    let lag = EventLoopLag::new(Limits { degraded: Duration::MAX, failing: Duration::MAX });
+    health.add("e", lag, Options::every(Duration::MAX)).unwrap();
+    tokio::time::sleep_until(Instant::now() + 12 * SECOND).await;
+    let checks = health.report(Probe::Readiness).checks.into_values();
+    let found = Vec::from_iter(checks.map(|check| (check.state.is_up(), check.runs)));
+    assert_eq!(found, [(true, 1), (false, 0), (false, 3), (false, 3), (true, 1)]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_local_check_fails_liveness_but_not_while_it_starts() {
     let health = Health::new();
