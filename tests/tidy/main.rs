@@ -257,7 +257,8 @@ fn check_determinism(source: &Source) -> Vec<String> {
     if !decides || path.starts_with(NOT_DETERMINISTIC) {
         return Vec::new();
     }
-    let code = code_of(&source.text);
+    // It starts no thread, and depends on no other.
+    let code = code_of(&source.text).replace("std::thread::panicking()", "");
     let mut found = Vec::new();
     for (line, name) in names_after(&code, "std") {
         if BANNED_STD.contains(&name.as_str()) {

@@ -3,7 +3,7 @@
 use core::ops::{AddAssign, SubAssign};
 
 use crate::operator::{Change, Late, Operator};
-use crate::state::{Data, Part, State, Stateful};
+use crate::state::{Data, Part, Setting, State, Stateful, type_of};
 
 /// An aggregate function over values of type `V`. Its result should not depend on their order.
 ///
@@ -26,7 +26,7 @@ pub trait Aggregate<V> {
     /// The result so far.
     fn result(&self, accumulator: &Self::Accumulator) -> Self::Out;
 
-    /// An independent copy. This and the next two methods matter only to a function that keeps large
+    /// An independent copy. This and `discard` matter only to a function that keeps large
     /// collections in a [`State`] of its own, so that a checkpoint has only the changed elements.
     fn copy(&mut self, accumulator: &Self::Accumulator) -> Self::Accumulator {
         accumulator.clone()
@@ -35,7 +35,8 @@ pub trait Aggregate<V> {
     /// Releases what an accumulator refers to.
     fn discard(&mut self, _accumulator: Self::Accumulator) {}
 
-    /// As [`Stateful::parts`].
+    /// As [`Stateful::parts`]. Visit a [`Setting`] with the function's name and parameters, so that
+    /// another function refuses its checkpoints.
     fn parts(&mut self, _visit: &mut dyn FnMut(&mut dyn Part)) {}
 }
 
@@ -68,6 +69,10 @@ impl<V> Aggregate<V> for Count {
     fn result(&self, count: &u64) -> u64 {
         *count
     }
+
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut Setting(format_args!("count")));
+    }
 }
 
 impl<V> Retract<V> for Count {
@@ -99,6 +104,10 @@ impl<V: Data + PartialEq + AddAssign> Aggregate<V> for Sum {
     fn result(&self, sum: &V) -> V {
         sum.clone()
     }
+
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut Setting(format_args!("sum of {}", type_of::<V>())));
+    }
 }
 
 impl<V: Data + PartialEq + AddAssign + SubAssign> Retract<V> for Sum {
@@ -108,6 +117,7 @@ impl<V: Data + PartialEq + AddAssign + SubAssign> Retract<V> for Sum {
 }
 
 /// Combines the values with an associative and commutative function, as in `Reduce(i64::max)`.
+/// A checkpoint distinguishes `max`, `min` and all other functions, but not two of the others.
 #[derive(Clone, Copy, Debug)]
 pub struct Reduce<F>(pub F);
 
@@ -129,6 +139,12 @@ impl<V: Data + PartialEq, F: FnMut(V, V) -> V> Aggregate<V> for Reduce<F> {
 
     fn result(&self, value: &V) -> V {
         value.clone()
+    }
+
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        let last = core::any::type_name::<F>().rsplit("::").next();
+        let name = last.filter(|name| ["max", "min"].contains(name)).unwrap_or("reduction");
+        visit(&mut Setting(format_args!("{name} of {}", type_of::<V>())));
     }
 }
 
@@ -272,6 +288,7 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Operator for KeyedAggregate<K, V, A> {
 
 impl<K: Data + Ord, V, A: Aggregate<V>> Stateful for KeyedAggregate<K, V, A> {
     fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut Setting(format_args!("groups by {}", type_of::<K>())));
         visit(&mut self.groups);
         self.function.parts(visit);
     }

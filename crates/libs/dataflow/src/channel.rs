@@ -22,6 +22,8 @@ struct Buffer<T> {
     bytes: usize,
     capacity: usize,
     closed: bool,
+    /// Whether a panic dropped one half.
+    panicked: bool,
     sender: Option<Waker>,
     receiver: Option<Waker>,
 }
@@ -39,6 +41,7 @@ impl<T> Drop for Half<T> {
     fn drop(&mut self) {
         let mut buffer = self.lock();
         buffer.closed = true;
+        buffer.panicked |= std::thread::panicking();
         let wakers = [buffer.sender.take(), buffer.receiver.take()];
         drop(buffer);
         wakers.into_iter().flatten().for_each(Waker::wake);
@@ -58,17 +61,22 @@ pub struct Sender<T> {
 }
 
 /// The receiving half of a [`channel`]: a stream that ends when it is empty and the sender is dropped.
+///
+/// # Panics
+/// Instead of ending, if a panic dropped the sender. An end would close all windows, and pass their
+/// incomplete results as final.
 #[derive(Debug)]
 pub struct Receiver<T>(Half<T>);
 
 /// A channel that accepts items until it holds `capacity` bytes; see [`BUFFER_BYTES`]. The last item may
-/// exceed the capacity, so items of any size pass.
+/// exceed the capacity, so items of any size pass. With 0 it holds one item, and with `usize::MAX` all.
 pub fn channel<T: Weigh>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     let buffer = Arc::new(Mutex::new(Buffer {
         items: VecDeque::new(),
         bytes: 0,
         capacity: capacity.max(1),
         closed: false,
+        panicked: false,
         sender: None,
         receiver: None,
     }));
@@ -143,6 +151,7 @@ impl<T> Stream for Receiver<T> {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
         let mut buffer = self.0.lock();
         let Some((item, bytes)) = buffer.items.pop_front() else {
+            assert!(!buffer.panicked, "the task that sends to this channel panicked");
             buffer.receiver = Some(context.waker().clone());
             return if buffer.closed { Poll::Ready(None) } else { Poll::Pending };
         };

@@ -17,7 +17,8 @@ use std::sync::{
 use futures_core::Stream;
 
 use crate::channel::Sender;
-use crate::operator::{END, Element, Late, Operator, Side, Time, millis};
+use crate::operator::{END, Element, Late, Operator, Side, Time};
+use crate::watermark::Watermarks;
 
 /// After so many steps without a result, an adapter lets other tasks run. It is tokio's own budget.
 const STEPS_PER_POLL: usize = 128;
@@ -29,15 +30,18 @@ fn yield_now<T>(context: &Context<'_>) -> Poll<T> {
 
 /// Stream processing for every `Stream`.
 pub trait Flow: Stream + Sized {
-    /// Adds watermarks: the largest `time` so far minus `delay`, after each event that raises it, and
-    /// [`END`] when the stream ends. They depend on the events alone, so a replay gives the same results.
+    /// Adds watermarks: the largest `time` so far minus `delay` and 1 ms, after each event that raises
+    /// it, and [`END`] when the stream ends. They depend on the events alone, so a replay gives the same
+    /// results. See [`Watermarks::idle_timeout`] for a source that may be quiet.
+    ///
+    /// An event that is at most `delay` older than all before it is never late; with zero, that holds
+    /// for events in order, also with equal times. With `Duration::MAX`, only the end closes windows.
     fn watermarks<F: FnMut(&Self::Item) -> Time>(
         self,
         delay: Duration,
         time: F,
     ) -> Watermarks<Self, F> {
-        let input = Box::pin(self);
-        Watermarks { input, time, delay: millis(delay), current: Time::MIN, emitted: Time::MIN }
+        Watermarks::new(self, delay, time)
     }
 
     /// Passes the events and watermarks through an operator. Late events are counted, and dropped
@@ -59,7 +63,8 @@ pub trait Flow: Stream + Sized {
     }
 
     /// Merges two streams for a join. It always reads the one with the smaller watermark, so the order
-    /// does not depend on timing, and neither stream runs ahead. A quiet stream stops the other.
+    /// does not depend on timing, and neither stream runs ahead. A quiet stream stops the other,
+    /// unless it has an [idle timeout](Watermarks::idle_timeout).
     fn align<S: Stream>(self, right: S) -> Aligned<Self, S> {
         Aligned { left: Box::pin(self), right: Box::pin(right), watermarks: [Time::MIN; 2] }
     }
@@ -71,40 +76,6 @@ pub trait Flow: Stream + Sized {
 }
 
 impl<S: Stream> Flow for S {}
-
-/// The stream of [`Flow::watermarks`].
-#[derive(Debug)]
-#[must_use = "streams do nothing unless polled"]
-pub struct Watermarks<S, F> {
-    input: Pin<Box<S>>,
-    time: F,
-    delay: i64,
-    current: Time,
-    emitted: Time,
-}
-
-impl<S, F> Unpin for Watermarks<S, F> {}
-
-impl<S: Stream, F: FnMut(&S::Item) -> Time> Stream for Watermarks<S, F> {
-    type Item = Element<S::Item>;
-
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let this = self.get_mut();
-        if this.emitted == END {
-            return Poll::Ready(None);
-        }
-        if this.emitted == this.current {
-            if let Some(event) = ready!(this.input.as_mut().poll_next(context)) {
-                let time = (this.time)(&event).saturating_sub(this.delay);
-                this.current = time.clamp(this.current, END - 1);
-                return Poll::Ready(Some(Element::Event(event)));
-            }
-            this.current = END;
-        }
-        this.emitted = this.current;
-        Poll::Ready(Some(Element::Watermark(this.current)))
-    }
-}
 
 /// The number of late events of an operator; any task can read it.
 #[derive(Clone, Debug, Default)]

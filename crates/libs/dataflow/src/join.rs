@@ -6,7 +6,7 @@
 use core::marker::PhantomData;
 
 use crate::operator::{END, Late, Operator, Record, Side, Time};
-use crate::state::{Data, Part, State, Stateful};
+use crate::state::{Data, Part, Setting, State, Stateful, type_of};
 
 /// Joins each event with the value that arrived last before it. It emits at once and ignores event time.
 /// The state has one value for each key.
@@ -40,6 +40,7 @@ impl<K: Data + Ord, L, R: Data> Operator for LatestJoin<K, L, R> {
 
 impl<K: Data + Ord, L, R: Data> Stateful for LatestJoin<K, L, R> {
     fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut Setting(format_args!("latest {} by {}", type_of::<R>(), type_of::<K>())));
         visit(&mut self.table);
     }
 }
@@ -109,6 +110,8 @@ impl<K: Data + Ord, L: Data, R: Data> Operator for AsOfJoin<K, L, R> {
 
 impl<K: Data + Ord, L: Data, R: Data> Stateful for AsOfJoin<K, L, R> {
     fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        let (key, left, right) = (type_of::<K>(), type_of::<L>(), type_of::<R>());
+        visit(&mut Setting(format_args!("{left} with {right} as of its time by {key}")));
         visit(&mut self.watermark);
         visit(&mut self.arrivals);
         visit(&mut self.waiting);

@@ -30,17 +30,20 @@ mod session;
 mod state;
 #[cfg(test)]
 mod tests;
+mod watermark;
 mod weigh;
 mod window;
 
 pub use aggregate::{Aggregate, Count, KeyedAggregate, Reduce, Retract, Sum};
 pub use channel::{BUFFER_BYTES, Closed, Receiver, Sender, channel};
-pub use flow::{Aligned, Events, Flow, LateCount, Piped, Watermarks};
+pub use flow::{Aligned, Events, Flow, LateCount, Piped};
+pub use futures_core::Stream;
 pub use join::{AsOfJoin, LatestJoin};
 pub use operator::{
     Change, ChangeKind, END, Element, Late, Operator, Record, Side, Time, filter, flat_map, map,
 };
 pub use session::SessionAggregate;
-pub use state::{CheckpointError, Data, Part, State, Stateful};
+pub use state::{CheckpointError, Data, Part, Setting, State, Stateful};
+pub use watermark::{IdleTimeout, Watermarks};
 pub use weigh::Weigh;
 pub use window::{Window, WindowAggregate, Windowed, Windows};

@@ -12,9 +12,11 @@ pub type Time = i64;
 /// The watermark at the end of the input. It closes every window.
 pub const END: Time = Time::MAX;
 
-/// Limits a time, so that adding a few durations cannot overflow.
+/// The largest time of windows, so that adding a few durations cannot overflow.
+pub(crate) const TIME_MAX: Time = 1 << 61;
+
 pub(crate) fn clamp(time: Time) -> Time {
-    time.clamp(-(1 << 61), 1 << 61)
+    time.clamp(-TIME_MAX, TIME_MAX)
 }
 
 /// Whole milliseconds, at most 2⁵⁹.
@@ -27,7 +29,7 @@ pub(crate) fn millis(duration: Duration) -> i64 {
 pub enum Element<T> {
     /// An event, or a result of an operator.
     Event(T),
-    /// Event time has reached this point. Events from before it may be late.
+    /// Event time has passed this point. Events with this time or an earlier one may be late.
     Watermark(Time),
 }
 

@@ -6,18 +6,20 @@
 use core::time::Duration;
 
 use crate::aggregate::Aggregate;
-use crate::operator::{Change, ChangeKind, Late, Operator, Record, Time, clamp, millis};
-use crate::state::{Data, Part, State, Stateful};
+use crate::operator::{Change, ChangeKind, END, Late, Operator, Record, Time, clamp, millis};
+use crate::state::{Data, Part, Setting, State, Stateful, type_of};
 use crate::window::{Window, Windowed, closed};
 
-/// Aggregates the values of each session, and emits the result when the session closes, one gap after
-/// its last event.
+/// Aggregates the values of each session, and emits the result when the session closes: when the
+/// watermark reaches its end, one gap after its last event. An event at that time still continues it.
 ///
 /// An event is late if it joins no session and its own window is closed, including the allowed lateness.
 #[derive(Debug)]
 pub struct SessionAggregate<K, V, A: Aggregate<V>> {
     gap: i64,
     lateness: i64,
+    /// How far the operator stays behind the watermark of its input: 1 ms or 0.
+    lag: i64,
     function: A,
     watermark: Time,
     /// By key and start: the end, whether the result was emitted, and the accumulator.
@@ -28,11 +30,13 @@ pub struct SessionAggregate<K, V, A: Aggregate<V>> {
 
 impl<K: Data + Ord, V, A: Aggregate<V>> SessionAggregate<K, V, A> {
     /// An operator that allows no lateness, and therefore only inserts. Panics if `gap` is below 1 ms.
+    /// With `Duration::MAX`, each key has one session.
     pub fn new(gap: Duration, function: A) -> Self {
         assert!(millis(gap) > 0, "the gap of a session must be at least 1 ms");
         Self {
             gap: millis(gap),
             lateness: 0,
+            lag: 1,
             function,
             watermark: Time::MIN,
             sessions: State::default(),
@@ -41,10 +45,18 @@ impl<K: Data + Ord, V, A: Aggregate<V>> SessionAggregate<K, V, A> {
     }
 
     /// Keeps closed sessions for so much more event time. An event that joins one of them deletes its
-    /// result, and the merged session is inserted when it is closed.
+    /// result, and the merged session is inserted when it is closed. The default is zero;
+    /// `Duration::MAX` keeps them until the end.
     #[must_use]
     pub fn allowed_lateness(self, lateness: Duration) -> Self {
         Self { lateness: millis(lateness), ..self }
+    }
+
+    /// Closes a session 1 ms earlier, at its last millisecond, as Apache Flink does. An event exactly
+    /// one gap after the last one may then begin a new session.
+    #[must_use]
+    pub fn closing_like_flink(self) -> Self {
+        Self { lag: 0, ..self }
     }
 
     /// The aggregate function.
@@ -116,6 +128,7 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Operator for SessionAggregate<K, V, A> {
     }
 
     fn watermark(&mut self, time: Time, out: &mut Vec<Self::Out>) -> Option<Time> {
+        let time = if time == END { END } else { time.saturating_sub(self.lag) };
         self.watermark = self.watermark.max(time);
         let Some(((now, place), ())) = self.timers.pop_if(|(due, _)| closed(*due, time)) else {
             return Some(self.watermark);
@@ -138,9 +151,18 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Operator for SessionAggregate<K, V, A> {
 
 impl<K: Data + Ord, V, A: Aggregate<V>> Stateful for SessionAggregate<K, V, A> {
     fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        let (gap, key, lateness) = (self.gap, type_of::<K>(), self.lateness);
+        visit(&mut Setting(format_args!("sessions with a gap of {gap} ms by {key}")));
+        visit(&mut Setting(format_args!("lateness {lateness} ms")));
         visit(&mut self.watermark);
         visit(&mut self.sessions);
         visit(&mut self.timers);
         self.function.parts(visit);
+    }
+
+    fn is_consistent(&self) -> bool {
+        self.sessions.range(..).all(|((_, start), (end, emitted, _))| {
+            end.saturating_sub(*start) >= self.gap && (self.lateness > 0 || !emitted)
+        })
     }
 }

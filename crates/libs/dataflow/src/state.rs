@@ -2,7 +2,9 @@
 //!
 //! An operator lists its parts once, in [`Stateful::parts`]. Sizes, incremental checkpoints and restores
 //! follow from that list. Checkpoints use postcard's wire format and have no checksum of their own.
+//! They begin with the operator's settings, except those of release 0.1.
 
+use core::{any::type_name, fmt};
 use std::collections::{BTreeMap, btree_map::Entry};
 use std::ops::RangeBounds;
 
@@ -17,12 +19,34 @@ pub trait Data: Clone + Weigh + Serialize + DeserializeOwned {}
 impl<T: Clone + Weigh + Serialize + DeserializeOwned> Data for T {}
 
 /// A checkpoint that does not fit the operator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the checkpoint is damaged, or belongs to another operator")]
-pub struct CheckpointError;
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CheckpointError {
+    /// It cannot be decoded, or its state is impossible for this operator.
+    #[error("the checkpoint is damaged, or belongs to another operator")]
+    Damaged,
+    /// It comes from an operator with other settings.
+    #[error(
+        "the checkpoint has the settings `{saved}`, but the operator has `{own}`; use the same \
+         settings, or compute the state again from the events"
+    )]
+    OtherSettings {
+        /// The settings in the checkpoint.
+        saved: String,
+        /// The settings of the operator.
+        own: String,
+    },
+}
 
-/// One piece of an operator's state: a [`State`] or a number.
+/// Precedes the settings. No checkpoint of 0.1 begins so, because postcard writes no padded number.
+const SETTINGS_MARK: &[u8] = b"\x80\0S";
+
+/// One piece of an operator's state: a [`State`], a number or a [`Setting`].
 pub trait Part {
+    /// What must be equal in an operator that restores this one's checkpoints.
+    fn setting(&self) -> Option<String> {
+        None
+    }
+
     /// The approximate bytes in memory.
     fn bytes(&self) -> usize {
         0
@@ -43,6 +67,35 @@ pub trait Part {
     fn load(&mut self, input: &mut &[u8]) -> Result<(), CheckpointError>;
 }
 
+/// A parameter on which the meaning of the state depends. A checkpoint records its text, and an
+/// operator with another text refuses it: `visit(&mut Setting(format_args!("top {}", self.n)))`.
+#[derive(Clone, Copy, Debug)]
+pub struct Setting<'a>(pub fmt::Arguments<'a>);
+
+impl Part for Setting<'_> {
+    fn setting(&self) -> Option<String> {
+        Some(self.0.to_string())
+    }
+
+    fn save(&mut self, _full: bool, _out: &mut Vec<u8>) {}
+
+    fn load(&mut self, _input: &mut &[u8]) -> Result<(), CheckpointError> {
+        Ok(())
+    }
+}
+
+/// A type in a [`Setting`]. The format does not distinguish `i64` from `u64`, so their names count.
+/// Those of other types do not: a program may rename them.
+pub(crate) fn type_of<T>() -> impl fmt::Display {
+    struct Name(&'static str);
+    impl fmt::Display for Name {
+        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str(if self.0.contains("::") { "data" } else { self.0 })
+        }
+    }
+    Name(type_name::<T>())
+}
+
 /// An operator whose state can be measured, saved and restored.
 pub trait Stateful {
     /// Visits all parts of the state, always in the same order.
@@ -60,7 +113,8 @@ pub trait Stateful {
     /// # Panics
     /// If a value cannot be serialised (see [`Data`]).
     fn checkpoint(&mut self, full: bool) -> Vec<u8> {
-        let mut out = Vec::new();
+        let mut out = SETTINGS_MARK.to_vec();
+        write(&settings(self), &mut out);
         self.parts(&mut |part| part.save(full, &mut out));
         out
     }
@@ -68,12 +122,34 @@ pub trait Stateful {
     /// Applies a checkpoint of an operator with the same settings. Pass them in their order.
     ///
     /// # Errors
-    /// If it cannot be decoded. The operator is then unusable.
+    /// If it has other settings; the operator is then unchanged. Or if it cannot be decoded; the
+    /// operator is then unusable.
     fn restore(&mut self, mut checkpoint: &[u8]) -> Result<(), CheckpointError> {
+        let marked = checkpoint.strip_prefix(SETTINGS_MARK);
+        if let Some(rest) = marked {
+            checkpoint = rest;
+            let (saved, own) = (read::<String>(&mut checkpoint)?, settings(self));
+            if own != saved {
+                return Err(CheckpointError::OtherSettings { saved, own });
+            }
+        }
         let mut fits = true;
         self.parts(&mut |part| fits = fits && part.load(&mut checkpoint).is_ok());
-        if fits && checkpoint.is_empty() { Ok(()) } else { Err(CheckpointError) }
+        let fits = fits && checkpoint.is_empty() && (marked.is_some() || self.is_consistent());
+        if fits { Ok(()) } else { Err(CheckpointError::Damaged) }
     }
+
+    /// Whether the state is possible with the operator's settings. It is the only check of a
+    /// checkpoint of release 0.1, which does not record them.
+    fn is_consistent(&self) -> bool {
+        true
+    }
+}
+
+fn settings(operator: &mut (impl Stateful + ?Sized)) -> String {
+    let mut settings = Vec::new();
+    operator.parts(&mut |part| settings.extend(part.setting()));
+    settings.join(", ")
 }
 
 fn write(value: &impl Serialize, out: &mut Vec<u8>) {
@@ -81,7 +157,7 @@ fn write(value: &impl Serialize, out: &mut Vec<u8>) {
 }
 
 fn read<T: DeserializeOwned>(input: &mut &[u8]) -> Result<T, CheckpointError> {
-    let (value, rest) = postcard::take_from_bytes(input).map_err(|_| CheckpointError)?;
+    let (value, rest) = postcard::take_from_bytes(input).map_err(|_| CheckpointError::Damaged)?;
     *input = rest;
     Ok(value)
 }

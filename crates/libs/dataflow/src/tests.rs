@@ -7,6 +7,7 @@ use core::{
     time::Duration,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
@@ -16,6 +17,9 @@ use futures_util::{StreamExt, future::join, stream};
 use proptest::prelude::*;
 
 use crate::*;
+
+mod checkpoints;
+mod time;
 
 type Event = Record<u8, u64>;
 type Results = BTreeSet<Windowed<u8, u64>>;
@@ -46,6 +50,10 @@ where
         assert!(out.iter().all(|change| change.row.window.end - 1 <= watermark));
         if number % 3 == 0 {
             checkpoints.push(operator.checkpoint(number == 30));
+            assert!(
+                operator.is_consistent(),
+                "a checkpoint of 0.1 with this state would be refused"
+            );
         }
         if number % 9 == 0 {
             operator = new();
@@ -118,7 +126,7 @@ proptest! {
             } else {
                 late += value;
             }
-            watermark = watermark.max(time - delay);
+            watermark = watermark.max(time - delay - 1);
         }
         let new = || SessionAggregate::new(ms(gap), Sum).allowed_lateness(ms(lateness));
         prop_assert_eq!(run(new, &events, delay), (sessions, late));
@@ -208,6 +216,30 @@ fn every_late_event_reaches_its_output_through_a_full_channel() {
 }
 
 #[test]
+fn a_channel_holds_one_item_with_no_capacity_and_all_with_the_largest() {
+    for (capacity, held) in [(0, 1), (usize::MAX, 100)] {
+        let (mut sender, receiver) = channel(capacity);
+        let sent = (0..100).filter(|item| drive(pin!(sender.send(*item))).is_ready()).count();
+        drop(sender);
+        assert_eq!((sent, drive(pin!(receiver.count()))), (held, Poll::Ready(held)));
+    }
+}
+
+#[test]
+fn a_panic_before_a_channel_does_not_close_the_windows_after_it() {
+    let (sender, receiver) = channel(BUFFER_BYTES);
+    let first_half = stream::iter([1, 2, 0]).map(|n| Record::new((), 10 / n, ()));
+    let sending = AssertUnwindSafe(|| drive(pin!(sender.send_all(first_half))));
+    assert!(catch_unwind(sending).is_err());
+    let mut results = receiver
+        .watermarks(ms(0), |event| event.time)
+        .pipe(WindowAggregate::new(Windows::tumbling(ms(60)), Count))
+        .events();
+    let panic = catch_unwind(AssertUnwindSafe(|| drive(pin!(results.next())))).unwrap_err();
+    assert_eq!(panic.downcast_ref(), Some(&"the task that sends to this channel panicked"));
+}
+
+#[test]
 fn a_checkpoint_has_only_what_changed_and_a_cut_one_is_refused() {
     let mut counts = KeyedAggregate::new(Count);
     (0..10_000u32).for_each(|key| assert_eq!(counts.add(key, &()).count(), 1));
@@ -215,12 +247,12 @@ fn a_checkpoint_has_only_what_changed_and_a_cut_one_is_refused() {
     (0..100).for_each(|_| assert_eq!(counts.add(7, &()).count(), 2));
     assert!(counts.retract(&8, &()).eq([Change { kind: ChangeKind::Delete, row: 1 }]));
     let second = counts.checkpoint(false);
-    assert!(second.len() < 16, "{second:?}");
+    assert!(second.len() < 40, "{second:?}");
     let mut restored = KeyedAggregate::<u32, (), _>::new(Count);
     restored.restore(&first).unwrap();
     restored.restore(&second).unwrap();
     assert_eq!([7, 8, 9].map(|key| restored.get(&key)), [Some(101), None, Some(1)]);
-    assert_eq!(restored.restore(&first[..first.len() - 1]), Err(CheckpointError));
+    assert_eq!(restored.restore(&first[..first.len() - 1]), Err(CheckpointError::Damaged));
 }
 
 #[test]

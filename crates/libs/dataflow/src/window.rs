@@ -9,7 +9,7 @@ use core::{ops::Range, time::Duration};
 
 use crate::aggregate::Aggregate;
 use crate::operator::{Change, Late, Operator, Record, Time, clamp, millis};
-use crate::state::{Data, Part, State, Stateful};
+use crate::state::{Data, Part, Setting, State, Stateful, type_of};
 use crate::weigh::Weigh;
 
 /// The panes in a block, and the blocks in a larger one.
@@ -46,7 +46,8 @@ impl<K: Weigh, T: Weigh> Weigh for Windowed<K, T> {
     }
 }
 
-/// Windows with fixed boundaries, aligned to time 0. Durations are rounded down to milliseconds.
+/// Windows with fixed boundaries, aligned to time 0. Durations are rounded down to milliseconds,
+/// and limited to 2⁵⁹ of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Windows {
     /// The distance between the ends of consecutive windows.
@@ -170,7 +171,7 @@ impl<K: Data + Ord, V, A: Aggregate<V>> WindowAggregate<K, V, A> {
     }
 
     /// Keeps closed windows for so much more event time. An event for one of them updates its result
-    /// at once, behind the watermark.
+    /// at once, behind the watermark. The default is zero; `Duration::MAX` keeps them until the end.
     #[must_use]
     pub fn allowed_lateness(self, lateness: Duration) -> Self {
         Self { lateness: millis(lateness), ..self }
@@ -324,11 +325,32 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Operator for WindowAggregate<K, V, A> {
 
 impl<K: Data + Ord, V, A: Aggregate<V>> Stateful for WindowAggregate<K, V, A> {
     fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        let Windows { step, size, offset, cumulating, .. } = self.windows;
+        visit(&mut Setting(format_args!(
+            "{}windows of {size} ms every {step} ms from {offset} by {}, lateness {} ms",
+            if cumulating { "cumulating " } else { "" },
+            type_of::<K>(),
+            self.lateness,
+        )));
         visit(&mut self.watermark);
         visit(&mut self.panes);
         visit(&mut self.blocks);
         visit(&mut self.open);
         visit(&mut self.lingering);
         self.function.parts(visit);
+    }
+
+    fn is_consistent(&self) -> bool {
+        let windows = self.windows;
+        let is_window = |((end, key), ()): (&(Time, K), &())| {
+            let start = windows.ending(*end).start;
+            windows.end_after(end - 1) == *end
+                && self.panes.range(span(key, start, *end)).next().is_some()
+        };
+        let is_pane =
+            |((_, start), _): (&(K, Time), _)| windows.floor(*start, windows.pane) == *start;
+        self.open.range(..).all(is_window)
+            && self.panes.range(..).all(is_pane)
+            && (self.lateness > 0 || self.lingering.is_empty())
     }
 }

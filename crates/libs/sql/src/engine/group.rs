@@ -245,7 +245,9 @@ pub(super) fn window_aggregate(
             Windowing::new(operator, time, window, keys, |operator| Some(operator.function()))
         }
         Err(gap) => {
-            let operator = SessionAggregate::new(gap, calls).allowed_lateness(duration(lateness));
+            let operator = SessionAggregate::new(gap, calls)
+                .closing_like_flink()
+                .allowed_lateness(duration(lateness));
             Windowing::new(operator, time, window, keys, |operator| Some(operator.function()))
         }
     }
@@ -256,7 +258,8 @@ pub(super) fn windows(time: usize, window: Window, partition: &[usize]) -> Box<d
     match fixed(window) {
         Ok(windows) => Box::new(Assign { time, window, windows }),
         Err(gap) => {
-            Windowing::new(SessionAggregate::new(gap, Collect), time, window, partition, |_| None)
+            let operator = SessionAggregate::new(gap, Collect).closing_like_flink();
+            Windowing::new(operator, time, window, partition, |_| None)
         }
     }
 }

@@ -328,7 +328,10 @@ impl Engine {
     /// and replaces the earlier ones.
     pub fn checkpoint(&mut self, full: bool) -> Vec<u8> {
         self.changed_bytes = 0;
-        let mut checkpoint = Zoned(&mut self.saved, &mut self.out.zones).checkpoint(full);
+        // The layout identifies the plan. Release 0.1 could not read the settings of the operators.
+        let mut checkpoint = Vec::new();
+        Zoned(&mut self.saved, &mut self.out.zones)
+            .parts(&mut |part| part.save(full, &mut checkpoint));
         checkpoint.extend(self.layout.to_le_bytes());
         checkpoint
     }

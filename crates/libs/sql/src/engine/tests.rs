@@ -369,6 +369,7 @@ fn checkpoints_of_the_first_format_still_continue() {
             engine.checkpoint(true).iter().map(|byte| format!("{byte:02x}")).collect();
         println!("checkpoint {now}");
         let Some(hex) = stored.get(index) else { continue };
+        assert_eq!(now, *hex, "release 0.1 must be able to read the checkpoint of {sql}");
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         let checkpoint: Vec<_> = (0..hex.len()).step_by(2).map(byte).collect();
         restored.restore(&checkpoint).expect(sql);
