@@ -4,16 +4,17 @@ use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
-use tokio::task::JoinSet;
 
 #[cfg(feature = "client")]
 use crate::{copy::LocalCopy, document::Document};
 use crate::{
-    error::{Error, Fault, Source},
+    error::{Error, Fault, Source, catch_panic},
     file::File,
+    floats::KeepFloats,
     format::Format,
-    layer::{Layer, Rule, Snapshot, resolve},
-    live::{Config, Shared, blocking},
+    layer::{Layer, Snapshot},
+    live::{Config, Shared, Tasks, blocking},
+    resolve::{Rule, resolve},
 };
 
 /// The layers of a [`Config`]. A later layer overrides earlier ones: tables are merged key by key,
@@ -55,7 +56,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Builder<T> {
 
     /// Adds fixed values, such as parsed flags. Fields that are `None` set nothing.
     pub fn values(mut self, source: Source, values: impl Serialize) -> Self {
-        self.layers.push(Layer::new(source, serde_json::to_value(values).map_err(Fault::new)));
+        let serialize = || serde_json::to_value(KeepFloats(&values)).map_err(Fault::new);
+        self.layers.push(Layer::new(source, catch_panic("`Serialize`", serialize).flatten()));
         self
     }
 
@@ -80,13 +82,27 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Builder<T> {
     }
 
     /// Adds the environment variables whose names start with `prefix`; they are read now. With the
-    /// prefix `APP_`, `APP_DB__POOL_SIZE` sets `db.pool_size`. Numbers, booleans, lists and tables
-    /// are written as JSON; a field that needs a string gets the text unchanged.
-    pub fn env(mut self, prefix: &str) -> Self {
+    /// prefix `APP` or `APP_`, `APP_DB__POOL_SIZE` sets `db.pool_size`, also if serde renames it to
+    /// `poolSize` or `pool-size`. Numbers, booleans, lists and tables are written as JSON; a field
+    /// that needs a string gets the text unchanged.
+    ///
+    /// A variable with the prefix that matches no field is an error, unless the prefix is empty.
+    pub fn env(self, prefix: &str) -> Self {
+        self.add_variables(prefix, prefix.is_empty())
+    }
+
+    /// As [`Builder::env`], for a prefix that other programs use too. A variable that matches no
+    /// field is only logged, and listed in [`Snapshot::unknown_variables`].
+    pub fn lenient_env(self, prefix: &str) -> Self {
+        self.add_variables(prefix, true)
+    }
+
+    fn add_variables(mut self, prefix: &str, is_lenient: bool) -> Self {
         let mut variables: Vec<_> = std::env::vars_os().collect();
         variables.sort();
         for (name, text) in variables {
-            self.layers.extend(Layer::variable(prefix, &name.to_string_lossy(), text.to_str()));
+            let name = name.to_string_lossy();
+            self.layers.extend(Layer::variable(prefix, &name, text.to_str(), is_lenient));
         }
         self
     }
@@ -130,7 +146,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Builder<T> {
         self
     }
 
-    /// Adds a rule that each version must satisfy. It must not block or panic.
+    /// Adds a rule that each version must satisfy. It must not block. A panic rejects the version.
     pub fn validate<E: fmt::Display>(
         mut self,
         rule: impl Fn(&T) -> Result<(), E> + Send + 'static,
@@ -139,8 +155,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Builder<T> {
         self
     }
 
-    /// Sets how often files are read: from 1 ms to a day, 500 ms by default. A change takes effect
-    /// when it was read twice.
+    /// Sets how often files are read: from 1 ms to a day, 500 ms by default. A value outside of that
+    /// range counts as its nearer end. A change takes effect when it was read twice.
     pub fn poll_interval(mut self, interval: Duration) -> Self {
         self.poll_interval = interval.clamp(Duration::from_millis(1), Duration::from_secs(86_400));
         self
@@ -159,7 +175,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Builder<T> {
     /// [`Config`] is dropped.
     ///
     /// # Errors
-    /// If a layer cannot be read or parsed, the merged layers are no `T`, or a rule fails.
+    /// If a layer cannot be read or parsed, the merged layers are no `T`, a variable matches no
+    /// field, or a rule fails. Also if a rule or the `Deserialize` of `T` panics.
     pub async fn start(mut self) -> Result<Config<T>, Error> {
         #[cfg(feature = "client")]
         let mut copy = match self.local_copy.take() {
@@ -186,18 +203,19 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Builder<T> {
             copy.save().await;
         }
         let shared = Arc::new(shared?);
-        let mut tasks = JoinSet::new();
+        let mut tasks = Tasks::default();
         #[cfg(feature = "client")]
         if let Some(copy) = copy {
-            tasks.spawn(copy.follow());
+            tasks.spawn(&shared, copy.follow());
         }
         if has_files {
-            tasks.spawn(Arc::clone(&shared).follow_files(self.poll_interval));
+            tasks.spawn(&shared, Arc::clone(&shared).follow_files(self.poll_interval));
         }
         #[cfg(feature = "client")]
         for (index, document) in self.documents {
-            let shared = Arc::clone(&shared);
-            tasks.spawn(document.follow(move |layer| shared.update(vec![(index, layer)])));
+            let updated = Arc::clone(&shared);
+            tasks
+                .spawn(&shared, document.follow(move |layer| updated.update(vec![(index, layer)])));
         }
         Ok(Config { shared, _tasks: Arc::new(tasks) })
     }

@@ -6,7 +6,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    error::{Fault, Source},
+    error::{Fault, Source, catch_panic},
     format::Format,
     layer::Layer,
 };
@@ -41,14 +41,17 @@ impl Document {
         Layer::new(self.source(0), Err(Fault::new(reason)))
     }
 
-    /// Reports the newest version and each later one, also after an outage of any length. Ends
-    /// with a faulty layer if the watch is denied.
+    /// Reports the newest version and each later one, also after an outage of any length. A
+    /// refused watch is a faulty layer; a denied one also ends this.
     pub(crate) async fn follow(self, report: impl Fn(Layer) + Sync) {
         loop {
             if let Err(error) = self.watch(&report).await {
                 tracing::warn!(document = self.name, %error, "cannot watch the configuration");
+                if !error.is_outage() {
+                    report(self.faulty(&error));
+                }
                 if error.is_denied() {
-                    return report(self.faulty(error));
+                    return;
                 }
             }
             sleep_until(Instant::now() + RETRY_INTERVAL).await;
@@ -74,7 +77,8 @@ impl Document {
 
     fn layer(&self, document: Option<pb::Document>) -> Layer {
         let value = match &document {
-            Some(found) => Format::try_from(found.format()).and_then(|of| of.parse(&found.content)),
+            Some(found) => Format::try_from(found.format())
+                .and_then(|of| catch_panic("the parser", || of.parse(&found.content))?),
             None if self.optional => Ok(Value::Null),
             None => Err(Fault::new(MISSING)),
         };

@@ -1,6 +1,10 @@
 //! Why a configuration is invalid, and where the invalid value comes from.
 
-use std::{fmt, path::PathBuf};
+use std::{
+    fmt,
+    panic::{AssertUnwindSafe, catch_unwind},
+    path::PathBuf,
+};
 
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +69,15 @@ impl Fault {
     pub(crate) fn at(path: impl Into<String>, reason: impl fmt::Display) -> Self {
         Self { path: path.into(), reason: reason.to_string().trim().replace('\n', "; ") }
     }
+}
+
+/// Runs code whose panic must not end a task. `what` names it in the fault.
+pub(crate) fn catch_panic<R>(what: &str, run: impl FnOnce() -> R) -> Result<R, Fault> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+        Fault::new(format!("{what} panicked: {}", text.unwrap_or("no message")))
+    })
 }
 
 /// Why a configuration was rejected.

@@ -12,7 +12,7 @@ use std::{
 use serde_json::Value;
 
 use crate::{
-    error::{Fault, Source},
+    error::{Fault, Source, catch_panic},
     format::Format,
     layer::Layer,
 };
@@ -81,7 +81,9 @@ impl File {
         self.pending = false;
         let value = match (&self.last, self.format) {
             (_, None) => Err(Fault::new("the name must end with .toml, .yaml, .json or .txt")),
-            (Ok(Some(text)), Some(format)) => format.parse(text),
+            (Ok(Some(text)), Some(format)) => {
+                catch_panic("the parser", || format.parse(text)).flatten()
+            }
             (Ok(None), _) => Ok(Value::Null),
             (Err(fault), _) => Err(fault.clone()),
         };

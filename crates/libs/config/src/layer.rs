@@ -1,4 +1,4 @@
-//! Merges layers into a typed value, and records the source of each field. It does no I/O.
+//! Merges layers, and records the source of each field. It does no I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,13 +6,11 @@ use std::{
     sync::Arc,
 };
 
-use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use serde_path_to_error::Segment;
 
 use crate::{
-    error::{Error, Fault, Source},
-    format::Format,
+    error::{Fault, Source},
+    variable::{Variable, strip_prefix},
 };
 
 /// The current content of a source.
@@ -21,27 +19,27 @@ pub(crate) struct Layer {
     pub(crate) source: Source,
     /// Null if it sets nothing.
     pub(crate) value: Result<Value, Fault>,
-    /// For a variable that looks like JSON: the value to use if the field needs a string.
-    pub(crate) as_text: Option<Value>,
+    /// A variable sets nothing until its field is found.
+    pub(crate) variable: Option<Variable>,
 }
 
 impl Layer {
     pub(crate) const fn new(source: Source, value: Result<Value, Fault>) -> Self {
-        Self { source, value, as_text: None }
+        Self { source, value, variable: None }
     }
 
     /// The layer of a variable; `None` if its name lacks the prefix.
-    pub(crate) fn variable(prefix: &str, name: &str, text: Option<&str>) -> Option<Self> {
-        let path = name.strip_prefix(prefix)?.to_lowercase();
-        let source = Source::Variable(name.to_owned());
-        let Some(text) = text else {
-            return Some(Self::new(source, Err(Fault::new("the value is not UTF-8"))));
-        };
-        let nest =
-            |value| path.rsplit("__").fold(value, |value, key| Value::from_iter([(key, value)]));
-        Some(match Format::Json.parse(text) {
-            Ok(Value::Null | Value::String(_)) | Err(_) => Self::new(source, Ok(nest(text.into()))),
-            Ok(value) => Self { source, value: Ok(nest(value)), as_text: Some(nest(text.into())) },
+    pub(crate) fn variable(
+        prefix: &str,
+        name: &str,
+        text: Option<&str>,
+        is_lenient: bool,
+    ) -> Option<Self> {
+        let rest = strip_prefix(prefix, name)?;
+        Some(Self {
+            source: Source::Variable(name.to_owned()),
+            value: text.map(|_| Value::Null).ok_or_else(|| Fault::new("the value is not UTF-8")),
+            variable: text.map(|text| Variable::new(rest, text, is_lenient)),
         })
     }
 }
@@ -62,9 +60,17 @@ pub struct Snapshot<T> {
     /// The fields that the layers set, by paths such as `db.port`. A list is one field, and a key
     /// with a dot is in quotes. Defaults of `serde` attributes are not listed.
     pub fields: BTreeMap<String, Field>,
+    /// The variables of [`Builder::lenient_env`](crate::Builder::lenient_env) that match no field.
+    pub unknown_variables: Vec<Source>,
 }
 
 impl<T> Snapshot<T> {
+    pub(crate) fn new(value: T, merged: &Value, layers: &[Layer], unknown: Vec<Source>) -> Self {
+        let mut fields = BTreeMap::new();
+        flatten(merged, &mut Vec::new(), layers, &mut fields);
+        Self { value: Arc::new(value), fields, unknown_variables: unknown }
+    }
+
     /// The paths of the fields that were added, removed or changed, in order.
     pub(crate) fn changed_since(&self, old: &Self) -> Vec<String> {
         let paths: BTreeSet<_> = self.fields.keys().chain(old.fields.keys()).collect();
@@ -83,55 +89,21 @@ impl<T> fmt::Debug for Snapshot<T> {
     }
 }
 
-/// A rule of the program for its configuration.
-pub(crate) type Rule<T> = Box<dyn Fn(&T) -> Result<(), Fault> + Send>;
-
-/// Merges the layers, of which later ones win, and checks the rules.
-pub(crate) fn resolve<T: DeserializeOwned>(
-    mut layers: Vec<Layer>,
-    rules: &[Rule<T>],
-) -> Result<Snapshot<T>, Error> {
-    // Each repetition turns one more variable into text.
-    loop {
-        let mut merged = Value::Object(Map::new());
-        for Layer { source, value, .. } in &layers {
-            match value {
-                Ok(value) => merge(&mut merged, value),
-                Err(fault) => {
-                    return Err(Error { layer: Some(source.clone()), fault: fault.clone() });
-                }
-            }
+/// Merges the layers without a fault, of which later ones win.
+pub(crate) fn merge_all<'a>(layers: impl Iterator<Item = &'a Layer>) -> Value {
+    let mut merged = Value::Object(Map::new());
+    for layer in layers {
+        // A variable that chooses a variant replaces the one of lower layers.
+        let mut lower = Some(&mut merged);
+        for step in layer.variable.iter().flat_map(|variable| &variable.path) {
+            lower = lower.and_then(Value::as_object_mut).and_then(|table| {
+                table.retain(|key, _| !step.is_variant || *key == step.key);
+                table.get_mut(&step.key)
+            });
         }
-        let error = match serde_path_to_error::deserialize(&merged) {
-            Ok(value) => {
-                let checked = rules.iter().try_for_each(|rule| rule(&value));
-                checked.map_err(|fault| Error { layer: None, fault })?;
-                let mut fields = BTreeMap::new();
-                flatten(&merged, &mut Vec::new(), &layers, &mut fields);
-                return Ok(Snapshot { value: Arc::new(value), fields });
-            }
-            Err(error) => error,
-        };
-        let keys = error.path().iter().map_while(|segment| match segment {
-            Segment::Map { key } | Segment::Enum { variant: key } => Some(key.as_str()),
-            Segment::Seq { .. } | Segment::Unknown => None,
-        });
-        let keys: Vec<&str> = keys.collect();
-        let reason = error.inner().to_string();
-        let path = if keys.is_empty() { String::new() } else { error.path().to_string() };
-        let is_general = keys.is_empty() || reason.starts_with("missing field");
-        let layer = last_with(&layers, &keys).filter(|_| !is_general);
-        if let Some(index) = layer
-            && reason.starts_with("invalid type")
-            && let Some(text) = layers[index].as_text.take()
-            && lookup(&text, &keys).is_some_and(Value::is_string)
-        {
-            layers[index].value = Ok(text);
-            continue;
-        }
-        let layer = layer.map(|index| layers[index].source.clone());
-        return Err(Error { layer, fault: Fault::at(path, reason) });
+        merge(&mut merged, layer.value.as_ref().unwrap_or(&Value::Null));
     }
+    merged
 }
 
 /// Tables are merged key by key, null sets nothing, and any other value replaces the lower one.
@@ -150,12 +122,14 @@ fn merge(lower: &mut Value, upper: &Value) {
     }
 }
 
-fn lookup<'a>(value: &'a Value, keys: &[&str]) -> Option<&'a Value> {
-    keys.iter().try_fold(value, |value, key| value.get(key)).filter(|value| !value.is_null())
+fn lookup<'a>(value: &'a Value, keys: &[impl AsRef<str>]) -> Option<&'a Value> {
+    keys.iter()
+        .try_fold(value, |value, key| value.get(key.as_ref()))
+        .filter(|value| !value.is_null())
 }
 
 /// The index of the last layer that sets a field.
-fn last_with(layers: &[Layer], keys: &[&str]) -> Option<usize> {
+pub(crate) fn last_with(layers: &[Layer], keys: &[impl AsRef<str>]) -> Option<usize> {
     layers
         .iter()
         .rposition(|layer| layer.value.as_ref().is_ok_and(|all| lookup(all, keys).is_some()))
@@ -178,6 +152,7 @@ fn flatten<'a>(
     let quoted =
         |key: &&str| if key.contains(['.', '"']) { format!("{key:?}") } else { (*key).into() };
     let path = keys.iter().map(quoted).collect::<Vec<_>>().join(".");
-    let source = layers[last_with(layers, keys).expect("a layer has set it")].source.clone();
+    let source =
+        layers[last_with(layers, keys.as_slice()).expect("a layer has set it")].source.clone();
     fields.insert(path, Field { value: value.clone(), source });
 }

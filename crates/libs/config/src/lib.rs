@@ -11,18 +11,22 @@ mod copy;
 mod document;
 mod error;
 mod file;
+mod floats;
 mod format;
 mod layer;
 mod live;
 mod number;
+mod reader;
 #[cfg(feature = "client")]
 mod replace;
+mod resolve;
 #[cfg(feature = "schema")]
 mod schema;
 #[cfg(feature = "spring")]
 pub mod spring;
 #[cfg(test)]
 mod tests;
+mod variable;
 
 pub use builder::Builder;
 pub use error::{Error, Fault, Source};
@@ -30,7 +34,10 @@ pub use format::Format;
 pub use layer::{Field, Snapshot};
 pub use live::{Config, Event, Observer};
 #[cfg(feature = "client")]
+pub use quorate_client as client;
+#[cfg(feature = "client")]
 #[doc(hidden)]
 pub use replace::{Permissions, replace_file};
 #[cfg(feature = "schema")]
 pub use schema::Schema;
+pub use serde_json::{Value, json};

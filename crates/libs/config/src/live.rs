@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
 };
 
@@ -14,9 +14,10 @@ use tokio::{
 };
 
 use crate::{
-    error::{Error, Source},
+    error::{Error, Fault, Source, catch_panic},
     file::File,
-    layer::{Layer, Rule, Snapshot, resolve},
+    layer::{Layer, Snapshot},
+    resolve::{Rule, resolve},
 };
 
 /// A configuration that follows its sources and always has a valid value. Clones share it.
@@ -30,7 +31,7 @@ use crate::{
 /// }
 ///
 /// let config = quorate_config::Config::<Settings>::builder()
-///     .defaults(serde_json::json!({ "workers": 4 }))
+///     .defaults(quorate_config::json!({ "workers": 4 }))
 ///     .optional_file("shop.toml")
 ///     .env("SHOP_")
 ///     .validate(|new| if new.workers > 0 { Ok(()) } else { Err("workers must not be 0") })
@@ -42,7 +43,52 @@ use crate::{
 /// ```
 pub struct Config<T> {
     pub(crate) shared: Arc<Shared<T>>,
-    pub(crate) _tasks: Arc<JoinSet<()>>,
+    pub(crate) _tasks: Arc<Tasks>,
+}
+
+/// The tasks of a [`Config`]. One that ends before its time leaves a permanent error.
+#[derive(Default)]
+pub(crate) struct Tasks {
+    /// It is dropped first, so that the tasks know that their end is intended.
+    owner: Arc<()>,
+    set: JoinSet<()>,
+}
+
+impl Tasks {
+    pub(crate) fn spawn<T: Send + Sync + 'static>(
+        &mut self,
+        shared: &Arc<Shared<T>>,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let mut guard = Guard { shared: Arc::clone(shared), owner: Arc::downgrade(&self.owner) };
+        self.set.spawn(async move {
+            work.await;
+            guard.disarm();
+        });
+    }
+}
+
+/// Reports a task that is dropped unfinished: by a panic, or with its runtime.
+struct Guard<T> {
+    shared: Arc<Shared<T>>,
+    owner: Weak<()>,
+}
+
+impl<T> Guard<T> {
+    fn disarm(&mut self) {
+        self.owner = Weak::new();
+    }
+}
+
+impl<T> Drop for Guard<T> {
+    fn drop(&mut self) {
+        if self.owner.strong_count() > 0 {
+            let reason = "reloading has stopped, because its task panicked or its runtime was shut \
+                down; start the configuration again";
+            let error = Error { layer: None, fault: Fault::new(reason) };
+            self.shared.state.send_modify(|state| state.stopped = Some(error));
+        }
+    }
 }
 
 /// Locks are taken in the order of the fields.
@@ -60,6 +106,8 @@ pub(crate) type Recorder = Box<dyn Fn(&[Layer], bool) + Send + Sync>;
 struct State<T> {
     good: Arc<Snapshot<T>>,
     error: Option<Error>,
+    /// Set once a task has died. No later version clears it.
+    stopped: Option<Error>,
     /// Whether `good` has a layer from the local copy.
     uses_local_copy: bool,
 }
@@ -67,7 +115,11 @@ struct State<T> {
 impl<T> State<T> {
     fn accepted(good: Snapshot<T>, layers: &[Layer]) -> Self {
         let uses_local_copy = layers.iter().any(|it| matches!(it.source, Source::LocalCopy { .. }));
-        Self { good: Arc::new(good), error: None, uses_local_copy }
+        Self { good: Arc::new(good), error: None, stopped: None, uses_local_copy }
+    }
+
+    fn error(&self) -> Option<Error> {
+        self.stopped.clone().or_else(|| self.error.clone())
     }
 }
 
@@ -84,10 +136,11 @@ impl<T> Config<T> {
         Arc::clone(&self.shared.state.borrow().good)
     }
 
-    /// Why the current content of the sources is rejected; `None` if it is in use.
+    /// Why the current content of the sources is rejected, or why they are no longer followed;
+    /// `None` if their content is in use.
     #[must_use]
     pub fn error(&self) -> Option<Error> {
-        self.shared.state.borrow().error.clone()
+        self.shared.state.borrow().error()
     }
 
     /// Whether the value comes from the local copy of a document, and may be outdated. This ends
@@ -102,7 +155,7 @@ impl<T> Config<T> {
     pub fn observe(&self) -> Observer<T> {
         let state = self.shared.state.subscribe();
         let good = Arc::clone(&state.borrow().good);
-        Observer { state, seen: State { good, error: None, uses_local_copy: false } }
+        Observer { state, seen: State { good, error: None, stopped: None, uses_local_copy: false } }
     }
 }
 
@@ -172,12 +225,24 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Shared<T> {
         for (index, layer) in new {
             layers[index] = layer;
         }
-        let resolved = resolve(layers.clone(), rules);
+        // A rejected value is dropped in there.
+        let resolved = catch_panic("`Drop`", || resolve(layers.clone(), rules))
+            .unwrap_or_else(|fault| Err(Error { layer: None, fault }));
         if let Some(record) = &self.recorder {
             record(layers, resolved.is_ok());
         }
         match resolved {
-            Ok(good) => drop(self.state.send_replace(State::accepted(good, layers))),
+            Ok(good) => {
+                let mut other = State::accepted(good, layers);
+                self.state.send_modify(|state| {
+                    other.stopped = state.stopped.take();
+                    std::mem::swap(state, &mut other);
+                });
+                if let Err(fault) = catch_panic("`Drop` of the previous value", || drop(other)) {
+                    self.state
+                        .send_modify(|state| state.error = Some(Error { layer: None, fault }));
+                }
+            }
             Err(error) => {
                 tracing::warn!(%error, "configuration rejected, the last valid one stays in use");
                 self.state.send_modify(|state| state.error = Some(error));
@@ -224,7 +289,7 @@ impl<T> Observer<T> {
         loop {
             let (good, error) = {
                 let state = self.state.borrow_and_update();
-                (Arc::clone(&state.good), state.error.clone())
+                (Arc::clone(&state.good), state.error())
             };
             let fields = good.changed_since(&self.seen.good);
             self.seen.good = Arc::clone(&good);

@@ -5,11 +5,10 @@ use std::{fs, path::Path, time::Duration};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{
-    Config, Event, Format, Observer, Source,
-    file::File,
-    layer::{Layer, resolve},
-};
+use crate::{Config, Event, Format, Observer, Source, file::File, layer::Layer, resolve::resolve};
+
+mod panics;
+mod variables;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -57,7 +56,7 @@ fn later_layers_win_and_each_field_has_its_source() {
         .defaults(defaults())
         .file(&path)
         .optional_file(dir.path().join("absent.toml"))
-        .env("CARGO_PKG_")
+        .env("CARGO_PKG")
         .values(Source::Flag, json!({ "name": null, "a.b": true }))
         .load()
         .unwrap();
@@ -75,8 +74,9 @@ fn later_layers_win_and_each_field_has_its_source() {
 #[test]
 fn a_variable_gets_the_type_of_its_field() {
     let with = |variables: &[(&str, &str)]| {
-        let layers =
-            variables.iter().filter_map(|(name, text)| Layer::variable("A_", name, Some(text)));
+        let layers = variables
+            .iter()
+            .filter_map(|(name, text)| Layer::variable("A_", name, Some(text), false));
         resolve::<Settings>(layers.collect(), &[]).map(|loaded| loaded.value)
     };
     let value =

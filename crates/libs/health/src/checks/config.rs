@@ -3,9 +3,9 @@
 use crate::{Check, Outcome};
 use quorate_config::Config;
 
-/// Passes while the newest version of a configuration is in use. While that is rejected, or the local
-/// copy is in use, the check is degraded and not failing: one bad version must not take all instances
-/// out of service.
+/// Passes while the newest version of a configuration is in use. While that is rejected, reloading has
+/// stopped, or the local copy is in use, the check is degraded and not failing: one bad version must not
+/// take all instances out of service.
 #[derive(Debug)]
 pub struct ConfigLoaded<T>(Config<T>);
 
@@ -36,10 +36,13 @@ mod tests {
     async fn a_rejected_configuration_degrades_its_check_until_it_is_repaired() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.json");
-        let config =
-            Config::<u8>::builder().defaults(1).optional_file(&path).start().await.unwrap();
+        let rule = |new: &u8| if 6 / new > 0 { Ok(()) } else { Err("too large") };
+        let builder = Config::<u8>::builder().defaults(1).optional_file(&path).validate(rule);
+        let config = builder.start().await.unwrap();
         let check = ConfigLoaded::new(&config);
-        for (text, verdict) in [("300", Verdict::Degraded), ("3", Verdict::Passing)] {
+        for (text, verdict) in
+            [("300", Verdict::Degraded), ("0", Verdict::Degraded), ("3", Verdict::Passing)]
+        {
             std::fs::write(&path, text).unwrap();
             let detail = config.reload().await.err().map(|why| why.to_string()).unwrap_or_default();
             assert_eq!(check.run().await, Outcome::new(verdict, detail));
