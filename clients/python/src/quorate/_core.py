@@ -181,7 +181,7 @@ def unchanged(error: QuorateError) -> QuorateError:
 def unknown(cause: QuorateError, request: Message) -> OutcomeUnknown:
     """The error for a change that is in doubt."""
     error = OutcomeUnknown(f"the outcome is unknown: {cause}", reason="OUTCOME_UNKNOWN", metadata=cause.metadata)
-    error.request_id = getattr(request, "request_id", "")
+    error.request_id = getattr(request, "request_id", None)
     return error
 
 

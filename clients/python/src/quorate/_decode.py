@@ -3,6 +3,7 @@
 import dataclasses
 import enum
 import json
+import re
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
@@ -86,8 +87,25 @@ def _at(path: str, name: object) -> str:
     return f"{path}.{name}" if path else str(name)
 
 
+def _by_field(table: dict[Any, Any], kind: Any, path: str) -> dict[str, Any]:
+    """The table with the keys of a dataclass: `pool-size` and `poolSize` are `pool_size`."""
+
+    def letters(name: object) -> str:
+        return re.sub("[-_]", "", str(name)).lower()
+
+    names = {field.name for field in dataclasses.fields(kind)}
+    found = {}
+    for name in names:
+        keys = [key for key in table if key == name or (key not in names and letters(key) == letters(name))]
+        if len(keys) > 1:
+            raise ValueError(f"{_at(path, name)}: it is set twice, as {keys[0]!r} and {keys[1]!r}")
+        if keys:
+            found[name] = table[keys[0]]
+    return found
+
+
 def _dataclass(table: dict[str, Any], kind: Any, path: str) -> Any:
-    hints, values = typing.get_type_hints(kind), {}
+    table, hints, values = _by_field(table, kind, path), typing.get_type_hints(kind), {}
     for field in (field for field in dataclasses.fields(kind) if field.init):
         value, hint, at = table.get(field.name), hints[field.name], _at(path, field.name)
         has_factory = field.default_factory is not dataclasses.MISSING
@@ -106,7 +124,7 @@ def _merged(default: Any, value: Any, hint: Any, path: str) -> Any:
     if not (isinstance(value, dict) and dataclasses.is_dataclass(default)):
         return convert(value, hint, path)
     current: Any = default
-    hints = typing.get_type_hints(type(current))
+    value, hints = _by_field(value, current, path), typing.get_type_hints(type(current))
     named = [it.name for it in dataclasses.fields(current) if it.init and value.get(it.name) is not None]
     changes = {it: _merged(getattr(current, it), value[it], hints[it], _at(path, it)) for it in named}
     return dataclasses.replace(current, **changes)

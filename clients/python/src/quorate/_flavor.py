@@ -107,7 +107,12 @@ class Scope(Handle[F]):
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if self._core.runner.is_connected:
-            self._core.runner.block(self._close, closes=True)
+            try:
+                self._core.runner.block(self._close, closes=True)
+            except BaseException:
+                # Ctrl-C may have come before the work began.
+                self._abandon()
+                raise
 
     async def __aenter__(self: H) -> H:
         self._begin(is_async=True)

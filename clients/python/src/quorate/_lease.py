@@ -9,6 +9,7 @@ No mutex guards this state: a signal handler may wait for the background thread 
 
 import asyncio
 import contextlib
+import inspect
 import math
 import os
 import random
@@ -19,7 +20,7 @@ from typing import Any, TypeVar
 
 from ._core import Core, end_of_wait
 from ._flavor import F, Handle, Scope, operation
-from ._runner import log, process
+from ._runner import as_error, finished, log, process
 from ._status import DENIALS, is_fault, is_transient
 from ._values import Seconds, duration, now, seconds
 from .errors import FailedPrecondition, LockLost, NotFound, QuorateError, Refused, Unavailable
@@ -114,11 +115,11 @@ class Grant(Scope[F]):
             limit = min(max(self._ttl / 3, _ATTEMPT_SECONDS_MIN), self._core.timeout)
             try:
                 self._ttl = await self._renew(replace(self._core, timeout=limit))
-            except QuorateError as error:
+            except Exception as error:
                 if self._core.runner.is_closed:
                     return
                 due = sent + min(max(self._ttl / 10, 0.05), 5) * random.uniform(0.5, 1)
-                self._failed(error)
+                self._failed(as_error(error))
             else:
                 due = sent + max(self._ttl * random.uniform(1 / 4, 1 / 3), 0.05)
                 self._confirmed(sent)
@@ -159,7 +160,10 @@ class Lease(Grant[F]):
 
     def __init__(self, parent: Handle[F], label: str, on_lost: Callable[[], object] | None, cancel: bool) -> None:
         super().__init__(parent, label)
+        if not self._is_async and inspect.iscoroutinefunction(on_lost):
+            raise TypeError("an on_lost with `async def` needs quorate.aio.Client")
         self._on_lost = on_lost
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._cancels = cancel
         self._pid = os.getpid()
         self._valid_until = -math.inf
@@ -219,7 +223,20 @@ class Lease(Grant[F]):
             with contextlib.suppress(RuntimeError):  # The user's loop may be closed.
                 body.get_loop().call_soon_threadsafe(self._cancel_body)
         if self._on_lost:
-            threading.Thread(target=self._on_lost, name="quorate-on-lost", daemon=True).start()
+            threading.Thread(target=self._notify, args=(self._on_lost,), name="quorate-on-lost", daemon=True).start()
+
+    def _notify(self, on_lost: Callable[[], object]) -> None:
+        try:
+            result = on_lost()
+            if self._loop and inspect.iscoroutine(result):
+                result = asyncio.run_coroutine_threadsafe(result, self._loop).result()
+            finished(result)
+        except BaseException:
+            log.exception("on_lost failed for %s", self._label)
+
+    def _begin(self, *, is_async: bool) -> None:
+        super()._begin(is_async=is_async)
+        self._loop = asyncio.get_running_loop() if is_async else None
 
     def _cancel_body(self) -> None:
         # This runs on the user's loop, so the task is either inside the block or has reset `_body`.

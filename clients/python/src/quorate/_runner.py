@@ -11,15 +11,17 @@ import asyncio
 import atexit
 import concurrent.futures
 import contextlib
+import inspect
 import logging
 import os
 import queue
 import threading
+import traceback
 import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from .errors import ClientClosed
+from .errors import ClientClosed, QuorateError
 
 T = TypeVar("T")
 Work = Coroutine[Any, Any, T]
@@ -60,7 +62,47 @@ def _logs_here(record: logging.LogRecord) -> bool:
 def _write_log(*, waits: bool) -> None:
     with contextlib.suppress(queue.Empty):
         while True:
-            log.handle(process.records.get(waits))
+            record = process.records.get(waits)
+            try:
+                log.handle(record)
+            except Exception:
+                traceback.print_exc()
+
+
+def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
+    # asyncio ends the loop if a task raises one of these, as a caller's iterator can. The task keeps it.
+    while True:
+        with contextlib.suppress(SystemExit, KeyboardInterrupt):
+            loop.run_forever()
+
+
+def as_exception(error: BaseException) -> Exception:
+    """A failure of a callback that a future can carry. `SystemExit` would end the waiting task instead."""
+    if isinstance(error, Exception) and not isinstance(error, StopIteration | StopAsyncIteration):
+        return error
+    wrapped = RuntimeError(f"the callback raised {error!r}")
+    wrapped.__cause__ = error
+    return wrapped
+
+
+def as_error(error: Exception) -> QuorateError:
+    """A failure of a background task, which reports it and tries again. An unexpected one is logged."""
+    if isinstance(error, QuorateError):
+        return error
+    log.error("background task failed", exc_info=error)
+    wrapped = QuorateError(f"a background task failed: {error!r}")
+    wrapped.__cause__ = error
+    return wrapped
+
+
+def finished(result: T) -> T:
+    """The result of a callback. Raises `TypeError` if its body has not run."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("the callback returned a coroutine, which is not awaited here; use a plain function")
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("the callback is a generator, so its body has not run")
+    return result
 
 
 def _block(loop: asyncio.AbstractEventLoop, start: Callable[[], Work[T]]) -> T:
@@ -99,8 +141,8 @@ def resolver(future: asyncio.Future[T]) -> Callable[[Callable[[], T]], None]:
     def resolve(compute: Callable[[], T]) -> None:
         try:
             future.get_loop().call_soon_threadsafe(complete, future.set_result, compute())
-        except Exception as error:
-            future.get_loop().call_soon_threadsafe(complete, future.set_exception, error)
+        except BaseException as error:
+            future.get_loop().call_soon_threadsafe(complete, future.set_exception, as_exception(error))
 
     return resolve
 
@@ -134,7 +176,7 @@ class Runner:
         with process.mutex:
             if process.loop is None:
                 loop = asyncio.SelectorEventLoop()
-                threading.Thread(target=loop.run_forever, name=_THREAD_NAME, daemon=True).start()
+                threading.Thread(target=_run_loop, args=(loop,), name=_THREAD_NAME, daemon=True).start()
                 process.loop = loop
                 threading.Thread(target=lambda: _write_log(waits=True), name="quorate-log", daemon=True).start()
             if not self.is_closed:
@@ -186,6 +228,13 @@ class Runner:
         tasks.add(task)
         task.add_done_callback(tasks.discard)
         return task
+
+    @property
+    def stopped(self) -> QuorateError | None:
+        """Why its background tasks no longer run."""
+        if self._loop is not None and self._loop is not process.loop:
+            return ClientClosed("the client was connected before a fork, and does not run in this process")
+        return ClientClosed("the client was closed") if self.is_closed else None
 
     @property
     def is_connected(self) -> bool:

@@ -13,7 +13,7 @@ from typing import Any
 
 import grpc
 
-from ._values import now, parse_seconds, seconds
+from ._values import now, seconds
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -99,11 +99,7 @@ def resolve(given: Mapping[str, Any], use_environment: bool) -> Settings:
 
     def span(name: str, default: float) -> float:
         value = setting(name)
-        if value is None:
-            return default
-        if isinstance(value, str):
-            return math.inf if value == "forever" else parse_seconds(value)
-        return seconds(value)
+        return default if value is None else seconds(value)
 
     endpoints = setting("endpoints")
     is_up = endpoints is None and use_environment and (_UP / "endpoints").exists()
@@ -125,7 +121,7 @@ def resolve(given: Mapping[str, Any], use_environment: bool) -> Settings:
         span("reconnect_timeout", math.inf),
     )
     if not 0 < settings.timeout < math.inf:
-        raise ValueError("timeout must be positive and finite")
+        raise ValueError("timeout must be positive, and at most 100 years")
     for endpoint in settings.endpoints:
         settings.check(endpoint)
     return settings

@@ -16,6 +16,7 @@ Seconds = float | timedelta | str
 Data = str | bytes
 
 _UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
+_SECONDS_MAX = 100 * 365 * 86400
 # Never change it: the same text must give the same id in every version.
 _ID_NAMESPACE = uuid.UUID("5d0f4c0e-6b0b-4f0a-9a55-71756f726174")
 
@@ -31,16 +32,20 @@ def now() -> float:
 
 
 def seconds(span: Seconds | Duration) -> float:
+    """Infinite above 100 years: gRPC would take such a deadline for one in the past."""
     if isinstance(span, Duration):
-        return span.ToNanoseconds() / 1e9
-    if isinstance(span, str):
-        return parse_seconds(span)
-    if not isinstance(span, timedelta) and not hasattr(span, "__float__"):
+        number = span.ToNanoseconds() / 1e9
+    elif isinstance(span, str):
+        number = math.inf if span == "forever" else parse_seconds(span)
+    elif isinstance(span, timedelta):
+        number = span.total_seconds()
+    elif hasattr(span, "__float__"):
+        number = float(span)
+    else:
         raise TypeError(f'a duration is a number of seconds, a timedelta or a text such as "10s", not {span!r}')
-    number = span.total_seconds() if isinstance(span, timedelta) else float(span)
     if not number >= 0:
-        raise ValueError(f"a duration must not be negative: {span!r}")
-    return number
+        raise ValueError(f"a duration must be 0 or more, not {span!r}")
+    return math.inf if number > _SECONDS_MAX else number
 
 
 def parse_seconds(text: str) -> float:
@@ -54,9 +59,17 @@ def duration(span: Seconds | None) -> Duration | None:
     if span is None:
         return None
     if seconds(span) == math.inf:
-        raise ValueError("a duration must be finite")
-    whole, nanos = divmod(round(seconds(span) * 1e9), 10**9)
+        raise ValueError(f"this duration must be at most 100 years, not {span!r}")
+    # To the cluster, 0 often means a default or no limit, so nothing else is rounded to it.
+    whole, nanos = divmod(max(round(seconds(span) * 1e9), int(seconds(span) > 0)), 10**9)
     return Duration(seconds=whole, nanos=nanos)
+
+
+def positive(name: str, number: int) -> int:
+    """Refuses 0, which the cluster would take for its default."""
+    if number < 1:
+        raise ValueError(f"{name} must be at least 1, not {number}")
+    return number
 
 
 def timestamp(moment: datetime | None) -> Timestamp | None:
@@ -89,8 +102,10 @@ def process_name() -> str:
 
 def as_uuid(name: str | uuid.UUID | None) -> str:
     """A UUID as it is, and for any other text always the same UUID. Empty for none."""
-    if not name:
+    if name is None:
         return ""
+    if name == "":
+        raise ValueError("an id must not be empty, which would not prevent a repetition; pass None for a new one")
     if re.fullmatch(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}", str(name)):
         return str(name)
     return str(uuid.uuid5(_ID_NAMESPACE, str(name)))

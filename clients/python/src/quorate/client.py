@@ -18,7 +18,7 @@ from ._flavor import Async, Blocking, F, Handle, Stream, T, operation
 from ._nodes import open_channel
 from ._runner import Work
 from ._settings import File, resolve
-from ._values import Seconds, as_uuid, duration, process_name, seconds
+from ._values import Seconds, as_uuid, duration, positive, process_name, seconds
 from .config import Config, Configs
 from .discovery import Probe, Registration, Services
 from .event import Events
@@ -132,6 +132,7 @@ class BaseClient(Handle[F]):
             ttl: That of the session, which transactions with the same `ttl` share. If the process dies, its
                 undecided transactions are aborted after this many seconds; 1 s to 24 h.
             observer: Called at each `Step` of the commit with the transaction's id, for tracing and tests of faults.
+                Its exception aborts the transaction. Once Commit is sent, it is only logged.
         """
         return Transaction(self, self._coordinator, seconds(_ttl(ttl)), observer)
 
@@ -162,15 +163,13 @@ class BaseClient(Handle[F]):
             lock_delay: If it expires, it keeps others out for this much longer; at most 60 s.
             owner: A label for operators; by default the host and the process id.
             value: A text that the holder publishes.
-            on_lost: Called in a new thread if it is lost.
+            on_lost: Called in a new thread if it is lost; an `async def` runs in the block's event loop.
             cancel: Whether a loss cancels the body of an `async with` block.
         """
-        if permits == 0:
-            raise ValueError("permits must be at least 1")
         request = pb.lock.AcquireRequest(
             name=name,
             shared=shared,
-            permits=permits or 0,
+            permits=0 if permits is None else positive("permits", permits),
             value=value,
             **_terms(ttl, wait, lock_delay, owner),
         )
@@ -226,13 +225,15 @@ class BaseClient(Handle[F]):
         If the process dies, the instance expires after `ttl` seconds (1 s to 24 h). It replaces an instance
         with the same `instance_id`. With a `probe`, it is critical until it has passed it.
         """
+        if deregister_critical_after is not None and seconds(deregister_critical_after) == 0:
+            raise ValueError("deregister_critical_after must be at least 1 s, or None to keep a critical instance")
         request = pb.discovery.RegisterRequest(
             service=service,
             address=address,
             ttl=_ttl(ttl),
             instance_id=instance_id,
             zone=zone,
-            weight=weight,
+            weight=positive("weight", weight),
             version=version,
             metadata=metadata,
             probe=probe._encoded() if probe else None,
@@ -258,7 +259,7 @@ class BaseClient(Handle[F]):
             name: The document.
             into: A dataclass, a model of Pydantic, `dict`, or `str` for a plain text.
             optional: Uses the defaults of `into` while the document does not exist.
-            validate: Rejects a value by raising an exception or returning False.
+            validate: Rejects a value by raising an exception or returning False. It runs in a thread.
             local_copy: A file for the last valid document, to start from if the cluster does not respond.
         """
         return Config(self, name, into, optional=optional, validate=validate, local_copy=local_copy)
@@ -305,7 +306,7 @@ class BaseClient(Handle[F]):
     def with_timeout(self: C, timeout: Seconds) -> C:
         """The same client with another limit for its calls, in seconds. Closing one closes both."""
         if not 0 < seconds(timeout) < math.inf:
-            raise ValueError("timeout must be positive and finite")
+            raise ValueError("timeout must be positive, and at most 100 years")
         view = copy.copy(self)
         view._core = dataclasses.replace(self._core, timeout=seconds(timeout))
         return view
@@ -349,7 +350,7 @@ def _ttl(ttl: Seconds) -> Any:
 def _terms(ttl: Seconds, wait: Seconds | None, lock_delay: Seconds | None, owner: str | None) -> dict[str, Any]:
     return {
         "ttl": _ttl(ttl),
-        "wait": None if wait == math.inf else duration(wait),
+        "wait": None if wait is None or seconds(wait) == math.inf else duration(wait),
         "lock_delay": duration(lock_delay),
         "owner": process_name() if owner is None else owner,
     }

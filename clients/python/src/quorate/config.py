@@ -17,7 +17,7 @@ from . import pb
 from ._core import Core
 from ._decode import convert, parse
 from ._flavor import F, Handle, Scope, Stream, T, operation
-from ._runner import in_thread, log
+from ._runner import as_error, as_exception, finished, in_thread, log
 from ._settings import File
 from ._status import Code, is_transient
 from ._values import as_uuid
@@ -137,8 +137,7 @@ class Configs(Handle[F]):
 class Config(Scope[F], Generic[F, T]):
     """A value that follows a document. See `Client.config`.
 
-    `error` is why the newest document was rejected or cannot be read, or None. `uses_local_copy` is true
-    until the cluster has delivered a valid version.
+    `uses_local_copy` is true until the cluster has delivered a valid version.
     """
 
     def __init__(
@@ -153,7 +152,7 @@ class Config(Scope[F], Generic[F, T]):
     ) -> None:
         super().__init__(parent)
         self.name = name
-        self.error: QuorateError | None = None
+        self._error: QuorateError | None = None
         self.uses_local_copy = False
         self._into = into
         self._optional = optional
@@ -169,6 +168,11 @@ class Config(Scope[F], Generic[F, T]):
     def value(self) -> T:
         """The newest valid value. Read it once for each request, so that all fields are of one version."""
         return self._loaded()[0]
+
+    @property
+    def error(self) -> QuorateError | None:
+        """Why the newest document was rejected, cannot be read, or is no longer followed."""
+        return self._error if self._is_closed else self._core.runner.stopped or self._error
 
     @property
     def version(self) -> int:
@@ -204,11 +208,11 @@ class Config(Scope[F], Generic[F, T]):
         try:
             parsed = document.parse() if document else None
             value: T = convert(("" if self._into is str else {}) if parsed is None else parsed, self._into)
-            if self._validate and self._validate(value) is False:
+            if self._validate and finished(self._validate(value)) is False:
                 raise ValueError("validate has returned False")
-        except Exception as error:
+        except BaseException as error:
             version = f"version {document.version} of document" if document else "the default of"
-            message = f"{version} {self.name!r} is invalid: {error}"
+            message = f"{version} {self.name!r} is invalid: {as_exception(error)}"
             raise InvalidConfig(message, code=Code.INVALID_ARGUMENT, reason="INVALID_CONFIG") from error
         return value
 
@@ -221,7 +225,7 @@ class Config(Scope[F], Generic[F, T]):
                 self._save_soon(None)
             raise
         is_new = self._current is None or self._current[1] != document
-        self._current, self.error, self.uses_local_copy = (value, document), None, False
+        self._current, self._error, self.uses_local_copy = (value, document), None, False
         self._save_soon(document)
         if is_new:
             self._notify()
@@ -243,7 +247,7 @@ class Config(Scope[F], Generic[F, T]):
             except (OSError, ValueError, TypeError, KeyError, RecursionError, QuorateError) as unusable:
                 message = f"{error}; and the local copy {self._copy} cannot be used: {unusable}"
                 raise Unavailable(message, code=error.code, reason=error.reason) from unusable
-            self.error, self.uses_local_copy = error, True
+            self._error, self.uses_local_copy = error, True
             log.warning("starting from the local copy document=%s error=%s", self.name, error)
         self._following = self._core.runner.background(self._follow())
 
@@ -254,18 +258,18 @@ class Config(Scope[F], Generic[F, T]):
                     async for documents in versions:
                         for document in documents:
                             try:
-                                if self.error or document != self._loaded()[1]:
+                                if self._error or document != self._loaded()[1]:
                                     await self._accept(document)
                             except QuorateError as error:
                                 self._reject(error)
-            except QuorateError as error:
-                self._reject(error)
+            except Exception as error:
+                self._reject(as_error(error))
             await asyncio.sleep(_PAUSE_SECONDS)
 
     def _reject(self, error: QuorateError) -> None:
-        if self.error is None or type(self.error) is not type(error) or isinstance(error, InvalidConfig):
+        if self._error is None or type(self._error) is not type(error) or isinstance(error, InvalidConfig):
             log.warning("keeping the last valid configuration document=%s error=%s", self.name, error)
-        self.error = error
+        self._error = error
 
     async def _close(self) -> None:
         self._is_closed = True
@@ -293,7 +297,7 @@ class Config(Scope[F], Generic[F, T]):
             while self._saving is asyncio.current_task():
                 try:
                     return await in_thread(lambda: _replace(file, text))
-                except OSError as error:
+                except Exception as error:
                     if not has_failed:
                         log.warning("cannot write the local copy file=%s error=%s", file, error)
                     has_failed = True

@@ -72,18 +72,23 @@ def _health(name: Health) -> "pb.discovery.Health.ValueType":
 class Registration(Grant[F]):
     """An instance that is renewed, and registered again if it has expired. See `Client.registration`.
 
-    `error` is why the last renewal failed, or None. If another process has registered the same id, its
-    reason is `INSTANCE_REPLACED`, and this one stays out until the other one has left.
+    If another process has registered the same id, the reason of `error` is `INSTANCE_REPLACED`, and this
+    one stays out until the other one has left.
     """
 
     def __init__(self, parent: Handle[F], request: pb.discovery.RegisterRequest) -> None:
         super().__init__(parent, f"the instance of {request.service!r}")
-        self.error: QuorateError | None = None
+        self._error: QuorateError | None = None
         self._request = request
         self._ids: dict[str, Any] = {}
         self._valid_until = 0.0
         # Keeps a repeated registration from overwriting a newer state.
         self._changing = asyncio.Lock()
+
+    @property
+    def error(self) -> QuorateError | None:
+        """Why the last renewal failed, or why none follows."""
+        return self._core.runner.stopped or self._error
 
     @property
     def instance_id(self) -> str:
@@ -145,14 +150,14 @@ class Registration(Grant[F]):
         return sent
 
     def _confirmed(self, sent: float) -> None:
-        self._valid_until, self.error = sent + self._ttl, None
+        self._valid_until, self._error = sent + self._ttl, None
 
     def _failed(self, error: QuorateError) -> None:
-        if self.error is None or self.error.reason != error.reason:
+        if self._error is None or self._error.reason != error.reason:
             super()._failed(error)
         if error.reason == "INSTANCE_REPLACED":
             self._valid_until = 0
-        self.error = error
+        self._error = error
 
 
 class Services(Handle[F]):

@@ -39,7 +39,8 @@ class QuorateError(Exception):
 class OutcomeUnknown(QuorateError):
     """The change may or may not take effect. Repeat it with this `request_id`, or read the state."""
 
-    request_id: str = ""
+    # None if no id makes a repetition safe.
+    request_id: str | None = None
 
 
 class TransactionUnknown(OutcomeUnknown):

@@ -3,7 +3,7 @@
 import json
 import uuid
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -13,8 +13,9 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from . import pb
 from ._flavor import F, Handle, Stream, operation
+from ._status import Code
 from ._values import Data, Seconds, as_uuid, duration, encode, timestamp
-from .errors import StreamNotFound, Trimmed
+from .errors import QuorateError, StreamNotFound, Trimmed, WrongIdentity
 from .lock import Fenced
 
 # A version of one stream or a position of all streams, where 0 is the first retained event; or the time
@@ -27,7 +28,7 @@ class Event:
     """An event to append. `data` is stored as JSON, unless it is bytes or None; at most 1 MiB.
 
     A `Decimal`, date, `datetime` or UUID in it becomes text, and a `timedelta` milliseconds, as in SQL.
-    `id` may be any text. If a stream has events with these ids already, they are not appended again.
+    `id` may be any text but the empty one. If a stream has events with these ids already, they are not appended again.
     `stream` is for an append to several streams. `event_time` needs a time zone.
     """
 
@@ -252,7 +253,8 @@ class Events(Handle[F]):
     ) -> Stream[F, RecordedEvent]:
         """The events that match one of `filters`, from a version, position or time to the current end.
 
-        Raises `StreamNotFound` if the stream has no events, and `Trimmed` if `start` was removed.
+        Raises `StreamNotFound` if the stream has no events, and `Trimmed` if its `start` was removed. The
+        iterator raises `WrongIdentity` if a restore has taken back an event that it has delivered.
         """
         if limit is not None and limit < 1:
             raise ValueError(f"limit must be at least 1, not {limit}")
@@ -263,10 +265,25 @@ class Events(Handle[F]):
         )
 
         async def batches() -> AsyncGenerator[Iterable[RecordedEvent]]:
-            has_begun = False
+            newest: pb.event.RecordedEvent | None = None
+            was_interrupted = False
+
+            def resumes(_: QuorateError) -> bool:
+                nonlocal was_interrupted
+                was_interrupted = True
+                return True
+
+            async def check() -> None:
+                nonlocal was_interrupted
+                if was_interrupted and newest:
+                    await self._expect_history(stream, newest)
+                was_interrupted = False
+
             try:
-                async with aclosing(self._core.stream(request, pb.event.ReadResponse, ends=True)) as responses:
+                responses = self._core.stream(request, pb.event.ReadResponse, ends=True, resumes=resumes)
+                async with aclosing(responses):
                     async for response, _ in responses:
+                        await check()
                         events = response.events
                         yield map(_recorded, events)
                         if not events:
@@ -275,12 +292,13 @@ class Events(Handle[F]):
                         # In the request, 0 would mean another start, or no limit.
                         if (backwards and last == 1) or 0 < request.limit <= len(events):
                             return
-                        has_begun = True
+                        newest = (newest or events[0]) if backwards else events[-1]
                         _resume_at(request, last - 1 if backwards else last + 1)
                         request.limit = max(request.limit - len(events), 0)
             except Trimmed:
-                if not (backwards and has_begun):
+                if not (backwards and newest):
                     raise
+            await check()
 
         return await Stream(self, batches())._opened()
 
@@ -290,9 +308,10 @@ class Events(Handle[F]):
     ) -> Stream[F, RecordedEvent]:
         """The events that match one of `filters`: the retained ones from `start` on, then new ones.
 
-        It resumes after interruptions, and neither repeats nor omits an event. It raises `Trimmed` if events
-        were removed before it delivered them, and `WrongIdentity` if the cluster is not the one with
-        `cluster_id`, or was restored from a backup meanwhile.
+        It resumes after interruptions, and neither repeats nor omits an event. It raises `WrongIdentity` if the
+        cluster is not the one with `cluster_id`, or was restored from a backup meanwhile. For one stream, it
+        raises `Trimmed` if events were removed before it delivered them. Of all streams, it delivers the events
+        that are retained: compare the versions of each stream if you need all.
         """
         # The end is fixed first, or each reconnection would start at a later one.
         first = await self._end_of(stream) + 1 if start == "end" else start
@@ -357,6 +376,26 @@ class Events(Handle[F]):
                 if passed or (response.caught_up and request.stream):
                     _resume_at(request, max(getattr(request, "from"), passed + 1))
                 yield response
+
+    @operation
+    async def cluster_id(self) -> str:
+        """The id that changes with a restore. Store it with a position, and pass both to `subscribe`."""
+        return (await self._core.call(pb.cluster.StatusRequest(local=True), pb.cluster.StatusResponse)).cluster_id
+
+    async def _expect_history(self, stream: str, seen: pb.event.RecordedEvent) -> None:
+        """Raises `WrongIdentity` if the event's number is unused or has another event, as after a restore."""
+        number = seen.version if stream else seen.position
+        is_same = await self._end_of(stream) >= number
+        request = pb.event.ReadRequest(stream=stream, limit=1, **_start(number))
+        with suppress(Trimmed, StreamNotFound):
+            async with aclosing(self._core.stream(request, pb.event.ReadResponse, ends=True)) as responses:
+                async for response, _ in responses:
+                    for it in response.events:
+                        if (it.version if stream else it.position) == number:
+                            is_same = (it.id, it.record_time) == (seen.id, seen.record_time)
+        if not is_same:
+            message = "the cluster was restored during the read, and has lost events that it delivered; read again"
+            raise WrongIdentity(message, code=Code.FAILED_PRECONDITION, reason="WRONG_IDENTITY")
 
     async def _end_of(self, stream: str) -> int:
         if not stream:

@@ -12,9 +12,9 @@ from typing import Any, Literal, overload
 
 from . import pb
 from ._flavor import Async, Blocking, F, Handle, Stream, operation
-from ._runner import Work, log
+from ._runner import Work, as_error, log
 from ._status import is_fault, is_transient
-from ._values import Seconds, as_uuid, duration, now, process_name, seconds
+from ._values import Seconds, as_uuid, duration, now, positive, process_name, seconds
 from .errors import ClientClosed, LockLost, QuorateError
 from .event import Filter, RecordedEvent, Start, _filters, _recorded, _start, _time
 
@@ -24,6 +24,7 @@ _FETCH_SECONDS = 30
 _PAUSE_SECONDS = 0.25
 _REASON_BYTES_MAX = 1024
 _RETRY_SECONDS_MAX = 60
+_DELAY_SECONDS_MAX = 86400
 
 
 @dataclass(frozen=True)
@@ -36,10 +37,13 @@ class Delivery(RecordedEvent):
 
 
 class Retry(Exception):
-    """Raised by a handler: deliver the event again after `delay` seconds, or after the usual backoff."""
+    """Raised by a handler: deliver the event again after `delay` seconds (at most a day), or the usual backoff."""
 
     def __init__(self, reason: str = "", *, delay: Seconds | None = None) -> None:
         super().__init__(reason)
+        # The cluster would refuse the settlements of the whole batch.
+        if delay is not None and seconds(delay) > _DELAY_SECONDS_MAX:
+            raise ValueError(f"the delay must be at most a day, not {delay!r}")
         self.delay = duration(delay)
 
 
@@ -224,11 +228,13 @@ class Consumer(Handle[F]):
             extensions = [pb.group.Extension(position=at, delivery_id=it) for at, it in self._open.items()]
             request = pb.group.ExtendRequest(group=self._request.group, extensions=extensions)
             sent, pause = now(), _PAUSE_SECONDS
-            with contextlib.suppress(QuorateError):
+            try:
                 extended = await self._core.call(request, pb.group.ExtendResponse)
                 pause = max(sent + seconds(extended.ack_timeout) / 3 - now(), 0)
                 for position in extended.expired:
                     self._open.pop(position, None)
+            except Exception as error:
+                log.warning("extending deliveries failed group=%s error=%s", self._request.group, as_error(error))
 
     async def _settle(self) -> None:
         """Ends the batch. It is still extended meanwhile, because settling may have to outlast a failover."""
@@ -255,10 +261,20 @@ class Consumer(Handle[F]):
         self._settlements.clear()
 
     async def _finish(self) -> None:
-        """Settles what was handled. The rest of the batch is delivered again after its timeout."""
+        """Settles what was handled. The rest of the batch is delivered again at once."""
         self._core.runner.cleanups.discard(self._finish)
         if self._fetching:
             self._fetching.cancel()
+        unhandled = {it.event.position: it.delivery_id for it in self._waiting}
+        # When the client is closed, a handler may still be at work on the event that it has taken.
+        if not self._core.runner.is_closed:
+            unhandled |= self._open
+        for settled in self._settlements.copy():
+            unhandled.pop(settled.position, None)
+        self._settlements.extend(
+            pb.group.Settlement(position=at, delivery_id=it, action=pb.group.ACTION_RETRY, reason="its consumer ended")
+            for at, it in unhandled.items()
+        )
         self._waiting.clear()
         with contextlib.suppress(QuorateError):
             await self._settle()
@@ -302,7 +318,7 @@ class Groups(Handle[F]):
             filters=_filters(filters),
             strategy=pb.group.Strategy.Value("STRATEGY_" + strategy.upper().replace("-", "_")),
             ack_timeout=duration(ack_timeout),
-            max_attempts=max_attempts or 0,
+            max_attempts=0 if max_attempts is None else positive("max_attempts", max_attempts),
         )
         request = pb.group.CreateRequest(group=settings, request_id=as_uuid(request_id), **_start(start))
         return (await self._core.call(request, pb.group.CreateResponse)).created
@@ -322,12 +338,10 @@ class Groups(Handle[F]):
         request_id: str | None = None,
     ) -> pb.group.Group:
         """Changes the given settings, and returns all. The group keeps its position."""
-        if max_attempts == 0:
-            raise ValueError("max_attempts must be at least 1")
         request = pb.group.UpdateRequest(
             group=group,
             ack_timeout=duration(ack_timeout),
-            max_attempts=max_attempts or 0,
+            max_attempts=0 if max_attempts is None else positive("max_attempts", max_attempts),
             request_id=as_uuid(request_id),
         )
         return (await self._core.call(request, pb.group.UpdateResponse)).group

@@ -124,7 +124,7 @@ class Kv(Handle[F]):
     """`client.kv`. Reads are linearizable.
 
     A write with `lock` raises `WrongFencingToken` unless that lock is still held. Writes with the same
-    `request_id`, which may be any text, take effect once within about 10 minutes.
+    `request_id`, which may be any text but the empty one, take effect once within about 10 minutes.
     """
 
     @operation
@@ -207,7 +207,7 @@ class Kv(Handle[F]):
             self._core.runner.finish(self._close_unused(request.lease_id))
             raise
         except OutcomeUnknown as error:
-            error.request_id = ""  # A repetition has another lease, and so is another request.
+            error.request_id = None  # A repetition has another lease, and so is another request.
             raise
         if unused:
             self._core.runner.finish(self._close_unused(unused))

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from .. import pb
 from .._core import Core
-from .._runner import log
+from .._runner import as_error, log
 from .._status import Code
 from .._values import Data, now
 from ..errors import QuorateError, ShardSetNotFound
@@ -25,6 +25,8 @@ class View:
         self.set: ShardSet | None = None
         self.members: dict[str, MemberStatus] = {}
         self.shards: list[Shard] = []
+        # Why the watch has failed, until it delivers again.
+        self.error: QuorateError | None = None
         self._core = core
         self._changed: asyncio.Future[None] | None = None
 
@@ -86,12 +88,13 @@ class View:
             try:
                 async with aclosing(self.updates(replace(self._core, reconnect_timeout=math.inf))) as updates:
                     async for changed in updates:
-                        is_started = True
+                        is_started, self.error = True, None
                         take(changed)
                         self.notify()
-            except QuorateError as error:
+            except Exception as error:
                 if not is_started:
                     raise
+                self.error = as_error(error)
                 if isinstance(error, ShardSetNotFound):
                     take(self._clear())
                     self.notify()

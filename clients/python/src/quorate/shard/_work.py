@@ -7,8 +7,7 @@ from collections.abc import Iterable
 
 from .. import pb
 from .._core import Core
-from .._runner import Work, in_thread, log
-from ..errors import QuorateError
+from .._runner import Work, as_error, as_exception, finished, in_thread, log
 from ._slot import NONE, Callback, Slot, role_in
 from ._view import View
 from .handler import ShardGrant, ShardHandler
@@ -28,6 +27,8 @@ class Worker:
         self.is_stopping = False
         # How many loaded shards were dropped without a flush.
         self.discarded = 0
+        # The exception of each shard whose last callback has failed.
+        self.failures: dict[int, Exception] = {}
         # The application's loop; None for the blocking client.
         self.loop: asyncio.AbstractEventLoop | None = None
         self._core = core
@@ -106,20 +107,22 @@ class Worker:
         argument = grant if callback in ("acquire", "release") else grant.shard
 
         async def awaited() -> None:
-            if inspect.isawaitable(result := method(argument)):
-                await result
+            result = method(argument)
+            finished(await result if inspect.isawaitable(result) else result)
 
         try:
             if self.loop is None:
-                await in_thread(lambda: method(argument))
+                await in_thread(lambda: finished(method(argument)))
             else:
                 await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(awaited(), self.loop))
-        except (Exception, asyncio.CancelledError) as error:
+        except (Exception, asyncio.CancelledError, SystemExit, KeyboardInterrupt) as error:
             # A cancellation within the application's loop is only a failure of the callback.
             if self._is_cancelled or self._core.runner.is_closed:
                 raise
             log.warning("%s failed set=%s shard=%d error=%r", callback, grant.set, grant.shard, error)
+            self.failures[grant.shard] = as_exception(error)
             return False
+        self.failures.pop(grant.shard, None)
         return True
 
     async def send_reports(self) -> None:
@@ -135,10 +138,10 @@ class Worker:
                 grants.add(shard=slot.number, fencing_token=role.token)
             try:
                 await self._core.call(request, pb.shard.ReportResponse)
-            except QuorateError as error:
+            except Exception as error:
                 if self._is_cancelled or self._core.runner.is_closed:
                     return
-                log.warning("report of shards failed set=%s error=%s", self._view.name, error)
+                log.warning("report of shards failed set=%s error=%s", self._view.name, as_error(error))
                 await asyncio.sleep(_PAUSE_SECONDS)
             else:
                 for slot, role in steps:

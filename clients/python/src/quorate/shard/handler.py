@@ -27,8 +27,8 @@ class ShardHandler:
 
     A shard has one callback at a time, and none while a call is in it. Callbacks of different shards run
     concurrently: in threads for `quorate.Client`, and for `quorate.aio.Client` in the event loop that has
-    started the member, where they may be `async def`. Exceptions are logged. No callback is interrupted,
-    so give its own calls timeouts.
+    started the member, where they may be `async def`. Exceptions are logged, and appear in `Member.failures`.
+    No callback is interrupted, so give its own calls timeouts.
     """
 
     def prepare(self, shard: int) -> object:

@@ -11,7 +11,7 @@ from typing import Literal
 
 from .. import pb
 from .._flavor import F, Handle, Scope, operation
-from .._runner import log
+from .._runner import as_error, log
 from .._status import DENIALS, is_transient
 from .._values import Data, Seconds, encode, seconds
 from ..errors import ClientClosed, LockLost, NotOwner, QuorateError
@@ -68,6 +68,16 @@ class Member(Scope[F]):
     def shards(self) -> list[int]:
         """The shards that its handler has acquired and not yet released, in order."""
         return sorted(slot.number for slot in self._worker.slots.copy().values() if slot.loaded)
+
+    @property
+    def failures(self) -> dict[int, Exception]:
+        """The exception of each shard whose last callback has failed. Report them in your health check."""
+        return self._worker.failures.copy()
+
+    @property
+    def watch_error(self) -> QuorateError | None:
+        """Why it does not learn of new assignments at present. An outage is no error."""
+        return self._core.runner.stopped or self._view.error
 
     def enter(self, key: Data) -> "ShardGuard[F]":
         """A `with` block for a call with this key. The key's shard is not released during the block.
@@ -197,6 +207,8 @@ class Member(Scope[F]):
             if self.shards and not self.error:
                 self.error = ClientClosed(f"the client was closed before {len(self.shards)} shards were flushed")
             raise
+        except Exception as error:
+            self.error = as_error(error)
         finally:
             worker.cancel()
             if self._session:
@@ -249,7 +261,8 @@ class Member(Scope[F]):
         )
 
         def is_over() -> bool:
-            return self._order == "suspend" or not self._is_live()
+            # Without its watch, it would never learn that the shards have moved.
+            return self._order == "suspend" or not self._is_live() or self._view.error is not None
 
         while True:
             try:

@@ -11,8 +11,8 @@ import grpc
 from .._flavor import F, Handle, Scope, operation
 from .._runner import resolver, spawn
 from .._status import Code, was_not_sent
-from .._values import Data, encode, now
-from ..errors import NOT_OWNER, ClientClosed, Unavailable
+from .._values import Data, encode, now, seconds
+from ..errors import NOT_OWNER, ClientClosed, QuorateError, Unavailable
 from ._view import View
 from .assignment import Assignment, MemberStatus, Shard
 
@@ -88,6 +88,11 @@ class Router(Scope[F]):
         self._links: dict[tuple[str, int], _Link] = {}
         self._following: asyncio.Task[None] | None = None
 
+    @property
+    def error(self) -> QuorateError | None:
+        """Why it does not follow the set, such as a revoked permission. An outage is no error."""
+        return self._core.runner.stopped or self._view.error
+
     def channel(self, key: Data) -> Any:
         """A channel for a generated stub, whose unary calls go to the owner of this key. It is cheap.
 
@@ -143,6 +148,7 @@ class Router(Scope[F]):
         return link if link.is_ready else None
 
     async def _send(self, key: bytes, path: str, request: bytes, timeout: float | None, metadata: Any) -> bytes:
+        timeout = None if timeout is None else seconds(timeout)
         deadline = now() + (_WAIT_SECONDS if timeout is None else timeout)
         pause, last = _PAUSE_FIRST_SECONDS, ""
         while await self._view.until(lambda: self._connected(key), deadline - now()) and now() < deadline:

@@ -8,7 +8,7 @@ import grpc
 
 from .. import pb
 from .._flavor import F, Handle, Stream, operation
-from .._values import Seconds, duration, process_name
+from .._values import Seconds, duration, positive, process_name
 from ..discovery import Probe
 from ._view import View
 from .assignment import Assignment, MemberStatus, Shard, ShardSet
@@ -55,7 +55,7 @@ class Shards(Handle[F]):
             name=name,
             service=service,
             shard_count=shard_count,
-            moves_max=moves_max,
+            moves_max=positive("moves_max", moves_max),
             hand_over_timeout=duration(hand_over_timeout),
             restart_grace=duration(restart_grace),
             critical_grace=duration(critical_grace),
@@ -93,7 +93,7 @@ class Shards(Handle[F]):
             address=address,
             instance_id=instance_id,
             zone=zone,
-            weight=weight,
+            weight=positive("weight", weight),
             probe=probe._encoded() if probe else None,
         )
         session = pb.session.OpenSessionRequest(ttl=duration(ttl), owner=process_name())

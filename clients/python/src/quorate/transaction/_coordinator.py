@@ -152,5 +152,5 @@ def _call_all(observers: list[Callable[[], None]]) -> None:
     for notify in observers:
         try:
             notify()
-        except Exception:
+        except BaseException:
             log.exception("the observer of a transaction failed")

@@ -11,7 +11,7 @@ from typing import Any, Literal, TypeVar, overload
 
 from .. import pb
 from .._flavor import Async, Blocking, F, Handle
-from .._runner import Work, log
+from .._runner import Work, finished, log
 from .._values import Data
 from ..errors import QuorateError, Refused, TransactionAborted, TransactionUnknown
 from ..event import Event, Filter, RecordedEvent, _append
@@ -155,8 +155,14 @@ class Transaction(Caller[F]):
             raise RuntimeError("this transaction is not open; use it inside its `with` block")
 
     def _reach(self, step: Step) -> None:
-        if self._observer:
-            self._observer(step, self.id)
+        try:
+            if self._observer:
+                finished(self._observer(step, self.id))
+        except Exception:
+            # The caller would take the exception for a rollback.
+            if list(Step).index(step) < list(Step).index(Step.COMMIT_SENT):
+                raise
+            log.exception("the observer of a transaction failed")
 
     async def _begin(self) -> None:
         if self._state != "new":
