@@ -9,9 +9,10 @@ use crate::{
     Balancer, Connect, Discovered, Endpoint, Http2Connector, Interceptors, LeastRequests, Policy,
     Resolver, SlowStart, options::Options, service::Shared, worker::Worker,
 };
-use quorate_resilience::{backoff, outlier};
+use quorate_resilience::{backoff, hang, outlier};
 
-/// If the share of healthy endpoints is below this, health is ignored. (Envoy's default.)
+/// If the share of serving endpoints that are not ejected is below this, ejections are ignored.
+/// (Envoy's default.)
 const PANIC_THRESHOLD_DEFAULT: f64 = 0.5;
 
 impl Balancer {
@@ -41,6 +42,7 @@ impl Default for BalancerBuilder {
             connect: Arc::new(Http2Connector::new()),
             backoff: backoff::ValidConfig::default(),
             outlier: outlier::ValidConfig::default(),
+            hang: hang::ValidConfig::default(),
             panic_threshold: PANIC_THRESHOLD_DEFAULT,
             slow_start: None,
             health: None,
@@ -79,8 +81,16 @@ impl BalancerBuilder {
         self
     }
 
-    /// If the share of connected endpoints that are healthy and not ejected is below this, all of
-    /// them get calls anyway; 0 disables it, at most 1. Default 0.5.
+    /// Sets when a call without an answer is a failure of its endpoint, and whether one call at a
+    /// time may outlast its caller to find that out. Default [`hang::Config::default`].
+    pub const fn hang(mut self, hang: hang::ValidConfig) -> Self {
+        self.options.hang = hang;
+        self
+    }
+
+    /// If the share of serving endpoints that are not ejected is below this, the ejected ones get
+    /// calls too. Endpoints that report NOT_SERVING get calls only if none is serving. 0, less and
+    /// NaN disable both; more than 1 counts as 1. Default 0.5.
     pub const fn panic_threshold(mut self, share: f64) -> Self {
         self.options.panic_threshold = share.clamp(0.0, 1.0);
         self
@@ -94,7 +104,7 @@ impl BalancerBuilder {
 
     /// Watches `grpc.health.v1` of each endpoint for this service (empty for the whole server),
     /// and only uses endpoints that are SERVING. An endpoint without that service counts as
-    /// healthy. Default: no health checks.
+    /// healthy, and one that does not answer within 5 s as not serving. Default: no health checks.
     pub fn health_check(mut self, service: impl AsRef<str>) -> Self {
         self.options.health = Some(service.as_ref().into());
         self
@@ -133,7 +143,13 @@ impl BalancerBuilder {
     /// Creates the balancer over the endpoints of a resolver. Must be called within a tokio
     /// runtime; starts connecting immediately.
     pub fn resolve(self, resolver: impl Resolver) -> Balancer {
-        self.discover(Discovered::new(resolver))
+        let shared = Arc::new(Shared::new(self.options));
+        let owner = Arc::clone(&shared);
+        let discovered = Discovered::start(resolver, move |panic| {
+            owner.fatal.get_or_init(|| panic.into());
+        });
+        tokio::spawn(Worker::new(Arc::clone(&shared), discovered).run());
+        Balancer::new(shared)
     }
 
     /// Creates the balancer over the endpoints of a [`Discover`]. As [`BalancerBuilder::resolve`].

@@ -31,6 +31,9 @@ const CONNECT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The interval of HTTP/2 pings that check whether a Quorate node responds.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
+/// From this interval on, no pings are sent.
+const KEEP_ALIVE_MAX: Duration = Duration::from_hours(365 * 24);
+
 /// The `user-agent` header.
 const AGENT: HeaderValue = HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION")));
 
@@ -80,9 +83,9 @@ impl Http2Connector {
     }
 
     /// Sets the time limit for connecting: DNS, TCP, TLS and the server's first frame, three round
-    /// trips in total.
+    /// trips in total. Zero and [`Duration::MAX`] mean no limit.
     pub const fn connect_timeout(mut self, limit: Duration) -> Self {
-        self.connect_timeout = limit;
+        self.connect_timeout = if limit.is_zero() { Duration::MAX } else { limit };
         self
     }
 
@@ -90,8 +93,10 @@ impl Http2Connector {
     /// is no response for another interval. Default: no pings, because many servers close
     /// connections with more than one ping per 5 minutes. After the first such closure, pings are
     /// reduced to that rate, except when a call has had no response for the interval.
+    /// Zero, and a year or more, mean no pings.
     pub fn keep_alive(mut self, interval: Duration) -> Self {
-        self.keep_alive = Some(KeepAlive::every(interval));
+        let pings = !interval.is_zero() && interval < KEEP_ALIVE_MAX;
+        self.keep_alive = pings.then(|| KeepAlive::every(interval));
         self
     }
 

@@ -18,6 +18,7 @@ pub struct Endpoint {
     zone: Arc<str>,
     weight: u32,
     draining: bool,
+    generation: u64,
 }
 
 impl Endpoint {
@@ -42,7 +43,15 @@ impl Endpoint {
         }
         let address: Arc<str> = address.into();
         let id = Arc::clone(&address);
-        Ok(Self { id, address, authority: None, zone: "".into(), weight: 1, draining: false })
+        Ok(Self {
+            id,
+            address,
+            authority: None,
+            zone: "".into(),
+            weight: 1,
+            draining: false,
+            generation: 0,
+        })
     }
 
     /// Sets an id, which identifies the endpoint even if its address changes.
@@ -77,6 +86,19 @@ impl Endpoint {
     pub const fn draining(mut self, draining: bool) -> Self {
         self.draining = draining;
         self
+    }
+
+    /// Sets a number that changes when the instance starts again with the same id and address. The
+    /// balancer then ends its back-off or ejection, and connects at once. Default 0.
+    pub const fn with_generation(mut self, generation: u64) -> Self {
+        self.generation = generation;
+        self
+    }
+
+    /// Its generation.
+    #[must_use]
+    pub const fn generation(&self) -> u64 {
+        self.generation
     }
 
     /// Its id, unique among the endpoints of a balancer.

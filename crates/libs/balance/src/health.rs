@@ -8,7 +8,7 @@ use std::{
 };
 
 use http::{Request, Response};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Code, Status, body::Body};
 use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
@@ -21,6 +21,10 @@ use quorate_types::Duration;
 /// The pause before a broken watch is opened again.
 const AGAIN: Duration = Duration::from_secs(1);
 
+/// An endpoint that has not reported its health after this time counts as not serving, so that calls
+/// do not wait for it.
+const FIRST_ANSWER_LIMIT: Duration = Duration::from_secs(5);
+
 /// Watches the health of `service` until it is dropped, and reports each change.
 pub(crate) async fn watch<F>(
     connection: Arc<dyn Connection>,
@@ -32,22 +36,24 @@ pub(crate) async fn watch<F>(
     let mut client = HealthClient::new(Direct(connection));
     loop {
         let request = HealthCheckRequest { service: service.to_string() };
-        let ended = match client.watch(request).await {
-            Ok(answers) => {
-                let mut answers = answers.into_inner();
-                loop {
-                    match answers.message().await {
-                        Ok(Some(answer)) => {
-                            let serves = answer.status() == ServingStatus::Serving;
-                            reported(if serves { Health::Serving } else { Health::NotServing })
-                                .await;
-                        }
-                        Ok(None) => break Status::unavailable("the health watch ended"),
-                        Err(status) => break status,
+        let first = async {
+            let mut answers = client.watch(request).await?.into_inner();
+            Ok::<_, Status>((answers.message().await, answers))
+        };
+        let ended = match timeout(FIRST_ANSWER_LIMIT, first).await {
+            Ok(Ok((mut next, mut answers))) => loop {
+                match next {
+                    Ok(Some(answer)) => {
+                        let serves = answer.status() == ServingStatus::Serving;
+                        reported(if serves { Health::Serving } else { Health::NotServing }).await;
                     }
+                    Ok(None) => break Status::unavailable("the health watch ended"),
+                    Err(status) => break status,
                 }
-            }
-            Err(status) => status,
+                next = answers.message().await;
+            },
+            Ok(Err(status)) => status,
+            Err(_) => Status::deadline_exceeded("the health watch has no answer"),
         };
         if ended.code() == Code::Unimplemented {
             reported(Health::Serving).await;

@@ -34,6 +34,7 @@ mod member;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod options;
+mod panics;
 pub mod policy;
 mod report;
 mod resolve;
@@ -66,7 +67,16 @@ pub use service::{Balancer, Picked};
 pub use subchannel::Connectivity;
 pub use view::{BalancerView, EndpointView};
 
-pub use quorate_resilience::layers::{BoxError, BoxFuture, NotSent};
+#[cfg(feature = "metrics")]
+pub use prometheus_client;
+pub use quorate_resilience::{
+    backoff, hang,
+    layers::{BoxError, BoxFuture, NotSent, Repeatable, Tried},
+    outlier,
+};
+pub use quorate_types::Instant;
+pub use rustls;
+pub use tower::discover;
 
 use tonic::Status;
 

@@ -107,6 +107,8 @@ impl Member {
         // A closed connection is opened again, and callers may wait for that.
         self.has_failed = self.subchannel.state() == Connectivity::TransientFailure;
         self.connection = None;
+        // The next connection may reach another process.
+        self.health = Health::Unknown;
         self.tasks = None;
         self.backend = None;
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{Connect, Interceptors, Policy};
-use quorate_resilience::{backoff, outlier};
+use quorate_resilience::{backoff, hang, outlier};
 use quorate_types::Duration;
 
 /// Gives an endpoint that has just connected fewer calls at first.
@@ -14,7 +14,7 @@ use quorate_types::Duration;
 pub struct SlowStart {
     /// The duration. Zero disables slow start.
     pub window: Duration,
-    /// The initial fraction of the full share; above 0, at most 1.
+    /// The initial fraction of the full share, from 0 to 1. Less and NaN count as 0, more as 1.
     pub share_min: f64,
 }
 
@@ -33,7 +33,7 @@ impl SlowStart {
             return 1.0;
         }
         let passed = ready_for.as_secs_f64() / self.window.as_secs_f64();
-        passed.max(self.share_min)
+        passed.max(self.share_min).min(1.0)
     }
 }
 
@@ -44,6 +44,7 @@ pub(crate) struct Options {
     pub(crate) connect: Arc<dyn Connect>,
     pub(crate) backoff: backoff::ValidConfig,
     pub(crate) outlier: outlier::ValidConfig,
+    pub(crate) hang: hang::ValidConfig,
     pub(crate) panic_threshold: f64,
     pub(crate) slow_start: Option<SlowStart>,
     pub(crate) health: Option<Arc<str>>,

@@ -1,7 +1,8 @@
 //! Resolvers, which provide lists of endpoints; the balancer receives the differences through
 //! [`tower::discover`].
 //!
-//! If a resolver fails, it is called again, and its last list stays valid.
+//! If a resolver fails, it is called again, and its last list stays valid. If it panics, that
+//! is its last error.
 
 mod dns;
 mod subset;
@@ -21,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tower::discover::Change;
 
-use crate::{Endpoint, Error};
+use crate::{Endpoint, Error, panics};
 
 /// The maximum number of queued changes.
 const CHANGES_WAITING_MAX: usize = 64;
@@ -71,7 +72,8 @@ impl Resolver for Static {
 /// The endpoints of a resolver as a stream of changes; through the blanket implementation a
 /// [`tower::discover::Discover`] whose keys are the endpoints' ids.
 ///
-/// The resolver runs in a separate task until this is dropped.
+/// The resolver runs in a separate task until this is dropped. If it panics, the stream ends after an
+/// error with the message.
 #[derive(Debug)]
 #[must_use]
 pub struct Discovered {
@@ -81,12 +83,25 @@ pub struct Discovered {
 impl Discovered {
     /// Starts `resolver`. Must be called within a tokio runtime.
     pub fn new<R: Resolver>(resolver: R) -> Self {
+        Self::start(resolver, |_| {})
+    }
+
+    /// As [`new`](Self::new); `panicked` gets the message of a panic before the stream does.
+    pub(crate) fn start<R: Resolver>(
+        resolver: R,
+        panicked: impl FnOnce(&str) + Send + 'static,
+    ) -> Self {
         let (sender, changes) = mpsc::channel(CHANGES_WAITING_MAX);
         tokio::spawn(async move {
-            tokio::select! {
+            let ended = tokio::select! {
                 biased;
-                () = send_changes(resolver, &sender) => {}
-                () = sender.closed() => {}
+                ended = panics::catch("the resolver", send_changes(resolver, &sender)) => ended,
+                () = sender.closed() => return,
+            };
+            if let Err(panic) = ended {
+                panicked(&panic);
+                // Fails if the balancer has ended.
+                let _ = sender.send(Err(Error::Unresolved(panic))).await;
             }
         });
         Self { changes }
@@ -98,10 +113,16 @@ async fn send_changes<R: Resolver>(
     sender: &mpsc::Sender<Result<Change<Arc<str>, Endpoint>, Error>>,
 ) {
     let mut known: BTreeMap<Arc<str>, Endpoint> = BTreeMap::new();
+    let mut has_failed = false;
     loop {
         let changes = match resolver.next().await {
             Ok(endpoints) => {
-                let changes = difference(&mut known, endpoints);
+                let mut changes = difference(&mut known, endpoints);
+                // Only a change shows the balancer that the error is over.
+                if std::mem::take(&mut has_failed) && changes.is_empty() {
+                    let same = known.iter().next();
+                    changes.extend(same.map(|(id, it)| Change::Insert(Arc::clone(id), it.clone())));
+                }
                 // Reports an empty first list too, because callers may be waiting for it.
                 if known.is_empty() && changes.is_empty() {
                     let unresolved = Error::Unresolved("no endpoints known".to_owned());
@@ -112,6 +133,7 @@ async fn send_changes<R: Resolver>(
                 changes
             }
             Err(error) => {
+                has_failed = true;
                 if sender.send(Err(error)).await.is_err() {
                     return;
                 }

@@ -7,7 +7,7 @@
 use std::{
     fmt,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll},
@@ -21,7 +21,7 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, body::Body};
-use tower::Service;
+use tower::{Service, util::Either};
 use tracing::Instrument as _;
 
 use crate::{
@@ -33,7 +33,9 @@ use crate::{
     report::Reported,
     snapshot::{Snapshot, mix},
 };
-use quorate_resilience::layers::{Due, NotSent, Outcome, Tried, code_of, timeout_in};
+use quorate_resilience::layers::{
+    Due, NotSent, Outcome, Repeatable, Tried, code_of, hang::Role, timeout_in,
+};
 use quorate_runtime::Clock;
 use quorate_types::Duration;
 
@@ -53,6 +55,8 @@ pub(crate) struct Shared {
     pub(crate) published: watch::Sender<()>,
     /// Stops the task.
     pub(crate) stop: CancellationToken,
+    /// The panic that has ended the task or its resolver.
+    pub(crate) fatal: OnceLock<Arc<str>>,
     tickets: AtomicU64,
 }
 
@@ -65,6 +69,7 @@ impl Shared {
             snapshot: ArcSwap::from_pointee(Snapshot::empty()),
             published: watch::Sender::new(()),
             stop: CancellationToken::new(),
+            fatal: OnceLock::new(),
         }
     }
 
@@ -169,7 +174,8 @@ impl Shared {
 /// Each attempt has a `tracing` span `attempt` at level debug, with its `endpoint` and the number
 /// of the `attempt`.
 ///
-/// Dropping the future of a call cancels it at the endpoint.
+/// Dropping the future of a call cancels it at the endpoint, except for one call at a time to an
+/// endpoint that answers nothing: see [`BalancerBuilder::hang`](super::BalancerBuilder::hang).
 #[derive(Clone, Debug)]
 pub struct Balancer {
     shared: Arc<Shared>,
@@ -228,7 +234,14 @@ impl Balancer {
         }
     }
 
-    /// The combined state of all endpoints.
+    /// The panic that has ended the balancer's task or its resolver, if there was one. It is
+    /// permanent: create a new balancer. Without its resolver, it still calls the last endpoints.
+    #[must_use]
+    pub fn error(&self) -> Option<&str> {
+        self.shared.fatal.get().map(|fatal| &**fatal)
+    }
+
+    /// The combined state of all endpoints; never `Ready` after an [`error`](Self::error).
     #[must_use]
     pub fn connectivity(&self) -> Connectivity {
         self.shared.snapshot.load().state
@@ -237,9 +250,10 @@ impl Balancer {
     /// Waits until an endpoint is available. Cancel-safe.
     ///
     /// # Errors
-    /// UNAVAILABLE if all endpoints have failed.
+    /// UNAVAILABLE if all endpoints have failed, or after an [`error`](Self::error).
     pub async fn ready(&self) -> Result<(), Status> {
-        self.pick(&Extensions::new()).await.map(drop)
+        self.pick(&Extensions::new()).await.map(drop)?;
+        self.error().map_or(Ok(()), |error| Err(NotSent::status(error.into(), None)))
     }
 
     /// Waits until an endpoint that is connecting is either available or has failed. Cancel-safe.
@@ -250,9 +264,11 @@ impl Balancer {
             let is_settled = {
                 let snapshot = self.shared.snapshot.load();
                 let mut members = snapshot.members.iter();
-                members.find(|known| known.endpoint.address() == address).is_some_and(|known| {
-                    matches!(known.state, Connectivity::Ready | Connectivity::TransientFailure)
-                })
+                let known = members.find(|known| known.endpoint.address() == address);
+                snapshot.state == Connectivity::Shutdown
+                    || known.is_some_and(|known| {
+                        matches!(known.state, Connectivity::Ready | Connectivity::TransientFailure)
+                    })
             };
             if is_settled || published.changed().await.is_err() {
                 return;
@@ -268,7 +284,7 @@ impl Balancer {
     #[must_use]
     pub fn view(&self) -> BalancerView {
         let snapshot = self.shared.snapshot.load();
-        BalancerView::of(&self.shared.options, &snapshot, self.shared.clock.now())
+        BalancerView::of(&self.shared, &snapshot)
     }
 }
 
@@ -321,11 +337,12 @@ fn send(
             if let Some(tried) = request.extensions().get::<Tried>() {
                 tried.note(Arc::clone(picked.backend.endpoint().shared_address()));
             }
-            let (again, error) = match picked.send(request, deadline, retries + 1).await {
-                Ok(answered) => return Ok(answered),
-                Err(CallError::Broken(error)) => return Err(Status::from_error(error)),
-                Err(CallError::NotSent(again, error)) => (again, error),
-            };
+            let (again, error) =
+                match picked.send(request, deadline, retries + 1, Role::Ordinary).await {
+                    Ok(answered) => return Ok(answered),
+                    Err(CallError::Broken(error)) => return Err(Status::from_error(error)),
+                    Err(CallError::NotSent(again, error)) => (again, error),
+                };
             retries += 1;
             request = *again;
             let hints = request.extensions_mut();
@@ -348,7 +365,7 @@ fn send(
 }
 
 /// Limits waiting for an endpoint by the deadline of the call. After sending, the deadline is
-/// enforced elsewhere and counts against the endpoint.
+/// enforced elsewhere.
 async fn in_time<T>(deadline: Option<Instant>, wait: impl Future<Output = T>) -> Result<T, Status> {
     match deadline {
         None => Ok(wait.await),
@@ -366,7 +383,7 @@ fn avoid_tried(request: &mut Request<Body>) {
     }
 }
 
-/// An endpoint that was chosen for a call.
+/// An endpoint that was chosen for a call. It extends only a call that is marked as [`Repeatable`].
 #[derive(Clone)]
 #[must_use]
 pub struct Picked {
@@ -378,10 +395,10 @@ pub struct Picked {
 }
 
 impl Picked {
-    /// Records that the endpoint has not responded for long: the policies treat that as a failure,
-    /// although a response may still arrive.
-    pub fn is_silent(&self) {
-        self.backend.load().silent(self.clock.now());
+    /// Records that a call has had no response for `waited`. Unless the endpoint has answered others
+    /// meanwhile, the policies treat that as a failure, although a response may still arrive.
+    pub fn is_silent(&self, waited: Duration) {
+        self.backend.load().silent(waited, self.clock.now());
     }
 
     /// Sets the number of the attempt; the first is 1.
@@ -417,52 +434,75 @@ impl Picked {
         request: Request<Body>,
         deadline: Option<Instant>,
         attempt: u32,
+        role: Role,
     ) -> impl Future<Output = Result<Response<Body>, CallError>> + Send {
         let span = tracing::debug_span!("attempt", endpoint = self.address(), attempt);
-        span.in_scope(|| self.attempt(request, deadline)).instrument(span)
+        span.in_scope(|| self.attempt(request, deadline, role)).instrument(span)
     }
 
     fn attempt(
         &self,
-        request: Request<Body>,
-        deadline: Option<Instant>,
+        mut request: Request<Body>,
+        mut deadline: Option<Instant>,
+        role: Role,
     ) -> impl Future<Output = Result<Response<Body>, CallError>> + Send {
-        let kept = Due::kept_outside(&request);
-        let due = kept.or(deadline.map(Due::at));
-        let mut call = Call::start(Arc::clone(self.backend.shared_load()), self.clock).due(due);
-        let answer = self.connection.call(request);
-        let mut timer = deadline.filter(|_| kept.is_none()).map(|at| Box::pin(sleep_until(at)));
+        let load = Arc::clone(self.backend.shared_load());
+        let (call, extension) = Call::start(load, self.clock, &mut request, role);
+        if Due::kept_outside(&request).is_some() {
+            deadline = None;
+        } else if let Some(extension) = &extension {
+            deadline = deadline.map(|deadline| deadline.max(extension.until().instant()));
+        }
+        let send = || exchange(call, self.connection.call(request), deadline);
+        let answer = match extension {
+            None => Either::Left(send()),
+            Some(extension) => Either::Right(extension.run(send)),
+        };
         async move {
-            let answered = match &mut timer {
-                None => answer.await,
-                Some(timer) => tokio::select! {
-                    biased;
-                    answered = answer => answered,
-                    () = timer => return Err(CallError::Broken(deadline_exceeded().into())),
-                },
+            let mut response = match answer {
+                Either::Left(answer) => answer.await?,
+                Either::Right(answer) => answer.await?,
             };
-            let mut response = match answered {
-                Ok(response) => response,
-                // This only shows that the connection is closed, not that the endpoint fails.
-                Err(not_sent @ CallError::NotSent(..)) => {
-                    call.not_sent();
-                    return Err(not_sent);
-                }
-                Err(CallError::Broken(error)) => return Err(CallError::Broken(call.broke(error))),
-            };
-            call.answered();
             let endpoint = self.backend.endpoint();
             response.extensions_mut().insert(ServedBy {
                 id: Arc::clone(endpoint.shared_id()),
                 address: Arc::clone(endpoint.shared_address()),
             });
-            if let Some(code) = code_of(&response) {
-                call.ended(Outcome::Status(code));
-                return Ok(response);
-            }
-            Ok(response.map(|body| Body::new(Reported::new(body, call, timer))))
+            Ok(response)
         }
     }
+}
+
+/// Waits for the start of the response until the deadline, and reports it to the statistics.
+async fn exchange(
+    mut call: Call,
+    answer: BoxFuture<Result<Response<Body>, CallError>>,
+    deadline: Option<Instant>,
+) -> Result<Response<Body>, CallError> {
+    let mut timer = deadline.map(|at| Box::pin(sleep_until(at)));
+    let answered = match &mut timer {
+        None => answer.await,
+        Some(timer) => tokio::select! {
+            biased;
+            answered = answer => answered,
+            () = timer => return Err(CallError::Broken(deadline_exceeded().into())),
+        },
+    };
+    let response = match answered {
+        Ok(response) => response,
+        // This only shows that the connection is closed, not that the endpoint fails.
+        Err(not_sent @ CallError::NotSent(..)) => {
+            call.not_sent();
+            return Err(not_sent);
+        }
+        Err(CallError::Broken(error)) => return Err(CallError::Broken(call.broke(error))),
+    };
+    if let Some(code) = code_of(&response) {
+        call.ended(Outcome::Status(code));
+        return Ok(response);
+    }
+    call.responded();
+    Ok(response.map(|body| Body::new(Reported::new(body, call, timer))))
 }
 
 impl fmt::Debug for Picked {
@@ -484,7 +524,9 @@ impl Service<Request<Body>> for Picked {
         let picked = self.clone();
         Box::pin(async move {
             let deadline = deadline_of(&request);
-            match picked.send(request, deadline, picked.attempt).await {
+            let may_extend = request.extensions().get() == Some(&Repeatable(true));
+            let role = if may_extend { Role::Ordinary } else { Role::Bounded };
+            match picked.send(request, deadline, picked.attempt, role).await {
                 Ok(answered) => Ok(answered),
                 Err(CallError::Broken(error)) => Err(Status::from_error(error)),
                 Err(CallError::NotSent(_, error)) => {

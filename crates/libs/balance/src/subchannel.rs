@@ -56,6 +56,17 @@ impl fmt::Display for Connectivity {
 /// the next endpoint.
 const SLOW_AFTER: Duration = Duration::from_millis(400);
 
+/// How a connection was used before it was closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Usage {
+    /// No call was sent.
+    Unused,
+    /// Calls were sent, and none was answered.
+    Unanswered,
+    /// A call was answered, or callers provoked its end.
+    Worked,
+}
+
 /// The connection of one endpoint.
 #[derive(Debug)]
 pub(crate) struct Subchannel {
@@ -67,8 +78,8 @@ pub(crate) struct Subchannel {
     backoff: Backoff,
     /// When the last connection was opened.
     ready_since: Instant,
-    /// The pause after a first failure: a connection must last longer than this to count as a
-    /// success.
+    /// The pause after a first failure: an unused connection must last longer than this to count as
+    /// a success.
     proof: Duration,
 }
 
@@ -127,12 +138,13 @@ impl Subchannel {
         self.retry_at = self.backoff.failed(now, rng);
     }
 
-    /// Records that the connection was closed. If it lasted longer than the first pause, earlier
-    /// failures are forgotten. If it was closed immediately, or calls on it were sent `in_vain`,
-    /// it counts as a failure; otherwise it would be opened again and again without a pause.
-    pub(crate) fn closed(&mut self, in_vain: bool, now: Instant, rng: &mut Rng) {
+    /// Records that the connection was closed. If it worked, or lasted longer than the first pause
+    /// without calls, earlier failures are forgotten. Otherwise it counts as a failure, or it would
+    /// be opened again and again without a pause.
+    pub(crate) fn closed(&mut self, usage: Usage, now: Instant, rng: &mut Rng) {
         assert_eq!(self.state, Connectivity::Ready, "only what was made is closed");
-        if !in_vain && now.since(self.ready_since) >= self.proof {
+        let has_lasted = now.since(self.ready_since) >= self.proof;
+        if usage == Usage::Worked || (usage == Usage::Unused && has_lasted) {
             self.backoff.reset();
             self.state = Connectivity::Idle;
         } else {

@@ -1,6 +1,8 @@
 //! Tests of the balancer in virtual time, with backends without sockets. They count calls and do
 //! not measure time.
 
+mod callers;
+mod faults;
 mod fleet;
 mod scenarios;
 mod shares;
@@ -362,15 +364,15 @@ async fn hedged_calls_get_past_a_silent_endpoint_and_find_it_out() {
     balance.ready().await.expect("it comes up");
     fleet.until_view(&balance, |view| view.endpoints.iter().all(|e| e.state == "READY")).await;
     let config = hedge::Config { copies_max: 2, delay: hedge::Delay::Fixed(20 * MS) };
-    let layer = GrpcHedgeLayer::new(config.validate().expect("it works"));
+    let layer = GrpcHedgeLayer::new(config.validate().expect("it works")).budget(None);
     let with_key = |hints: &mut http::Extensions| {
         hints.insert(HashKey(7));
     };
     fleet.call_with(&balance, with_key).await.expect("it answers");
     let silent = fleet.served().iter().position(|served| *served == 1).expect("one did");
     fleet.change(silent, |nature| nature.answers_in = 3_600_000 * MS);
-    for _ in 0..10 {
-        let mut request = http::Request::new(tonic::body::Body::empty());
+    for _ in 0..200 {
+        let mut request = fleet::request();
         request.extensions_mut().insert(HashKey(7));
         request.extensions_mut().insert(Repeatable(true));
         layer.layer(balance.clone()).call(request).await.expect("it is answered");
@@ -378,7 +380,7 @@ async fn hedged_calls_get_past_a_silent_endpoint_and_find_it_out() {
     // If each call were abandoned for another one's response, it would appear healthy indefinitely.
     fleet.until_view(&balance, |view| view.endpoints[silent].ejected).await;
     let won = layer.stats().won;
-    assert!((5..10).contains(&won), "the second copy won {won} times, and then there was none");
+    assert!((5..200).contains(&won), "the second copy won {won} times, and then there was none");
     fleet.until_view(&balance, |view| view.endpoints[silent].in_flight == 0).await;
 }
 

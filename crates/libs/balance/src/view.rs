@@ -2,10 +2,9 @@
 
 use crate::{
     Load,
-    options::Options,
+    service::Shared,
     snapshot::{Known, Snapshot},
 };
-use quorate_types::Instant;
 
 /// The state of a balancer at a point in time.
 #[derive(Clone, Debug, PartialEq)]
@@ -17,7 +16,9 @@ pub struct BalancerView {
     pub state: String,
     /// The resolver's error, if it failed since its last list.
     pub resolver_error: Option<String>,
-    /// Whether too many endpoints are excluded, so that health and ejections are ignored.
+    /// The panic that has ended its task or its resolver: see [`Balancer::error`](crate::Balancer::error).
+    pub error: Option<String>,
+    /// Whether too many endpoints are ejected, or none is serving, so that those get calls too.
     pub panics: bool,
     /// The endpoints in the resolver's order.
     pub endpoints: Vec<EndpointView>,
@@ -62,7 +63,8 @@ pub struct EndpointView {
 }
 
 impl BalancerView {
-    pub(crate) fn of(options: &Options, snapshot: &Snapshot, now: Instant) -> Self {
+    pub(crate) fn of(shared: &Shared, snapshot: &Snapshot) -> Self {
+        let now = shared.clock.now();
         let endpoint = |known: &Known| {
             let Known { endpoint, load, state, healthy, ejected, ejections, error } = known;
             let load: &Load = load;
@@ -86,7 +88,8 @@ impl BalancerView {
             }
         };
         Self {
-            policy: options.policy.name(),
+            policy: shared.options.policy.name(),
+            error: shared.fatal.get().map(ToString::to_string),
             state: snapshot.state.to_string(),
             resolver_error: snapshot.resolver_error.as_deref().map(str::to_owned),
             panics: snapshot.panics,

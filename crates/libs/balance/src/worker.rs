@@ -7,16 +7,16 @@ use tokio::{
     sync::{Notify, mpsc},
     time::sleep_until,
 };
-use tokio_util::sync::CancellationToken;
 use tower::discover::{Change, Discover};
 
 use crate::{
     BoxError, Connection, Connectivity, Endpoint, Load, health,
     member::{Health, Member},
+    panics,
     policy::{Backend, Candidates, Connects, Picker},
     service::Shared,
     snapshot::Snapshot,
-    subchannel::Subchannel,
+    subchannel::{Subchannel, Usage},
 };
 use quorate_net::Fault;
 use quorate_resilience::outlier::{self, Detector};
@@ -33,6 +33,8 @@ enum Event {
     Connected(Arc<dyn Connection>),
     Failed(BoxError),
     Closed(Option<BoxError>),
+    /// The connector, the connection or an interceptor panicked.
+    Panicked(String),
     Health(Health),
 }
 
@@ -91,6 +93,12 @@ where
     }
 
     pub(crate) async fn run(mut self) {
+        if let Err(panic) = panics::catch("the balancer's policy or discovery", self.work()).await {
+            self.shared.fatal.get_or_init(|| panic.into());
+        }
+    }
+
+    async fn work(&mut self) {
         let stop = self.shared.stop.clone();
         while !stop.is_cancelled() {
             let deadline = self.next_deadline();
@@ -167,20 +175,28 @@ where
 
     fn insert(&mut self, key: &str, endpoint: Endpoint) {
         let endpoint = if endpoint.id() == key { endpoint } else { endpoint.with_id(key) };
-        let known = self.members.iter_mut().find(|member| member.endpoint.id() == key);
-        if let Some(member) = known {
+        let mut place = self.members.len();
+        if let Some(at) = self.members.iter().position(|member| member.endpoint.id() == key) {
+            let member = &mut self.members[at];
             if member.endpoint.address() == endpoint.address() {
-                member.update(endpoint);
-                return;
+                // What went wrong with an earlier process says nothing about a new one.
+                let is_out = member.has_failed || self.detector.is_ejected(&member.number);
+                if !is_out || member.endpoint.generation() == endpoint.generation() {
+                    return member.update(endpoint);
+                }
+                place = at;
+            } else {
+                place -= 1;
             }
             self.remove(key);
         }
         tracing::debug!(endpoint = endpoint.address(), "endpoint added");
         self.numbers += 1;
         let tally = self.detector.insert(self.numbers);
-        let load = Arc::new(Load::new(tally, Arc::clone(&self.suspicion), self.now()));
+        let Shared { options, clock, .. } = &*self.shared;
+        let load = Arc::new(Load::new(tally, Arc::clone(&self.suspicion), options.hang, *clock));
         let subchannel = Subchannel::new(self.shared.options.backoff);
-        self.members.push(Member::new(self.numbers, endpoint, load, subchannel));
+        self.members.insert(place, Member::new(self.numbers, endpoint, load, subchannel));
     }
 
     /// Removes an endpoint. Its calls in flight continue: the connection closes after the last one.
@@ -227,13 +243,23 @@ where
             }
             Event::Closed(error) => {
                 tracing::debug!(endpoint = address, "connection closed");
-                let in_vain = member.load.was_asked_in_vain();
-                member.subchannel.closed(in_vain, now, &mut self.rng);
+                let usage = member.load.usage(member.ready_since, now);
+                member.subchannel.closed(usage, now, &mut self.rng);
                 let words = match &error {
                     Some(error) => format!("the connection was closed: {}", last_cause(&**error)),
                     None => "the connection was closed".to_owned(),
                 };
                 member.disconnected(words.into(), error.map(Arc::new));
+            }
+            Event::Panicked(panic) => {
+                match member.subchannel.state() {
+                    Connectivity::Connecting => member.subchannel.failed(now, &mut self.rng),
+                    Connectivity::Ready => {
+                        member.subchannel.closed(Usage::Unanswered, now, &mut self.rng)
+                    }
+                    _ => {}
+                }
+                member.disconnected(panic.into(), None);
             }
             Event::Health(health) if member.health != health => {
                 tracing::debug!(endpoint = address, ?health, "health changed");
@@ -277,12 +303,14 @@ where
                 continue;
             }
             let (attempt, token) = member.begin();
-            let work = keep(
-                Arc::clone(&self.shared),
-                member.endpoint.clone(),
-                Reporter { number: member.number, attempt, reports: self.reports.clone() },
-            );
-            tokio::spawn(run_until(token, work));
+            let reporter =
+                Reporter { number: member.number, attempt, reports: self.reports.clone() };
+            let work = keep(Arc::clone(&self.shared), member.endpoint.clone(), reporter.clone());
+            tokio::spawn(token.run_until_cancelled_owned(async move {
+                if let Err(panic) = panics::catch("the connection's task", work).await {
+                    reporter.report(Event::Panicked(panic)).await;
+                }
+            }));
         }
     }
 
@@ -345,7 +373,12 @@ where
             Some(picker) => picker,
             None => policy.picker(&candidates).into(),
         });
-        let state = if ready.is_empty() { self.idle_state() } else { Connectivity::Ready };
+        let state = match (self.shared.fatal.get(), ready.is_empty()) {
+            (Some(_), _) if self.members.is_empty() => Connectivity::Shutdown,
+            (Some(_), false) => Connectivity::TransientFailure,
+            (None, false) => Connectivity::Ready,
+            (_, true) => self.idle_state(),
+        };
         let failure = ready.is_empty().then(|| self.failure());
         let members =
             self.members.iter().map(|m| m.known(self.detector.is_ejected(&m.number))).collect();
@@ -372,26 +405,35 @@ where
         before.picker.clone().filter(|_| unchanged)
     }
 
-    /// The indexes of the members that can get calls, and whether too many are excluded to respect
-    /// that.
+    /// The indexes of the members that can get calls, and whether those include excluded ones.
+    ///
+    /// A member that reports NOT_SERVING may be draining, so unlike an ejected one it gets no calls
+    /// while another serves, or may be about to.
     fn candidates(&self, one: bool) -> (Vec<usize>, bool) {
         let serves = self.serving();
-        let connected = |member: &&(usize, &Member)| member.1.is_ready() && serves(member.1);
-        let members: Vec<_> = self.members.iter().enumerate().collect();
-        let connected: Vec<_> = members.iter().filter(connected).collect();
-        let good = |member: &Member| {
-            member.health == Health::Serving && !self.detector.is_ejected(&member.number)
+        let with = |health| -> Vec<usize> {
+            let is = |it: &Member| it.is_ready() && serves(it) && it.health == health;
+            (0..self.members.len()).filter(|at| is(&self.members[*at])).collect()
         };
-        let chosen: Vec<usize> =
-            connected.iter().filter(|(_, member)| good(member)).map(|(at, _)| *at).collect();
+        let serving = with(Health::Serving);
+        let is_admitted = |at: &usize| !self.detector.is_ejected(&self.members[*at].number);
+        let mut chosen: Vec<usize> = serving.iter().copied().filter(is_admitted).collect();
         // A policy with one connection switches to the next endpoint instead.
-        let enough = self.shared.options.panic_threshold * connected.len() as f64;
-        let panics = !one && (chosen.len() as f64) < enough;
-        if panics {
-            return (connected.iter().map(|(at, _)| *at).collect(), true);
+        if one {
+            chosen.truncate(1);
+            return (chosen, false);
         }
-        let few = if one { 1 } else { usize::MAX };
-        (chosen.into_iter().take(few).collect(), false)
+        let threshold = self.shared.options.panic_threshold;
+        if (chosen.len() as f64) < threshold * serving.len() as f64 {
+            return (serving, true);
+        }
+        let is_pending = |it: &Member| serves(it) && !it.is_ready() && !it.has_failed;
+        if serving.is_empty() && threshold > 0.0 && !self.members.iter().any(is_pending) {
+            let sick = with(Health::NotServing);
+            let panics = !sick.is_empty();
+            return (sick, panics);
+        }
+        (chosen, false)
     }
 
     /// gRPC's combined state if no endpoint is available: failed once all of them have failed.
@@ -444,7 +486,12 @@ where
 /// Notifies waiting callers when the task has ended, for whatever reason.
 impl<D> Drop for Worker<D> {
     fn drop(&mut self) {
-        self.shared.publish(Snapshot { state: Connectivity::Shutdown, ..Snapshot::empty() });
+        let failure = self.shared.fatal.get().map(|panic| (Arc::clone(panic), None));
+        self.shared.publish(Snapshot {
+            state: Connectivity::Shutdown,
+            failure,
+            ..Snapshot::empty()
+        });
     }
 }
 
@@ -497,10 +544,6 @@ async fn keep(shared: Arc<Shared>, endpoint: Endpoint, reporter: Reporter) {
         }
     };
     reporter.report(Event::Closed(why)).await;
-}
-
-async fn run_until(token: CancellationToken, work: impl Future<Output = ()>) {
-    token.run_until_cancelled(work).await;
 }
 
 /// The root cause of an error.

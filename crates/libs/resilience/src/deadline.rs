@@ -242,6 +242,12 @@ impl ValidConfig {
         own.min(outer.propagated(now, self.0.margin))
     }
 
+    /// The time of a call that requests none: the default, but at most the maximum.
+    #[must_use]
+    pub fn own_limit(&self) -> Option<Duration> {
+        self.0.default.into_iter().chain(self.0.max).min()
+    }
+
     /// The maximum margin.
     #[must_use]
     pub const fn margin(&self) -> Duration {

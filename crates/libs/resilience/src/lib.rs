@@ -13,6 +13,7 @@ pub mod concurrency_limit;
 pub mod deadline;
 mod error;
 pub mod ewma;
+pub mod hang;
 pub mod hedge;
 pub mod layers;
 pub mod load_shed;

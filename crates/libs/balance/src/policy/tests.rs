@@ -92,7 +92,7 @@ proptest! {
             let mut calls = Vec::new();
             for (key, ends) in &keys {
                 let place = picker.pick(&ready, &keyed(*key));
-                calls.push(Call::start(Arc::clone(ready[place].shared_load()), clock));
+                calls.push(Call::unsent(Arc::clone(ready[place].shared_load()), clock));
                 let share = f64::from(weights[place]) / f64::from(total);
                 let most = (load_factor * share * calls.len() as f64).ceil();
                 let own = f64::from(ready[place].load().in_flight());
@@ -112,7 +112,7 @@ fn a_key_stays_at_home_while_there_is_capacity_and_returns_there() {
         let picker = policy.picker(&Candidates { ready: &ready, all: &[] });
         let home = picker.pick(&ready, &keyed(7));
         let clock = Clock::start();
-        let call = |place: usize| Call::start(Arc::clone(ready[place].shared_load()), clock);
+        let call = |place: usize| Call::unsent(Arc::clone(ready[place].shared_load()), clock);
         let held = [call(home), call(home)];
         let away = picker.pick(&ready, &keyed(7));
         assert_ne!(away, home, "{}: two of three would be more than its share", policy.name());
@@ -129,7 +129,7 @@ fn the_keys_of_a_full_endpoint_part() {
         let picker = policy.picker(&Candidates { ready: &ready, all: &[] });
         let theirs = (0..1_000).filter(|key| picker.pick(&ready, &keyed(*key)) == 4);
         let theirs: Vec<u64> = theirs.collect();
-        let load = || Call::start(Arc::clone(ready[4].shared_load()), Clock::start());
+        let load = || Call::unsent(Arc::clone(ready[4].shared_load()), Clock::start());
         let held = [load(), load()];
         let heirs: BTreeSet<_> =
             theirs.iter().map(|key| picker.pick(&ready, &keyed(*key))).collect();
@@ -149,7 +149,7 @@ fn without_a_bound_a_key_stays_whatever_the_load() {
         let picker = policy.picker(&Candidates { ready: &ready, all: &[] });
         let home = picker.pick(&ready, &keyed(7));
         let held: Vec<_> = (0..50)
-            .map(|_| Call::start(Arc::clone(ready[home].shared_load()), Clock::start()))
+            .map(|_| Call::unsent(Arc::clone(ready[home].shared_load()), Clock::start()))
             .collect();
         assert_eq!(picker.pick(&ready, &keyed(7)), home, "with {} in flight", held.len());
     }

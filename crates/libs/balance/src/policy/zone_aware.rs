@@ -37,7 +37,7 @@ impl<P: Policy> ZoneAware<P> {
         Self { zone, inner, overprovisioning: OVERPROVISIONING_DEFAULT, client_share: None }
     }
 
-    /// Sets another factor than 1.4; below 1 counts as 1: then the whole unavailable share goes to
+    /// Sets another factor than 1.4; NaN and less than 1 count as 1: then the whole unavailable share goes to
     /// other zones.
     #[must_use]
     pub const fn with_overprovisioning(mut self, factor: f64) -> Self {
@@ -48,6 +48,7 @@ impl<P: Policy> ZoneAware<P> {
     /// Sets the share of all calls that come from this zone, above 0 and at most 1. If the zone
     /// has less than that share of the available weights, it only gets its endpoints' share, so
     /// that all endpoints have the same load. (Envoy's zone-aware routing.)
+    /// 0, less and NaN unset it; more than 1 counts as 1.
     #[must_use]
     pub const fn with_client_share(mut self, share: f64) -> Self {
         self.client_share = if share > 0.0 { Some(share.min(1.0)) } else { None };

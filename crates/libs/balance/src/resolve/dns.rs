@@ -1,10 +1,10 @@
 //! Resolves a DNS name periodically.
 
-use std::net::SocketAddr;
+use std::{future::pending, net::SocketAddr};
 
 use tokio::{
     net::lookup_host,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, timeout},
 };
 
 use crate::{Endpoint, Error, Resolver};
@@ -12,6 +12,9 @@ use quorate_types::Duration;
 
 /// The default interval.
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(30);
+
+/// The minimum interval.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -32,7 +35,8 @@ pub struct Dns {
     host: String,
     port: u16,
     interval: Duration,
-    next: Option<Instant>,
+    /// The end of the last lookup, and the pause after it.
+    last: Option<(Instant, Duration)>,
 }
 
 impl Dns {
@@ -46,12 +50,13 @@ impl Dns {
         let (host, port) = name.rsplit_once(':').expect("an endpoint has a port");
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let port = port.parse().expect("an endpoint's port is a number");
-        Ok(Self { name: name.to_owned(), host, port, interval: INTERVAL_DEFAULT, next: None })
+        Ok(Self { name: name.to_owned(), host, port, interval: INTERVAL_DEFAULT, last: None })
     }
 
-    /// Sets the interval. Default 30 s.
-    pub const fn interval(mut self, interval: Duration) -> Self {
-        self.interval = interval;
+    /// Sets the interval. Less than 100 ms counts as 100 ms. With [`Duration::MAX`], the name is
+    /// resolved until it is found once. Default 30 s.
+    pub fn interval(mut self, interval: Duration) -> Self {
+        self.interval = interval.max(INTERVAL_MIN);
         self
     }
 
@@ -77,12 +82,13 @@ impl Dns {
 
 impl Resolver for Dns {
     async fn next(&mut self) -> Result<Vec<Endpoint>, Error> {
-        if let Some(next) = self.next {
-            sleep_until(next).await;
+        if let Some((at, pause)) = self.last {
+            // Unlike a sum of times, `timeout` accepts any duration.
+            let _ = timeout(pause.saturating_sub(at.elapsed()), pending::<()>()).await;
         }
         let found = self.look_up().await;
         let pause = if found.is_ok() { self.interval } else { RETRY_INTERVAL.min(self.interval) };
-        self.next = Some(Instant::now() + pause);
+        self.last = Some((Instant::now(), pause));
         found
     }
 }
@@ -107,6 +113,19 @@ mod tests {
         let mut unresolved = Dns::new("nobody.invalid:1").expect("it is host:port");
         let refused = unresolved.next().await.expect_err("the name is reserved for this");
         assert!(refused.to_string().contains("nobody.invalid"), "{refused}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_least_and_the_largest_interval_neither_spin_nor_panic() {
+        let every = |interval| Dns::new("127.0.0.1:1").expect("it is host:port").interval(interval);
+        let (mut always, mut once) = (every(Duration::ZERO), every(Duration::MAX));
+        for dns in [&mut always, &mut once] {
+            dns.next().await.expect("it is an address");
+            assert!(timeout(INTERVAL_MIN / 2, dns.next()).await.is_err());
+        }
+        let day = Duration::from_hours(24);
+        assert!(timeout(day, always.next()).await.is_ok());
+        assert!(timeout(day, once.next()).await.is_err());
     }
 
     #[test]

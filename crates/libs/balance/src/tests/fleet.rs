@@ -33,6 +33,9 @@ use quorate_types::Duration;
 /// Far longer than any of these tests, in virtual time.
 const LIMIT: Duration = Duration::from_secs(600);
 
+/// A method that takes 2 s longer than the others.
+pub(super) const SLOW: &str = "/test.Service/Slow";
+
 /// How a backend behaves.
 #[derive(Clone, Debug)]
 pub(super) struct Nature {
@@ -57,6 +60,8 @@ pub(super) enum Says {
     Unimplemented,
     Serving,
     NotServing,
+    /// It never answers.
+    Nothing,
 }
 
 impl Default for Nature {
@@ -292,7 +297,7 @@ impl fmt::Debug for Fleet {
     }
 }
 
-fn request() -> Request<Body> {
+pub(super) fn request() -> Request<Body> {
     let path = http::Uri::from_static("/test.Service/Call");
     let mut request = Request::new(Body::empty());
     *request.uri_mut() = path;
@@ -300,7 +305,7 @@ fn request() -> Request<Body> {
 }
 
 /// Reads a response to its end, as tonic's clients do.
-async fn answered(response: Response<Body>) -> Result<(), Status> {
+pub(super) async fn answered(response: Response<Body>) -> Result<(), Status> {
     if let Some(status) = Status::from_header_map(response.headers()) {
         return if status.code() == Code::Ok { Ok(()) } else { Err(status) };
     }
@@ -376,12 +381,16 @@ impl Connection for Wire {
                 return Err(CallError::NotSent(Box::new(request), "not taken".into()));
             }
             if request.uri().path() == "/grpc.health.v1.Health/Watch" {
+                if nature.health == Says::Nothing {
+                    std::future::pending::<()>().await;
+                }
                 return Ok(health_of(&server, life));
             }
             server.taken.fetch_add(1, Ordering::Relaxed);
             server.in_flight.fetch_add(1, Ordering::Relaxed);
             let serving = Serving(Arc::clone(&server));
-            let work = sleep_until(Instant::now() + nature.answers_in);
+            let slow = if request.uri().path() == SLOW { 2 } else { 0 };
+            let work = sleep_until(Instant::now() + nature.answers_in + Duration::from_secs(slow));
             if within(life, work).await.is_none() {
                 return Err(CallError::Broken("the backend is gone".into()));
             }

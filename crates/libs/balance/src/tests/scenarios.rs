@@ -374,25 +374,23 @@ async fn with_any_policy_one_that_says_that_it_does_not_serve_is_not_called() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_any_policy_too_few_healthy_ones_are_not_left_alone_with_the_load() {
+async fn with_any_policy_those_that_do_not_serve_are_called_only_if_none_does() {
     for row in rows().into_iter().filter(|row| row.shares) {
-        let sick = |threshold: f64| {
-            let fleet = Fleet::of(3);
-            fleet.each(|nature| nature.health = Says::NotServing);
-            fleet.change(2, |nature| nature.health = Says::Serving);
-            let builder = row.builder(&fleet).health_check("").panic_threshold(threshold);
-            let balance = builder.resolve(fleet.list());
-            (fleet, balance)
-        };
         let name = row.name();
-        let (fleet, balance) = sick(0.5);
+        let fleet = Fleet::of(3);
+        fleet.each(|nature| nature.health = Says::NotServing);
+        // The one that serves reports last.
+        fleet.change(2, |nature| {
+            (nature.health, nature.connects_in) = (Says::Serving, Duration::from_millis(50));
+        });
+        let balance = row.builder(&fleet).health_check("").resolve(fleet.list());
+        assert_eq!(load(&fleet, &balance, 1_000).await.taken, [0, 0, 1_000], "{name}");
+        fleet.change(2, |nature| nature.health = Says::NotServing);
         fleet.until_view(&balance, |view| view.panics).await;
         let went = load(&fleet, &balance, 1_000).await;
         assert!(went.taken.iter().all(|taken| *taken > 100), "{name}: {:?}", went.taken);
-        let (fleet, balance) = sick(0.0);
-        row.connected(&fleet, &balance).await;
-        let went = load(&fleet, &balance, 1_000).await;
-        assert_eq!(went.taken, [0, 0, 1_000], "{name}");
+        let strict = row.builder(&fleet).health_check("").panic_threshold(0.0);
+        fleet.call(&strict.resolve(fleet.list())).await.expect_err("none serves");
     }
 }
 

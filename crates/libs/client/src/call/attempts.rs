@@ -27,14 +27,16 @@ use crate::{
         outcome::{Cause, Verdict, decide, settles_both},
         raw,
         router::Effect,
-        stack::{Node, judged_after, leave, unjudged},
+        stack::{JUDGED_MIN, Node, judged_after, leave, unjudged},
     },
 };
 use quorate_balance::Picked;
 use quorate_net::Fault;
 use quorate_proto::{Method, TRACEPARENT, Unary, command::v1::Reason};
 use quorate_resilience::{
-    layers::{Due, circuit_breaker::CIRCUIT_OPEN, concurrency_limit::Permit},
+    layers::{
+        Repeatable, circuit_breaker::CIRCUIT_OPEN, concurrency_limit::Permit, hang::TimeLimit,
+    },
     retry::Pauses,
 };
 use quorate_types::{Duration, Rng};
@@ -200,7 +202,9 @@ impl Client {
                         Err(_) => match self.another(&node, &attempts) {
                             None => (node, first.await),
                             Some(other) => {
-                                node.is_silent();
+                                if silence >= JUDGED_MIN / 2 {
+                                    node.is_silent(silence);
+                                }
                                 let second = pin!(send_to(&other, &attempts));
                                 attempts.sooner((node, first), (other, second), silence).await
                             }
@@ -244,12 +248,16 @@ impl Client {
         if let Some(left) = attempts.left() {
             message.set_timeout(left);
         }
-        // If it is abandoned after this time because another node responded, it counts against its
-        // node.
-        if self.stack.judges()
-            && let Some(silence) = attempts.silence_max()
-        {
-            message.extensions_mut().insert(Due::at(Instant::now() + judged_after(silence)));
+        if let (Limit::Within(_), Some(left)) = (attempts.limit, attempts.left()) {
+            // If it is abandoned after this time, and its node has answered nothing, it is a failure.
+            if left >= JUDGED_MIN {
+                let limit = judged_after(attempts.silence_max().unwrap_or(left));
+                message.extensions_mut().insert(TimeLimit { limit, is_deadline: true });
+            }
+            // Only a read may outlast its caller, to find out whether its node hangs.
+            if attempts.effect == Effect::Read {
+                message.extensions_mut().insert(Repeatable(true));
+            }
         }
         if let Some(parent) = self.trace_parent() {
             let text = parent.to_string().parse().expect("hexadecimal digits and dashes");

@@ -34,6 +34,7 @@ use quorate_resilience::{
     backoff,
     circuit_breaker::{self, State, Verdict},
     concurrency_limit::{self, Ended},
+    hang,
     layers::{
         CircuitBreakerHandle, ConcurrencyLimitHandle, GrpcCircuitBreaker, GrpcCircuitBreakerLayer,
         Outcome,
@@ -46,7 +47,7 @@ use quorate_types::Duration;
 
 /// Attempts with less time left do not count in the breakers, because a healthy node may not
 /// respond that long during an election.
-const JUDGED_MIN: Duration = Duration::from_millis(500);
+pub(crate) const JUDGED_MIN: Duration = Duration::from_millis(500);
 
 /// After how long without a response a node counts as failing, if another one was asked too.
 pub(crate) fn judged_after(silence: Duration) -> Duration {
@@ -230,11 +231,12 @@ impl Stack {
 }
 
 /// Reports the result of an attempt to the concurrency limit. An election says nothing about the
-/// load.
+/// load, and neither does a short deadline.
 pub(crate) fn leave<R>(place: Option<Permit>, answer: &Result<R, Status>) {
     let Some(place) = place else { return };
     let ended = match answer.as_ref().map_or_else(Status::code, |_| Code::Ok) {
         Code::Unavailable => Ended::Ignored,
+        Code::DeadlineExceeded | Code::Cancelled if place.age() < JUDGED_MIN => Ended::Ignored,
         code => sample_of(Outcome::Status(code), place.age()),
     };
     place.end(ended);
@@ -252,7 +254,10 @@ struct Breakers {
 
 impl Breakers {
     fn new(config: circuit_breaker::ValidConfig) -> Self {
-        let layer = GrpcCircuitBreakerLayer::new(config).judge(verdict);
+        // A change must not continue after its caller has left.
+        let hang = hang::Config { extends: false, ..hang::Config::default() };
+        let hang = hang.validate().expect("the default limit is in range");
+        let layer = GrpcCircuitBreakerLayer::new(config).hang(hang).judge(verdict);
         let changes = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&changes);
         layer.handle().observe(move |_, _| {

@@ -127,6 +127,7 @@ fn endpoint_of(instance: &Instance) -> Option<Endpoint> {
             .with_id(&instance.instance_id)
             .in_zone(&instance.zone)
             .with_weight(instance.weight)
+            .with_generation(instance.revision)
             .draining(instance.state() == InstanceState::Draining),
     )
 }

@@ -170,7 +170,7 @@ impl ValidConfig {
     }
 
     /// Whether a call that took `span` was slow.
-    pub(super) fn is_slow(&self, span: Duration) -> bool {
+    pub(crate) fn is_slow(&self, span: Duration) -> bool {
         self.config.slow_rate.is_some_and(|rule| span >= rule.threshold)
     }
 }

@@ -201,6 +201,13 @@ impl Algorithm {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ValidConfig(pub(super) Config);
 
+impl ValidConfig {
+    /// How the limit adapts.
+    pub(crate) const fn algorithm(&self) -> Algorithm {
+        self.0.algorithm
+    }
+}
+
 impl Default for ValidConfig {
     fn default() -> Self {
         Config::default().validate().expect("the defaults work")

@@ -63,6 +63,14 @@ pub struct Permit {
     in_flight: usize,
 }
 
+impl Permit {
+    /// The number of calls in flight when it was created, including this one.
+    #[must_use]
+    pub const fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+}
+
 /// The result of an arrival.
 #[derive(Debug)]
 pub enum Admission<W> {

@@ -23,6 +23,7 @@ mod algorithm;
 mod config;
 mod limit;
 mod limiter;
+mod usual;
 
 #[cfg(test)]
 mod tests;
@@ -30,3 +31,4 @@ mod tests;
 pub use config::{Aimd, Algorithm, CLASSES, Config, Gradient2, ValidConfig, Vegas};
 pub use limit::{Ended, Limit, Sample};
 pub use limiter::{Admission, Limiter, Next, Permit, Stats, Ticket};
+pub(crate) use usual::Usual;

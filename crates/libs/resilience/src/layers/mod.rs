@@ -27,6 +27,7 @@ mod exempt;
 mod failure;
 #[cfg(feature = "all-layers")]
 pub mod fallback;
+pub mod hang;
 #[cfg(feature = "all-layers")]
 pub mod hedge;
 mod keyed;

@@ -12,7 +12,7 @@ use http::{HeaderMap, Response, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tonic::{Code, Status, body::Body};
 
-use super::{Due, deadline::is_dropped_as_unanswered};
+use super::hang::{Provoked, Reading};
 
 /// The result of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,18 +34,6 @@ impl Outcome {
             Self::Status(code) => is_failure(code),
             Self::Broken => true,
             Self::Cancelled => false,
-        }
-    }
-
-    /// The same for a call with a deadline: a call that ends at its deadline is dropped like a
-    /// cancelled one.
-    pub(super) fn or_late(self, due: Option<Due>) -> Self {
-        match self {
-            Self::Cancelled if due.is_some_and(|due| due.left().is_zero()) => {
-                Self::Status(Code::DeadlineExceeded)
-            }
-            Self::Cancelled if is_dropped_as_unanswered() => Self::Status(Code::DeadlineExceeded),
-            outcome => outcome,
         }
     }
 
@@ -115,48 +103,45 @@ pub fn observe(
     response: Response<Body>,
     ended: impl FnOnce(Outcome) + Send + Unpin + 'static,
 ) -> Response<Body> {
-    observe_status(response, None, move |outcome, _| ended(outcome))
+    observe_status(response, move |outcome, _, _| ended(outcome))
 }
 
 /// As [`observe`], with the headers or trailers that contain the status and its details; empty if
-/// there is no status. A response without any data that is dropped at its deadline `due` was late;
-/// a stream with data may just have been complete.
+/// there is no status.
 pub(super) fn observe_status(
     response: Response<Body>,
-    due: Option<Due>,
-    ended: impl FnOnce(Outcome, &HeaderMap) + Send + Unpin + 'static,
+    ended: impl FnOnce(Outcome, &HeaderMap, Reading) + Send + Unpin + 'static,
 ) -> Response<Body> {
-    observe_until(response, due, false, ended)
+    observe_until(response, false, ended)
 }
 
 /// As [`observe_status`]; with `first_message`, that ends the call as a success.
 pub(super) fn observe_until(
     response: Response<Body>,
-    due: Option<Due>,
     first_message: bool,
-    ended: impl FnOnce(Outcome, &HeaderMap) + Send + Unpin + 'static,
+    ended: impl FnOnce(Outcome, &HeaderMap, Reading) + Send + Unpin + 'static,
 ) -> Response<Body> {
     if let Some(code) = code_of(&response) {
-        ended(Outcome::Status(code), response.headers());
+        ended(Outcome::Status(code), response.headers(), Reading::NotBegun);
         return response;
     }
-    response.map(|body| Body::new(Observed { body, due, first_message, ended: Some(ended) }))
+    let (reading, ended) = (Reading::NotBegun, Some(ended));
+    response.map(|body| Body::new(Observed { body, reading, first_message, ended }))
 }
 
 /// A body whose end is reported.
-struct Observed<F: FnOnce(Outcome, &HeaderMap)> {
+struct Observed<F: FnOnce(Outcome, &HeaderMap, Reading)> {
     body: Body,
-    /// `None` once it has returned data.
-    due: Option<Due>,
+    reading: Reading,
     first_message: bool,
     /// Taken when the end was reported.
     ended: Option<F>,
 }
 
-impl<F: FnOnce(Outcome, &HeaderMap)> Observed<F> {
+impl<F: FnOnce(Outcome, &HeaderMap, Reading)> Observed<F> {
     fn end(&mut self, outcome: Outcome, status: &HeaderMap) {
         if let Some(ended) = self.ended.take() {
-            ended(outcome, status);
+            ended(outcome, status, self.reading);
         }
     }
 
@@ -165,7 +150,7 @@ impl<F: FnOnce(Outcome, &HeaderMap)> Observed<F> {
     }
 }
 
-impl<F: FnOnce(Outcome, &HeaderMap) + Unpin> HttpBody for Observed<F> {
+impl<F: FnOnce(Outcome, &HeaderMap, Reading) + Unpin> HttpBody for Observed<F> {
     type Data = Bytes;
     type Error = Status;
 
@@ -173,7 +158,10 @@ impl<F: FnOnce(Outcome, &HeaderMap) + Unpin> HttpBody for Observed<F> {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(context));
+        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+            self.reading.wait();
+            return Poll::Pending;
+        };
         match &frame {
             Some(Ok(frame)) => match frame.trailers_ref() {
                 Some(trailers) => {
@@ -181,10 +169,11 @@ impl<F: FnOnce(Outcome, &HeaderMap) + Unpin> HttpBody for Observed<F> {
                     self.end(outcome, trailers);
                 }
                 None if self.first_message => self.end_without_status(Outcome::Status(Code::Ok)),
-                None => self.due = None,
+                None => self.reading = Reading::Received,
             },
+            Some(Err(error)) => self.end_without_status(Provoked::outcome_of(error)),
             // Without trailers there is no status, so the stream broke.
-            Some(Err(_)) | None => self.end_without_status(Outcome::Broken),
+            None => self.end_without_status(Outcome::Broken),
         }
         Poll::Ready(frame)
     }
@@ -199,14 +188,13 @@ impl<F: FnOnce(Outcome, &HeaderMap) + Unpin> HttpBody for Observed<F> {
     }
 }
 
-impl<F: FnOnce(Outcome, &HeaderMap)> Drop for Observed<F> {
+impl<F: FnOnce(Outcome, &HeaderMap, Reading)> Drop for Observed<F> {
     fn drop(&mut self) {
-        let outcome = Outcome::Cancelled.or_late(self.due);
-        self.end_without_status(outcome);
+        self.end_without_status(Outcome::Cancelled);
     }
 }
 
-impl<F: FnOnce(Outcome, &HeaderMap)> fmt::Debug for Observed<F> {
+impl<F: FnOnce(Outcome, &HeaderMap, Reading)> fmt::Debug for Observed<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Observed").field("told", &self.ended.is_none()).finish_non_exhaustive()
     }

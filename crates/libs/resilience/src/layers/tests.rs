@@ -282,6 +282,8 @@ proptest! {
                 calls.spawn(async move { (plan, call(service, plan).await) });
             }
             let took = calls.join_all().await;
+            // An extended call outlasts its caller by its time limit at most.
+            pause(12_000).await;
             (stack, took)
         });
         for (plan, took) in took {

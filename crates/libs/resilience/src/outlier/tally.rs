@@ -63,6 +63,12 @@ impl Tally {
         reached
     }
 
+    /// Records that the host fails all calls, which reaches any threshold of consecutive failures.
+    /// Returns whether to notify the owner of the detector, as [`record`](Self::record) does.
+    pub fn trip(&self) -> bool {
+        self.threshold != 0 && !self.tripped.swap(true, Relaxed)
+    }
+
     /// The current number of consecutive failures.
     #[must_use]
     pub fn run(&self) -> u32 {

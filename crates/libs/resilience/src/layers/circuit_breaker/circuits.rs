@@ -12,8 +12,10 @@ use tonic::{Code, body::Body};
 use crate::{
     callback::Panics,
     circuit_breaker::{Breaker, Reason, Refused, State, Transition, ValidConfig, Verdict, Why},
+    hang,
     layers::{
         Outcome,
+        hang::Monitor,
         keyed::{Idle, KeyOf, Keyed},
         marks::FailFast,
         refusal::Refusal,
@@ -46,6 +48,8 @@ pub(super) struct Shared {
 /// The parameters of new breakers.
 struct Make {
     config: ValidConfig,
+    hang: hang::ValidConfig,
+    clock: Clock,
     rng: Rng,
     observers: Arc<Observers>,
 }
@@ -54,6 +58,7 @@ struct Make {
 pub(super) struct Circuit {
     pub(super) key: Option<Arc<str>>,
     pub(super) breaker: Breaker,
+    pub(super) monitor: Arc<Monitor>,
 }
 
 /// The receivers of state changes.
@@ -102,30 +107,37 @@ impl Make {
         // Observers may use the handle, so they are only notified once the breaker is registered.
         let (observers, name) = (Arc::clone(&self.observers), key.cloned());
         breaker.observe(move |change| observers.notify(name.as_deref(), change));
-        Arc::new(Circuit { key: key.cloned(), breaker })
+        let monitor = Arc::new(Monitor::new(self.hang, self.clock));
+        Arc::new(Circuit { key: key.cloned(), breaker, monitor })
     }
 }
 
 impl Shared {
     pub(super) fn new(
-        config: ValidConfig,
+        (config, hang): (ValidConfig, hang::ValidConfig),
         rng: Rng,
         judge: Judge,
         key_of: Option<KeyOf>,
         keys_max: usize,
     ) -> Self {
         let observers = Arc::new(Observers::default());
-        let make = Make { config, rng, observers: Arc::clone(&observers) };
+        let clock = Clock::start();
+        let make = Make { config, hang, clock, rng, observers: Arc::clone(&observers) };
         let only = make.circuit(None, None, Instant::ZERO);
         Self {
             circuits: Keyed::new(key_of, keys_max, only),
             make,
             judge,
             ignores_streams: false,
-            clock: Clock::start(),
+            clock,
             observers,
             forced: Mutex::new(None),
         }
+    }
+
+    /// Whether a call that took this long is slow.
+    pub(super) fn is_slow(&self, took: Duration) -> bool {
+        self.make.config.is_slow(took)
     }
 
     /// The breaker for a request.

@@ -2,23 +2,25 @@
 
 use std::{borrow::Cow, fmt, sync::Arc};
 
-use http::{HeaderMap, Request};
+use http::{HeaderMap, Request, Response};
 use tonic::{Code, body::Body};
 use tower::Layer;
 
 use super::circuits::{Circuit, Judge, Shared};
 use crate::{
     circuit_breaker::{Permit, ValidConfig, Verdict},
+    hang,
     layers::{
-        Due, Outcome,
+        Outcome,
         circuit_breaker::CircuitBreakerHandle,
         code_of,
+        hang::{Provoked, Reading, Role, Sent},
         keyed::{KEYS_MAX, KeyOf},
         marks::RefusedHere,
         outcome::observe_until,
     },
 };
-use quorate_types::{Duration, Rng};
+use quorate_types::{Duration, Instant, Rng};
 
 /// A stream without messages is established once its response is this old.
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
@@ -78,6 +80,7 @@ pub struct GrpcCircuitBreakerLayer {
 #[derive(Clone)]
 struct Settings {
     config: ValidConfig,
+    hang: hang::ValidConfig,
     key_of: Option<KeyOf>,
     keys_max: usize,
     judge: Judge,
@@ -92,6 +95,7 @@ impl GrpcCircuitBreakerLayer {
         let judge: Judge = Arc::new(|outcome, _| verdict(outcome));
         Self::of(Settings {
             config,
+            hang: hang::ValidConfig::default(),
             key_of: None,
             keys_max: KEYS_MAX,
             judge,
@@ -120,6 +124,13 @@ impl GrpcCircuitBreakerLayer {
     #[must_use]
     pub fn keys_max(self, keys: usize) -> Self {
         Self::of(Settings { keys_max: keys.max(1), ..self.settings })
+    }
+
+    /// Sets when a call without an answer is a failure; default [`hang::Config::default`]. It is
+    /// then evaluated as DEADLINE_EXCEEDED, and otherwise as a cancellation.
+    #[must_use]
+    pub fn hang(self, hang: hang::ValidConfig) -> Self {
+        Self::of(Settings { hang, ..self.settings })
     }
 
     /// Sets how results are evaluated; default [`verdict`].
@@ -168,8 +179,9 @@ impl GrpcCircuitBreakerLayer {
     }
 
     fn of(settings: Settings) -> Self {
-        let Settings { config, key_of, keys_max, judge, ignores_streams, seed } = settings.clone();
-        let mut shared = Shared::new(config, Rng::new(seed), judge, key_of, keys_max);
+        let Settings { config, hang, key_of, keys_max, judge, ignores_streams, seed } =
+            settings.clone();
+        let mut shared = Shared::new((config, hang), Rng::new(seed), judge, key_of, keys_max);
         shared.ignores_streams = ignores_streams;
         Self { settings, shared: Arc::new(shared) }
     }
@@ -201,7 +213,7 @@ pub struct GrpcCircuitBreaker<S> {
 service!(
     GrpcCircuitBreaker<S>,
     S::Error,
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let now = self.shared.clock.now();
         let only = self.only.as_ref().map(Arc::clone);
         let circuit = only.unwrap_or_else(|| self.shared.circuit(&request, now));
@@ -212,30 +224,15 @@ service!(
                 return Box::pin(std::future::ready(Ok(response)));
             }
         };
-        let due = request.extensions().get::<Due>().copied();
+        let role = if permit.is_probe() { Role::Probe } else { Role::Ordinary };
+        let (sent, extension) = circuit.monitor.begin(&mut request, role, now);
         let shared = Arc::clone(&self.shared);
-        let mut call = Call { circuit, shared, permit: Some(permit), due };
-        let answer = self.inner.call(request);
-        Box::pin(async move {
-            match answer.await {
-                // A rejection by an inner layer, such as a limit, says nothing about the other
-                // side.
-                Ok(response) if response.extensions().get::<RefusedHere>().is_some() => {
-                    call.end(Outcome::Cancelled, &HeaderMap::new());
-                    Ok(response)
-                }
-                Ok(response) => {
-                    let first_message = call.answered(code_of(&response).is_none());
-                    Ok(observe_until(response, due, first_message, move |outcome, status| {
-                        call.end(outcome, status)
-                    }))
-                }
-                Err(error) => {
-                    call.end(Outcome::Broken, &HeaderMap::new());
-                    Err(error)
-                }
-            }
-        })
+        let call = Call { circuit, shared, permit: Some(permit), began: now, sent };
+        let send = || call.follow(self.inner.call(request));
+        match extension {
+            None => Box::pin(send()),
+            Some(extension) => extension.run(send),
+        }
     }
 );
 
@@ -252,47 +249,68 @@ struct Call {
     circuit: Arc<Circuit>,
     shared: Arc<Shared>,
     permit: Option<Permit>,
-    /// A call that ends at its deadline is simply dropped, without a reason.
-    due: Option<Due>,
+    began: Instant,
+    sent: Sent,
 }
 
 impl Call {
+    /// Records the result of the call, from its response or its error.
+    async fn follow<E: 'static>(
+        mut self,
+        answer: impl Future<Output = Result<Response<Body>, E>>,
+    ) -> Result<Response<Body>, E> {
+        let response = answer.await.inspect_err(|error| {
+            self.record(Provoked::outcome_of(error), &HeaderMap::new(), Reading::NotBegun);
+        })?;
+        // A rejection by an inner layer, such as a limit, says nothing about the other side.
+        if response.extensions().get::<RefusedHere>().is_some() {
+            if let Some(permit) = self.permit.take() {
+                self.circuit.breaker.record(permit, Verdict::Neutral, self.began);
+            }
+            return Ok(response);
+        }
+        let first_message = code_of(&response).is_none() && self.answered();
+        Ok(observe_until(response, first_message, move |outcome, status, reading| {
+            self.record(outcome, status, reading);
+        }))
+    }
+
     /// Records that the response has begun: however long the stream lasts, this is the latency.
     /// Returns whether its first message is its success.
-    fn answered(&mut self, continues: bool) -> bool {
+    fn answered(&mut self) -> bool {
+        let latency = self.circuit.monitor.responded(&mut self.sent, self.shared.clock.now());
         let Some(permit) = &mut self.permit else { return false };
-        permit.answered(self.shared.clock.now());
-        if continues {
-            self.circuit.breaker.release_probe(permit);
-        }
+        permit.answered(self.began.after(latency.unwrap_or_default()));
+        self.circuit.breaker.release_probe(permit);
         permit.is_probe() || self.shared.ignores_streams
     }
 
-    fn end(mut self, outcome: Outcome, status: &HeaderMap) {
-        self.record(outcome, status);
-    }
-
-    fn record(&mut self, outcome: Outcome, status: &HeaderMap) {
-        if let Some(permit) = self.permit.take() {
-            let (breaker, now) = (&self.circuit.breaker, self.shared.clock.now());
-            let judged = breaker.panics.catch("judge", || (self.shared.judge)(outcome, status));
-            let is_ignored =
-                self.shared.ignores_streams && permit.response_age(now) >= ESTABLISHED_AFTER;
-            let verdict = match judged.unwrap_or(verdict(outcome)) {
-                Verdict::Failure
-                    if is_ignored && outcome != Outcome::Status(Code::DeadlineExceeded) =>
-                {
-                    Verdict::Neutral
-                }
-                verdict => verdict,
-            };
-            breaker.record(permit, verdict, now);
+    fn record(&mut self, outcome: Outcome, status: &HeaderMap, reading: Reading) {
+        let Some(mut permit) = self.permit.take() else { return };
+        let (breaker, now) = (&self.circuit.breaker, self.shared.clock.now());
+        let outcome = self.circuit.monitor.end(&self.sent, outcome, reading, now);
+        let judged = breaker.panics.catch("judge", || (self.shared.judge)(outcome, status));
+        let mut verdict = judged.unwrap_or(verdict(outcome));
+        if !self.sent.has_response() {
+            let waited = now.since(self.sent.waits_since().unwrap_or(now));
+            permit.answered(self.began.after(waited));
+            // The call is slow by the owner's threshold, whenever its answer would have come.
+            if outcome == Outcome::Cancelled && self.shared.is_slow(waited) {
+                verdict = Verdict::Success;
+            }
+        } else if verdict == Verdict::Failure
+            && self.shared.ignores_streams
+            && permit.response_age(now) >= ESTABLISHED_AFTER
+            && outcome != Outcome::Status(Code::DeadlineExceeded)
+        {
+            verdict = Verdict::Neutral;
         }
+        breaker.record(permit, verdict, now);
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        self.record(Outcome::Cancelled.or_late(self.due), &HeaderMap::new());
+        self.record(Outcome::Cancelled, &HeaderMap::new(), Reading::NotBegun);
     }
 }

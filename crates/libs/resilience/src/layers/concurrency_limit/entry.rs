@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use http::Response;
+use http::{Request, Response};
 use tokio::{
     sync::oneshot,
     time::{Instant as TokioInstant, timeout_at},
@@ -19,8 +19,15 @@ use tonic::{Code, body::Body};
 
 use crate::{
     callback::Panics,
-    concurrency_limit::{self, Admission, Ended, Limiter, Next, Stats, Ticket, ValidConfig},
-    layers::{Due, Outcome, keyed::Idle, refusal::Refusal},
+    concurrency_limit::{
+        self, Admission, Algorithm, Ended, Limiter, Next, Stats, Ticket, Usual, ValidConfig,
+    },
+    layers::{
+        Outcome,
+        hang::{Ending, Reading, Sent},
+        keyed::Idle,
+        refusal::Refusal,
+    },
     log_limit::LogOnce,
 };
 use quorate_runtime::Clock;
@@ -100,6 +107,8 @@ type Turn = Result<Permit, Why>;
 pub struct Entry {
     clock: Clock,
     machine: Mutex<Limiter<oneshot::Sender<Turn>>>,
+    algorithm: Algorithm,
+    usual: Mutex<Usual>,
     /// Its name in messages: `all calls`, or a key.
     name: String,
     delays: Option<Delays>,
@@ -117,6 +126,8 @@ impl Entry {
         Self {
             clock,
             machine: Mutex::new(Limiter::new(config, Rng::new(seed))),
+            algorithm: config.algorithm(),
+            usual: Mutex::default(),
             name,
             delays: None,
             panics: Panics::default(),
@@ -131,6 +142,41 @@ impl Entry {
 
     fn machine(&self) -> MutexGuard<'_, Limiter<oneshot::Sender<Turn>>> {
         self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What the end of a call says about the load. `latency` is known if its response has begun.
+    fn sample(
+        &self,
+        sent: &Sent,
+        outcome: Outcome,
+        reading: Reading,
+        latency: Option<Duration>,
+    ) -> Ended {
+        let now = self.clock.now();
+        let usual = || self.usual.lock().unwrap_or_else(PoisonError::into_inner);
+        match sent.ending(outcome, reading, now) {
+            Ending::Own(outcome) => {
+                let waited = || sent.waits_since().map(|since| now.since(since));
+                let latency = if sent.has_response() { latency } else { waited() };
+                match (sample_of(outcome, Duration::ZERO), latency) {
+                    (Ended::Answered(_), None) => Ended::Ignored,
+                    (Ended::Answered(_), Some(latency)) => {
+                        let scaled = usual().answered(sent.method(), latency, now);
+                        // The bound of AIMD is the owner's, for all methods.
+                        let is_absolute = matches!(self.algorithm, Algorithm::Aimd(_));
+                        Ended::Answered(if is_absolute { latency } else { scaled })
+                    }
+                    (ended, _) => ended,
+                }
+            }
+            Ending::Unanswered { since } | Ending::Empty { since } => {
+                let waited = now.since(since);
+                let is_own_limit = sent.is_own_limit(waited);
+                let is_overload = usual().is_overload(sent.method(), waited, is_own_limit, now);
+                if is_overload { Ended::Dropped } else { Ended::Ignored }
+            }
+            Ending::Void => Ended::Ignored,
+        }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -343,15 +389,16 @@ impl Drop for Waiting {
     }
 }
 
-/// The slot of a call in flight. If it is dropped, the call does not count, or counts as overload
-/// after its deadline.
+/// The slot of a call in flight. If it is dropped, the call counts as cancelled.
 #[derive(Debug)]
 pub struct Permit {
     entry: Arc<Entry>,
     /// Taken when the slot is released.
     inner: Option<concurrency_limit::Permit>,
     since: TokioInstant,
-    due: Option<Due>,
+    /// See [`Permit::follow`].
+    sent: Option<Sent>,
+    latency: Option<Duration>,
     /// See [`Permit::weigh_from`].
     weighed_from: Option<Duration>,
 }
@@ -362,16 +409,34 @@ impl Permit {
             entry,
             inner: Some(permit),
             since: TokioInstant::now(),
-            due: None,
+            sent: None,
+            latency: None,
             weighed_from: None,
         }
     }
 
-    /// Sets the deadline of the response: a call that ends at its deadline is simply dropped,
-    /// without a reason.
-    pub(crate) const fn answer_due(mut self, due: Option<Due>) -> Self {
-        self.due = due;
+    /// Follows the call of this request, so that an adaptive limit can distinguish what its caller
+    /// does from what the load does.
+    pub(super) fn follow(mut self, request: &mut Request<Body>) -> Self {
+        let Entry { algorithm, clock, .. } = *self.entry;
+        self.sent = (algorithm != Algorithm::Fixed).then(|| Sent::new(request, clock, clock.now()));
         self
+    }
+
+    /// Records the headers of the response, if they have no status.
+    pub(super) fn responded(&mut self) {
+        self.latency = self.sent.as_mut().and_then(|sent| sent.responded(self.entry.clock.now()));
+    }
+
+    /// Records the end of a call that it follows.
+    pub(super) fn conclude(&mut self, outcome: Outcome, reading: Reading) {
+        let sample = |sent| self.entry.sample(sent, outcome, reading, self.latency);
+        self.finish(self.sent.as_ref().map_or(Ended::Ignored, sample));
+    }
+
+    /// The number of calls in flight when it got its slot, including this one.
+    pub fn in_flight(&self) -> usize {
+        self.inner.as_ref().map_or(0, concurrency_limit::Permit::in_flight)
     }
 
     /// A call that is cancelled after this time counts as a response with that latency: one of
@@ -404,9 +469,9 @@ impl Drop for Permit {
             return;
         }
         let age = self.age();
-        self.finish(match self.weighed_from {
-            Some(latency) if age >= latency => Ended::Answered(age),
-            _ => sample_of(Outcome::Cancelled.or_late(self.due), age),
-        });
+        match self.weighed_from {
+            Some(latency) if age >= latency => self.finish(Ended::Answered(age)),
+            _ => self.conclude(Outcome::Cancelled, Reading::NotBegun),
+        }
     }
 }

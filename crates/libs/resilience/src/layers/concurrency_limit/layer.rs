@@ -11,12 +11,13 @@ use http::{Request, Response};
 use tonic::{Code, body::Body};
 use tower::Service;
 
-use super::entry::{Arrival, ConcurrencyLimitHandle, Delays, Entry, sample_of};
+use super::entry::{Arrival, ConcurrencyLimitHandle, Delays, Entry};
 use crate::{
     concurrency_limit::{Ended, ValidConfig},
     layers::{
         Due, Outcome, code_of,
         exempt::Exempt,
+        hang::Reading,
         marks::RefusedHere,
         outcome::observe_status,
         service::{Classes, take_ready},
@@ -156,6 +157,7 @@ service!(
 );
 
 /// Executes a call with a known limit.
+#[expect(clippy::manual_async_fn, reason = "an async function would store the request twice")]
 pub(super) fn through<S>(
     entry: Arc<Entry>,
     class: u8,
@@ -166,8 +168,6 @@ pub(super) fn through<S>(
 where
     S: Service<Request<Body>, Response = Response<Body>> + Clone,
 {
-    let due = request.extensions().get::<Due>().copied();
-    // A block instead of an async function, which would store the request twice.
     async move {
         let entered = match entry.arrive(class) {
             Arrival::Reported(entered) => entered,
@@ -184,34 +184,37 @@ where
                 entered
             }
         };
-        let permit = match entered {
-            Ok(permit) => permit.answer_due(due),
+        let mut permit = match entered {
+            Ok(permit) => permit.follow(&mut request),
             Err(why) => return Ok(entry.answer(why)),
         };
         let upload = (!counts_streams).then(|| Upload::of(&mut request));
         let mut answer = pin!(inner.call(request));
-        // The permit is dropped on an error, which says nothing about the load.
-        let response = match &upload {
-            None => answer.await?,
+        let answer = match &upload {
+            None => answer.await,
             Some(upload) => tokio::select! {
                 biased;
-                answered = &mut answer => answered?,
+                answered = &mut answer => answered,
                 () = upload.is_stream() => {
                     permit.end(Ended::Ignored);
                     return answer.await;
                 }
             },
         };
+        let response =
+            answer.inspect_err(|_| permit.conclude(Outcome::Broken, Reading::NotBegun))?;
         // A rejection by an inner layer says nothing about the load.
         if response.extensions().get::<RefusedHere>().is_some() {
             permit.end(Ended::Ignored);
             return Ok(response);
         }
-        let latency = permit.age();
-        if !counts_streams && code_of(&response).is_none() {
-            permit.end(sample_of(Outcome::Status(Code::Ok), latency));
-            return Ok(response);
+        if code_of(&response).is_none() {
+            permit.responded();
+            if !counts_streams {
+                permit.conclude(Outcome::Status(Code::Ok), Reading::NotBegun);
+                return Ok(response);
+            }
         }
-        Ok(observe_status(response, due, move |outcome, _| permit.end(sample_of(outcome, latency))))
+        Ok(observe_status(response, move |outcome, _, reading| permit.conclude(outcome, reading)))
     }
 }

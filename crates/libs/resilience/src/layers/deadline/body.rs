@@ -91,6 +91,14 @@ pub(super) async fn run<E>(
     }))
 }
 
+/// As [`run`] on a client, for a layer that keeps no statistics of deadlines.
+pub(in crate::layers) async fn end_at<E>(
+    due: Due,
+    call: impl Future<Output = Result<Response<Body>, E>>,
+) -> Result<Response<Body>, E> {
+    run(Side::Client, due, Arc::default(), call).await
+}
+
 pub(super) fn status(sentence: &str) -> Status {
     let details = ErrorDetails::with_error_info("DEADLINE_EXCEEDED", REFUSAL_DOMAIN, []);
     Status::with_error_details(Code::DeadlineExceeded, sentence, details)

@@ -16,7 +16,10 @@ use super::{
     stats::Counters,
     timeout_in,
 };
-use crate::deadline::{self, ValidConfig};
+use crate::{
+    deadline::{self, ValidConfig},
+    layers::hang::TimeLimit,
+};
 use quorate_runtime::Clock;
 
 /// Gives each call of a client a deadline: the earliest of the requested `grpc-timeout` or the
@@ -100,6 +103,10 @@ service!(
             return Box::pin(std::future::ready(refused(Side::Client, counters)));
         }
         let due = Due::at(clock.at(deadline.instant()));
+        if let Some(limit) = self.layer.config.own_limit() {
+            let is_deadline = timeout_in(request.headers()).is_none();
+            TimeLimit { limit, is_deadline }.add_to(&mut request);
+        }
         set_timeout(request.headers_mut(), deadline.left(now));
         request.extensions_mut().insert(due);
         request.extensions_mut().insert(EndsWhenDue);

@@ -16,8 +16,6 @@ const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 task_local! {
     static CURRENT: Due;
-    /// Set while a call is dropped at its response timeout.
-    static UNANSWERED: ();
 }
 
 /// The deadline of the call that a request or a task belongs to.
@@ -93,7 +91,7 @@ impl Due {
     }
 
     /// Runs a closure as a part of the call with this deadline.
-    pub(super) fn sync_scope<R>(self, part: impl FnOnce() -> R) -> R {
+    pub(in crate::layers) fn sync_scope<R>(self, part: impl FnOnce() -> R) -> R {
         CURRENT.sync_scope(self, part)
     }
 
@@ -108,18 +106,6 @@ impl Due {
     pub fn left(self) -> Duration {
         self.0.saturating_duration_since(Instant::now())
     }
-}
-
-/// Drops a call whose response did not begin within this process's own time limit.
-pub(super) fn drop_as_unanswered<F>(call: F) {
-    UNANSWERED.sync_scope((), || drop(call));
-}
-
-/// For the `Drop` of a call in flight: whether a response timeout is dropping it. That is a
-/// failure of the server, not a cancellation, and no remote caller can cause it.
-#[must_use]
-pub fn is_dropped_as_unanswered() -> bool {
-    UNANSWERED.try_with(|()| ()).is_ok()
 }
 
 /// The duration in `grpc-timeout`. A malformed value is ignored, as in tonic.

@@ -19,9 +19,10 @@ mod stats;
 mod tests;
 
 pub use body::Held;
+pub(super) use body::end_at;
 #[cfg(feature = "all-layers")]
 pub use client::{GrpcDeadline, GrpcDeadlineLayer};
-pub use due::{Due, is_dropped_as_unanswered, timeout_in};
+pub use due::{Due, timeout_in};
 #[cfg(feature = "all-layers")]
 pub use response::{GrpcResponseTimeout, GrpcResponseTimeoutLayer};
 #[cfg(feature = "all-layers")]

@@ -12,17 +12,16 @@ use tonic::body::Body;
 use super::{
     Stats,
     body::{Side, refused, status},
-    due::drop_as_unanswered,
     stats::Counters,
     timeout_in,
 };
-use crate::layers::upload::Upload;
+use crate::layers::{hang::TimeLimit, upload::Upload};
 
 /// Ends a call of a client with DEADLINE_EXCEEDED if its response does not begin in time.
 ///
 /// It never ends a stream whose response has begun. If the request is a stream, the time counts
 /// from its end. A request with its own `grpc-timeout` is not limited. Put it outside of all other
-/// layers; inner ones count a late call as a failure of the server.
+/// layers; inner ones count a late call as a failure if the server answered nothing else meanwhile.
 #[derive(Clone, Debug)]
 pub struct GrpcResponseTimeoutLayer {
     limit: Duration,
@@ -53,6 +52,7 @@ service!(
     GrpcResponseTimeout<S>,
     S::Error,
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        TimeLimit { limit: self.layer.limit, is_deadline: false }.add_to(&mut request);
         if self.layer.limit == Duration::MAX || timeout_in(request.headers()).is_some() {
             return Box::pin(self.inner.call(request));
         }
@@ -69,7 +69,7 @@ service!(
                 answered = &mut call => return answered,
                 () = expired(&upload, limit) => {}
             }
-            drop_as_unanswered(call);
+            drop(call);
             counters.expired.fetch_add(1, Relaxed);
             let message = format!(
                 "no response began within {limit:?}, and the client ended the call; the request may \

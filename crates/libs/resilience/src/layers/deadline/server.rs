@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     deadline::{Deadline, ValidConfig},
-    layers::service::take_ready,
+    layers::{hang::TimeLimit, service::take_ready},
 };
 use quorate_runtime::Clock;
 
@@ -89,6 +89,10 @@ service!(
         let deadline = asked.propagated(now, config.margin());
         let due = Due::at(clock.at(deadline.instant()));
         request.extensions_mut().insert(due);
+        if let Some(limit) = config.own_limit() {
+            let is_deadline = timeout_in(request.headers()).is_none();
+            TimeLimit { limit, is_deadline }.add_to(&mut request);
+        }
         let mut inner = take_ready(&mut self.inner);
         Box::pin(due.scope(async move {
             // On a busy server this may run late.

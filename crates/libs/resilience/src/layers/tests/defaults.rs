@@ -130,6 +130,9 @@ async fn the_response_timeout_ends_a_hanging_call_and_no_stream() {
     assert_eq!(code_of(&upload.await.unwrap()), Some(Code::Ok));
     assert_eq!(breaker.handle().state(), State::Closed);
 
+    // A new breaker, because this one would give more time to the only method without an answer.
+    let breaker = self::breaker();
+    let stack = behind((GrpcResponseTimeoutLayer::new(SECOND), breaker.clone()));
     let (parts, uploaded) = stream();
     let upload = start(&stack, "/hang", uploaded);
     pause(60_000).await;
@@ -173,8 +176,9 @@ async fn a_breaker_can_ignore_how_established_streams_end() {
         let response = start(&behind(layer.clone()), "/echo", body).await.unwrap();
         (0..messages).for_each(|_| frames.send(message()).unwrap());
         pause(age).await;
-        frames.send(Err(Status::unavailable("reset"))).unwrap();
-        response.into_body().collect().await.unwrap_err();
+        // The echo ends without a status.
+        drop(frames);
+        response.into_body().collect().await.unwrap();
         assert_eq!(layer.handle().stats().opened, opened, "{messages} messages, {age} ms");
     }
 }
