@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::{
     admission::{
-        overload::{Overload, is_rejection, leave},
+        overload::{Overload, is_rejection},
         quotas::Quotas,
     },
     auth::{denials::Label, guard::CallGuard, principal::Principal},
@@ -62,11 +62,11 @@ impl Call {
         waits: bool,
         run: impl FnOnce(Self) -> F,
     ) -> Result<T, Refusal> {
-        let slot = self.classify(waits)?;
+        let slot = self.classify(waits)?.zip(self.overload.clone());
         let allowed = self.deadline.map(|at| at.saturating_duration_since(Instant::now()));
         let result = run(self).await;
-        if let Some(slot) = slot {
-            leave(slot, is_rejection(&result), allowed);
+        if let Some((slot, overload)) = slot {
+            overload.leave(slot, Kind::Change, is_rejection(&result), allowed);
         }
         result
     }

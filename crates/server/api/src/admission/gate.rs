@@ -12,7 +12,7 @@ use super::{
     deadline::{self, DEADLINE_DEFAULT, Deadline, deadline_exceeded},
     drain::Drain,
     memory::Memory,
-    overload::{Overload, OverloadControl, Why, leave},
+    overload::{Overload, OverloadControl, Why},
     quotas::{Limits, Quotas},
 };
 use crate::{
@@ -27,7 +27,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::Outages;
-use quorate_resilience::layers::concurrency_limit::Permit as Slot;
+use quorate_resilience::{concurrency_limit::Ended, layers::concurrency_limit::Permit as Slot};
 use quorate_types::Duration;
 
 /// The measured memory of a call that waits for its request.
@@ -215,7 +215,7 @@ impl Ticket {
             return Ok(request);
         }
         let Operation { kind, class, .. } = *self.operation;
-        let had_slot = self.slot.take().map(|slot| leave(slot, true, None)).is_some();
+        let had_slot = self.slot.take().map(|slot| slot.end(Ended::Ignored)).is_some();
         (self.permit, call.permit) = (None, None);
         let mut held = None;
         Memory::of(call).hold_request(&mut held, OPEN_CALL_BYTES)?;
@@ -268,9 +268,9 @@ impl Ticket {
                 .unwrap_or_else(|_| Err(deadline_exceeded(operation.kind))),
             None => work.await,
         };
-        if let Some(slot) = slot {
+        if let Some((slot, overload)) = slot.zip(overload) {
             let allowed = deadline.map(|deadline| deadline.gate.saturating_duration_since(at));
-            leave(slot, done.as_ref().is_ok_and(is_rejection), allowed);
+            overload.leave(slot, operation.kind, done.as_ref().is_ok_and(is_rejection), allowed);
         }
         done
     }

@@ -9,7 +9,10 @@
 //! ends can prepare the responses. The check never reads a request; the handler of a range read
 //! does, and then asks for admission as a list.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -39,11 +42,18 @@ const LATENCY_MAX: Duration = Duration::from_millis(250);
 
 /// The assumed deadline of calls. If a call has a shorter deadline, its latency gets a
 /// proportionally higher weight: the mean latency may be half of the deadline, as [`LATENCY_MAX`]
-/// is half of this.
+/// is half of this. That applies only to a latency that the load has raised, because the caller
+/// chooses the deadline.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// Shorter deadlines count as this one: missing a few milliseconds is no sign of overload.
 const PATIENCE_MIN: Duration = Duration::from_millis(100);
+
+/// A call that begins with at most this many in flight shows the latency without load.
+const UNLOADED_CALLS_MAX: usize = 64;
+
+/// The load has raised a latency that is this many times the one without load.
+const RAISED: u32 = 2;
 
 /// The limit is multiplied by this after a tenth of a second in which the mean latency was above
 /// [`LATENCY_MAX`] and at least [`LIMIT_MIN`] calls were in flight (not half of the limit, because
@@ -120,12 +130,25 @@ impl Why {
     }
 }
 
-/// Releases a slot and reports the call's latency, relative to its deadline `allowed`, unless it
-/// was rejected.
-pub(crate) fn leave(slot: Permit, was_rejected: bool, allowed: Option<Duration>) {
-    let patience = allowed.map_or(PATIENCE, |allowed| allowed.clamp(PATIENCE_MIN, PATIENCE));
-    let took = slot.age().mul_f64(PATIENCE.as_secs_f64() / patience.as_secs_f64());
-    slot.end(if was_rejected { Ended::Ignored } else { Ended::Answered(took) });
+/// The latency of one kind of call without load, in nanoseconds: an average that rises quickly and
+/// falls slowly, so that it is near the slower calls of a mix.
+#[derive(Debug, Default)]
+struct Unloaded(AtomicU64);
+
+impl Unloaded {
+    fn get(&self) -> Duration {
+        Duration::from_nanos(self.0.load(Relaxed))
+    }
+
+    fn record(&self, took: Duration) {
+        let mean = self.get();
+        let mean = match took.checked_sub(mean) {
+            Some(more) => mean + more / 8,
+            None => mean - (mean - took) / 64,
+        };
+        // A concurrent sample may be lost, which an average tolerates.
+        self.0.store(u64::try_from(mean.as_nanos()).unwrap_or(u64::MAX), Relaxed);
+    }
 }
 
 /// Whether a call ended because the node is unavailable or full. Its latency means nothing then.
@@ -138,6 +161,8 @@ pub(crate) fn is_rejection<T>(result: &Result<T, Refusal>) -> bool {
 pub(crate) struct Overload {
     limit: Arc<Entry>,
     shed: LoadShedHandle,
+    reads: Unloaded,
+    changes: Unloaded,
     metrics: Metrics,
 }
 
@@ -174,7 +199,7 @@ impl Overload {
                 pressure: read.stats().pressure,
             }
         });
-        Self { limit, shed, metrics }
+        Self { limit, shed, reads: Unloaded::default(), changes: Unloaded::default(), metrics }
     }
 
     /// Admits or rejects a call that turned out to be a list.
@@ -208,6 +233,30 @@ impl Overload {
         let slot = slot.ok_or_else(|| self.refused(class, Why::Limit))?;
         // If the caller cancels after this time, the call counts as too slow.
         Ok(slot.weigh_from(LATENCY_MAX))
+    }
+
+    /// Releases a slot and reports the call's latency, relative to its deadline `allowed`, unless it
+    /// was rejected.
+    pub(crate) fn leave(
+        &self,
+        slot: Permit,
+        kind: Kind,
+        was_rejected: bool,
+        allowed: Option<Duration>,
+    ) {
+        if was_rejected {
+            return slot.end(Ended::Ignored);
+        }
+        let unloaded = if kind == Kind::Read { &self.reads } else { &self.changes };
+        let took = slot.age();
+        // A call that its deadline may have ended only shows that the latency is higher.
+        let was_cut = allowed.is_some_and(|allowed| took >= allowed / 2);
+        if slot.in_flight() <= UNLOADED_CALLS_MAX && (!was_cut || took > unloaded.get()) {
+            unloaded.record(took);
+        }
+        let allowed = allowed.filter(|_| took > RAISED * unloaded.get());
+        let patience = allowed.map_or(PATIENCE, |allowed| allowed.clamp(PATIENCE_MIN, PATIENCE));
+        slot.end(Ended::Answered(took.mul_f64(PATIENCE.div_duration_f64(patience))));
     }
 
     fn sheds(&self, class: Class) -> Result<(), Why> {
@@ -343,24 +392,39 @@ mod tests {
         assert!(give_up_after(LATENCY_MAX + MS).await < 3_000);
     }
 
+    /// The limit after ten windows of 3,000 calls with a deadline of `allowed` ms. The first 100 of
+    /// each take `first` ms, and the others `rest` ms.
+    async fn limit_after(first: u32, rest: u32, allowed: u32) -> usize {
+        let overload = Overload::new(4_096, Metrics::new());
+        let leave = |slot| overload.leave(slot, Kind::Change, false, Some(allowed * MS));
+        for _ in 0..10 {
+            let slot = || overload.enter(Kind::Change, Class::Locks).ok()?;
+            let mut slots: Vec<_> = (0..3_000).filter_map(|_| slot()).collect();
+            advance(first * MS).await;
+            slots.drain(..100).for_each(leave);
+            advance((rest - first) * MS).await;
+            slots.into_iter().for_each(leave);
+            advance(100 * MS).await;
+        }
+        overload.limit.stats().limit
+    }
+
     #[tokio::test(start_paused = true)]
-    async fn a_latency_counts_by_the_time_that_the_call_was_given() {
-        // After ten windows of 3,000 calls, each taking `took` ms of `allowed` ms.
-        let limit_after = async |took: u32, allowed: u32| {
-            let overload = Overload::new(4_096, Metrics::new());
-            for _ in 0..10 {
-                let slot = || overload.enter(Kind::Change, Class::Locks).ok()?;
-                let slots: Vec<_> = (0..3_000).filter_map(|_| slot()).collect();
-                advance(took * MS).await;
-                slots.into_iter().for_each(|slot| leave(slot, false, Some(allowed * MS)));
-                advance(100 * MS).await;
+    async fn a_latency_that_the_load_has_raised_counts_by_the_time_that_the_call_was_given() {
+        assert_eq!(limit_after(10, 150, 1_000).await, 4_096, "soon enough");
+        assert!(limit_after(10, 150, 200).await < 3_500, "hardly in time");
+        assert!(limit_after(10, 200, 200).await < 3_500);
+        assert!(limit_after(10, 100, 100).await < 3_500, "all calls expire");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_deadline_lowers_the_limit_of_a_node_that_is_as_fast_as_without_load() {
+        for latency in [5, 60, 150, 240] {
+            for allowed in [0, 1, 15, 60, 100, 200, 400] {
+                let took = latency.min(allowed);
+                assert_eq!(limit_after(took, took, allowed).await, 4_096, "{latency} {allowed}");
             }
-            overload.limit.stats().limit
-        };
-        assert_eq!(limit_after(150, 1_000).await, 4_096, "soon enough");
-        assert!(limit_after(150, 200).await < 3_500, "hardly in time");
-        assert!(limit_after(200, 200).await < 3_500);
-        assert_eq!(limit_after(10, 10).await, 4_096, "a node can do no more");
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -373,7 +437,7 @@ mod tests {
             let quick: Vec<_> = (0..2_500).filter_map(|_| slot()).collect();
             advance(5 * MS).await;
             drop(slow);
-            quick.into_iter().for_each(|slot| leave(slot, false, None));
+            quick.into_iter().for_each(|slot| overload.leave(slot, Kind::Change, false, None));
         }
         assert_eq!(overload.limit.stats().limit, 4_096);
     }
