@@ -1,6 +1,7 @@
 //! A cluster for tests, with methods to break and inspect it.
 
 mod adapters;
+mod backup;
 mod members;
 
 use std::{
