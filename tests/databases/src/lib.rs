@@ -8,6 +8,8 @@ mod health;
 use bank::{Account, Command};
 use quorate_eventsourcing::{
     BoxError, MemoryStore, Projection, ProjectionError, Projector, Recorded, Repository, Selection,
+    Store as _, Views as _,
+    pb::{AppendRequest, Event},
 };
 use sqlx::{Executor, PgConnection, PgPool, SqliteConnection, SqlitePool};
 
@@ -72,7 +74,7 @@ fn versioned<const VERSION: u32>(statement: &str) -> String {
 }
 
 /// A failing event leaves no trace, each event counts once although two processes run the projection,
-/// and the second version replaces the first. `$read` sums the balances of the view.
+/// and the second version replaces the first. A view of release 0.1 continues, and one of another history stops.
 macro_rules! check {
     ($pool:expr) => {{
         let (store, pool) = (MemoryStore::new(), $pool);
@@ -102,6 +104,38 @@ macro_rules! check {
         assert_eq!(sum().await.expect("the view exists"), 30);
         projector().catch_up().await.expect("the old version still works");
         assert_eq!(sum().await.expect("the view exists"), 30, "but does not replace the new one");
+
+        // As release 0.1 has left it: a position, and no other table.
+        for statement in ["DROP TABLE quorate_view_origins", "DROP TABLE quorate_view_streams"] {
+            pool.execute(statement).await.expect("it exists");
+        }
+        // The positions of this stream make a jump, so the view's versions are checked.
+        let other = Event { r#type: "Made".into(), ..Event::default() };
+        let other =
+            AppendRequest { stream: "other".into(), events: vec![other], ..Default::default() };
+        for expected in [50, 70] {
+            store.append(other.clone()).await.expect("there is no condition");
+            repository.execute::<Account>("a", Command::Deposit(10)).await.expect("it is possible");
+            next.catch_up().await.expect("it continues");
+            assert_eq!(sum().await.expect("the view exists"), expected);
+        }
+        let streams = sqlx::query_scalar::<_, String>("SELECT stream FROM quorate_view_streams");
+        let streams = streams.fetch_all(&pool).await.expect("it exists");
+        let versions = pool.stream_versions("balances", 2, &streams).await.expect("it exists");
+        assert_eq!(Vec::from_iter(versions.into_values()), [7]);
+
+        // Another history, although it has passed the position of the view.
+        let restored = MemoryStore::new();
+        for _ in 0..20 {
+            let repository = Repository::new(restored.clone());
+            repository.execute::<Account>("a", Command::Deposit(1)).await.expect("it is possible");
+        }
+        let kept = Projector::new(restored.clone(), pool.clone(), Balances::<2> { fails: false });
+        assert!(matches!(kept.run().await, ProjectionError::Restored(_)));
+        assert_eq!(sum().await.expect("the view exists"), 70);
+        let rebuilt = Projector::new(restored, pool.clone(), Balances::<3> { fails: false });
+        rebuilt.catch_up().await.expect("it is new");
+        assert_eq!(sum().await.expect("the view exists"), 60);
     }};
 }
 

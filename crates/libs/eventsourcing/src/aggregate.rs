@@ -1,14 +1,15 @@
 //! An aggregate: two pure functions that decide and evolve.
 
-use std::fmt::{Debug, Display};
+use std::{
+    collections::BTreeMap,
+    fmt::{Debug, Display},
+    slice,
+};
 
-use quorate_proto::event::v1::{EventFilter, RecordedEvent};
+use quorate_proto::event::v1::{Event, RecordedEvent};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{BoxError, codec};
-
-/// The maximum number of types in a filter.
-const TYPES_MAX: usize = 32;
+use crate::{BoxError, clock, codec};
 
 /// Something that changes only by events, such as an account. The type itself is the state, which is
 /// never stored except in snapshots: it follows from the events.
@@ -64,24 +65,22 @@ const TYPES_MAX: usize = 32;
 /// ```
 pub trait Aggregate: Default + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The kind of aggregate, such as `account`. The events of account 7 are in the stream
-    /// `account-7`. It has 1 to 200 letters, digits, `_` or `.`. If you delete a stream, do not use
-    /// its id again.
+    /// `account-7`. It has 1 to 200 letters, digits, `_` or `.`. The id of a deleted stream cannot be
+    /// used again, unless the stream is erased.
     const NAME: &'static str;
 
     /// The version of the state. Increase it when [`Aggregate::evolve`] gives another state for the
     /// same events, so that older snapshots are discarded. A change of the state's fields is detected
-    /// without it, unless serde skips the new field.
+    /// without it. With snapshots, serde must not skip a field that `evolve` changes.
     const STATE_VERSION: u32 = 1;
-
-    /// The types of old events that only [`Aggregate::upcast`] understands.
-    const OLD_TYPES: &'static [&'static str] = &[];
 
     /// What can be asked for.
     type Command: Clone + Send + Sync;
 
     /// What can happen: an enum in serde's default representation. The variant is the event's type,
-    /// its fields are the payload.
-    type Event: Serialize + DeserializeOwned + Send + Sync;
+    /// its fields are the payload. An event is appended only if it is equal to itself after it was
+    /// written and read.
+    type Event: PartialEq + Serialize + DeserializeOwned + Send + Sync;
 
     /// Why a command can be rejected.
     type Rejection: Debug + Display + Serialize + DeserializeOwned + Send + Sync + 'static;
@@ -103,18 +102,13 @@ pub trait Aggregate: Default + Serialize + DeserializeOwned + Send + Sync + 'sta
     }
 
     /// Converts an old event to current ones: none, one or several. `None` for an event that is
-    /// current.
+    /// current. A type that has neither a variant nor a conversion is unknown, and stops its readers.
     ///
     /// # Errors
     /// If the old event cannot be read.
     fn upcast(_old: &RecordedEvent) -> Result<Option<Vec<Self::Event>>, BoxError> {
         Ok(None)
     }
-}
-
-/// The stream of an aggregate.
-pub(crate) fn stream_of<A: Aggregate>(id: &str) -> String {
-    format!("{}{id}", prefix::<A>())
 }
 
 /// The beginning of the names of an aggregate's streams.
@@ -143,66 +137,43 @@ pub(crate) fn decode<A: Aggregate>(event: &RecordedEvent) -> Result<Vec<A::Event
     }
 }
 
-/// Selects events for a projection or a process manager.
-#[derive(Clone, Debug, Default, PartialEq)]
-#[must_use]
-pub struct Selection {
-    /// The beginning of the streams' names and the types of events, for each kind of aggregate.
-    aggregates: Vec<(String, Vec<String>)>,
-    others: Vec<EventFilter>,
+/// Whether an aggregate has a variant or a conversion for the type of an event.
+pub(crate) fn knows<A: Aggregate>(event: &RecordedEvent) -> bool {
+    codec::variants::<A::Event>().contains(&event.r#type.as_str())
+        || !matches!(A::upcast(event), Ok(None))
+        || codec::decode::<A::Event>(event).is_ok()
 }
 
-impl Selection {
-    /// The events of all aggregates of a kind.
-    pub fn of<A: Aggregate>() -> Self {
-        Self::default().and::<A>()
+/// An event as it is appended to a stream, if reading it gives the same event.
+pub(crate) fn encode<A: Aggregate>(
+    event: &A::Event,
+    stream: &str,
+    metadata: &BTreeMap<String, String>,
+) -> Result<Event, BoxError> {
+    if codec::variants::<A::Event>().is_empty() {
+        return Err(codec::NO_ENUM.into());
     }
-
-    /// Also the events of another kind of aggregate.
-    pub fn and<A: Aggregate>(mut self) -> Self {
-        self.aggregates.push((prefix::<A>(), types::<A>()));
-        self
-    }
-
-    /// Also the events that match a filter.
-    pub fn matching(mut self, filter: impl Into<EventFilter>) -> Self {
-        self.others.push(filter.into());
-        self
-    }
-
-    /// Filters that find the events with the index of types.
-    pub(crate) fn filters(self) -> Vec<EventFilter> {
-        let mut filters = self.others;
-        for (stream_prefix, types) in self.aggregates {
-            filters
-                .extend(of_types(EventFilter { stream_prefix, ..EventFilter::default() }, &types));
+    let (kind, data) = codec::encode(event)?;
+    let stored = RecordedEvent {
+        stream: stream.to_owned(),
+        // `upcast` may recognize old events by these.
+        version: u64::MAX,
+        position: u64::MAX,
+        record_time: Some(clock::now().into()),
+        content_type: data.as_ref().map_or_else(String::new, |_| codec::JSON.to_owned()),
+        r#type: kind,
+        data,
+        metadata: metadata.clone(),
+        tags: A::tags(event),
+        ..RecordedEvent::default()
+    };
+    let read = decode::<A>(&stored);
+    let RecordedEvent { r#type: kind, data, content_type, metadata, tags, .. } = stored;
+    match read {
+        Ok(read) if read == slice::from_ref(event) => {
+            Ok(Event { r#type: kind, data, content_type, metadata, tags, ..Event::default() })
         }
-        filters
+        Ok(_) => Err(format!("event \"{kind}\" differs after it was written and read").into()),
+        Err(error) => Err(format!("event \"{kind}\" could not be read again: {error}").into()),
     }
-
-    /// Filters that stay the same when an aggregate gets another type of event.
-    pub(crate) fn streams(self) -> Vec<EventFilter> {
-        let mut filters = self.others;
-        let of = |(stream_prefix, _)| EventFilter { stream_prefix, ..EventFilter::default() };
-        filters.extend(self.aggregates.into_iter().map(of));
-        filters
-    }
-}
-
-/// A filter for each part of the types that fits into one; the filter itself if there are none.
-pub(crate) fn of_types(filter: EventFilter, types: &[String]) -> Vec<EventFilter> {
-    if types.is_empty() {
-        return vec![filter];
-    }
-    let part = |types: &[String]| EventFilter { types: types.to_vec(), ..filter.clone() };
-    types.chunks(TYPES_MAX).map(part).collect()
-}
-
-/// The types of an aggregate's events, old ones included.
-pub(crate) fn types<A: Aggregate>() -> Vec<String> {
-    let current = codec::variants::<A::Event>();
-    let mut types: Vec<_> = current.iter().chain(A::OLD_TYPES).map(ToString::to_string).collect();
-    types.sort_unstable();
-    types.dedup();
-    types
 }

@@ -12,6 +12,10 @@ use serde::{
 };
 use serde_json::{Error, value::RawValue};
 
+/// The media type of payloads.
+pub(crate) const JSON: &str = "application/json";
+pub(crate) const NO_ENUM: &str = "an event must be an enum with serde's default representation";
+
 /// The type and the payload of an event. A variant without fields has no payload.
 pub(crate) fn encode<E: Serialize>(event: &E) -> Result<(String, Option<Bytes>), Error> {
     let text = serde_json::to_string(event)?;
@@ -24,9 +28,7 @@ pub(crate) fn encode<E: Serialize>(event: &E) -> Result<(String, Option<Bytes>),
         (Some((kind, data)), None) => {
             Ok((kind, Some(Bytes::copy_from_slice(data.get().as_bytes()))))
         }
-        _ => {
-            Err(ser::Error::custom("an event must be an enum with serde's default representation"))
-        }
+        _ => Err(ser::Error::custom(NO_ENUM)),
     }
 }
 
@@ -78,9 +80,17 @@ impl<'de> Deserializer<'de> for Variants<'_> {
         Err(de::Error::custom("no value"))
     }
 
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _name: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Unsupported> {
+        visitor.visit_newtype_struct(self)
+    }
+
     forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option
-        unit unit_struct newtype_struct seq tuple tuple_struct map struct identifier ignored_any
+        unit unit_struct seq tuple tuple_struct map struct identifier ignored_any
     }
 }
 

@@ -3,14 +3,14 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, future::join_all};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::join_all};
 use quorate_proto::event::v1::{
     AppendCondition, AppendRequest, AppendResponse, Event, EventFilter, ReadRequest, RecordedEvent,
     SubscribeRequest, append_request::Expected,
 };
 use uuid::Uuid;
 
-use crate::{Store, StoreError, clock};
+use crate::{Store, StoreError};
 
 /// How long a subscription may take for an event.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -37,6 +37,7 @@ pub async fn check(store: impl Store) {
     tests().a_condition_selects_by_type_tags_and_position().await;
     tests().a_subscription_delivers_each_event_once_and_in_order().await;
     tests().the_last_snapshot_is_returned().await;
+    tests().a_stream_is_listed_and_described_with_its_versions().await;
 }
 
 struct Test {
@@ -181,12 +182,30 @@ impl Test {
         for value in ["first", "second"] {
             self.store.save_snapshot(&self.name, value.into()).await.expect("it can be saved");
         }
-        let wait = async {
-            while snapshot().await.expect("it can be read").as_deref() != Some(b"second") {
-                clock::pause(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, wait).await.expect("the last one is returned in the end");
+        assert_eq!(snapshot().await.expect("it can be read").as_deref(), Some(&b"second"[..]));
+    }
+
+    async fn a_stream_is_listed_and_described_with_its_versions(self) {
+        let describe = async || self.store.describe(&self.name).await.expect("it can be read");
+        assert_eq!(describe().await, None);
+        let identity = self.store.identity().await.expect("it can be read");
+        let events = vec![self.event("a", &[]), self.event("a", &[])];
+        let last = self.append(events, None, None).await.expect("it is possible").last_position;
+
+        let stream = describe().await.expect("it exists");
+        assert_eq!((stream.first_version, stream.version, stream.last_position), (1, 2, last));
+        assert!(stream.name == self.name && stream.create_time.is_some() && !stream.deleted);
+        let listed = self.store.streams(&self.name).try_concat().await.expect("it can be read");
+        assert_eq!(listed, [stream]);
+        assert_eq!(self.store.deletions(&self.name, last).await.expect("it can be read"), []);
+        assert!(!identity.is_empty());
+        assert_eq!(self.store.identity().await.expect("it can be read"), identity);
+
+        let filters = vec![self.filter(&["a"], &[])];
+        let request =
+            ReadRequest { from: last, filters, limit: 1, backwards: true, ..Default::default() };
+        let read = self.store.read(request).try_concat().await.expect("it can be read");
+        assert_eq!(read, self.read(2).await, "a read can go backwards and has a limit");
     }
 }
 

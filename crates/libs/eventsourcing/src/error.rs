@@ -2,6 +2,7 @@
 
 use std::{error::Error as StdError, fmt};
 
+use quorate_client::Reason;
 use quorate_proto::event::v1::RecordedEvent;
 
 /// Any error, as applications return it.
@@ -16,18 +17,28 @@ pub enum StoreError {
     /// The outcome is unknown: the events may have been appended.
     #[error("it is unknown whether the events were appended: {0}")]
     Unknown(BoxError),
+    /// What was asked for is no longer retained.
+    #[error(transparent)]
+    Trimmed(BoxError),
     /// Anything else. Nothing was appended.
     #[error(transparent)]
     Other(BoxError),
 }
 
+impl StoreError {
+    /// The cluster's error, if it is one and has no variant of its own.
+    pub(crate) fn of_cluster(&self) -> Option<&quorate_client::Error> {
+        if let Self::Other(error) = self { error.downcast_ref() } else { None }
+    }
+}
+
 impl From<quorate_client::Error> for StoreError {
     fn from(error: quorate_client::Error) -> Self {
-        use quorate_client::Reason;
         match error.reason() {
             Some(Reason::WrongExpectedVersion | Reason::EventMatches) => {
                 Self::Conflict(error.message().to_owned())
             }
+            Some(Reason::Trimmed) => Self::Trimmed(error.into()),
             _ if error.outcome_unknown() => Self::Unknown(error.into()),
             _ => Self::Other(error.into()),
         }
@@ -48,12 +59,40 @@ pub enum Error {
         /// The last conflict.
         last: String,
     },
-    /// An event cannot be written.
-    #[error("an event cannot be serialized: {0}")]
-    Encode(#[from] serde_json::Error),
+    /// An event, a rejection or a state cannot be written, or reading it would not give the same.
+    #[error("nothing was stored: {0}")]
+    Encode(BoxError),
     /// An event cannot be read.
     #[error(transparent)]
     Decode(#[from] DecodeError),
+    /// A query selects an event that this program does not know.
+    #[error(transparent)]
+    UnknownType(#[from] UnknownType),
+    /// The state may depend on events that were removed.
+    #[error(transparent)]
+    Gap(#[from] Gap),
+    /// The event to which a process manager reacts is from before a restore.
+    #[error(transparent)]
+    Restored(#[from] Restored),
+    /// A filter of a query has neither a tag nor a type.
+    #[error("a filter of the query has neither a tag nor a type; add one")]
+    OpenQuery,
+    /// The id of a command is empty or too long; it has so many bytes.
+    #[error("the command id has {0} bytes; use 1 to 240")]
+    CommandId(usize),
+    /// The id of a command was used for another aggregate; nothing was appended.
+    #[error(
+        "the command id \"{id}\" was used in stream \"{stream}\"; give each command its own id"
+    )]
+    CommandIdReused {
+        /// The id.
+        id: String,
+        /// The stream that has the outcome of the earlier command.
+        stream: String,
+    },
+    /// A function of the aggregate panicked; this attempt appended nothing.
+    #[error(transparent)]
+    Panic(#[from] Panic),
 }
 
 impl Error {
@@ -64,6 +103,85 @@ impl Error {
             error => error,
         }
     }
+}
+
+/// An event with a type for which this program has neither a variant nor a conversion.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error(
+    "event {version} of stream \"{stream}\", at position {position}, has the unknown type \
+     \"{kind}\"; run a program that knows or ignores this type"
+)]
+pub struct UnknownType {
+    /// The event's stream.
+    pub stream: String,
+    /// The event's version.
+    pub version: u64,
+    /// The event's position.
+    pub position: u64,
+    /// The event's type.
+    pub kind: String,
+}
+
+impl UnknownType {
+    pub(crate) fn of(event: &RecordedEvent) -> Self {
+        let RecordedEvent { stream, version, position, r#type: kind, .. } = event;
+        Self { stream: stream.clone(), version: *version, position: *position, kind: kind.clone() }
+    }
+}
+
+/// Events that were removed before they were read: by a trim, retention, compaction, a deletion or
+/// an erasure.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum Gap {
+    /// An event of a stream is missing, and perhaps earlier ones.
+    #[error(
+        "stream \"{stream}\" has a gap that ends at version {version}: events were removed before they were read"
+    )]
+    Stream {
+        /// The stream.
+        stream: String,
+        /// The last version of the gap.
+        version: u64,
+    },
+    /// A deleted stream may have had selected events. The store no longer has its name, because it was
+    /// erased or because 100,000 deletions and redactions have followed.
+    #[error(
+        "there may be a gap: a stream was deleted, and its name was erased or is no longer kept"
+    )]
+    Unnamed,
+    /// The consumer group of a process manager has missed so many events since it was created.
+    #[error("the consumer group has a gap: {0} events were removed before they were handled")]
+    Missed(u64),
+}
+
+/// The store does not continue the history that a reader has followed.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error(
+    "the store was restored or replaced: {store} does not continue the history that was read, and \
+     its positions can belong to other events"
+)]
+pub struct Restored {
+    /// The [identity](crate::Store::identity) that the store has now.
+    pub store: String,
+}
+
+impl Restored {
+    pub(crate) fn new(store: &str) -> Self {
+        Self { store: store.to_owned() }
+    }
+}
+
+/// A panic in code of the application.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("panicked: {message}")]
+pub struct Panic {
+    /// The message of the panic.
+    pub message: String,
+}
+
+/// Whether a call of the cluster would fail again after waiting.
+pub(crate) fn is_final(error: &quorate_client::Error) -> bool {
+    error.is_denied() || matches!(error.reason(), Some(Reason::InvalidArgument | Reason::TooLarge))
 }
 
 /// An event that cannot be read.

@@ -9,34 +9,55 @@ mod clock;
 mod codec;
 pub mod conformance;
 mod error;
+mod gaps;
+mod load;
 mod memory;
+mod once;
 mod prefixed;
 mod process;
 mod projection;
+mod queue;
 mod recorded;
+mod records;
 mod repository;
 mod scenario;
+mod scope;
+mod selection;
 mod snapshot;
+mod status;
 mod store;
 #[cfg(test)]
 mod tests;
 
-pub use aggregate::{Aggregate, Selection};
-pub use error::{BoxError, CommandError, DecodeError, Error, StoreError};
+pub use aggregate::Aggregate;
+pub use error::{
+    BoxError, CommandError, DecodeError, Error, Gap, Panic, Restored, StoreError, UnknownType,
+};
+pub use load::At;
 pub use memory::MemoryStore;
 pub use prefixed::Prefixed;
-pub use process::{Process, ProcessManager, Steps, Timer};
+pub use process::{Process, ProcessError, ProcessManager, Steps, Timer};
 /// How events are applied, for the simulator. Not part of the API.
 #[doc(hidden)]
 pub use projection::{Applier, Batch};
 pub use projection::{
-    Keys, KeysView, MemoryView, Progress, Projection, ProjectionError, Projector, ViewError, Views,
+    Checkpoint, Keys, KeysView, MemoryView, Origin, Progress, Projection, ProjectionError,
+    Projector, ReadError, ViewError, Views,
 };
 pub use recorded::Recorded;
-pub use repository::{At, Committed, Repository, Scope};
+pub use records::Parked;
+pub use repository::{Committed, Repository};
 pub use scenario::{Outcome, Scenario};
+pub use scope::Scope;
+pub use selection::Selection;
 pub use snapshot::Loaded;
+pub use status::RunStatus;
 pub use store::{Batches, Store};
 
-pub use quorate_client::{Client, Filter};
+/// For implementations of [`Store`] and [`Views`].
+pub use async_trait::async_trait;
+pub use bytes::Bytes;
+pub use quorate_client::{self as client, Client, Filter};
+/// The messages of [`Store`].
+pub use quorate_proto::event::v1 as pb;
 pub use quorate_proto::event::v1::RecordedEvent;

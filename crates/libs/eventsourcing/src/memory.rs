@@ -9,16 +9,18 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate_proto::event::v1::{
-    AppendRequest, AppendResponse, Event, EventFilter, ExpectedState, ReadRequest, RecordedEvent,
-    SubscribeRequest, SubscribeResponse, append_request::Expected,
+    AppendRequest, AppendResponse, Deletion, Event, ExpectedState, ReadRequest, RecordedEvent,
+    Stream, SubscribeRequest, SubscribeResponse, append_request::Expected,
 };
 use tokio::sync::watch;
+use uuid::Uuid;
 
-use crate::{Store, StoreError, clock, store::Batches};
+use crate::{Store, StoreError, clock, selection::matches, store::Batches};
 
-/// A store without a server: for tests, and lost with the process.
-#[derive(Clone, Debug, Default)]
+/// A store without a server: for tests, and lost with the process. It never removes events.
+#[derive(Clone, Debug)]
 pub struct MemoryStore {
+    id: Uuid,
     shared: Arc<Shared>,
 }
 
@@ -32,8 +34,14 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Log {
     events: Vec<RecordedEvent>,
-    versions: BTreeMap<String, u64>,
+    streams: BTreeMap<String, Stream>,
     snapshots: BTreeMap<String, Bytes>,
+}
+
+impl Default for MemoryStore {
+    fn default() -> Self {
+        Self { id: Uuid::new_v4(), shared: Arc::default() }
+    }
 }
 
 impl MemoryStore {
@@ -76,22 +84,29 @@ impl Log {
     }
 
     fn version(&self, stream: &str) -> u64 {
-        self.versions.get(stream).copied().unwrap_or_default()
+        self.streams.get(stream).map_or(0, |stream| stream.version)
     }
 
     fn push(&mut self, stream: &str, event: Event) {
-        let version = self.version(stream) + 1;
-        self.versions.insert(stream.to_owned(), version);
+        let (version, position) = (self.version(stream) + 1, self.last() + 1);
+        let record_time = Some(clock::now().into());
+        let described = self.streams.entry(stream.to_owned()).or_insert_with(|| Stream {
+            name: stream.to_owned(),
+            first_version: 1,
+            create_time: record_time,
+            ..Stream::default()
+        });
+        (described.version, described.last_position) = (version, position);
         self.events.push(RecordedEvent {
             stream: stream.to_owned(),
             version,
-            position: self.last() + 1,
-            id: event.id,
+            position,
+            id: if event.id.is_empty() { Uuid::new_v4().to_string() } else { event.id },
             r#type: event.r#type,
             data: event.data,
             metadata: event.metadata,
             tags: event.tags,
-            record_time: Some(clock::now().into()),
+            record_time,
             content_type: event.content_type,
             key: event.key,
             headers: event.headers,
@@ -103,13 +118,6 @@ impl Log {
     fn last(&self) -> u64 {
         u64::try_from(self.events.len()).expect("a length fits")
     }
-}
-
-/// Whether an event matches a filter, as the proto defines it.
-fn matches(filter: &EventFilter, event: &RecordedEvent) -> bool {
-    event.stream.starts_with(&filter.stream_prefix)
-        && (filter.types.is_empty() || filter.types.contains(&event.r#type))
-        && filter.tags.iter().all(|tag| event.tags.contains(tag))
 }
 
 #[async_trait]
@@ -134,14 +142,20 @@ impl Store for MemoryStore {
     }
 
     fn read(&self, request: ReadRequest) -> Batches<Vec<RecordedEvent>> {
-        let ReadRequest { stream, from, filters, .. } = request;
+        let ReadRequest { stream, from, filters, limit, backwards, .. } = request;
         let selected = |event: &&RecordedEvent| {
             let number = if stream.is_empty() { event.position } else { event.version };
             (stream.is_empty() || event.stream == stream)
-                && number >= from
+                && (from == 0 || if backwards { number <= from } else { number >= from })
                 && (filters.is_empty() || filters.iter().any(|filter| matches(filter, event)))
         };
-        let events = self.log().events.iter().filter(selected).cloned().collect();
+        let log = self.log();
+        let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        let found = log.events.iter().filter(selected);
+        let events = match backwards {
+            true => found.rev().take(limit).cloned().collect(),
+            false => found.take(limit).cloned().collect(),
+        };
         stream::iter([Ok(events)]).boxed()
     }
 
@@ -178,6 +192,27 @@ impl Store for MemoryStore {
 
     async fn last_position(&self) -> Result<u64, StoreError> {
         Ok(self.log().last())
+    }
+
+    async fn identity(&self) -> Result<String, StoreError> {
+        Ok(self.id.to_string())
+    }
+
+    fn location(&self) -> String {
+        self.id.to_string()
+    }
+
+    fn streams(&self, prefix: &str) -> Batches<Vec<Stream>> {
+        let is_listed = |stream: &&Stream| stream.name.starts_with(prefix);
+        stream::iter([Ok(self.log().streams.values().filter(is_listed).cloned().collect())]).boxed()
+    }
+
+    async fn describe(&self, stream: &str) -> Result<Option<Stream>, StoreError> {
+        Ok(self.log().streams.get(stream).cloned())
+    }
+
+    async fn deletions(&self, _prefix: &str, _after: u64) -> Result<Vec<Deletion>, StoreError> {
+        Ok(Vec::new())
     }
 
     async fn snapshot(&self, key: &str) -> Result<Option<Bytes>, StoreError> {

@@ -3,10 +3,10 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use quorate_client::{Client, Put, Range};
+use quorate_client::{Client, Put};
 use quorate_proto::event::v1::{
-    AppendRequest, AppendResponse, EventFilter, ReadRequest, RecordedEvent, SubscribeRequest,
-    SubscribeResponse,
+    AppendRequest, AppendResponse, Deletion, EventFilter, ReadRequest, RecordedEvent, Stream,
+    SubscribeRequest, SubscribeResponse,
 };
 
 use crate::{Batches, Store, StoreError, store::SNAPSHOTS};
@@ -46,10 +46,14 @@ impl Prefixed {
 
     /// An event as the application knows it.
     pub(crate) fn strip(&self, mut event: RecordedEvent) -> RecordedEvent {
-        if let Some(stream) = event.stream.strip_prefix(&self.prefix) {
-            event.stream = stream.to_owned();
-        }
+        self.strip_name(&mut event.stream);
         event
+    }
+
+    fn strip_name(&self, name: &mut String) {
+        if name.starts_with(&self.prefix) {
+            name.drain(..self.prefix.len());
+        }
     }
 
     fn strip_all(&self, events: Vec<RecordedEvent>) -> Vec<RecordedEvent> {
@@ -104,9 +108,36 @@ impl Store for Prefixed {
         self.client.last_position().await
     }
 
+    async fn identity(&self) -> Result<String, StoreError> {
+        self.client.identity().await
+    }
+
+    fn location(&self) -> String {
+        self.client.location() + &self.prefix
+    }
+
+    fn streams(&self, prefix: &str) -> Batches<Vec<Stream>> {
+        let this = self.clone();
+        let strip = move |mut streams: Vec<Stream>| {
+            streams.iter_mut().for_each(|stream| this.strip_name(&mut stream.name));
+            streams
+        };
+        self.client.streams(&self.name(prefix)).map_ok(strip).boxed()
+    }
+
+    async fn describe(&self, stream: &str) -> Result<Option<Stream>, StoreError> {
+        let described = self.client.describe(&self.name(stream)).await?;
+        Ok(described.map(|described| Stream { name: stream.to_owned(), ..described }))
+    }
+
+    async fn deletions(&self, prefix: &str, after: u64) -> Result<Vec<Deletion>, StoreError> {
+        let mut deletions = self.client.deletions(&self.name(prefix), after).await?;
+        deletions.iter_mut().for_each(|deletion| self.strip_name(&mut deletion.stream));
+        Ok(deletions)
+    }
+
     async fn snapshot(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
-        let range = Range::key(self.name(SNAPSHOTS) + key).stale();
-        Ok(self.client.kv().range(range).await?.kvs.pop().map(|pair| pair.value))
+        Ok(self.client.kv().get(self.name(SNAPSHOTS) + key).await?.map(|pair| pair.value))
     }
 
     async fn save_snapshot(&self, key: &str, snapshot: Bytes) -> Result<(), StoreError> {

@@ -9,6 +9,11 @@ use crate::{Aggregate, DecodeError, aggregate};
 /// The metadata with the name of the user or program that caused an event.
 pub(crate) const ACTOR: &str = "actor";
 
+/// A time of the store; the earliest one if it is not set.
+pub(crate) fn time_of(time: Option<prost_types::Timestamp>) -> SystemTime {
+    time.and_then(|time| time.try_into().ok()).unwrap_or(SystemTime::UNIX_EPOCH)
+}
+
 /// A recorded event.
 #[derive(Clone, Debug)]
 pub struct Recorded {
@@ -59,8 +64,7 @@ impl Recorded {
     /// When it was recorded.
     #[must_use]
     pub fn time(&self) -> SystemTime {
-        let time = self.event.record_time;
-        time.and_then(|time| time.try_into().ok()).unwrap_or(SystemTime::UNIX_EPOCH)
+        time_of(self.event.record_time)
     }
 
     /// Who caused it: see [`Repository::by`](crate::Repository::by).

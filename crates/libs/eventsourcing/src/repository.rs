@@ -1,26 +1,35 @@
 //! Loads aggregates, decides commands, and appends their events.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::SystemTime};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
-use futures_util::StreamExt as _;
+use futures_util::TryStreamExt as _;
 use quorate_proto::event::v1::{
-    AppendCondition, AppendRequest, Event, EventFilter, ReadRequest, RecordedEvent,
-    append_request::Expected,
+    AppendCondition, AppendRequest, ReadRequest, RecordedEvent, append_request::Expected,
 };
 use quorate_resilience::backoff::{self, Backoff};
-use quorate_types::{Duration, Rng};
+use quorate_types::Rng;
+use tokio::time::Instant;
 
 use crate::{
-    Aggregate, CommandError, DecodeError, Error, Recorded, Store, StoreError, aggregate, clock,
-    codec,
+    Aggregate, At, CommandError, Error, Loaded, Recorded, Restored, Scope, Store, StoreError,
+    aggregate, clock,
+    gaps::{self, Tolerance},
+    load::{Source, decode},
+    once::Once,
+    queue,
     recorded::ACTOR,
-    snapshot::{Loaded, Snapshot},
+    records::{GAPS_ACCEPTED, Record, Records},
+    selection,
+    snapshot::{self, Folded},
+    status::catch,
 };
 
-/// The media type of payloads.
-const JSON: &str = "application/json";
-/// The type of an event that records that a command caused no events. Only process managers write it.
-const OUTCOME: &str = "CommandOutcome";
+/// How many checks for gaps are remembered.
+const GAP_CHECKS_MAX: usize = 1_000;
 
 /// Executes commands and reads aggregates.
 ///
@@ -36,7 +45,7 @@ const OUTCOME: &str = "CommandOutcome";
 /// #     fn decide(&self, by: u64) -> Result<Vec<Counted>, String> { Ok(vec![Counted::By(by)]) }
 /// #     fn evolve(self, Counted::By(by): &Counted) -> Self { Self(self.0 + by) }
 /// # }
-/// # #[derive(serde::Serialize, serde::Deserialize)]
+/// # #[derive(PartialEq, serde::Serialize, serde::Deserialize)]
 /// # enum Counted { By(u64) }
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -54,83 +63,12 @@ pub struct Repository {
     metadata: BTreeMap<String, String>,
     attempts: u32,
     snapshot_every: u64,
+    gap_check_interval: Duration,
+    gap_checks: Arc<Mutex<GapChecks>>,
 }
 
-/// The events on which a decision depends: those of one aggregate, or those that match filters.
-#[derive(Clone, Debug, PartialEq)]
-#[must_use]
-pub struct Scope(Kind);
-
-#[derive(Clone, Debug, PartialEq)]
-enum Kind {
-    Id(String),
-    Query { id: String, filters: Vec<EventFilter> },
-}
-
-impl<T: Into<String>> From<T> for Scope {
-    fn from(id: T) -> Self {
-        Self(Kind::Id(id.into()))
-    }
-}
-
-impl Scope {
-    /// The events of all streams that match a filter, which must have a tag or a type. New events
-    /// belong to the aggregate with this id.
-    ///
-    /// The state then follows from these events only. A command is decided again if another event
-    /// that matches was recorded in the meantime. A filter without types selects all types of the
-    /// aggregate's events.
-    pub fn query(id: impl Into<String>, filter: impl Into<EventFilter>) -> Self {
-        Self(Kind::Query { id: id.into(), filters: vec![filter.into()] })
-    }
-
-    /// Also the events that match another filter.
-    pub fn or(self, filter: impl Into<EventFilter>) -> Self {
-        match self.0 {
-            Kind::Id(id) => Self::query(id, filter),
-            Kind::Query { id, mut filters } => {
-                filters.push(filter.into());
-                Self(Kind::Query { id, filters })
-            }
-        }
-    }
-
-    fn stream<A: Aggregate>(&self) -> String {
-        let (Kind::Id(id) | Kind::Query { id, .. }) = &self.0;
-        aggregate::stream_of::<A>(id)
-    }
-
-    /// The filters of a query.
-    fn filters<A: Aggregate>(&self) -> Option<Vec<EventFilter>> {
-        let Kind::Query { filters, .. } = &self.0 else { return None };
-        let typed = |filter: &EventFilter| match filter.types.as_slice() {
-            [] => aggregate::of_types(filter.clone(), &aggregate::types::<A>()),
-            _ => vec![filter.clone()],
-        };
-        Some(filters.iter().flat_map(typed).collect())
-    }
-}
-
-/// A point in the past.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum At {
-    /// After this number of events of the stream.
-    Version(u64),
-    /// After the event with this position in the order of all events.
-    Position(u64),
-    /// At this time.
-    Time(SystemTime),
-}
-
-impl At {
-    fn includes(self, event: &Recorded) -> bool {
-        match self {
-            Self::Version(version) => event.version() <= version,
-            Self::Position(position) => event.position() <= position,
-            Self::Time(time) => event.time() <= time,
-        }
-    }
-}
+/// When the queries of an aggregate last found no gap in the streams with some prefixes.
+type GapChecks = BTreeMap<(&'static str, Vec<String>, Tolerance), Instant>;
 
 /// The effect of a command.
 #[derive(Clone, Debug, PartialEq)]
@@ -146,30 +84,18 @@ pub struct Committed<E> {
 type Outcome<A> =
     Result<Committed<<A as Aggregate>::Event>, CommandError<<A as Aggregate>::Rejection>>;
 
-/// A command that takes effect once.
-#[derive(Clone, Copy)]
-pub(crate) struct Once<'a> {
-    pub(crate) id: &'a str,
-    /// Also a rejection is recorded, so that a repetition has the same outcome.
-    pub(crate) durable: bool,
-}
-
-impl Once<'_> {
-    /// Selects the events of the command.
-    fn filter(self) -> EventFilter {
-        EventFilter { tags: vec![self.tag()], ..EventFilter::default() }
-    }
-
-    fn tag(self) -> String {
-        format!("command:{}", self.id)
-    }
-}
-
 impl Repository {
     /// Uses this store, for example a [`Client`](quorate_client::Client).
     #[must_use]
     pub fn new(store: impl Store) -> Self {
-        Self { store: Arc::new(store), metadata: BTreeMap::new(), attempts: 10, snapshot_every: 0 }
+        Self {
+            store: Arc::new(store),
+            metadata: BTreeMap::new(),
+            attempts: 10,
+            snapshot_every: 0,
+            gap_check_interval: Duration::ZERO,
+            gap_checks: Arc::default(),
+        }
     }
 
     /// Records with all events who caused them.
@@ -185,16 +111,16 @@ impl Repository {
         self
     }
 
-    /// How often a command is decided if other commands change its aggregate at the same time; at
-    /// least 1, default 10.
+    /// How often a command is decided if other processes change its aggregate at the same time;
+    /// default 10. 0 counts as 1.
     #[must_use]
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.attempts = attempts.max(1);
         self
     }
 
-    /// Saves a snapshot of an aggregate when a command had to read this many events. Without
-    /// snapshots, the default, all events are read each time.
+    /// Saves a snapshot of an aggregate when a command had to read this many events. With 0, the
+    /// default, none is saved, and one is read only if the first events were removed.
     ///
     /// Use it for aggregates with hundreds of events: with snapshots, each command makes one more
     /// request.
@@ -204,14 +130,29 @@ impl Repository {
         self
     }
 
+    /// How long this repository and its clones rely on a query's check for removed events. With zero, the
+    /// default, each query checks; with [`Duration::MAX`], only the first one does.
+    ///
+    /// The check lists the streams of the aggregate's kind, with one request for each 1,000. A longer
+    /// interval saves that, but a removal can go unnoticed for so long.
+    #[must_use]
+    pub const fn gap_check_interval(mut self, interval: Duration) -> Self {
+        self.gap_check_interval = interval;
+        self
+    }
+
     /// Executes a command: loads the aggregate, decides, and appends the events, again if another
     /// command was faster.
+    ///
+    /// The commands of this process on one aggregate, or on queries with a common tag, run one at a time
+    /// in the order of their arrival. A command waits for those before it without a time limit.
     ///
     /// Not cancel-safe: if dropped, the command may or may not take effect.
     ///
     /// # Errors
     /// The rejection; [`Error::Contention`] after all attempts; [`StoreError::Unknown`] if the events
-    /// may have been appended.
+    /// may have been appended; [`Error::Encode`] if an event would not be the same when it is read; or as
+    /// [`Repository::load`].
     pub async fn execute<A: Aggregate>(
         &self,
         scope: impl Into<Scope>,
@@ -224,17 +165,19 @@ impl Repository {
     /// timeout or a restart. The id has 1 to 240 bytes and is unique in the store, for example a UUID.
     ///
     /// A repetition returns the events of the first execution. A command that had no effect is
-    /// decided anew.
+    /// decided anew. After its events were trimmed, a repetition returns none; a snapshot keeps the
+    /// last 256 ids of its aggregate for that.
     ///
     /// # Errors
-    /// As [`Repository::execute`].
+    /// [`Error::CommandId`] for an id of another length; [`Error::CommandIdReused`] if the id has taken
+    /// effect in another aggregate; or as [`Repository::execute`].
     pub async fn execute_once<A: Aggregate>(
         &self,
         command_id: &str,
         scope: impl Into<Scope>,
         command: A::Command,
     ) -> Outcome<A> {
-        let once = Once { id: command_id, durable: false };
+        let once = Once::new(command_id)?;
         self.run::<A>(&scope.into(), command, Some(once)).await
     }
 
@@ -244,6 +187,17 @@ impl Repository {
         command: A::Command,
         once: Option<Once<'_>>,
     ) -> Outcome<A> {
+        let _turn = queue::enter(self.store.location(), scope.queues::<A>()).await;
+        catch(self.repeat::<A>(scope, command, once)).await.map_err(Error::from)?
+    }
+
+    async fn repeat<A: Aggregate>(
+        &self,
+        scope: &Scope,
+        command: A::Command,
+        once: Option<Once<'_>>,
+    ) -> Outcome<A> {
+        let stream = &scope.stream::<A>();
         let mut pauses = Backoff::new(pauses());
         let mut unknown = false;
         let mut rng = Rng::new(quorate_runtime::seed());
@@ -252,8 +206,10 @@ impl Repository {
             if attempt > 0 {
                 // An earlier attempt may have been successful without an answer.
                 if let Some(once) = once
-                    && let Some(outcome) =
-                        self.outcome::<A>(once).await.map_err(|error| error.after(unknown))?
+                    && let Some(outcome) = self
+                        .outcome::<A>(stream, once)
+                        .await
+                        .map_err(|error| error.after(unknown))?
                 {
                     return outcome;
                 }
@@ -274,7 +230,7 @@ impl Repository {
         }
         if let Some(once) = once
             && let Some(outcome) =
-                self.outcome::<A>(once).await.map_err(|error| error.after(unknown))?
+                self.outcome::<A>(stream, once).await.map_err(|error| error.after(unknown))?
         {
             return outcome;
         }
@@ -291,75 +247,65 @@ impl Repository {
         once: Option<Once<'_>>,
     ) -> Outcome<A> {
         // A condition need not consider events before this position, even if none of them matches.
-        let read_from = match &scope.0 {
-            Kind::Id(_) => 0,
-            Kind::Query { .. } => self.store.last_position().await?,
-        };
-        let loaded = self.load::<A>(scope.clone()).await?;
+        let read_from = if scope.is_query() { self.store.last_position().await? } else { 0 };
+        let (folded, stream) = (self.current::<A>(scope).await?, scope.stream::<A>());
+        if let Some(once) = once.filter(|once| folded.has_command(&once.tag())) {
+            let position = folded.loaded.position;
+            let trimmed = Committed { events: Vec::new(), position, repeated: true };
+            return self.outcome::<A>(&stream, once).await?.unwrap_or(Ok(trimmed));
+        }
+        let loaded = folded.loaded;
         let decided = loaded.state.decide(command);
         let events = match decided {
             Ok(events) if !events.is_empty() => events,
-            decided => return self.without_effect::<A>(decided.map(drop), once).await,
+            decided => return self.without_effect::<A>(&stream, decided.map(drop), once).await,
         };
 
-        let filters = scope.filters::<A>();
         let mut condition = AppendCondition::default();
-        if let Some(filters) = &filters {
-            condition = AppendCondition {
-                none_match: filters.clone(),
-                after: loaded.position.max(read_from),
-            };
+        if scope.is_query() {
+            let after = loaded.position.max(read_from);
+            condition = AppendCondition { none_match: scope.filters::<A>()?, after };
         }
         if let Some(once) = once {
             // One position applies to all filters of a condition. With a query, an execution before
             // that position is found here.
-            if filters.is_some()
-                && let Some(outcome) = self.outcome::<A>(once).await?
+            if scope.is_query()
+                && let Some(outcome) = self.outcome::<A>(&stream, once).await?
             {
                 return outcome;
             }
             condition.none_match.push(once.filter());
         }
+        let encode = |event| {
+            let mut event = aggregate::encode::<A>(event, &stream, &self.metadata)?;
+            event.tags.extend(once.map(Once::tag));
+            Ok(event)
+        };
         let request = AppendRequest {
-            stream: scope.stream::<A>(),
-            events: events
-                .iter()
-                .map(|event| self.event::<A>(event, once))
-                .collect::<Result<_, _>>()?,
-            expected: filters.is_none().then_some(Expected::ExpectedVersion(loaded.version)),
+            events: events.iter().map(encode).collect::<Result<_, _>>().map_err(Error::Encode)?,
+            stream,
+            expected: (!scope.is_query()).then_some(Expected::ExpectedVersion(loaded.version)),
             condition: (!condition.none_match.is_empty()).then_some(condition),
             ..AppendRequest::default()
         };
-        let response = self.store.append(request).await?;
-        Ok(Committed { events, position: response.last_position, repeated: false })
+        let position = self.append(request, once).await?;
+        Ok(Committed { events, position, repeated: false })
     }
 
     /// The outcome of a command that causes no events now. It may have caused some before.
     async fn without_effect<A: Aggregate>(
         &self,
+        stream: &str,
         decided: Result<(), A::Rejection>,
         once: Option<Once<'_>>,
     ) -> Outcome<A> {
         if let Some(once) = once {
-            if let Some(outcome) = self.outcome::<A>(once).await? {
+            if let Some(outcome) = self.outcome::<A>(stream, once).await? {
                 return outcome;
             }
-            if once.durable {
-                let event = Event {
-                    r#type: OUTCOME.to_owned(),
-                    data: Some(serde_json::to_vec(&decided).map_err(Error::from)?.into()),
-                    content_type: JSON.to_owned(),
-                    metadata: self.metadata.clone(),
-                    tags: vec![once.tag()],
-                    ..Event::default()
-                };
-                let request = AppendRequest {
-                    stream: format!("{}.outcomes", A::NAME),
-                    events: vec![event],
-                    condition: Some(AppendCondition { none_match: vec![once.filter()], after: 0 }),
-                    ..AppendRequest::default()
-                };
-                self.store.append(request).await?;
+            if once.reacts_in.is_some() {
+                let request = once.record::<A>(stream, &decided, self.metadata.clone());
+                self.append(request.map_err(Error::Encode)?, Some(once)).await?;
             }
         }
         match decided {
@@ -369,44 +315,33 @@ impl Repository {
     }
 
     /// The recorded outcome of a command, if it was executed.
-    async fn outcome<A: Aggregate>(&self, once: Once<'_>) -> Result<Option<Outcome<A>>, Error> {
+    async fn outcome<A: Aggregate>(
+        &self,
+        stream: &str,
+        once: Once<'_>,
+    ) -> Result<Option<Outcome<A>>, Error> {
         let request = ReadRequest { filters: vec![once.filter()], ..ReadRequest::default() };
-        let mut batches = self.store.read(request);
         let (mut events, mut position) = (Vec::new(), 0);
-        while let Some(batch) = batches.next().await {
-            for event in batch? {
-                position = event.position;
-                if event.r#type == OUTCOME {
-                    let data = event.data.as_deref().unwrap_or_default();
-                    let decided: Result<(), A::Rejection> = serde_json::from_slice(data)
-                        .map_err(|error| DecodeError::new(&event, error.into()))?;
-                    return Ok(Some(match decided {
-                        Ok(()) => Ok(Committed { events, position, repeated: true }),
-                        Err(rejection) => Err(CommandError::Rejected(rejection)),
-                    }));
-                }
+        for event in self.store.read(request).try_concat().await? {
+            position = event.position;
+            if event.stream == stream {
                 events.extend(decode::<A>(&event)?);
+                continue;
             }
+            return Ok(Some(match once.recorded::<A>(stream, event)? {
+                Ok(()) => Ok(Committed { events, position, repeated: true }),
+                Err(rejection) => Err(CommandError::Rejected(rejection)),
+            }));
         }
         Ok((position > 0).then_some(Ok(Committed { events, position, repeated: true })))
     }
 
-    fn event<A: Aggregate>(
-        &self,
-        event: &A::Event,
-        once: Option<Once<'_>>,
-    ) -> Result<Event, Error> {
-        let (kind, data) = codec::encode(event)?;
-        let mut tags = A::tags(event);
-        tags.extend(once.map(Once::tag));
-        Ok(Event {
-            r#type: kind,
-            content_type: data.as_ref().map_or_else(String::new, |_| JSON.to_owned()),
-            data,
-            metadata: self.metadata.clone(),
-            tags,
-            ..Event::default()
-        })
+    /// Appends, unless the cause of the command is from before a restore.
+    async fn append(&self, request: AppendRequest, once: Option<Once<'_>>) -> Result<u64, Error> {
+        if let Some(expected) = once.and_then(|once| once.reacts_in) {
+            check_identity(&*self.store, expected).await?;
+        }
+        Ok(self.store.append(request).await?.last_position)
     }
 
     /// The current state.
@@ -414,34 +349,53 @@ impl Repository {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// If the store cannot be read, or an event cannot be decoded.
+    /// If the store cannot be read, or an event cannot be decoded. [`Error::Gap`] if the stream was
+    /// deleted, or has lost events that no snapshot includes. See also [`Scope::query`].
     pub async fn load<A: Aggregate>(&self, scope: impl Into<Scope>) -> Result<Loaded<A>, Error> {
-        let scope = scope.into();
-        let key = scope.stream::<A>();
-        let snapshots = self.snapshot_every > 0 && matches!(scope.0, Kind::Id(_));
-        let mut loaded = Loaded::default();
-        if snapshots && let Some(snapshot) = self.store.snapshot(&key).await? {
-            loaded = Snapshot::open(&snapshot).unwrap_or(loaded);
-        }
-        let mut before = loaded.version;
-        if !self.fold(&scope, &mut loaded, None).await? {
-            // The stream was deleted since.
-            (loaded, before) = (Loaded::default(), 0);
-            self.fold(&scope, &mut loaded, None).await?;
-        }
-        if snapshots && loaded.version - before >= self.snapshot_every {
-            let saved = match Snapshot::of(&loaded) {
-                Ok(snapshot) => self.store.save_snapshot(&key, snapshot).await,
-                Err(error) => Err(StoreError::Other(error.into())),
-            };
-            if let Err(error) = saved {
-                tracing::warn!(stream = key, %error, "snapshot not saved");
-            }
-        }
-        Ok(loaded)
+        Ok(catch(self.current(&scope.into())).await??.loaded)
     }
 
-    /// The state at a point in the past.
+    async fn current<A: Aggregate>(&self, scope: &Scope) -> Result<Folded<A>, Error> {
+        if scope.is_query() {
+            return self.fold_query(scope, None).await;
+        }
+        let (stream, snapshots) = (&scope.stream::<A>(), self.snapshot_every > 0);
+        let (folded, before) = self.source(stream).current::<A>(snapshots).await?;
+        if snapshots
+            && folded.loaded.version - before >= self.snapshot_every
+            && let Err(error) = self.save(stream, &folded).await
+        {
+            tracing::warn!(stream, %error, "snapshot not saved");
+        }
+        Ok(folded)
+    }
+
+    /// Saves a snapshot of an aggregate now, and returns its version: the events up to it may be trimmed.
+    /// Without events it saves nothing and returns 0.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Repository::load`]; [`Error::Encode`] if the state would not be the same when it is read;
+    /// [`Error::Store`] if it has more than 1.5 MiB.
+    pub async fn save_snapshot<A: Aggregate>(&self, id: &str) -> Result<u64, Error> {
+        let stream = &Scope::from(id).stream::<A>();
+        let save = async {
+            let (folded, _) = self.source(stream).current::<A>(true).await?;
+            if folded.loaded.version > 0 {
+                self.save(stream, &folded).await?;
+            }
+            Ok(folded.loaded.version)
+        };
+        catch(save).await?
+    }
+
+    async fn save<A: Aggregate>(&self, stream: &str, folded: &Folded<A>) -> Result<(), Error> {
+        let snapshot = snapshot::write(folded).map_err(Error::Encode)?;
+        Ok(self.store.save_snapshot(stream, snapshot).await?)
+    }
+
+    /// The state at a point in the past. It uses no snapshot.
     ///
     /// Cancel-safe.
     ///
@@ -452,9 +406,11 @@ impl Repository {
         scope: impl Into<Scope>,
         at: At,
     ) -> Result<Loaded<A>, Error> {
-        let mut loaded = Loaded::default();
-        self.fold(&scope.into(), &mut loaded, Some(at)).await?;
-        Ok(loaded)
+        let scope = scope.into();
+        if scope.is_query() {
+            return Ok(catch(self.fold_query(&scope, Some(at))).await??.loaded);
+        }
+        Ok(catch(self.source(&scope.stream::<A>()).until(Some(at))).await??.loaded)
     }
 
     /// All events of an aggregate: who changed what, and when.
@@ -462,68 +418,93 @@ impl Repository {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// If the store cannot be read.
+    /// If the store cannot be read; [`Error::Gap`] if events were removed. See also [`Scope::query`].
     pub async fn history<A: Aggregate>(
         &self,
         scope: impl Into<Scope>,
     ) -> Result<Vec<Recorded>, Error> {
-        let mut batches = self.events::<A>(&scope.into(), 0);
-        let mut history = Vec::new();
-        while let Some(batch) = batches.next().await {
-            history.extend(batch?.into_iter().map(|event| Recorded::new(event, false)));
+        let scope = scope.into();
+        if !scope.is_query() {
+            return self.source(&scope.stream::<A>()).history().await;
         }
+        let mut history = Vec::new();
+        let add = |event| {
+            history.push(Recorded::new(event, false));
+            Ok(())
+        };
+        catch(self.query::<A>(&scope, add)).await??;
         Ok(history)
     }
 
-    fn events<A: Aggregate>(
-        &self,
-        scope: &Scope,
-        after: u64,
-    ) -> crate::Batches<Vec<RecordedEvent>> {
-        let filters = scope.filters::<A>();
-        let stream = if filters.is_some() { String::new() } else { scope.stream::<A>() };
-        let filters = filters.unwrap_or_default();
-        self.store.read(ReadRequest { stream, from: after + 1, filters, ..ReadRequest::default() })
+    /// Accepts that the queries of an aggregate decide without removed events, if these were recorded
+    /// until now. The stream `eventsourcing/queries/NAME` records that with the reason. A gap in later
+    /// events is an error again.
+    ///
+    /// # Errors
+    /// If the record cannot be appended.
+    pub async fn accept_gaps<A: Aggregate>(&self, reason: &str) -> Result<(), StoreError> {
+        self.records::<A>().add(GAPS_ACCEPTED, Record::because(reason)).await
     }
 
-    /// Applies the events after those that `loaded` includes. Returns whether the last one of these
-    /// still exists.
-    async fn fold<A: Aggregate>(
+    fn records<A: Aggregate>(&self) -> Records {
+        Records::new(&self.store, "queries", A::NAME)
+    }
+
+    fn source<'a>(&'a self, stream: &'a str) -> Source<'a> {
+        Source { store: &*self.store, stream }
+    }
+
+    async fn fold_query<A: Aggregate>(
         &self,
         scope: &Scope,
-        loaded: &mut Loaded<A>,
         until: Option<At>,
-    ) -> Result<bool, Error> {
-        let of_one = matches!(scope.0, Kind::Id(_));
-        let mut included = (loaded.version > 0).then_some(loaded.position);
-        let mut batches = self.events::<A>(scope, loaded.version.saturating_sub(1));
-        while let Some(batch) = batches.next().await {
-            for event in batch? {
-                let event = Recorded::new(event, false);
-                if let Some(position) = included.take() {
-                    if event.position() != position {
-                        return Ok(false);
-                    }
-                    continue;
-                }
-                if until.is_some_and(|at| !at.includes(&event)) {
-                    return Ok(true);
-                }
-                for event in decode::<A>(event.record())? {
-                    loaded.state = std::mem::take(&mut loaded.state).evolve(&event);
-                }
-                loaded.position = event.position();
-                if of_one {
-                    loaded.version = event.version();
-                }
-            }
+    ) -> Result<Folded<A>, Error> {
+        let (mut folded, mut is_included) = (Folded::default(), true);
+        let evolve = |event| {
+            is_included &= until.is_none_or(|at| at.includes(&event));
+            if is_included { folded.evolve(event) } else { Ok(()) }
+        };
+        self.query::<A>(scope, evolve).await?;
+        Ok(folded)
+    }
+
+    /// Visits the events of a query, and then checks that none was removed.
+    async fn query<A: Aggregate>(
+        &self,
+        scope: &Scope,
+        mut visit: impl FnMut(RecordedEvent) -> Result<(), Error> + Send,
+    ) -> Result<(), Error> {
+        let filters = scope.filters::<A>()?;
+        let prefixes = selection::prefixes(&filters);
+        let mut batches = self.store.read(ReadRequest { filters, ..ReadRequest::default() });
+        while let Some(events) = batches.try_next().await? {
+            scope.relevant::<A>(events)?.into_iter().try_for_each(&mut visit)?;
         }
-        Ok(included.is_none())
+        let (key, now) = ((A::NAME, prefixes, scope.tolerance), Instant::now());
+        if self.gap_checks().get(&key).is_some_and(|at| now - *at < self.gap_check_interval) {
+            return Ok(());
+        }
+        let records = self.records::<A>();
+        if let Some(gap) = gaps::find(&*self.store, &key.1, scope.tolerance, &records).await? {
+            return Err(gap.into());
+        }
+        let mut checks = self.gap_checks();
+        if checks.len() == GAP_CHECKS_MAX {
+            checks.clear();
+        }
+        checks.insert(key, now);
+        Ok(())
+    }
+
+    fn gap_checks(&self) -> MutexGuard<'_, GapChecks> {
+        self.gap_checks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn decode<A: Aggregate>(event: &RecordedEvent) -> Result<Vec<A::Event>, Error> {
-    aggregate::decode::<A>(event).map_err(|error| DecodeError::new(event, error).into())
+/// Checks that a store has not been restored since it had an identity.
+pub(crate) async fn check_identity(store: &dyn Store, expected: &str) -> Result<(), Error> {
+    let identity = store.identity().await?;
+    if identity == expected { Ok(()) } else { Err(Restored::new(&identity).into()) }
 }
 
 /// The pauses between attempts: long enough that a competing command can end.
@@ -535,10 +516,4 @@ fn pauses() -> backoff::ValidConfig {
         max: Duration::from_millis(200),
     };
     config.validate().expect("the parameters are valid")
-}
-
-impl fmt::Debug for Once<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.id)
-    }
 }

@@ -1,13 +1,15 @@
 //! Tests of aggregates: given events, when a command, then events or a rejection.
 
 use std::{
+    collections::BTreeMap,
     fmt::{Debug, Display},
     marker::PhantomData,
 };
 
-use quorate_proto::event::v1::RecordedEvent;
-
-use crate::{Aggregate, codec};
+use crate::{
+    Aggregate, Loaded, aggregate,
+    snapshot::{self, Folded},
+};
 
 /// A test of an aggregate, without a store.
 ///
@@ -37,9 +39,12 @@ impl<A: Aggregate> Scenario<A> {
     pub fn given(events: impl IntoIterator<Item = A::Event>) -> Self {
         let state = events
             .into_iter()
-            .fold(A::default(), |state, event| state.evolve(&stored::<A>(&event)));
-        let text = serde_json::to_vec(&state).expect("the state can be written");
-        Self { state: serde_json::from_slice(&text).expect("the state can be read") }
+            .inspect(check::<A>)
+            .fold(A::default(), |state, event| state.evolve(&event));
+        let folded =
+            Folded { loaded: Loaded { state, version: 1, position: 1 }, ..Folded::default() };
+        snapshot::write(&folded).expect("the state can be stored");
+        Self { state: folded.loaded.state }
     }
 
     /// A command is decided.
@@ -50,7 +55,7 @@ impl<A: Aggregate> Scenario<A> {
 
 impl<A: Aggregate> Outcome<A>
 where
-    A::Event: Debug + PartialEq,
+    A::Event: Debug,
 {
     /// It causes exactly these events.
     ///
@@ -62,8 +67,7 @@ where
         match self.decided {
             Ok(events) => {
                 assert_eq!(events, expected);
-                let stored: Vec<_> = events.iter().map(stored::<A>).collect();
-                assert_eq!(stored, expected, "an event differs after it was stored and read");
+                events.iter().for_each(check::<A>);
             }
             Err(rejection) => panic!("expected {expected:?}, but it was rejected: {rejection}"),
         }
@@ -82,9 +86,9 @@ where
     }
 }
 
-/// The event after it was stored and read.
-fn stored<A: Aggregate>(event: &A::Event) -> A::Event {
-    let (kind, data) = codec::encode(event).expect("the event can be written");
-    let event = RecordedEvent { r#type: kind, data, ..RecordedEvent::default() };
-    codec::decode(&event).expect("the event can be read")
+/// Checks an event as a repository does before it appends it.
+#[track_caller]
+fn check<A: Aggregate>(event: &A::Event) {
+    let stream = aggregate::prefix::<A>();
+    aggregate::encode::<A>(event, &stream, &BTreeMap::new()).expect("the event can be stored");
 }

@@ -4,17 +4,24 @@ use std::fmt::Debug;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
-use quorate_client::{Client, Put, Range, Reason};
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use quorate_client::{Client, Put, Reason};
+use quorate_proto::cluster::v1::StatusRequest;
 use quorate_proto::event::v1::{
-    AppendRequest, AppendResponse, ListStreamsRequest, ReadRequest, RecordedEvent,
-    SubscribeRequest, SubscribeResponse,
+    AppendRequest, AppendResponse, Deletion, DescribeStreamRequest, EventFilter,
+    ListStreamsRequest, ReadRequest, RecordedEvent, Stream, SubscribeRequest, SubscribeResponse,
 };
 
 use crate::StoreError;
 
 /// The keys of snapshots begin with this.
 pub(crate) const SNAPSHOTS: &str = "eventsourcing/snapshots/";
+
+/// How many nodes are asked for the id of their cluster.
+const IDENTITY_ATTEMPTS: u32 = 5;
 
 /// Batches of events, or an error at the end.
 pub type Batches<T> = BoxStream<'static, Result<T, StoreError>>;
@@ -32,12 +39,15 @@ pub trait Store: Debug + Send + Sync + 'static {
     /// [`StoreError::Conflict`] if it does not or one does.
     async fn append(&self, request: AppendRequest) -> Result<AppendResponse, StoreError>;
 
-    /// Reads the existing events of `stream` after the version `from - 1`, or those of all streams
-    /// that match one of the `filters`. A stream that does not exist has no events.
+    /// Reads the existing events of `stream`, or those of all streams that match one of the `filters`:
+    /// at most `limit`, beginning at the version or position `from`, or `backwards` from there. A
+    /// stream that does not exist has no events. The error is [`StoreError::Trimmed`] if `from` is a
+    /// version before the first retained one, and not 0.
     fn read(&self, request: ReadRequest) -> Batches<Vec<RecordedEvent>>;
 
     /// Streams the events that match one of the `filters`, beginning at the position `from`: first
-    /// existing ones, then new ones.
+    /// existing ones, then new ones. From a response with `caught_up` until one with `fell_behind` or a
+    /// `cluster_id`, no event is removed before it is delivered.
     fn subscribe(&self, request: SubscribeRequest) -> Batches<SubscribeResponse>;
 
     /// The position of the last event of all streams; 0 if there is none.
@@ -46,7 +56,34 @@ pub trait Store: Debug + Send + Sync + 'static {
     /// If the store cannot be reached.
     async fn last_position(&self) -> Result<u64, StoreError>;
 
-    /// The last saved snapshot with this key, or an older one.
+    /// Names the history of the events. It changes if positions can be used again, as after a restore.
+    ///
+    /// # Errors
+    /// If the store cannot be reached.
+    async fn identity(&self) -> Result<String, StoreError>;
+
+    /// Where the store is, such as an address. The commands of a process on one aggregate queue if
+    /// their stores have the same location.
+    fn location(&self) -> String;
+
+    /// Lists the streams with a prefix, with their `name`, `version`, `first_version`, `last_position`,
+    /// `create_time`, and whether their `limits` compact them.
+    fn streams(&self, prefix: &str) -> Batches<Vec<Stream>>;
+
+    /// A stream as in [`Store::streams`], also if it is `deleted`; `None` if it never existed.
+    ///
+    /// # Errors
+    /// If the store cannot be reached.
+    async fn describe(&self, stream: &str) -> Result<Option<Stream>, StoreError>;
+
+    /// The `stream`, last `version` and `position` of each deletion of a stream with a prefix that
+    /// followed an event after a position. An erased name is empty, and matches every prefix.
+    ///
+    /// # Errors
+    /// [`StoreError::Trimmed`] if the store no longer knows all of them.
+    async fn deletions(&self, prefix: &str, after: u64) -> Result<Vec<Deletion>, StoreError>;
+
+    /// The last saved snapshot with this key.
     ///
     /// # Errors
     /// If the store cannot be reached.
@@ -57,6 +94,15 @@ pub trait Store: Debug + Send + Sync + 'static {
     /// # Errors
     /// If it cannot be saved, for example because it is too large.
     async fn save_snapshot(&self, key: &str, snapshot: Bytes) -> Result<(), StoreError>;
+}
+
+/// The first event of a read.
+pub(crate) async fn first_event(
+    store: &dyn Store,
+    request: ReadRequest,
+) -> Result<Option<RecordedEvent>, StoreError> {
+    let events = store.read(ReadRequest { limit: 1, ..request }).try_concat().await?;
+    Ok(events.into_iter().next())
 }
 
 #[async_trait]
@@ -77,7 +123,7 @@ impl Store for Client {
     fn subscribe(&self, request: SubscribeRequest) -> Batches<SubscribeResponse> {
         let events = self.events();
         let subscription = async move { events.subscribe(request).await };
-        futures_util::stream::once(subscription).try_flatten().map_err(StoreError::from).boxed()
+        stream::once(subscription).try_flatten().map_err(StoreError::from).boxed()
     }
 
     async fn last_position(&self) -> Result<u64, StoreError> {
@@ -85,9 +131,70 @@ impl Store for Client {
         Ok(self.events().list_streams(request).await?.last_position)
     }
 
+    async fn identity(&self) -> Result<String, StoreError> {
+        // A node that has just started learns the id from the leader, and so with a linearizable read.
+        for _ in 0..IDENTITY_ATTEMPTS {
+            let id = self.cluster().status(StatusRequest { local: true }).await?.cluster_id;
+            if !id.is_empty() {
+                return Ok(id);
+            }
+            self.last_position().await?;
+        }
+        Err(StoreError::Other("the nodes do not know the id of their cluster yet".into()))
+    }
+
+    fn location(&self) -> String {
+        self.endpoints().into_iter().min().unwrap_or_default()
+    }
+
+    fn streams(&self, prefix: &str) -> Batches<Vec<Stream>> {
+        let first = ListStreamsRequest { prefix: prefix.to_owned(), ..Default::default() };
+        let pages = stream::try_unfold((self.events(), Some(first)), async |(events, request)| {
+            let Some(request): Option<ListStreamsRequest> = request else { return Ok(None) };
+            let page = events.list_streams(request.clone()).await?;
+            let page_token = page.next_page_token;
+            let next =
+                (!page_token.is_empty()).then_some(ListStreamsRequest { page_token, ..request });
+            Ok::<_, StoreError>(Some((page.streams, (events, next))))
+        });
+        pages.boxed()
+    }
+
+    async fn describe(&self, stream: &str) -> Result<Option<Stream>, StoreError> {
+        let request = DescribeStreamRequest { stream: stream.to_owned(), stale: false };
+        match self.events().describe_stream(request).await {
+            Err(error) if error.reason() == Some(Reason::StreamNotFound) => Ok(None),
+            response => Ok(response?.stream),
+        }
+    }
+
+    async fn deletions(&self, prefix: &str, after: u64) -> Result<Vec<Deletion>, StoreError> {
+        // Types do not apply to notices, so this subscription reads no events.
+        let types = vec!["eventsourcing/none".to_owned()];
+        let request = SubscribeRequest {
+            from: after + 1,
+            filters: vec![EventFilter {
+                stream_prefix: prefix.to_owned(),
+                types,
+                tags: Vec::new(),
+            }],
+            deletions: true,
+            from_deletion: u64::from(after == 0),
+            ..SubscribeRequest::default()
+        };
+        let (mut responses, mut deletions) = (self.events().subscribe(request).await?, Vec::new());
+        while let Some(response) = responses.next().await? {
+            let is_wanted = |notice: &Deletion| !notice.redacted && notice.position > after;
+            deletions.extend(response.deletions.into_iter().filter(is_wanted));
+            if response.caught_up {
+                return Ok(deletions);
+            }
+        }
+        Err(StoreError::Other("the subscription ended".into()))
+    }
+
     async fn snapshot(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
-        let range = Range::key(format!("{SNAPSHOTS}{key}")).stale();
-        Ok(self.kv().range(range).await?.kvs.pop().map(|pair| pair.value))
+        Ok(self.kv().get(format!("{SNAPSHOTS}{key}")).await?.map(|pair| pair.value))
     }
 
     async fn save_snapshot(&self, key: &str, snapshot: Bytes) -> Result<(), StoreError> {

@@ -1,5 +1,9 @@
 //! Tests with a store in memory, which can fail.
 
+mod commands;
+mod projections;
+mod snapshots;
+
 use std::{
     collections::BTreeMap,
     sync::{
@@ -10,11 +14,11 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::{StreamExt as _, future::join_all};
+use futures_util::{StreamExt as _, future::join_all, stream};
 use quorate_client::Filter;
 use quorate_proto::event::v1::{
-    AppendRequest, AppendResponse, Event as Stored, ReadRequest, RecordedEvent, SubscribeRequest,
-    SubscribeResponse,
+    AppendRequest, AppendResponse, Deletion, Event as Stored, ReadRequest, RecordedEvent, Stream,
+    SubscribeRequest, SubscribeResponse,
 };
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +48,6 @@ enum Event {
 
 impl Aggregate for Account {
     const NAME: &'static str = "account";
-    const OLD_TYPES: &'static [&'static str] = &["Opened", "Moved"];
     type Command = Command;
     type Event = Event;
     type Rejection = String;
@@ -80,18 +83,27 @@ impl Aggregate for Account {
     }
 }
 
-/// Appends events, but loses the response of each second append. Counts the events that are read.
+/// Appends events, but can lose the response of each second append. Counts the events that are read.
+/// Other tasks run between a read and its append.
 #[derive(Clone, Debug, Default)]
 struct Flaky {
     inner: MemoryStore,
     loses: Arc<AtomicBool>,
     appends: Arc<AtomicU64>,
     read: Arc<AtomicU64>,
+    snapshots: Arc<AtomicU64>,
+    /// Stores with different numbers are used by different processes.
+    process: u8,
+    /// The responses of each subscription, in place of the real ones.
+    script: Vec<SubscribeResponse>,
+    /// Whether it no longer knows its deletions.
+    forgets: bool,
 }
 
 #[async_trait]
 impl Store for Flaky {
     async fn append(&self, request: AppendRequest) -> Result<AppendResponse, StoreError> {
+        tokio::task::yield_now().await;
         let response = self.inner.append(request).await?;
         let even = self.appends.fetch_add(1, Ordering::Relaxed).is_multiple_of(2);
         if even && self.loses.load(Ordering::Relaxed) {
@@ -110,11 +122,37 @@ impl Store for Flaky {
     }
 
     fn subscribe(&self, request: SubscribeRequest) -> Batches<SubscribeResponse> {
-        self.inner.subscribe(request)
+        if self.script.is_empty() {
+            return self.inner.subscribe(request);
+        }
+        stream::iter(self.script.clone()).map(Ok).chain(stream::pending()).boxed()
     }
 
     async fn last_position(&self) -> Result<u64, StoreError> {
         self.inner.last_position().await
+    }
+
+    async fn identity(&self) -> Result<String, StoreError> {
+        self.inner.identity().await
+    }
+
+    fn location(&self) -> String {
+        format!("{} {}", self.inner.location(), self.process)
+    }
+
+    fn streams(&self, prefix: &str) -> Batches<Vec<Stream>> {
+        self.inner.streams(prefix)
+    }
+
+    async fn describe(&self, stream: &str) -> Result<Option<Stream>, StoreError> {
+        self.inner.describe(stream).await
+    }
+
+    async fn deletions(&self, prefix: &str, after: u64) -> Result<Vec<Deletion>, StoreError> {
+        if self.forgets {
+            return Err(StoreError::Trimmed("too many".into()));
+        }
+        self.inner.deletions(prefix, after).await
     }
 
     async fn snapshot(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
@@ -122,7 +160,28 @@ impl Store for Flaky {
     }
 
     async fn save_snapshot(&self, key: &str, snapshot: Bytes) -> Result<(), StoreError> {
+        self.snapshots.fetch_add(1, Ordering::Relaxed);
         self.inner.save_snapshot(key, snapshot).await
+    }
+}
+
+impl Flaky {
+    /// A repository of another process, whose commands do not queue with those of others.
+    fn process(&self, process: u8) -> Repository {
+        Repository::new(Self { process, ..self.clone() }).attempts(100)
+    }
+
+    /// Appends an event as another program would.
+    async fn add(&self, stream: &str, kind: &str, data: &'static str, tags: &[&str]) {
+        let event = Stored {
+            r#type: kind.to_owned(),
+            data: (!data.is_empty()).then(|| data.into()),
+            tags: tags.iter().map(ToString::to_string).collect(),
+            ..Stored::default()
+        };
+        let request =
+            AppendRequest { stream: stream.into(), events: vec![event], ..Default::default() };
+        self.inner.append(request).await.expect("there is no condition");
     }
 }
 
@@ -142,9 +201,11 @@ fn a_scenario_checks_events_and_rejections() {
 
 #[tokio::test]
 async fn simultaneous_commands_never_overdraw_an_account() {
-    let repository = Repository::new(MemoryStore::new()).attempts(100);
+    let store = Flaky::default();
+    let repository = store.process(0);
     repository.execute::<Account>("a", Command::Deposit(10)).await.expect("it is possible");
-    let withdrawals = (0..16).map(|_| repository.execute::<Account>("a", Command::Withdraw(1)));
+    let withdrawals =
+        (0..16).map(async |n| store.process(n).execute::<Account>("a", Command::Withdraw(1)).await);
     let outcomes = join_all(withdrawals).await;
     assert_eq!(outcomes.iter().filter(|outcome| outcome.is_ok()).count(), 10);
     let rejected =
@@ -216,14 +277,19 @@ async fn a_query_over_several_streams_keeps_its_rule() {
         }
     }
 
-    let repository = &Repository::new(MemoryStore::new()).attempts(100);
+    let store = Flaky::default();
+    let repository = store.process(0);
     let scope = |id: &str| Scope::query(id, Filter::default().tag("owner:ada"));
     for id in ["a", "b"] {
         repository.execute::<Shared>(scope(id), Command::Deposit(3)).await.expect("it is possible");
     }
     let withdrawals = (0..10).map(async |number: u8| {
-        let (scope, command) = (scope(&number.to_string()), Command::Withdraw(1));
-        repository.execute_once::<Shared>(&format!("c{}", number / 2), scope, command).await.is_ok()
+        let (scope, command) = (scope(&(number / 2).to_string()), Command::Withdraw(1));
+        store
+            .process(number)
+            .execute_once::<Shared>(&format!("c{}", number / 2), scope, command)
+            .await
+            .is_ok()
     });
     let outcomes = join_all(withdrawals).await;
     assert!(outcomes.into_iter().all(|done| done), "5 commands, each of them twice");
@@ -386,7 +452,7 @@ async fn a_projection_stops_before_the_event_on_which_it_fails() {
 
     let run = tokio::spawn(async move { projector.run().await });
     let position = execute(Command::Deposit(2)).await.position;
-    let view = view.read_at(position).await;
+    let view = view.read_at(position).await.expect("the projector runs");
     assert_eq!((view.accounts["a"], view.sent), (11, 1));
     run.abort();
 }

@@ -1,6 +1,7 @@
 //! The library with a cluster: the store's guarantees, views in keys, and process managers.
 
 mod bank;
+mod operations;
 
 use std::{
     sync::{
@@ -17,8 +18,9 @@ use quorate::{
     testing::Cluster,
 };
 use quorate_eventsourcing::{
-    BoxError, CommandError, Keys, KeysView, Prefixed, Process, ProcessManager, Projection,
-    Projector, Recorded, Repository, Selection, Steps, Timer, ViewError, Views as _, conformance,
+    BoxError, Checkpoint, CommandError, Filter, Keys, KeysView, Prefixed, Process, ProcessManager,
+    Projection, Projector, Recorded, Repository, Scope, Selection, Steps, Timer, ViewError,
+    Views as _, conformance,
 };
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -173,13 +175,18 @@ async fn with_a_prefix_every_part_works_with_the_role_of_a_writer_and_without_it
         (projector.run().await, ProcessManager::new(&client, refund()).run().await)
     };
     let (projector, process) = tokio::time::timeout(PATIENCE, denied).await.expect("both end");
-    assert!(projector.to_string().contains("lacks the grant") && process.is_denied());
+    assert!(
+        projector.to_string().contains("lacks the grant")
+            && process.to_string().contains("lacks the grant")
+    );
 
     let shop = Prefixed::new(&client, "shop/");
     conformance::check(shop.clone()).await;
     let repository = Repository::new(shop.clone()).snapshot_every(1);
     repository.execute_once::<Account>("1", "a", Command::Deposit(7)).await.expect("it may");
     repository.execute::<Account>("a", Command::Withdraw(7)).await.expect("there is enough");
+    let query = Scope::query("a", Filter::default().tag("command:1"));
+    assert_eq!(repository.load::<Account>(query).await.expect("it may").state.balance, 7);
     let keys = Keys::new(&shop);
     let projector = Projector::new(shop.clone(), keys.clone(), Balances::<1>);
     let manager = ProcessManager::new(&shop, refund());
@@ -249,9 +256,10 @@ async fn of_two_processes_that_change_a_view_at_the_same_time_one_is_superseded(
             view.set("value", &position).expect("it is a number");
             view
         };
+        let checkpoint = Checkpoint { position, ..Checkpoint::default() };
         let (first, second) = (begin(&keys[0]).await, begin(&keys[1]).await);
-        keys[0].commit("view", 1, first, position, false).await.expect("it is the first");
-        let second = keys[1].commit("view", 1, second, position, false).await;
+        keys[0].commit("view", 1, first, checkpoint.clone()).await.expect("it is the first");
+        let second = keys[1].commit("view", 1, second, checkpoint).await;
         assert!(matches!(second, Err(ViewError::Superseded)), "{second:?}");
     }
 }

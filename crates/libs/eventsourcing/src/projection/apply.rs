@@ -2,12 +2,15 @@
 //!
 //! It knows neither where events come from nor time, so the simulator runs it as it is.
 
-use std::{ops::Deref, slice};
+use std::{collections::BTreeMap, ops::Deref, slice};
 
 use quorate_proto::event::v1::RecordedEvent;
 use quorate_types::{Planted, planted};
 
-use crate::{BoxError, Progress, Projection, ProjectionError, Recorded, ViewError, Views};
+use crate::{
+    BoxError, Checkpoint, Origin, Progress, Projection, ProjectionError, Recorded, Selection,
+    ViewError, Views, gaps::Tolerance, projection::origin::digest, status::catch,
+};
 
 /// What a projection changes in a kind of view.
 pub(super) type Target<V> = <<V as Views>::Transaction as Deref>::Target;
@@ -15,14 +18,14 @@ pub(super) type Target<V> = <<V as Views>::Transaction as Deref>::Target;
 /// A projection with its view.
 #[derive(Clone, Debug)]
 pub struct Applier<V, P> {
-    views: V,
+    pub(super) views: V,
     pub(super) projection: P,
 }
 
 /// Events that follow each other.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Batch<'a> {
-    /// The events are all that the projection selects after this position,
+    /// The events are all that the store has for the projection after this position,
     pub after: u64,
     /// in their order,
     pub events: &'a [RecordedEvent],
@@ -30,12 +33,30 @@ pub struct Batch<'a> {
     pub through: u64,
     /// Whether a subscription has reached the live end.
     pub caught_up: bool,
+    /// Their store and selection, which must be those of the view; `None` is not checked.
+    pub origin: Option<&'a Origin>,
+    /// Whether removed events can be missing.
+    pub evidence: Evidence,
+    /// The positions of events that are not applied.
+    pub parked: &'a [u64],
+}
+
+/// What is known about removed events.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum Evidence {
+    /// Nothing.
+    #[default]
+    None,
+    /// The batch lacks none.
+    Complete,
+    /// Neither does the view, as it was when the batch began.
+    Surveyed,
 }
 
 /// Why a batch was not saved.
 enum Failure {
-    /// The projection failed on an event.
-    Event { position: u64, kind: String, source: BoxError },
+    /// The projection failed on the event at this position.
+    Event(u64, ProjectionError),
     /// The changes of events up to this position cannot be saved.
     Refused(u64, BoxError),
     /// The view could not be reached, or is not where the batch begins.
@@ -46,16 +67,15 @@ impl Failure {
     /// The error of a batch with these events: one, or none.
     fn of(self, events: &[RecordedEvent]) -> ProjectionError {
         match (self, events) {
-            (Self::Event { position, kind, source }, _) => {
-                ProjectionError::Event { position, kind, source }
-            }
-            (Self::Refused(_, source), [event, ..]) => {
-                let (position, kind) = (event.position, event.r#type.clone());
-                ProjectionError::Event { position, kind, source }
-            }
+            (Self::Event(_, error), _) => error,
+            (Self::Refused(_, source), [event, ..]) => failed(event, source),
             (Self::Refused(_, error) | Self::View(error), _) => ProjectionError::View(error),
         }
     }
+}
+
+fn failed(event: &RecordedEvent, source: BoxError) -> ProjectionError {
+    ProjectionError::Event { position: event.position, kind: event.r#type.clone(), source }
 }
 
 impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
@@ -72,7 +92,7 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
     pub async fn apply(&self, batch: Batch<'_>) -> Result<Progress, ProjectionError> {
         let tried = match self.save(batch, 0).await {
             Ok(progress) => return Ok(progress),
-            Err(Failure::Event { position, .. }) => position,
+            Err(Failure::Event(position, _)) => position,
             Err(Failure::Refused(last, _)) => last + 1,
             Err(failure @ Failure::View(_)) => return Err(failure.of(&[])),
         };
@@ -80,7 +100,7 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
         let mut after = batch.after;
         for event in batch.events {
             let events = slice::from_ref(event);
-            let one = Batch { after, events, through: event.position, caught_up: false };
+            let one = Batch { after, events, through: event.position, caught_up: false, ..batch };
             self.save(one, tried).await.map_err(|failure| failure.of(events))?;
             after = event.position;
         }
@@ -88,37 +108,79 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
         self.save(rest, tried).await.map_err(|failure| failure.of(&[]))
     }
 
+    /// Saves versions of streams whose events the view will never get.
+    pub(super) async fn note_versions(
+        &self,
+        origin: &Origin,
+        mut versions: BTreeMap<String, u64>,
+    ) -> Result<(), ProjectionError> {
+        while !versions.is_empty() {
+            let batch = Batch { origin: Some(origin), ..Batch::default() };
+            let (view, _, mut checkpoint) =
+                self.begin(batch).await.map_err(ProjectionError::View)?;
+            while !self.views.is_full(&view, checkpoint.stream_versions.len())
+                && let Some((stream, version)) = versions.pop_first()
+            {
+                checkpoint.stream_versions.insert(stream, version);
+            }
+            let part = checkpoint.stream_versions.clone();
+            match self.views.commit(P::NAME, P::VERSION, view, checkpoint).await {
+                Ok(()) => {}
+                Err(ViewError::Superseded) => versions.extend(part),
+                Err(error) => return Err(ProjectionError::View(error.into())),
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins a transaction on a view that the batch continues. Its checkpoint changes nothing yet.
+    async fn begin(
+        &self,
+        Batch { after, origin: expected, .. }: Batch<'_>,
+    ) -> Result<(V::Transaction, Progress, Checkpoint), BoxError> {
+        let (mut view, progress) = self.views.begin(P::NAME, P::VERSION).await?;
+        let position = progress.position.unwrap_or_default();
+        if position < after {
+            let message = format!(
+                "the view is at position {position} and not at {after}: it was deleted or restored"
+            );
+            return Err(message.into());
+        }
+        let origin = match (&progress.origin, expected) {
+            (_, None) => Origin::default(),
+            (_, Some(expected)) if progress.position.is_none() => expected.emptied(),
+            (Some(origin), Some(expected)) if origin.is_like(expected) => origin.clone(),
+            _ => return Err("another process has continued the view with other events".into()),
+        };
+        if progress.position.is_none() {
+            self.projection.prepare(&mut view).await?;
+        }
+        Ok((view, progress, Checkpoint { position, origin, ..Checkpoint::default() }))
+    }
+
     /// Applies events and saves the view with its position. Those before the position `tried` were
     /// applied before, but not saved.
     async fn save(&self, batch: Batch<'_>, tried: u64) -> Result<Progress, Failure> {
-        let Batch { after, events, through, caught_up } = batch;
+        let Batch { after, events, through, caught_up, evidence, parked, .. } = batch;
+        let selection = self.projection.events();
         loop {
-            let begun = self.views.begin(P::NAME, P::VERSION).await;
-            let (mut view, mut progress) = begun.map_err(Failure::View)?;
-            if progress.position.is_none() {
-                self.projection.prepare(&mut view).await.map_err(Failure::View)?;
-            }
-            let done = progress.position.unwrap_or_default();
-            if done < after {
-                let message = format!(
-                    "the view is at position {done} and not at {after}: it was deleted or restored"
-                );
-                return Err(Failure::View(message.into()));
-            }
+            let (mut view, mut progress, mut checkpoint) =
+                self.begin(batch).await.map_err(Failure::View)?;
+            let done = checkpoint.position;
             // This process or another one may have applied some of them.
             let first = events.partition_point(|event| event.position <= done);
             let mut next = first;
             while let Some(event) = events.get(next)
-                && !(next > first && self.views.is_full(&view))
+                && !(next > first && self.views.is_full(&view, checkpoint.stream_versions.len()))
             {
-                let replayed = event.position <= progress.highest || event.position < tried;
-                let event = Recorded::new(event.clone(), replayed);
-                let applied = self.projection.apply(&mut view, &event).await;
-                applied.map_err(|source| Failure::Event {
-                    position: event.position(),
-                    kind: event.record().r#type.clone(),
-                    source,
-                })?;
+                if !parked.contains(&event.position) {
+                    let replayed = event.position <= progress.highest || event.position < tried;
+                    let applied = self.apply_one(&selection, &mut view, event, replayed).await;
+                    applied.map_err(|error| Failure::Event(event.position, error))?;
+                }
+                if selection.tolerance < Tolerance::All {
+                    checkpoint.stream_versions.insert(digest(&event.stream), event.version);
+                }
                 next += 1;
             }
             let all = next == events.len();
@@ -126,17 +188,31 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
             if planted(Planted::PositionAheadOfView) {
                 reached = through;
             }
+            let origin = &mut checkpoint.origin;
+            let verified = origin.verified;
+            // Another process may have added events without a check.
+            if (evidence == Evidence::Complete && verified >= done)
+                || (evidence == Evidence::Surveyed && (verified >= done || done == after))
+            {
+                origin.verified = verified.max(reached);
+            }
             let activate = all && caught_up && !progress.active;
-            if all && done >= through && progress.position.is_some() && !activate {
+            let is_new = progress.position.is_none() || origin.verified > verified;
+            if all && done >= through && !is_new && !activate {
                 return Ok(progress);
             }
+            if let Some(last) = events[first..next].last() {
+                origin.pass(last);
+            }
+            origin.is_obsolete = false;
             if activate {
                 self.projection.activate(&mut view).await.map_err(Failure::View)?;
             }
+            (checkpoint.position, checkpoint.activate) = (done.max(reached), activate);
             progress.active |= activate;
-            let position = done.max(reached);
-            progress.position = Some(position);
-            match self.views.commit(P::NAME, P::VERSION, view, position, activate).await {
+            progress.position = Some(checkpoint.position);
+            progress.origin = Some(checkpoint.origin.clone());
+            match self.views.commit(P::NAME, P::VERSION, view, checkpoint).await {
                 Ok(()) if all => return Ok(progress),
                 Ok(()) | Err(ViewError::Superseded) => {}
                 Err(ViewError::Refused(error)) => {
@@ -146,5 +222,23 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
                 Err(ViewError::Other(error)) => return Err(Failure::View(error)),
             }
         }
+    }
+
+    async fn apply_one(
+        &self,
+        selection: &Selection,
+        view: &mut V::Transaction,
+        event: &RecordedEvent,
+        replayed: bool,
+    ) -> Result<(), ProjectionError> {
+        let apply = async {
+            if selection.selects(event)? {
+                let recorded = Recorded::new(event.clone(), replayed);
+                let applied = self.projection.apply(view, &recorded).await;
+                applied.map_err(|source| failed(event, source))?;
+            }
+            Ok(())
+        };
+        catch(apply).await.unwrap_or_else(|panic| Err(failed(event, panic.into())))
     }
 }

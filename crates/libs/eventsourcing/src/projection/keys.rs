@@ -10,16 +10,17 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_client::{Condition, Delete, KeyRange, Kv, Put, Range, Reason, Revision, Txn, Watch};
-use quorate_proto::kv::v1::KeyValue;
+use quorate_proto::kv::v1::{KeyValue, response_op::Response};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
-use crate::{BoxError, Prefixed, Progress, ViewError, Views};
+use crate::{BoxError, Checkpoint, Origin, Prefixed, Progress, ViewError, Views};
 
 /// A transaction has at most 128 operations and 4 MiB. This leaves some for a last event.
 const CHANGES_MANY: usize = 64;
 const BYTES_MANY: usize = 1 << 20;
-/// The maximum number of changes, without the position and the pointer to the active version.
+/// The maximum number of changes and versions of streams, without the position and the pointer to the
+/// active version.
 const CHANGES_MAX: usize = 126;
 /// How many values are remembered, so that they need not be read again.
 const REMEMBERED_MAX: usize = 10_000;
@@ -70,6 +71,8 @@ pub struct KeysView {
 struct Position {
     position: u64,
     place: String,
+    /// Release 0.1 wrote none.
+    origin: Option<Origin>,
 }
 
 /// All versions of a view, read at one revision.
@@ -85,9 +88,9 @@ struct Versions {
 
 impl Versions {
     /// The prefix of the values that readers get.
-    fn active(&self, view: &str) -> Option<(String, u64)> {
+    fn active(&self, view: &str) -> Option<(String, &Position)> {
         let (position, _) = self.positions.get(&self.active?.0)?;
-        Some((prefix(view, &position.place), position.position))
+        Some((prefix(view, &position.place), position))
     }
 }
 
@@ -150,15 +153,22 @@ impl Keys {
     /// Cancel-safe. It waits indefinitely if no projector runs.
     ///
     /// # Errors
-    /// If the cluster cannot be reached.
+    /// If the cluster cannot be reached, or the projector has found that the view is from before a
+    /// restore.
     pub async fn wait_for(&self, view: &str, position: u64) -> Result<(), BoxError> {
         let view = &self.path(view);
         let mut changes = self.kv.watch(Watch::prefix(progress_keys(view))).await?;
-        while self.versions(view).await?.active(view).is_none_or(|(_, reached)| reached < position)
-        {
+        loop {
+            if let Some((_, reached)) = self.versions(view).await?.active(view) {
+                if reached.origin.as_ref().is_some_and(|origin| origin.is_obsolete) {
+                    return Err("the view is from before a restore; build it again".into());
+                }
+                if reached.position >= position {
+                    return Ok(());
+                }
+            }
             changes.next().await?;
         }
-        Ok(())
     }
 
     /// Deletes a version of a view, for example one that was replaced. To return to an older version,
@@ -172,7 +182,7 @@ impl Keys {
     pub async fn delete(&self, view: &str, version: u32) -> Result<(), BoxError> {
         let view = &self.path(view);
         let versions = self.versions(view).await?;
-        let Some((Position { position, place }, _)) = versions.positions.get(&version) else {
+        let Some((Position { position, place, .. }, _)) = versions.positions.get(&version) else {
             return Ok(());
         };
         let highest = versions.highest.max(*position);
@@ -187,8 +197,8 @@ impl Keys {
             };
         }
         self.kv.txn(forget).await?;
-        // A request deletes a limited number of keys.
-        let mut rest = KeyRange::prefix(prefix(view, place).as_bytes());
+        // Its values and versions of streams. A request deletes a limited number of keys.
+        let mut rest = KeyRange::prefix(format!("{view}/{place}").as_bytes());
         loop {
             let some = Range::keys(rest.clone()).keys_only().limit(DELETED_MANY);
             let Some(last) = self.kv.range(some).await?.kvs.pop() else { return Ok(()) };
@@ -271,6 +281,11 @@ fn prefix(view: &str, place: &str) -> String {
     format!("{view}/{place}/")
 }
 
+/// The key of the last version that a view has of a stream.
+fn stream_key(view: &str, place: &str, stream: &str) -> String {
+    format!("{view}/{place}.streams/{stream}")
+}
+
 fn progress_keys(view: &str) -> String {
     format!("{view}.progress/")
 }
@@ -314,6 +329,7 @@ impl Views for Keys {
             position: own.map(|(position, _)| position.position),
             highest: reached.fold(versions.highest, u64::max),
             active: versions.active.is_some_and(|(active, _)| active >= version),
+            origin: own.and_then(|(position, _)| position.origin.clone()),
         };
         let saved = own.map(|(_, revision)| *revision);
         let place = own.map_or_else(
@@ -340,12 +356,12 @@ impl Views for Keys {
         name: &str,
         version: u32,
         KeysTransaction(view): KeysTransaction,
-        position: u64,
-        activate: bool,
+        checkpoint: Checkpoint,
     ) -> Result<(), ViewError> {
+        let Checkpoint { position, origin, stream_versions, activate, .. } = checkpoint;
         let KeysView { place, prefix, changes, mut remembered, activated, .. } = view;
-        if changes.len() > CHANGES_MAX {
-            return Err(ViewError::Refused("an event changes more than 126 values".into()));
+        if changes.len() + stream_versions.len() > CHANGES_MAX {
+            return Err(ViewError::Refused("an event changes more than 125 values".into()));
         }
         let unchanged = |key: &str, since: Option<Revision>| match since {
             Some(since) => Condition::unchanged_since(key.to_owned(), since),
@@ -361,7 +377,11 @@ impl Views for Keys {
                 None => txn.then(Delete::key(key)),
             };
         }
-        let position = serde_json::to_vec(&Position { position, place }).map_err(BoxError::from)?;
+        for (stream, version) in stream_versions {
+            txn = txn.then(Put::new(stream_key(name, &place, &stream), version.to_string()));
+        }
+        let position = Position { position, place, origin: Some(origin) };
+        let position = serde_json::to_vec(&position).map_err(BoxError::from)?;
         txn = txn.then(Put::new(key, position));
         if activate {
             let key = progress_key(name, ACTIVE);
@@ -382,8 +402,32 @@ impl Views for Keys {
         Ok(())
     }
 
-    fn is_full(&self, transaction: &KeysTransaction) -> bool {
-        transaction.changes.len() >= CHANGES_MANY || transaction.bytes >= BYTES_MANY
+    async fn stream_versions(
+        &self,
+        name: &str,
+        version: u32,
+        streams: &[String],
+    ) -> Result<BTreeMap<String, u64>, BoxError> {
+        let (name, mut found) = (&self.path(name), BTreeMap::new());
+        let Some((own, _)) = self.versions(name).await?.positions.remove(&version) else {
+            return Ok(found);
+        };
+        for streams in streams.chunks(CHANGES_MAX) {
+            let reads = streams.iter().map(|it| Range::key(stream_key(name, &own.place, it)));
+            let responses = self.kv.txn(reads.fold(Txn::new(), Txn::then)).await?.responses;
+            for (stream, response) in streams.iter().zip(responses) {
+                if let Some(Response::Range(range)) = response.response
+                    && let Some(pair) = range.kvs.first()
+                {
+                    found.insert(stream.clone(), serde_json::from_slice(&pair.value)?);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    fn is_full(&self, transaction: &KeysTransaction, streams: usize) -> bool {
+        transaction.changes.len() + streams >= CHANGES_MANY || transaction.bytes >= BYTES_MANY
     }
 }
 

@@ -1,15 +1,18 @@
 //! Views in memory, built anew when the process starts.
 
 use std::{
+    collections::BTreeMap,
     fmt::Debug,
     ops::{Deref, DerefMut},
-    sync::Arc,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use async_trait::async_trait;
 use tokio::sync::watch;
 
-use crate::{BoxError, Progress, ViewError, Views};
+use crate::{
+    BoxError, Checkpoint, Progress, ProjectionError, Restored, Store, StoreError, ViewError, Views,
+};
 
 /// A view in memory. Clones share it.
 ///
@@ -18,20 +21,26 @@ use crate::{BoxError, Progress, ViewError, Views};
 #[derive(Clone, Debug)]
 pub struct MemoryView<T> {
     current: Arc<watch::Sender<Saved<T>>>,
+    stream_versions: Arc<Mutex<BTreeMap<String, u64>>>,
 }
 
 #[derive(Clone, Debug)]
 struct Saved<T> {
     view: Arc<T>,
     progress: Progress,
+    commits: u64,
+    /// That of its last projector.
+    store: Option<Arc<dyn Store>>,
+    /// Why that has stopped.
+    stopped: Option<String>,
 }
 
 /// A copy of the view that is being changed.
 #[derive(Debug)]
 pub struct Draft<T> {
     view: Arc<T>,
-    /// The position of the original.
-    position: Option<u64>,
+    /// Those of the original.
+    commits: u64,
 }
 
 impl<T> Deref for Draft<T> {
@@ -57,8 +66,14 @@ impl<T: Default> Default for MemoryView<T> {
 impl<T> MemoryView<T> {
     /// A view with this state before the first event.
     pub fn new(view: T) -> Self {
-        let saved = Saved { view: Arc::new(view), progress: Progress::default() };
-        Self { current: Arc::new(watch::Sender::new(saved)) }
+        let saved = Saved {
+            view: Arc::new(view),
+            progress: Progress::default(),
+            commits: 0,
+            store: None,
+            stopped: None,
+        };
+        Self { current: Arc::new(watch::Sender::new(saved)), stream_versions: Arc::default() }
     }
 
     /// The current view. It does not change while you hold it.
@@ -70,12 +85,49 @@ impl<T> MemoryView<T> {
     /// Waits until the view includes the event with this position, such as
     /// [`Committed::position`](crate::Committed::position), and returns it.
     ///
+    /// It asks the store for its identity, because a restore gives old positions to new events.
+    ///
     /// Cancel-safe. It waits indefinitely if no projector runs.
-    pub async fn read_at(&self, position: u64) -> Arc<T> {
+    ///
+    /// # Errors
+    /// If the projector stops before the position, or the store was restored or cannot be reached.
+    pub async fn read_at(&self, position: u64) -> Result<Arc<T>, ReadError> {
+        let includes = |saved: &Saved<T>| saved.progress.position >= Some(position);
         let mut changes = self.current.subscribe();
-        let reached = changes.wait_for(|saved| saved.progress.position >= Some(position)).await;
-        Arc::clone(&reached.expect("this holds the sender").view)
+        let (view, origin, store) = {
+            let saved = changes.wait_for(|saved| includes(saved) || saved.stopped.is_some()).await;
+            let saved = saved.expect("this holds the sender");
+            if let Some(reason) = saved.stopped.clone().filter(|_| !includes(&saved)) {
+                return Err(ReadError::Stopped(reason));
+            }
+            (Arc::clone(&saved.view), saved.progress.origin.clone(), saved.store.clone())
+        };
+        if let (Some(origin), Some(store)) = (origin, store) {
+            let identity = store.identity().await?;
+            if origin.is_obsolete || origin.store != identity {
+                return Err(Restored::new(&identity).into());
+            }
+        }
+        Ok(view)
     }
+
+    fn versions(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        self.stream_versions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Why a view cannot be read at a position.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The projector has stopped before the position, for this reason.
+    #[error("the projector has stopped: {0}")]
+    Stopped(String),
+    /// The view is from before a restore. If the backup has all its events, its projector continues.
+    #[error(transparent)]
+    Restored(#[from] Restored),
+    /// The store cannot be reached.
+    #[error(transparent)]
+    Store(#[from] StoreError),
 }
 
 #[async_trait]
@@ -86,7 +138,7 @@ impl<T: Clone + Send + Sync + 'static> Views for MemoryView<T> {
         let saved = self.current.borrow().clone();
         // What existed at the start was processed by earlier runs.
         let highest = if saved.progress.active { 0 } else { u64::MAX };
-        let draft = Draft { view: Arc::clone(&saved.view), position: saved.progress.position };
+        let draft = Draft { view: Arc::clone(&saved.view), commits: saved.commits };
         Ok((draft, Progress { highest, ..saved.progress }))
     }
 
@@ -95,18 +147,39 @@ impl<T: Clone + Send + Sync + 'static> Views for MemoryView<T> {
         _name: &str,
         _version: u32,
         draft: Draft<T>,
-        position: u64,
-        activate: bool,
+        checkpoint: Checkpoint,
     ) -> Result<(), ViewError> {
         let saved = self.current.send_if_modified(|saved| {
-            let same = saved.progress.position == draft.position;
+            let same = saved.commits == draft.commits;
             if same {
-                saved.view = draft.view;
-                saved.progress.position = Some(position);
-                saved.progress.active |= activate;
+                (saved.view, saved.stopped) = (draft.view, None);
+                saved.commits += 1;
+                saved.progress.position = Some(checkpoint.position);
+                saved.progress.origin = Some(checkpoint.origin);
+                saved.progress.active |= checkpoint.activate;
+                self.versions().extend(checkpoint.stream_versions);
             }
             same
         });
         if saved { Ok(()) } else { Err(ViewError::Superseded) }
+    }
+
+    async fn stream_versions(
+        &self,
+        _name: &str,
+        _version: u32,
+        streams: &[String],
+    ) -> Result<BTreeMap<String, u64>, BoxError> {
+        let versions = self.versions();
+        Ok(streams.iter().filter_map(|it| Some((it.clone(), *versions.get(it)?))).collect())
+    }
+
+    fn started(&self, store: &Arc<dyn Store>) {
+        let store = Some(Arc::clone(store));
+        self.current.send_modify(|saved| (saved.store, saved.stopped) = (store, None));
+    }
+
+    fn stopped(&self, reason: &ProjectionError) {
+        self.current.send_modify(|saved| saved.stopped = Some(reason.to_string()));
     }
 }

@@ -4,21 +4,27 @@
 //! after a crash.
 
 mod apply;
+mod audit;
 mod keys;
 mod memory;
+mod origin;
 mod projector;
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 mod sql;
 
-use std::{future::Future, ops::DerefMut};
+use std::{collections::BTreeMap, future::Future, ops::DerefMut, sync::Arc};
 
 use async_trait::async_trait;
 
-use crate::{BoxError, Recorded, Selection, StoreError};
+use crate::{
+    BoxError, Gap, Panic, Recorded, Restored, Selection, Store, StoreError, UnknownType,
+    error::is_final,
+};
 
 pub use apply::{Applier, Batch};
 pub use keys::{Keys, KeysView};
-pub use memory::MemoryView;
+pub use memory::{MemoryView, ReadError};
+pub use origin::Origin;
 pub use projector::Projector;
 
 /// How a view is built from events. `V` is what the events change: a struct of your own in a
@@ -36,7 +42,7 @@ pub use projector::Projector;
 /// #     fn decide(&self, by: u64) -> Result<Vec<Counted>, String> { Ok(vec![Counted::By(by)]) }
 /// #     fn evolve(self, Counted::By(by): &Counted) -> Self { Self(self.0 + by) }
 /// # }
-/// # #[derive(serde::Serialize, serde::Deserialize)]
+/// # #[derive(PartialEq, serde::Serialize, serde::Deserialize)]
 /// # enum Counted { By(u64) }
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -76,7 +82,8 @@ pub trait Projection<V: ?Sized>: Send + Sync + 'static {
     /// the old one, and replaces it when it has caught up.
     const VERSION: u32 = 1;
 
-    /// The events that change the view.
+    /// The events that change the view. Another selection needs another [`Projection::VERSION`], unless
+    /// it only adds streams that have no events yet.
     fn events(&self) -> Selection;
 
     /// Prepares the view before the first event, for example by creating a table for this version.
@@ -87,7 +94,8 @@ pub trait Projection<V: ?Sized>: Send + Sync + 'static {
     /// Changes the view.
     ///
     /// # Errors
-    /// The projection stops before this event, and continues with it when it is started again.
+    /// The projection stops before this event, as after a panic. It continues with the event when it is
+    /// started again, or after the event if that was [parked](Projector::park).
     fn apply(
         &self,
         view: &mut V,
@@ -118,7 +126,7 @@ pub trait Views: Send + Sync + 'static {
         version: u32,
     ) -> Result<(Self::Transaction, Progress), BoxError>;
 
-    /// Saves the changes together with the position. With `activate`, this version replaces others.
+    /// Saves the changes together with the checkpoint.
     ///
     /// # Errors
     /// [`ViewError::Superseded`] if another process has changed the view since the transaction began;
@@ -128,18 +136,50 @@ pub trait Views: Send + Sync + 'static {
         name: &str,
         version: u32,
         transaction: Self::Transaction,
-        position: u64,
-        activate: bool,
+        checkpoint: Checkpoint,
     ) -> Result<(), ViewError>;
 
-    /// Whether a transaction must be saved before another event.
-    fn is_full(&self, _transaction: &Self::Transaction) -> bool {
+    /// The saved [`Checkpoint::stream_versions`] of these streams, if they have one.
+    ///
+    /// # Errors
+    /// If the view cannot be reached.
+    async fn stream_versions(
+        &self,
+        name: &str,
+        version: u32,
+        streams: &[String],
+    ) -> Result<BTreeMap<String, u64>, BoxError>;
+
+    /// Whether a transaction with so many versions of streams must be saved before another event.
+    fn is_full(&self, _transaction: &Self::Transaction, _streams: usize) -> bool {
         false
     }
+
+    /// Called when a projector begins to follow a store.
+    fn started(&self, _store: &Arc<dyn Store>) {}
+
+    /// Called when a projector stops, so that waiting readers can get the reason.
+    fn stopped(&self, _reason: &ProjectionError) {}
+}
+
+/// What is saved together with the changes of a view.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Checkpoint {
+    /// The next [`Progress::position`].
+    pub position: u64,
+    /// The next [`Progress::origin`].
+    pub origin: Origin,
+    /// The last version that the view has of some streams, each under a digest of 32 characters. Those
+    /// of other streams stay. They reveal events that were removed before the view got them.
+    pub stream_versions: BTreeMap<String, u64>,
+    /// Whether this version of the view now replaces others.
+    pub activate: bool,
+    /// Whether the position is before the saved one, which happens after a restore.
+    pub rewinds: bool,
 }
 
 /// The progress of one version of a view.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Progress {
     /// The view includes all events up to this position; `None` before its first transaction.
     pub position: Option<u64>,
@@ -148,6 +188,8 @@ pub struct Progress {
     pub highest: u64,
     /// Whether this version has replaced older ones, or a newer one has replaced it.
     pub active: bool,
+    /// What was saved with the position; `None` also if release 0.1 has saved the position.
+    pub origin: Option<Origin>,
 }
 
 /// Why a transaction was not saved.
@@ -167,7 +209,7 @@ pub enum ViewError {
 /// Why a projection stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum ProjectionError {
-    /// The projection failed on an event. The view includes all events before it.
+    /// The projection failed or panicked on an event. The view includes all events before it.
     #[error("event at position {position}, of type \"{kind}\": {source}")]
     Event {
         /// The position of the event.
@@ -177,10 +219,40 @@ pub enum ProjectionError {
         /// The error of the projection.
         source: BoxError,
     },
+    /// An event has a type that this program does not know. The view includes all events before it.
+    #[error(transparent)]
+    UnknownType(#[from] UnknownType),
+    /// Events were removed before the view got them. See [`Projector::accept_gaps`] and
+    /// [`Selection::allow_gaps`].
+    #[error("{0}; accept the gaps, or allow them in the selection")]
+    Gap(#[from] Gap),
+    /// The view has events that the store may not have. Build it again with another
+    /// [`Projection::VERSION`], or see [`Projector::accept_restore`].
+    #[error("{0}; build the view again")]
+    Restored(#[from] Restored),
+    /// The view was built from other streams or filters than this program selects.
+    #[error(
+        "the view was built from another selection of events; increase the projection's VERSION"
+    )]
+    OtherSelection,
+    /// The projection or its view panicked outside [`Projection::apply`].
+    #[error(transparent)]
+    Panic(#[from] Panic),
     /// The view could not be read or changed.
     #[error("the view failed: {0}")]
     View(BoxError),
     /// The events could not be read.
     #[error(transparent)]
     Store(#[from] StoreError),
+}
+
+impl ProjectionError {
+    /// Whether waiting does not help.
+    fn is_final(&self) -> bool {
+        match self {
+            Self::View(error) => error.downcast_ref().is_some_and(is_final),
+            Self::Store(error) => error.of_cluster().is_some_and(is_final),
+            _ => true,
+        }
+    }
 }

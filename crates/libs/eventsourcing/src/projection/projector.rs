@@ -1,4 +1,7 @@
 //! Follows the events of a store and keeps a view current.
+//!
+//! It never passes over an event by itself: it stops with the reason, and continues only after the
+//! projection or an operator has declared the exception.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,8 +10,16 @@ use quorate_proto::event::v1::{SubscribeRequest, SubscribeResponse};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
-    Progress, Projection, ProjectionError, Store, StoreError, Views, clock,
-    projection::apply::{Applier, Batch, Target},
+    Checkpoint, Origin, Parked, Progress, Projection, ProjectionError, RunStatus, Selection, Store,
+    StoreError, UnknownType, ViewError, Views, clock,
+    gaps::Tolerance,
+    projection::{
+        apply::{Applier, Batch, Target},
+        audit::{Audit, AuditState},
+    },
+    records::{GAPS_ACCEPTED, RESTORE_ACCEPTED, Record, Records},
+    selection,
+    status::catch,
 };
 
 /// The pause after an interruption.
@@ -23,27 +34,38 @@ const PROGRESS_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub struct Projector<V, P> {
     store: Arc<dyn Store>,
+    records: Records,
     applier: Applier<V, P>,
+    status: RunStatus,
 }
 
 impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
     /// Builds the views of this projection from the events of a store.
     pub fn new(store: impl Store, views: V, projection: P) -> Self {
-        Self { store: Arc::new(store), applier: Applier::new(views, projection) }
+        let store: Arc<dyn Store> = Arc::new(store);
+        let records = Records::new(&store, "projections", P::NAME);
+        let applier = Applier::new(views, projection);
+        Self { store, records, applier, status: RunStatus::default() }
     }
 
-    /// Applies all events, and new ones as they are recorded, until the projection fails on one. Waits
-    /// while the events or the view cannot be reached.
+    /// Whether [`Projector::run`] works, for a health check.
+    #[must_use]
+    pub fn status(&self) -> RunStatus {
+        self.status.clone()
+    }
+
+    /// Applies all events, and new ones as they are recorded. Waits while the events or the view cannot
+    /// be reached.
     ///
     /// Cancel-safe: the next run continues after the last event that was applied.
     ///
-    /// Returns [`ProjectionError::Event`], or a denial of the cluster. Run it again after the cause is
-    /// removed.
+    /// Returns the first error for which waiting does not help, such as an unknown type, a gap, a
+    /// restore, a panic, or a denial of the cluster. Run it again after the cause is removed.
     pub async fn run(&self) -> ProjectionError {
+        let _run = self.status.start();
         loop {
-            match self.follow(false).await {
-                Err(error @ ProjectionError::Event { .. }) => return error,
-                Err(error) if is_denied(&error) => return error,
+            match self.attempt(false).await {
+                Err(error) if error.is_final() => return error,
                 Err(error) => {
                     tracing::warn!(projection = P::NAME, %error, "projection interrupted");
                     clock::pause(PAUSE).await;
@@ -58,61 +80,206 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
     /// Cancel-safe, like [`Projector::run`].
     ///
     /// # Errors
-    /// As [`Projector::run`].
+    /// As [`Projector::run`]; also if the events or the view cannot be reached.
     pub async fn catch_up(&self) -> Result<u64, ProjectionError> {
-        self.follow(true).await
+        loop {
+            if let Some(position) = self.attempt(true).await? {
+                return Ok(position);
+            }
+        }
     }
 
-    async fn follow(&self, once: bool) -> Result<u64, ProjectionError> {
-        // Prepares the view, if this is the beginning.
-        let Progress { position, mut active, .. } = self.applier.apply(Batch::default()).await?;
-        let mut after = position.unwrap_or_default();
-        let request = SubscribeRequest {
-            from: after + 1,
-            filters: self.applier.projection.events().filters(),
-            ..SubscribeRequest::default()
+    /// Parks the event at a position: from now on, every version of this projection passes over it if
+    /// it fails or has an unknown type. The stream `eventsourcing/projections/NAME` records that with
+    /// the reason. Then run the projector again.
+    ///
+    /// # Errors
+    /// If the position is 0 or after the last event, or the record cannot be appended.
+    pub async fn park(&self, position: u64, reason: &str) -> Result<(), StoreError> {
+        self.records.park(position, reason).await
+    }
+
+    /// The events that were parked for this projection.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub async fn parked(&self) -> Result<Vec<Parked>, StoreError> {
+        self.records.parked().await
+    }
+
+    /// Accepts that events which were recorded until now are missing from the view if they are removed.
+    /// It is recorded like [`Projector::park`]. A gap in later events stops the projection again.
+    ///
+    /// # Errors
+    /// If the record cannot be appended.
+    pub async fn accept_gaps(&self, reason: &str) -> Result<(), StoreError> {
+        self.records.add(GAPS_ACCEPTED, Record::because(reason)).await
+    }
+
+    /// Continues the view at its position after [`ProjectionError::Restored`]. It is recorded like
+    /// [`Projector::park`].
+    ///
+    /// Use it only if the backup has all events of the view, and the projector cannot verify that
+    /// because the last one was removed. Otherwise build the view again.
+    ///
+    /// # Errors
+    /// [`ProjectionError::Restored`] if the view is ahead of the store; or if either cannot be reached.
+    pub async fn accept_restore(&self, reason: &str) -> Result<(), ProjectionError> {
+        let (views, selection) = (&self.applier.views, self.applier.projection.events());
+        let (view, progress) =
+            views.begin(P::NAME, P::VERSION).await.map_err(ProjectionError::View)?;
+        let (Some(position), Some(mut origin)) = (progress.position, progress.origin) else {
+            return Ok(());
         };
-        let mut batches = self.store.subscribe(request);
-        let (mut caught_up, mut through) = (false, after);
+        (origin.store, origin.is_obsolete) = (self.store.identity().await?, false);
+        let origin = origin.adopt(&*self.store, &selection, position).await?;
+        let record = Record { position: Some(position), ..Record::because(reason) };
+        self.records.add(RESTORE_ACCEPTED, record).await?;
+        let checkpoint = Checkpoint { position, origin, ..Checkpoint::default() };
+        let saved = views.commit(P::NAME, P::VERSION, view, checkpoint).await;
+        saved.map_err(|error| ProjectionError::View(error.into()))
+    }
+
+    /// Follows one subscription, and reports its failure.
+    async fn attempt(&self, once: bool) -> Result<Option<u64>, ProjectionError> {
+        self.applier.views.started(&self.store);
+        let outcome = catch(self.follow(once)).await.unwrap_or_else(|panic| Err(panic.into()));
+        if let Err(error) = &outcome {
+            self.status.fail(error);
+            if error.is_final() {
+                tracing::error!(projection = P::NAME, %error, "projection stopped");
+                self.applier.views.stopped(error);
+            }
+        }
+        outcome
+    }
+
+    /// Checks that the store continues the view's history, and returns the view's origin.
+    async fn resume(&self, selection: &Selection) -> Result<Origin, ProjectionError> {
+        let (store, views) = (&*self.store, &self.applier.views);
+        loop {
+            let now = Origin::new(store.identity().await?, selection);
+            let begun = views.begin(P::NAME, P::VERSION).await;
+            let (view, progress) = begun.map_err(ProjectionError::View)?;
+            let Progress { position: Some(saved), origin, .. } = progress else { return Ok(now) };
+            let resumed = match origin.clone() {
+                Some(origin) => origin.resume(saved, now.clone(), store, selection).await,
+                None => now.clone().adopt(store, selection, saved).await.map(|mut origin| {
+                    origin.inherited = saved;
+                    (saved, origin)
+                }),
+            };
+            let (position, next, outcome) = match resumed {
+                Ok((position, next)) => (position, next.clone(), Ok(next)),
+                // Readers that wait for a position must not take the old numbers for new ones.
+                Err(error @ ProjectionError::Restored(_)) => {
+                    let mut origin = origin.clone().unwrap_or_else(|| now.unknown(saved));
+                    origin.is_obsolete = true;
+                    (saved, origin, Err(error))
+                }
+                Err(error) => return Err(error),
+            };
+            if position == saved && origin.as_ref() == Some(&next) {
+                return outcome;
+            }
+            let rewinds = position < saved;
+            let checkpoint = Checkpoint { position, origin: next, rewinds, ..Default::default() };
+            match views.commit(P::NAME, P::VERSION, view, checkpoint).await {
+                Ok(()) => return outcome,
+                Err(ViewError::Superseded) => {}
+                Err(error) => return Err(ProjectionError::View(error.into())),
+            }
+        }
+    }
+
+    /// Returns the position with `once`, and `None` if the subscription has to start again.
+    async fn follow(&self, once: bool) -> Result<Option<u64>, ProjectionError> {
+        let selection = &self.applier.projection.events();
+        let mut origin = self.resume(selection).await?;
+        // Prepares the view, if this is the beginning.
+        let begun = self.applier.apply(Batch { origin: Some(&origin), ..Batch::default() }).await?;
+        let (mut after, mut active) = (begun.position.unwrap_or_default(), begun.active);
+        origin = begun.origin.unwrap_or(origin);
+        let mut audit = Audit {
+            store: &*self.store,
+            records: &self.records,
+            applier: &self.applier,
+            selection,
+            state: AuditState::new(&origin, after),
+        };
+        let mut responses = self.store.subscribe(subscription(selection, &origin, after));
+        let (mut is_first, mut caught_up, mut through) = (true, false, after);
         // When to save a position that no event of this projection has.
         let mut save_at = None;
         loop {
             let next = match save_at {
-                Some(at) => timeout_at(at, batches.next()).await,
-                None => Ok(batches.next().await),
+                Some(at) => timeout_at(at, responses.next()).await,
+                None => Ok(responses.next().await),
             };
-            let (events, reached) = match next {
-                Ok(None) => {
-                    return Err(StoreError::Other("the subscription ended".into()).into());
+            let mut response = SubscribeResponse::default();
+            if let Ok(next) = next {
+                response = next.ok_or(StoreError::Other("the subscription ended".into()))??;
+                // After a new connection, events may have been removed or replaced.
+                if !std::mem::take(&mut is_first) && !response.cluster_id.is_empty() {
+                    return Ok(None);
                 }
-                Ok(Some(batch)) => {
-                    let SubscribeResponse { events, position, caught_up, .. } = batch?;
-                    let last = events.last().map_or(0, |event| event.position);
-                    through = through.max(position).max(last);
-                    (events, caught_up)
-                }
-                Err(_) => (Vec::new(), false),
-            };
+                let (before, last) = (through, response.events.last());
+                through = through.max(response.position).max(last.map_or(0, |it| it.position));
+                audit.check(&origin, &response, through - before).await?;
+            }
+            let SubscribeResponse { events, caught_up: reached, .. } = &response;
             caught_up |= reached;
             let overdue = save_at.is_some_and(|at| at <= Instant::now());
-            if !events.is_empty() || reached || (caught_up && !active) || overdue {
-                let batch = Batch { after, events: &events, through, caught_up };
-                active = self.applier.apply(batch).await?.active;
+            if !events.is_empty() || *reached || (caught_up && !active) || overdue {
+                let (expected, evidence) = (Some(&origin), audit.state.evidence);
+                let batch = Batch {
+                    after,
+                    events,
+                    through,
+                    caught_up,
+                    origin: expected,
+                    evidence,
+                    parked: &[],
+                };
+                let progress = self.apply(batch).await?;
+                (active, origin) = (progress.active, progress.origin.unwrap_or(origin));
+                audit.state.saved(&origin, progress.position.unwrap_or_default());
                 (after, save_at) = (through, None);
+                self.status.recover();
             } else if through > after {
                 save_at.get_or_insert_with(|| Instant::now() + PROGRESS_PAUSE);
             }
-            if reached && once {
-                return Ok(after);
+            if *reached && once {
+                return Ok(Some(after));
+            }
+        }
+    }
+
+    /// Applies a batch without the events that fail and are parked.
+    async fn apply(&self, batch: Batch<'_>) -> Result<Progress, ProjectionError> {
+        let mut parked = Vec::new();
+        loop {
+            let outcome = self.applier.apply(Batch { parked: &parked, ..batch }).await;
+            match outcome {
+                Err(
+                    ProjectionError::Event { position, .. }
+                    | ProjectionError::UnknownType(UnknownType { position, .. }),
+                ) if !parked.contains(&position) && self.records.is_parked(position).await? => {
+                    tracing::warn!(projection = P::NAME, position, "parked event passed over");
+                    parked.push(position);
+                }
+                outcome => return outcome,
             }
         }
     }
 }
 
-fn is_denied(error: &ProjectionError) -> bool {
-    let (ProjectionError::View(cause) | ProjectionError::Store(StoreError::Other(cause))) = error
-    else {
-        return false;
+fn subscription(selection: &Selection, origin: &Origin, after: u64) -> SubscribeRequest {
+    let filters = match selection.tolerance {
+        Tolerance::All => selection.filters(),
+        // Only whole streams show whether their versions have gaps.
+        _ => selection.prefixes().iter().map(|prefix| selection::of_prefix(prefix)).collect(),
     };
-    cause.downcast_ref::<quorate_client::Error>().is_some_and(quorate_client::Error::is_denied)
+    let cluster_id = origin.store.clone();
+    SubscribeRequest { from: after + 1, filters, cluster_id, ..SubscribeRequest::default() }
 }

@@ -15,7 +15,7 @@ pub(crate) enum Command {
     Withdraw(u64),
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(crate) enum AccountEvent {
     Deposited(u64),
     Withdrawn(u64),

@@ -4,6 +4,7 @@
 //! Whatever happens, a view is equal to a replay of all events up to its position.
 
 use std::{
+    collections::BTreeMap,
     future::Future,
     ops::{Deref, DerefMut},
     pin::pin,
@@ -16,7 +17,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::invariants::Broken;
 use quorate_eventsourcing::{
-    Applier, Batch, BoxError, Progress, Projection, Recorded, Selection, ViewError, Views,
+    Applier, Batch, BoxError, Checkpoint, Progress, Projection, Recorded, Selection, ViewError,
+    Views,
 };
 use quorate_proto::event::v1::RecordedEvent;
 use quorate_types::Rng;
@@ -100,7 +102,7 @@ impl Projected {
         // sometimes begins earlier.
         let (after, mut all) = self.earlier.take().unwrap_or((self.through, Vec::new()));
         all.extend_from_slice(events);
-        let batch = Batch { after, events: &all, through, caught_up: false };
+        let batch = Batch { after, events: &all, through, ..Batch::default() };
         loop {
             let apply = pin!(self.applier.apply(batch));
             let Poll::Ready(applied) = apply.poll(&mut Context::from_waker(Waker::noop())) else {
@@ -174,7 +176,7 @@ impl Views for Disk {
 
     async fn begin(&self, _: &str, _: u32) -> Result<(Transaction, Progress), BoxError> {
         let saved = self.saved();
-        Ok((Transaction(Draft { view: saved.view, events: 0 }), saved.progress))
+        Ok((Transaction(Draft { view: saved.view, events: 0 }), saved.progress.clone()))
     }
 
     async fn commit(
@@ -182,8 +184,7 @@ impl Views for Disk {
         _: &str,
         _: u32,
         Transaction(draft): Transaction,
-        position: u64,
-        _: bool,
+        checkpoint: Checkpoint,
     ) -> Result<(), ViewError> {
         let mut saved = self.saved();
         let crash = saved.rng.below(8);
@@ -191,14 +192,23 @@ impl Views for Disk {
             return Err(ViewError::Other("crashed before it was saved".into()));
         }
         saved.view = draft.view;
-        saved.progress.position = Some(position);
+        saved.progress.position = Some(checkpoint.position);
         if crash == 1 {
             return Err(ViewError::Other("crashed after it was saved".into()));
         }
         Ok(())
     }
 
-    fn is_full(&self, transaction: &Transaction) -> bool {
+    async fn stream_versions(
+        &self,
+        _: &str,
+        _: u32,
+        _: &[String],
+    ) -> Result<BTreeMap<String, u64>, BoxError> {
+        Err("only a projector checks for gaps".into())
+    }
+
+    fn is_full(&self, transaction: &Transaction, _: usize) -> bool {
         transaction.events >= EVENTS_MANY
     }
 }

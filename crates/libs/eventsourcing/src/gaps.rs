@@ -1,0 +1,184 @@
+//! Finds the events that trims, retention, compaction, deletions and erasures have removed.
+//!
+//! A read of several streams passes over removed events without an error. The list of streams has
+//! their first retained versions, and the store's notices have the deleted streams. Look at them
+//! after a read, so that a removal during the read is found too.
+
+use futures_util::TryStreamExt as _;
+use quorate_proto::event::v1::{Deletion, ReadRequest, RecordedEvent, Stream};
+
+use crate::{Gap, Store, StoreError, records::Records, store::first_event};
+
+/// The removals that a reader has declared harmless.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tolerance {
+    #[default]
+    None,
+    DeletedStreams,
+    All,
+}
+
+/// The first events of a stream, which were removed.
+pub(crate) struct Removal {
+    /// Empty if the name is no longer known.
+    pub(crate) stream: String,
+    /// The last removed version.
+    pub(crate) version: u64,
+    /// None of them had a later position.
+    bound: u64,
+    /// Whether they were all events of the stream.
+    pub(crate) is_total: bool,
+}
+
+impl Removal {
+    pub(crate) fn gap(self) -> Gap {
+        let Self { stream, version, .. } = self;
+        if stream.is_empty() { Gap::Unnamed } else { Gap::Stream { stream, version } }
+    }
+
+    /// Whether one of the events may have had a later position.
+    pub(crate) async fn is_after(&self, store: &dyn Store, floor: u64) -> Result<bool, StoreError> {
+        if self.bound <= floor || floor == 0 || self.stream.is_empty() {
+            return Ok(self.bound > floor);
+        }
+        let request = ReadRequest { stream: self.stream.clone(), ..ReadRequest::default() };
+        if let Some(first) = first_event(store, request).await? {
+            return Ok(first.version <= self.version || first.position - 1 > floor);
+        }
+        let stream = store.describe(&self.stream).await?;
+        Ok(stream.is_none_or(|it| it.version < self.version || it.last_position > floor))
+    }
+}
+
+/// The result of [`survey`].
+#[derive(Default)]
+pub(crate) struct Survey {
+    pub(crate) removals: Vec<Removal>,
+    /// The streams that may lack events in the middle.
+    compacted: Vec<String>,
+    /// How many streams were listed.
+    pub(crate) streams: usize,
+}
+
+/// The removals that may concern events after a position. Those up to `floor` are only of interest,
+/// so it is no gap if the store no longer knows them.
+pub(crate) async fn survey(
+    store: &dyn Store,
+    prefixes: &[String],
+    tolerance: Tolerance,
+    after: u64,
+    floor: u64,
+) -> Result<Survey, StoreError> {
+    let mut survey = Survey::default();
+    for prefix in prefixes {
+        let mut pages = store.streams(prefix);
+        while let Some(page) = pages.try_next().await? {
+            survey.streams += page.len();
+            let changed = |stream: &Stream| stream.last_position > after && !stream.deleted;
+            for Stream { name, version, first_version, last_position, limits, .. } in
+                page.into_iter().filter(changed)
+            {
+                if limits.is_some_and(|limits| limits.compact()) {
+                    survey.compacted.push(name.clone());
+                }
+                if first_version > 1 {
+                    survey.removals.push(Removal {
+                        stream: name,
+                        version: first_version - 1,
+                        bound: last_position,
+                        is_total: first_version > version,
+                    });
+                }
+            }
+        }
+        // After the list, so that a stream that is deleted in between is in one of them.
+        if tolerance == Tolerance::None {
+            survey.removals.extend(deleted(store, prefix, after, floor).await?);
+        }
+    }
+    Ok(survey)
+}
+
+async fn deleted(
+    store: &dyn Store,
+    prefix: &str,
+    after: u64,
+    floor: u64,
+) -> Result<Vec<Removal>, StoreError> {
+    let mut notices = store.deletions(prefix, after).await;
+    if matches!(notices, Err(StoreError::Trimmed(_))) && floor > after {
+        notices = store.deletions(prefix, floor).await;
+    }
+    let notices = match notices {
+        Err(StoreError::Trimmed(_)) => vec![Deletion { position: u64::MAX, ..Deletion::default() }],
+        notices => notices?,
+    };
+    let removal = |Deletion { stream, version, position, .. }| Removal {
+        stream,
+        version,
+        bound: position,
+        is_total: true,
+    };
+    Ok(notices.into_iter().map(removal).collect())
+}
+
+/// A gap for a reader that needs all events of these streams, unless its operator has accepted it.
+pub(crate) async fn find(
+    store: &dyn Store,
+    prefixes: &[String],
+    tolerance: Tolerance,
+    records: &Records,
+) -> Result<Option<Gap>, StoreError> {
+    if tolerance == Tolerance::All {
+        return Ok(None);
+    }
+    let Some(gap) = find_after(store, prefixes, tolerance, 0).await? else { return Ok(None) };
+    match records.accepted().await?.position {
+        0 => Ok(Some(gap)),
+        floor => find_after(store, prefixes, tolerance, floor).await,
+    }
+}
+
+async fn find_after(
+    store: &dyn Store,
+    prefixes: &[String],
+    tolerance: Tolerance,
+    floor: u64,
+) -> Result<Option<Gap>, StoreError> {
+    let survey = survey(store, prefixes, tolerance, floor, floor).await?;
+    for removal in survey.removals {
+        if removal.is_after(store, floor).await? {
+            return Ok(Some(removal.gap()));
+        }
+    }
+    for stream in survey.compacted {
+        if let Some(gap) = in_stream(store, &stream, floor).await? {
+            return Ok(Some(gap));
+        }
+    }
+    Ok(None)
+}
+
+/// The first gap in the versions of a stream that may have had events after a position.
+pub(crate) async fn in_stream(
+    store: &dyn Store,
+    stream: &str,
+    floor: u64,
+) -> Result<Option<Gap>, StoreError> {
+    let mut batches = store.read(ReadRequest { stream: stream.to_owned(), ..Default::default() });
+    let mut last = 0;
+    while let Some(events) = batches.try_next().await? {
+        for event in events {
+            if event.version > last + 1 && event.position - 1 > floor {
+                return Ok(Some(before(&event)));
+            }
+            last = event.version;
+        }
+    }
+    Ok(None)
+}
+
+/// The gap directly before an event.
+pub(crate) fn before(event: &RecordedEvent) -> Gap {
+    Gap::Stream { stream: event.stream.clone(), version: event.version - 1 }
+}

@@ -1,0 +1,141 @@
+//! Which history a view was built from, and whether a store continues that history.
+//!
+//! A restore gives a store another identity and reuses the positions after its backup. A view may
+//! continue in such a store only if the store has the last event that the view has read.
+
+use std::collections::BTreeSet;
+
+use quorate_proto::event::v1::{EventFilter, ReadRequest, RecordedEvent};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::{ProjectionError, Restored, Selection, Store, selection, store::first_event};
+
+/// Which events a view was built from. [`Views`](crate::Views) save it with the position, in any
+/// format of serde, and need not look into it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The identity of the store.
+    pub(super) store: String,
+    /// A digest of each filter of the selection.
+    filters: BTreeSet<String>,
+    /// The position and the digest of the last event that the view has read.
+    last: Option<(u64, String)>,
+    /// No event up to this position is missing from the view, except in accepted gaps.
+    pub(super) verified: u64,
+    /// Events up to this position were applied by release 0.1, which kept no versions of streams.
+    pub(super) inherited: u64,
+    /// Whether a projector has found that its store has another history.
+    pub(super) is_obsolete: bool,
+}
+
+/// A digest of fixed length. Views keep it in place of a stream's name, which may be erased.
+pub(super) fn digest(text: &str) -> String {
+    format!("{:032x}", xxh3_128(text.as_bytes()))
+}
+
+fn event_digest(event: &RecordedEvent) -> String {
+    let time = event.record_time.unwrap_or_default();
+    digest(&format!("{} {} {} {}", event.stream, event.id, time.seconds, time.nanos))
+}
+
+fn filter_digest(filter: &EventFilter) -> String {
+    let [types, tags] = [&filter.types, &filter.tags].map(BTreeSet::from_iter);
+    digest(&serde_json::json!([filter.stream_prefix, types, tags]).to_string())
+}
+
+impl Origin {
+    /// Of a view without events.
+    pub(super) fn new(store: String, selection: &Selection) -> Self {
+        let mut filters = selection.filters();
+        if filters.is_empty() {
+            filters.push(selection::of_prefix(""));
+        }
+        Self { store, filters: filters.iter().map(filter_digest).collect(), ..Self::default() }
+    }
+
+    /// Of a view with the same store and selection, but without events.
+    pub(super) fn emptied(&self) -> Self {
+        Self { store: self.store.clone(), filters: self.filters.clone(), ..Self::default() }
+    }
+
+    /// Whether both views get the same events.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        (&self.store, &self.filters) == (&other.store, &other.filters)
+    }
+
+    pub(super) fn pass(&mut self, event: &RecordedEvent) {
+        self.last = Some((event.position, event_digest(event)));
+    }
+
+    /// Of a view at this position whose events no store has.
+    pub(super) fn unknown(self, position: u64) -> Self {
+        // No event has this digest.
+        Self { last: Some((position, String::new())), ..self }
+    }
+
+    /// The origin of a view at a position that is taken to fit this store, without a proof.
+    pub(super) async fn adopt(
+        mut self,
+        store: &dyn Store,
+        selection: &Selection,
+        position: u64,
+    ) -> Result<Self, ProjectionError> {
+        if position > store.last_position().await? {
+            return Err(Restored::new(&self.store).into());
+        }
+        if position > 0 {
+            let request = ReadRequest { backwards: true, ..read_from(selection, position) };
+            match first_event(store, request).await? {
+                Some(event) => self.pass(&event),
+                None => return Ok(self.unknown(position)),
+            }
+        }
+        Ok(self)
+    }
+
+    /// Where a view with this origin and position continues. `now` is that of a new view.
+    pub(super) async fn resume(
+        self,
+        position: u64,
+        now: Self,
+        store: &dyn Store,
+        selection: &Selection,
+    ) -> Result<(u64, Self), ProjectionError> {
+        let (last, digest) = self.last.clone().unwrap_or_default();
+        let found = match last {
+            0 => None,
+            last => first_event(store, read_from(selection, last)).await?,
+        };
+        let is_same = found.filter(|it| it.position == last).map(|it| event_digest(&it) == digest);
+        let position = if self.store == now.store {
+            // A copy of the data directories has the same identity.
+            let fits =
+                is_same.unwrap_or(!self.is_obsolete) && position <= store.last_position().await?;
+            fits.then_some(position)
+        } else {
+            // The positions after its last event may have other events now.
+            (last == 0 || is_same == Some(true)).then_some(last)
+        };
+        let position = position.ok_or_else(|| Restored::new(&now.store))?;
+
+        if !self.filters.is_subset(&now.filters) {
+            return Err(ProjectionError::OtherSelection);
+        }
+        let mut added = selection.filters();
+        added.retain(|filter| !self.filters.contains(&filter_digest(filter)));
+        if !added.is_empty() {
+            let request = ReadRequest { filters: added, ..ReadRequest::default() };
+            if first_event(store, request).await?.is_some_and(|it| it.position <= position) {
+                return Err(ProjectionError::OtherSelection);
+            }
+        }
+        let (verified, inherited) = (self.verified.min(position), self.inherited.min(position));
+        Ok((position, Self { last: self.last, verified, inherited, ..now }))
+    }
+}
+
+fn read_from(selection: &Selection, from: u64) -> ReadRequest {
+    let filters = selection.prefixes().iter().map(|prefix| selection::of_prefix(prefix)).collect();
+    ReadRequest { from, filters, ..ReadRequest::default() }
+}

@@ -1,0 +1,80 @@
+//! Whether a projector or a process manager works, and panics of the application's code as errors.
+
+use std::{
+    fmt::Display,
+    future::Future,
+    panic::AssertUnwindSafe,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use futures_util::FutureExt as _;
+
+use crate::Panic;
+
+/// Whether a projector or a process manager works, for a health check. Clones share it.
+///
+/// ```
+/// # use quorate_eventsourcing::RunStatus;
+/// # use quorate::health::{Health, Options};
+/// # fn add(health: Health, status: RunStatus) -> Result<(), Box<dyn std::error::Error>> {
+/// health.add("balances", move || std::future::ready(status.check()), Options::default())?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct RunStatus(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    runs: usize,
+    problem: Option<String>,
+}
+
+/// A call of `run` that has not ended.
+pub(crate) struct Run(RunStatus);
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.0.state().runs -= 1;
+    }
+}
+
+impl RunStatus {
+    /// Succeeds while `run` is active and reaches its events.
+    ///
+    /// # Errors
+    /// Why `run` has stopped or is interrupted; or that it has not started or was dropped.
+    pub fn check(&self) -> Result<(), String> {
+        match &*self.state() {
+            State { problem: Some(problem), .. } => Err(problem.clone()),
+            State { runs: 0, .. } => Err("not running".to_owned()),
+            State { .. } => Ok(()),
+        }
+    }
+
+    pub(crate) fn start(&self) -> Run {
+        self.state().runs += 1;
+        Run(self.clone())
+    }
+
+    pub(crate) fn fail(&self, problem: &impl Display) {
+        self.state().problem = Some(problem.to_string());
+    }
+
+    pub(crate) fn recover(&self) {
+        self.state().problem = None;
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Runs code of the application. Whatever it was changing is discarded after a panic.
+pub(crate) async fn catch<T>(work: impl Future<Output = T>) -> Result<T, Panic> {
+    AssertUnwindSafe(work).catch_unwind().await.map_err(|payload| {
+        let text = payload.downcast_ref::<String>().map(String::as_str);
+        let message = text.or_else(|| payload.downcast_ref::<&str>().copied());
+        Panic { message: message.unwrap_or("no message").to_owned() }
+    })
+}

@@ -1,0 +1,113 @@
+//! Aggregates, queries and snapshots after removals and restores.
+
+use std::time::Duration;
+
+use quorate_eventsourcing::{At, CommandError, Error, Filter, Repository, Scope, Store as _};
+
+use super::{REMOVALS, Removal, Site};
+use crate::bank::{Account, Command};
+
+fn bank() -> Scope {
+    Scope::query("bank", Filter::default().tag("bank"))
+}
+
+async fn has_gap(repository: &Repository, scope: impl Into<Scope>) -> bool {
+    match repository.load::<Account>(scope).await {
+        Ok(_) => false,
+        Err(Error::Gap(_)) => true,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_removal_fails_a_query_until_it_is_accepted() {
+    let site = Site::start().await;
+    let repository = &site.repository;
+    for removal in REMOVALS {
+        let id = format!("{removal:?}");
+        assert!(!has_gap(repository, bank()).await, "before {id}");
+        site.lose(&id, removal).await;
+        let outcome = repository.execute::<Account>(bank(), Command::Deposit(1)).await;
+        assert!(matches!(outcome, Err(CommandError::Failed(Error::Gap(_)))), "{id}");
+        assert!(matches!(repository.history::<Account>(bank()).await, Err(Error::Gap(_))));
+        assert_eq!(has_gap(repository, &id).await, removal != Removal::Erasure, "{id} by its id");
+
+        let is_deleted = matches!(removal, Removal::Deletion | Removal::Erasure);
+        assert_eq!(has_gap(repository, bank().allow_deleted_streams()).await, !is_deleted, "{id}");
+        assert!(!has_gap(repository, bank().allow_gaps()).await);
+        repository.accept_gaps::<Account>("known").await.expect("it is recorded");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_check_for_gaps_is_reused_only_within_its_interval() {
+    let site = Site::start().await;
+    let every = |interval| Repository::new(site.client.clone()).gap_check_interval(interval);
+    let (always, once) = (every(Duration::ZERO), every(Duration::MAX));
+    assert!(!has_gap(&always, bank()).await && !has_gap(&once, bank()).await);
+    site.lose("a", Removal::Trim).await;
+    assert!(has_gap(&always, bank()).await && !has_gap(&once, bank()).await);
+    assert!(has_gap(&every(Duration::MAX), bank()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_replaces_exactly_the_events_that_it_includes() {
+    let site = Site::start().await;
+    let repository = &site.repository;
+    for id in ["a", "old", "beyond", "deleted", "erased"] {
+        site.deposit(id, &[1, 2]).await;
+        assert_eq!(repository.save_snapshot::<Account>(id).await.expect("it is saved"), 2);
+    }
+    let of_0_1 = r#"{"state_version":1,"version":2,"position":4,"state":{"balance":3}}"#;
+    site.client.save_snapshot("account-old", of_0_1.into()).await.expect("it is saved");
+    for id in ["a", "old"] {
+        site.trim(&format!("account-{id}"), 3).await;
+        site.execute(id, Command::Withdraw(3)).await;
+        site.execute(id, Command::Deposit(5)).await;
+        assert_eq!(site.balance(id).await, 5);
+        assert!(!has_gap(&repository.clone().snapshot_every(100), id).await);
+    }
+    let past = repository.load_at::<Account>("a", At::Version(1)).await;
+    assert!(matches!(past, Err(Error::Gap(_))));
+
+    site.lose("beyond", Removal::Trim).await;
+    site.delete("account-deleted").await;
+    let reused = repository.execute::<Account>("deleted", Command::Deposit(1)).await;
+    assert!(matches!(reused, Err(CommandError::Failed(Error::Gap(_)))), "it could not be read");
+    site.deposit("deleted", &[4]).await;
+    site.erase("account-erased").await;
+    site.deposit("erased", &[4, 4, 4]).await;
+    let with_snapshots = repository.clone().snapshot_every(100);
+    assert_eq!(with_snapshots.load::<Account>("erased").await.unwrap().state.balance, 12);
+    site.trim("account-erased", 3).await;
+    for id in ["beyond", "deleted", "erased"] {
+        assert!(has_gap(repository, id).await && has_gap(&with_snapshots, id).await, "{id}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_of_lost_events_is_not_used_after_a_restore() {
+    let mut site = Site::start().await;
+    site.backup().await;
+    site.deposit("a", &[10]).await;
+    site.repository.save_snapshot::<Account>("a").await.expect("it is saved");
+    let late = site.client.snapshot("account-a").await.unwrap().expect("it was saved");
+    site.restore().await;
+    // The same version and position, and a process that saves what it read before the restore.
+    site.deposit("a", &[100]).await;
+    site.client.save_snapshot("account-a", late).await.expect("it is saved");
+    let loaded = site.repository.clone().snapshot_every(100).load::<Account>("a").await;
+    assert_eq!(loaded.expect("it can be read").state.balance, 100);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_is_not_repeated_after_its_events_were_trimmed() {
+    let site = Site::start().await;
+    let deposit =
+        async || site.repository.execute_once::<Account>("1", "a", Command::Deposit(5)).await;
+    deposit().await.expect("it is new");
+    let version = site.repository.save_snapshot::<Account>("a").await.expect("it is saved");
+    site.trim("account-a", version + 1).await;
+    assert!(deposit().await.expect("the snapshot knows it").repeated);
+    assert_eq!(site.balance("a").await, 5);
+}
