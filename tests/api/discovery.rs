@@ -215,6 +215,7 @@ async fn an_instance_that_stays_critical_is_removed_also_by_a_new_leader() {
         .register("kept", &web.address)
         .ttl(Duration::from_secs(3))
         .probe(Probe::http("/missing").every(Duration::from_millis(100)))
+        .ready_timeout(Duration::ZERO)
         .deregister_critical_after(Duration::from_secs(1));
     let kept = kept.await.expect("it is valid");
     eventually("its handle to register it again", async || {

@@ -91,8 +91,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
 
     // The nodes probe /readyz, so clients find this instance only while it is ready.
     let probe = Probe::http("/readyz").every(SECOND);
-    let registration =
-        shop.client.discovery().register(NAME, &shop.address).ttl(TTL).probe(probe).await?;
+    let request = shop.client.discovery().register(NAME, &shop.address).ttl(TTL).probe(probe);
+    // The server starts below, so the registration must not wait for its probe.
+    let registration = request.ready_timeout(Duration::ZERO).await?;
     println!("serving http://{}", shop.address);
 
     let mut terminate = signal(SignalKind::terminate())?;

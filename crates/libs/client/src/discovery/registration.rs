@@ -13,7 +13,10 @@ use std::{
     },
 };
 
-use tokio::sync::{Mutex, watch};
+use tokio::{
+    sync::{Mutex, watch},
+    time::timeout,
+};
 use tonic::Code;
 
 use crate::{
@@ -27,11 +30,15 @@ use crate::{
 use quorate_proto::discovery::v1::{
     DeregisterRequest, DeregisterResponse, Health, InstanceState, Probe, RegisterRequest,
     RegisterResponse, RenewRequest, SetInstanceHealthRequest, SetInstanceStateRequest,
+    WatchRequest, instance_event::Kind,
 };
 use quorate_types::{Duration, Revision, SessionId};
 
 /// The default TTL.
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
+
+/// How long a registration waits for its probe by default.
+const READY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// A request for a registration, from [`Discovery::register`]; await it to register.
 #[derive(Clone, Debug)]
@@ -40,13 +47,20 @@ pub struct RegistrationRequest {
     discovery: Discovery,
     ttl: Option<Duration>,
     critical_limit: Option<Duration>,
+    ready_timeout: Duration,
     request: RegisterRequest,
 }
 
 impl RegistrationRequest {
     pub(crate) fn new(discovery: Discovery, service: String, address: String) -> Self {
         let request = RegisterRequest { service, address, ..Default::default() };
-        Self { discovery, ttl: None, critical_limit: None, request }
+        Self {
+            discovery,
+            ttl: None,
+            critical_limit: None,
+            ready_timeout: READY_TIMEOUT_DEFAULT,
+            request,
+        }
     }
 
     /// The instance's id, at most 256 bytes. Default: chosen by the cluster.
@@ -92,9 +106,18 @@ impl RegistrationRequest {
         self
     }
 
-    /// Asks the nodes to probe the instance, for example with `Probe::http("/readyz")`.
+    /// Asks the nodes to probe the instance, for example with `Probe::http("/readyz")`. The
+    /// request then waits until the probe passes, so start your server before.
     pub fn probe(mut self, probe: Probe) -> Self {
         self.request.probe = Some(probe);
+        self
+    }
+
+    /// How long the request waits until its probe passes and the instance gets calls; default 30 s.
+    /// Zero does not wait, and `Duration::MAX` is no limit. A request with an initial
+    /// [`health`](Self::health) never waits. Waiting needs the permission to read the service.
+    pub const fn ready_timeout(mut self, limit: Duration) -> Self {
+        self.ready_timeout = limit;
         self
     }
 
@@ -125,13 +148,19 @@ impl RegistrationRequest {
     /// its TTL.
     ///
     /// # Errors
-    /// As [`Discovery::register_guard`].
+    /// As [`Discovery::register_guard`]. UNAVAILABLE with the probe's last result if that has not
+    /// passed in time; the instance is then deregistered.
     pub async fn register(self) -> Result<Registration, Error> {
         let ttl = self.ttl.map(|ttl| to_proto(ttl, "ttl")).transpose()?;
         let limit = self.critical_limit.map(|it| to_proto(it, "deregister_critical_after"));
         let deregister_critical_after = limit.transpose()?;
         let request = RegisterRequest { ttl, deregister_critical_after, ..self.request };
-        self.discovery.register_guard(request).await
+        let waits = request.probe.is_some() && request.health() == Health::Unspecified;
+        let registration = self.discovery.register_guard(request).await?;
+        if waits && !self.ready_timeout.is_zero() {
+            registration.ready(self.ready_timeout).await?;
+        }
+        Ok(registration)
     }
 }
 
@@ -171,6 +200,7 @@ pub enum RegistrationState {
 pub struct Registration {
     answer: RegisterResponse,
     service: String,
+    is_probed: bool,
     standing: watch::Receiver<RegistrationState>,
     shared: Arc<Shared>,
     kept: Kept<Registered>,
@@ -207,7 +237,7 @@ impl Registration {
             // The session counts from its own last renewal, so the first renewal is due now.
             Lease::unconfirmed(chance(), sent, ttl.unwrap_or(TTL_DEFAULT), sent)
         };
-        let service = request.service.clone();
+        let (service, is_probed) = (request.service.clone(), request.probe.is_some());
         let shared = Arc::new(Shared { client, request: Mutex::new(request) });
         let (publish, standing) = watch::channel(RegistrationState::Registered { again: 0 });
         let registered = Registered {
@@ -219,7 +249,7 @@ impl Registration {
             again: AtomicU64::new(0),
         };
         let kept = Kept::start(registered, lease.persistent(), clock);
-        Ok(Self { answer, service, standing, shared, kept })
+        Ok(Self { answer, service, is_probed, standing, shared, kept })
     }
 
     /// The name of the service.
@@ -238,6 +268,44 @@ impl Registration {
     #[must_use]
     pub const fn answer(&self) -> &RegisterResponse {
         &self.answer
+    }
+
+    /// Whether the nodes probe the instance, so that it cannot report its health.
+    #[must_use]
+    pub const fn is_probed(&self) -> bool {
+        self.is_probed
+    }
+
+    /// Waits until the instance is not critical, so that it gets calls unless it is draining or in
+    /// maintenance. `Duration::MAX` is no limit. Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE with the reason of its health after `limit`; the errors of [`Discovery::watch`].
+    pub async fn ready(&self, limit: Duration) -> Result<(), Error> {
+        let request = WatchRequest { service: self.service.clone() };
+        let mut watch = self.shared.client.discovery().watch(request);
+        let mut detail = String::new();
+        let passed = async {
+            while let Some(changes) = watch.next().await? {
+                let present = changes.events.into_iter().filter(|it| it.kind() != Kind::Removed);
+                let mut instances = present.filter_map(|event| event.instance);
+                if let Some(own) = instances.rfind(|it| it.instance_id == self.instance_id()) {
+                    if matches!(own.checked_health(), Health::Passing | Health::Warning) {
+                        return Ok(());
+                    }
+                    detail = own.health_detail;
+                }
+            }
+            Err(Error::unresolved("the registry watch ended".to_owned()))
+        };
+        timeout(limit, passed).await.unwrap_or_else(|_| {
+            Err(Error::unresolved(format!(
+                "instance {:?} of {:?} is still critical after {limit:?} ({detail}); start its server \
+                 before it registers, or set another ready_timeout",
+                self.instance_id(),
+                self.service
+            )))
+        })
     }
 
     /// Whether the instance is registered now, according to the last confirmation.
