@@ -17,6 +17,8 @@ pub use quorate_proto as pb;
 pub use quorate_resilience::{self as resilience, layers};
 pub use quorate_saga as saga;
 pub use quorate_server as server;
+#[cfg(feature = "all-layers")]
+pub use quorate_service as service;
 pub use quorate_shard as shard;
 pub use quorate_sql as sql;
 pub use quorate_transaction as transaction;

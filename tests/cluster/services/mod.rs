@@ -10,4 +10,5 @@ pub(crate) mod queries;
 pub(crate) mod reads;
 pub(crate) mod registry;
 pub(crate) mod shards;
+pub(crate) mod stack;
 pub(crate) mod watches;
