@@ -22,8 +22,6 @@ pub mod outlier;
 pub mod rate_limit;
 pub mod retry;
 pub mod retry_budget;
-#[cfg(all(test, feature = "all-layers"))]
-mod tests;
 
 pub use error::ConfigError;
 pub use quorate_types::{Duration, Instant, Rng};

@@ -2,6 +2,7 @@
 //! calls are in flight, and nothing remains afterwards.
 
 mod defaults;
+mod extremes;
 
 use std::{
     collections::BTreeMap,
