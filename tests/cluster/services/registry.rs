@@ -1,17 +1,17 @@
 //! A balancer over registered instances: it follows them as they start, drain and stop, and keeps
 //! the last known ones while the registry is unavailable.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, future::poll_fn, task::Poll, time::Duration};
 
 use quorate::{
     client::{
         Registry,
-        balance::{Balancer, RoundRobin, ServedBy, Weighted},
+        balance::{Balancer, RoundRobin, ServedBy, Static, Weighted, backoff},
     },
     pb::discovery::v1::Health,
     testing::Cluster,
 };
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Request, transport::Server};
@@ -29,7 +29,10 @@ const CALLS: usize = 12;
 
 /// A server that answers health checks until the guard is dropped. Returns its address.
 async fn serve() -> (String, DropGuard) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has ports");
+    serve_on(TcpListener::bind("127.0.0.1:0").await.expect("loopback has ports"))
+}
+
+fn serve_on(listener: TcpListener) -> (String, DropGuard) {
     let address = listener.local_addr().expect("it is bound").to_string();
     let stop = CancellationToken::new();
     let stopped = stop.clone().cancelled_owned();
@@ -139,4 +142,53 @@ async fn zones_and_weights_come_from_the_registry() {
     });
     let view = view.await;
     assert_eq!((view.zone.as_str(), view.weight), ("west", 7));
+}
+
+/// A back-off that outlasts any of these tests.
+fn endless() -> backoff::ValidConfig {
+    backoff::Config { base: TTL, max: TTL, ..Default::default() }.validate().expect("it works")
+}
+
+#[tokio::test]
+async fn an_instance_that_registers_again_is_called_without_its_old_back_off() {
+    let cluster = Cluster::start(1).await;
+    // The port refuses connections until the socket listens.
+    let socket = TcpSocket::new_v4().expect("there are sockets");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("loopback has ports");
+    let address = socket.local_addr().expect("it is bound").to_string();
+    let discovery = cluster.client().discovery();
+    let register = || discovery.register(SERVICE, address.clone()).instance_id("a").ttl(TTL);
+    let _before = register().await.expect("it is registered");
+    let registry = Registry::new(cluster.client(), SERVICE);
+    let balance = Balancer::builder().backoff(endless()).resolve(registry);
+    eventually("the connection to fail", async || {
+        balance.view().endpoints.first().and_then(|endpoint| endpoint.error.clone())
+    })
+    .await;
+    let _server = serve_on(socket.listen(16).expect("it is bound"));
+    let _again = register().await.expect("it is registered");
+    until_served_by(&balance, &["a"]).await;
+}
+
+#[tokio::test]
+async fn bursts_of_cancelled_calls_do_not_keep_a_tonic_server_from_being_called() {
+    let (address, _server) = serve().await;
+    let endpoints = Static::parse([&address]).expect("it is an address");
+    let balance = Balancer::builder().backoff(endless()).resolve(endpoints);
+    for _ in 0..5 {
+        until_served_by(&balance, &[&address]).await;
+        // The calls and their resets arrive together, before the server has accepted any.
+        let calls = (0..90).map(|_| {
+            let mut client = HealthClient::new(balance.clone());
+            Box::pin(async move { client.check(HealthCheckRequest::default()).await })
+        });
+        let mut calls: Vec<_> = calls.collect();
+        for call in &mut calls {
+            let _ = poll_fn(|context| Poll::Ready(call.as_mut().poll(context))).await;
+        }
+        tokio::task::yield_now().await;
+    }
+    until_served_by(&balance, &[&address]).await;
+    let endpoint = &balance.view().endpoints[0];
+    assert_eq!((endpoint.failures, endpoint.ejections), (0, 0));
 }
