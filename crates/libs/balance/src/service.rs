@@ -284,7 +284,7 @@ impl Balancer {
     #[must_use]
     pub fn view(&self) -> BalancerView {
         let snapshot = self.shared.snapshot.load();
-        BalancerView::of(&self.shared, &snapshot)
+        BalancerView::of(&self.shared.options, &snapshot, self.error(), self.shared.clock.now())
     }
 }
 

@@ -2,9 +2,10 @@
 
 use crate::{
     Load,
-    service::Shared,
+    options::Options,
     snapshot::{Known, Snapshot},
 };
+use quorate_types::Instant;
 
 /// The state of a balancer at a point in time.
 #[derive(Clone, Debug, PartialEq)]
@@ -63,8 +64,12 @@ pub struct EndpointView {
 }
 
 impl BalancerView {
-    pub(crate) fn of(shared: &Shared, snapshot: &Snapshot) -> Self {
-        let now = shared.clock.now();
+    pub(crate) fn of(
+        options: &Options,
+        snapshot: &Snapshot,
+        error: Option<&str>,
+        now: Instant,
+    ) -> Self {
         let endpoint = |known: &Known| {
             let Known { endpoint, load, state, healthy, ejected, ejections, error } = known;
             let load: &Load = load;
@@ -88,8 +93,8 @@ impl BalancerView {
             }
         };
         Self {
-            policy: shared.options.policy.name(),
-            error: shared.fatal.get().map(ToString::to_string),
+            policy: options.policy.name(),
+            error: error.map(str::to_owned),
             state: snapshot.state.to_string(),
             resolver_error: snapshot.resolver_error.as_deref().map(str::to_owned),
             panics: snapshot.panics,

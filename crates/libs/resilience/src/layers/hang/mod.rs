@@ -18,8 +18,9 @@ use std::sync::{
 use http::Request;
 use tonic::{Code, body::Body};
 
+pub use super::outcome::{Provoked, Reading};
 pub use extension::Extension;
-pub use sent::{Ending, Provoked, Reading, Sent, TimeLimit};
+pub use sent::{Ending, Sent, TimeLimit};
 
 use super::Outcome;
 use crate::hang::{Detector, ValidConfig, is_whole};

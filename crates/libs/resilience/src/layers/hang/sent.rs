@@ -1,14 +1,12 @@
 //! A call in flight, and whether its end is the backend's or the caller's doing.
 
-use std::{any::Any, error::Error, fmt, iter::successors};
-
 use http::Request;
-use tonic::{Code, Status, body::Body};
+use tonic::{Code, body::Body};
 
 use super::request_body::Pauses;
 use crate::{
     hang::{Method, is_whole},
-    layers::{BoxError, Due, Outcome, timeout_in},
+    layers::{Due, Outcome, outcome::Reading, timeout_in},
 };
 use quorate_runtime::Clock;
 use quorate_types::{Duration, Instant};
@@ -32,26 +30,6 @@ impl TimeLimit {
         let is_shorter = |other: &Self| self.limit <= other.limit;
         if !self.limit.is_zero() && request.extensions().get().is_none_or(is_shorter) {
             request.extensions_mut().insert(self);
-        }
-    }
-}
-
-/// The state of a response's body when its call ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reading {
-    /// There is none, or its reader has not asked for data.
-    NotBegun,
-    /// Its reader waits for the first message.
-    Waiting,
-    /// Data has arrived.
-    Received,
-}
-
-impl Reading {
-    /// Records that the body had no data for its reader.
-    pub fn wait(&mut self) {
-        if *self == Self::NotBegun {
-            *self = Self::Waiting;
         }
     }
 }
@@ -180,43 +158,5 @@ impl Sent {
             | Outcome::Broken => is_late(),
             Outcome::Status(_) => false,
         }
-    }
-}
-
-/// Wraps the error of a call whose connection a server closed after a burst of cancelled calls.
-/// Servers defend themselves in that way, so it is no failure of theirs.
-#[derive(Debug)]
-pub struct Provoked(pub BoxError);
-
-impl Provoked {
-    /// The outcome of a call that ended with this error of a service: [`Outcome::Cancelled`] if
-    /// callers provoked it, else [`Outcome::Broken`].
-    pub fn outcome_of(error: &dyn Any) -> Outcome {
-        let error: Option<&(dyn Error + 'static)> =
-            if let Some(status) = error.downcast_ref::<Status>() {
-                Some(status)
-            } else if let Some(boxed) = error.downcast_ref::<BoxError>() {
-                Some(&**boxed)
-            } else {
-                error.downcast_ref::<tonic::transport::Error>().map(|error| error as _)
-            };
-        let is_calm = |error: &h2::Error| {
-            error.is_go_away() && error.reason() == Some(h2::Reason::ENHANCE_YOUR_CALM)
-        };
-        let is_provoked = successors(error, |&error| error.source())
-            .any(|cause| cause.is::<Self>() || cause.downcast_ref().is_some_and(is_calm));
-        if is_provoked { Outcome::Cancelled } else { Outcome::Broken }
-    }
-}
-
-impl fmt::Display for Provoked {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl Error for Provoked {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        Some(&*self.0)
     }
 }
