@@ -10,6 +10,7 @@ mod config;
 mod deletions;
 mod discovery;
 mod dns;
+mod dropped;
 mod errors;
 mod etcd_gateway;
 mod filters;

@@ -23,7 +23,7 @@ use quorate::{
         Codec,
         discovery::v1::DeregisterRequest,
         session::v1::CloseSessionRequest,
-        shard::v1::{DefineRequest, PinRequest},
+        shard::v1::{DefineRequest, DeleteRequest, PinRequest},
     },
     shard::{BoxError, Error, Grant, Handler, HashKey, Member, Router, ShardSet, shard_of},
     testing::Cluster,
@@ -318,4 +318,41 @@ async fn a_member_joins_again_after_a_loss_but_not_in_place_of_its_successor() {
     successor.counters.is_broken.store(true, Relaxed);
     let left = successor.member.leave().await;
     assert!(matches!(left, Err(Error::NotFlushed(6))), "{left:?}");
+}
+
+/// Its `acquire` panics while the flag is set.
+struct Panicking(AtomicBool);
+
+impl Handler for Panicking {
+    async fn acquire(&self, _: &Grant) -> Result<(), BoxError> {
+        assert!(!self.0.load(Relaxed), "planted");
+        Ok(())
+    }
+
+    async fn release(&self, _: &Grant) -> Result<(), BoxError> {
+        Ok(())
+    }
+
+    async fn discard(&self, _: u32) {}
+}
+
+#[tokio::test]
+async fn a_member_and_a_router_report_why_they_do_not_work() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    let handler = Arc::new(Panicking(AtomicBool::new(true)));
+    let builder = Member::builder(&client, SET, "127.0.0.1:1").define("counter", 1);
+    let member = builder.join(Arc::clone(&handler)).await.expect("it joins");
+    let router = Router::connect(&client, SET).await.expect("the set exists");
+
+    let error = eventually("the panic", async || member.error()).await;
+    assert_eq!(error.to_string(), "`acquire` of shard 0 failed: panicked: planted");
+    handler.0.store(false, Relaxed);
+    eventually("the recovery", async || member.error().is_none().then_some(())).await;
+    assert!(router.error().is_none());
+
+    member.leave().await.expect("it leaves");
+    let request = DeleteRequest { name: SET.into(), ..Default::default() };
+    client.shards().delete(request).await.expect("deleted");
+    eventually("the router's error", async || router.error()).await;
 }

@@ -9,6 +9,7 @@ mod aside;
 mod background;
 mod clock;
 mod dedicated;
+mod panic;
 #[cfg(feature = "simulated")]
 pub mod simulated;
 mod suspended;
@@ -18,6 +19,7 @@ pub use aside::{aside, may_step_aside, step_aside};
 pub use background::Background;
 pub use clock::Clock;
 pub use dedicated::Dedicated;
+pub use panic::{Panic, catch_panic, catch_panic_async};
 pub use suspended::suspended;
 
 use tokio::{sync::mpsc, task::JoinError};

@@ -15,7 +15,7 @@ use quorate_proto::auth::v1 as pb;
 /// # async fn main() -> Result<(), quorate_client::Error> {
 /// # let cluster = quorate::testing::Cluster::builder(1).auth().start().await;
 /// # let (admin, endpoints) = (cluster.client(), cluster.endpoints());
-/// use quorate::pb::auth::v1::{CreateNamespaceRequest, CreateTokenRequest, CreateUserRequest};
+/// use quorate_client::pb::auth::v1::{CreateNamespaceRequest, CreateTokenRequest, CreateUserRequest};
 /// use quorate_client::{Client, Token};
 ///
 /// let (auth, token) = (admin.auth(), Token::generate());

@@ -125,21 +125,22 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the time limit of unary calls, including retries. Default 5 s.
+    /// Sets the time limit of unary calls, including retries. Default 5 s; not zero. This and the
+    /// other limits count as 100 years if they are longer.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = bounded(timeout);
         self
     }
 
     /// Sets how long an established stream, or a call that waits for a lock, tries to reconnect.
-    /// Default 30 s.
+    /// Default 30 s; with zero, it ends at the first interruption.
     pub const fn patience(mut self, patience: Duration) -> Self {
         self.patience = bounded(patience);
         self
     }
 
     /// Sets the time limit for connecting, which takes three round trips with TLS and two without.
-    /// Default: as [`ClientBuilder::timeout`], but at least 5 s and at most 20 s.
+    /// Default: as [`ClientBuilder::timeout`], but at least 5 s and at most 20 s; not zero.
     pub const fn connect_timeout(mut self, connect_timeout: Duration) -> Self {
         self.connect_timeout = Some(bounded(connect_timeout));
         self
@@ -169,7 +170,7 @@ impl ClientBuilder {
     /// the renewals of guards do not count.
     ///
     /// ```
-    /// use quorate::{client::Client, resilience::retry_budget::{Config, Share}};
+    /// use quorate_client::{Client, resilience::retry_budget::{Config, Share}};
     ///
     /// let budget = Config::Share(Share { ratio: 0.1, ..Share::default() }).validate()?;
     /// let client = Client::builder()
@@ -200,7 +201,7 @@ impl ClientBuilder {
     /// and the renewals of guards are never rejected. See [`Client::circuit_breaker`].
     ///
     /// ```
-    /// use quorate::{client::Client, resilience::circuit_breaker::Config};
+    /// use quorate_client::{Client, resilience::circuit_breaker::Config};
     ///
     /// let breaker = Config { consecutive_failures: Some(10), ..Config::default() };
     /// let client = Client::builder()
@@ -228,7 +229,7 @@ impl ClientBuilder {
     /// [`Client::concurrency_limit`].
     ///
     /// ```
-    /// use quorate::{client::Client, resilience::concurrency_limit::Config};
+    /// use quorate_client::{Client, resilience::concurrency_limit::Config};
     ///
     /// let client = Client::builder()
     ///     .endpoints(["127.0.0.1:7401"])
@@ -257,7 +258,7 @@ impl ClientBuilder {
     /// attempt.
     ///
     /// ```
-    /// use quorate::{client::Client, resilience::retry::Config};
+    /// use quorate_client::{Client, resilience::retry::Config};
     ///
     /// let retry = Config { attempts_max: 2, ..Config::default() };
     /// let client = Client::builder()
@@ -349,10 +350,13 @@ impl ClientBuilder {
     /// # Errors
     /// INVALID_ARGUMENT if there is no endpoint, if one is not `host:port` or has a scheme that
     /// does not match the TLS configuration, if the certificates or the token's file are invalid,
-    /// or if a token would leave this machine in plaintext.
+    /// if a token would leave this machine in plaintext, or if a time limit is zero.
     pub fn build(self) -> Result<Client, Error> {
         if self.endpoints.is_empty() {
             return Err(Error::invalid("a client needs at least one endpoint"));
+        }
+        if self.timeout.is_zero() || self.connect_timeout == Some(Duration::ZERO) {
+            return Err(Error::invalid("`timeout` and `connect_timeout` must be more than zero"));
         }
         let tls = self.tls.as_ref().map(Tls::config).transpose()?;
         let has_tls = tls.is_some();
@@ -395,6 +399,7 @@ impl ClientBuilder {
             retries,
             ids,
             stack,
+            withdrawals: Arc::default(),
         })
     }
 }

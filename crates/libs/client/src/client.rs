@@ -19,6 +19,7 @@ use crate::{
         retries::{Retries, RetryStats},
         router::Router,
         stack::{Settings, Stack},
+        withdraw::Withdrawals,
     },
 };
 use quorate_balance::{Balancer, BalancerView, Endpoint, Interceptors};
@@ -42,13 +43,15 @@ pub struct Client {
     pub(super) retries: Arc<Retries>,
     pub(super) ids: Arc<RequestIds>,
     pub(super) stack: Arc<Stack>,
+    pub(super) withdrawals: Arc<Withdrawals>,
 }
 
 impl Client {
-    /// The same client with the same connections, but another time limit for unary calls.
+    /// The same client with the same connections, but another time limit for unary calls. With
+    /// zero, each call fails at once; above 100 years, the limit is 100 years.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { timeout, ..self.clone() }
+        Self { timeout: bounded(timeout), ..self.clone() }
     }
 
     /// The same client with the same connections, whose unary calls belong to a trace: they have a
@@ -120,6 +123,16 @@ impl Client {
         let retries = Arc::new(Retries::new(None));
         let stack = Arc::new(self.stack.for_renewals());
         Self { retries, stack, ..self.clone() }
+    }
+
+    /// The same client for releases that no caller waits for. They outlast an outage as streams do,
+    /// because what belongs to a session does not expire by itself.
+    pub(super) fn for_cleanup(&self) -> Self {
+        self.for_renewals().with_timeout(self.timeout.max(self.patience))
+    }
+
+    pub(super) fn for_release(&self, is_awaited: bool) -> Self {
+        if is_awaited { self.clone() } else { self.for_cleanup() }
     }
 
     /// Statistics about the retries of this client and its clones.
@@ -230,7 +243,7 @@ impl fmt::Debug for Following {
 }
 
 /// The maximum duration: 100 years, so that it can be added to any time.
-const LONGEST: Duration = Duration::from_secs(100 * 365 * 86_400);
+pub(super) const LONGEST: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// Limits a duration from the user, who may have meant "indefinitely".
 pub(super) const fn bounded(span: Duration) -> Duration {

@@ -137,8 +137,8 @@ impl Campaign {
         Self { lock: self.lock.lock_delay(lock_delay), ..self }
     }
 
-    /// Waits for the leadership; the same as awaiting the campaign. Not cancel-safe, as
-    /// [`LockRequest::acquire`].
+    /// Waits for the leadership; the same as awaiting the campaign. If dropped, the campaign is
+    /// [withdrawn](crate#dropping-a-future).
     ///
     /// # Errors
     /// As [`LockRequest::acquire`].

@@ -211,6 +211,15 @@ impl Error {
         Self { slow_connection: true, ..Self::unresolved(message) }
     }
 
+    /// A background task has ended without a result.
+    pub(crate) fn stopped(task: &str, panic: Option<&quorate_runtime::Panic>) -> Self {
+        let message = match panic {
+            Some(panic) => format!("{task} {panic}"),
+            None => format!("{task} has ended, because its runtime was shut down"),
+        };
+        Self::new(Code::Internal, message, Standing::Unknown)
+    }
+
     /// A stream that ended without a status.
     pub(crate) fn broken(message: impl Into<String>) -> Self {
         Self::new(Code::Unavailable, message.into(), Standing::Unknown)

@@ -1,9 +1,13 @@
 //! Consumer groups: sharing the work on events.
 
-use crate::{
-    Client, Error,
-    call::{Limit, router::Effect},
-};
+mod fetch;
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use crate::{Client, Error};
+use fetch::Interrupted;
 use quorate_proto::group::v1::{
     Action, CreateRequest, CreateResponse, DeleteRequest, DeleteResponse, Delivery,
     DescribeRequest, DescribeResponse, ExtendRequest, ExtendResponse, Extension, FetchRequest,
@@ -23,7 +27,7 @@ const FETCH_WAIT: Duration = Duration::from_secs(30);
 /// # async fn main() -> Result<(), quorate_client::Error> {
 /// # let cluster = quorate::testing::Cluster::start(1).await;
 /// # let client = cluster.client();
-/// use quorate::pb::group::v1::{Action, Group};
+/// use quorate_client::pb::group::v1::{Action, Group};
 /// use quorate_client::Append;
 ///
 /// let groups = client.groups();
@@ -55,7 +59,13 @@ impl Groups {
     /// A consumer of a group. Nothing is sent yet.
     #[must_use]
     pub fn consumer(&self, group: impl Into<String>, name: impl Into<String>) -> Consumer {
-        Consumer { groups: self.clone(), group: group.into(), name: name.into(), batch_size: 0 }
+        Consumer {
+            groups: self.clone(),
+            group: group.into(),
+            name: name.into(),
+            batch_size: None,
+            interrupted: Arc::default(),
+        }
     }
 
     /// Creates a group. If it exists with the same settings, it keeps its position, and the
@@ -124,22 +134,27 @@ impl Groups {
 
     /// Fetches events for a consumer once; [`Consumer::fetch`] waits until there are some.
     ///
-    /// Not cancel-safe: if dropped, events may be given to the consumer without its knowledge. They
-    /// are delivered again after the group's `ack_timeout`. The same happens after an unknown
-    /// outcome.
+    /// If dropped, its events are handed back in the background, which counts as an attempt. After an
+    /// unknown outcome they are delivered again after the group's `ack_timeout`. So is an event that
+    /// ends a wait in the moment of the drop.
     ///
     /// # Errors
     /// NOT_FOUND if there is no such group; DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE
     /// if nothing was proposed.
-    pub async fn fetch(&self, mut request: FetchRequest) -> Result<FetchResponse, Error> {
+    pub async fn fetch(&self, request: FetchRequest) -> Result<FetchResponse, Error> {
         let wait = match request.wait {
             None => Duration::ZERO,
             Some(wait) => {
                 Duration::try_from(wait).map_err(|_| Error::invalid("wait must not be negative"))?
             }
         };
-        let limit = Limit::Waiting(self.client.timeout.saturating_add(wait));
-        self.client.call_waiting(Effect::Once, limit, &mut request, |it| it.wait.as_mut()).await
+        let began = Instant::now();
+        let fetched = self.fetch_once(&request, Duration::ZERO).await?;
+        let wait = wait.saturating_sub(began.elapsed());
+        if wait.is_zero() || !fetched.deliveries.is_empty() {
+            return Ok(fetched);
+        }
+        self.fetch_once(&request, wait).await
     }
 
     /// Settles events of a consumer. The response names those for which nothing changed.
@@ -195,7 +210,8 @@ pub struct Consumer {
     groups: Groups,
     group: String,
     name: String,
-    batch_size: u32,
+    batch_size: Option<u32>,
+    interrupted: Arc<Interrupted>,
 }
 
 impl Consumer {
@@ -203,30 +219,38 @@ impl Consumer {
     /// processes well within the group's `ack_timeout`.
     #[must_use]
     pub const fn batch_size(mut self, events: u32) -> Self {
-        self.batch_size = events;
+        self.batch_size = Some(events);
         self
     }
 
     /// Waits until there are events for this consumer, and returns a batch of them. Settle or
     /// [extend](Consumer::extend) them within the group's `ack_timeout`.
     ///
-    /// Not cancel-safe, like [`Groups::fetch`].
+    /// Cancel-safe in a loop: if dropped, the next call within 250 ms continues it. Otherwise, or if the
+    /// consumer is dropped, its events are handed back, as described at [`Groups::fetch`].
     ///
     /// # Errors
-    /// As [`Groups::fetch`].
+    /// As [`Groups::fetch`]; INVALID_ARGUMENT for a batch size out of range.
     pub async fn fetch(&self) -> Result<Vec<Delivery>, Error> {
+        if self.batch_size == Some(0) {
+            return Err(Error::invalid("the batch size must be at least 1"));
+        }
+        let groups = self.groups.clone();
         let request = FetchRequest {
             group: self.group.clone(),
             consumer: self.name.clone(),
-            max: self.batch_size,
+            max: self.batch_size.unwrap_or_default(),
             wait: prost_types::Duration::try_from(FETCH_WAIT).ok(),
         };
-        loop {
-            let FetchResponse { deliveries } = self.groups.fetch(request.clone()).await?;
-            if !deliveries.is_empty() {
-                return Ok(deliveries);
+        let fetch = async move {
+            loop {
+                let FetchResponse { deliveries } = groups.fetch(request.clone()).await?;
+                if !deliveries.is_empty() {
+                    return Ok(deliveries);
+                }
             }
-        }
+        };
+        self.interrupted.resume_or(Box::pin(fetch)).await
     }
 
     /// Keeps events for another `ack_timeout`, counted from the call. Returns the positions of those

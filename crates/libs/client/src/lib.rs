@@ -35,6 +35,10 @@
 //! * **Not cancel-safe**: a change may or may not take effect, as after a deadline. It never takes
 //!   effect twice, because it has a request id. To find out, send the request with your own
 //!   `request_id` both times: the second call returns the response of the first.
+//! * **Withdrawn**: a request for a lock, a leadership, a session or a registration leaves nothing held.
+//!   A background task releases what was granted, while the runtime lives. It also does so after an
+//!   unknown outcome, and tries for the client's [patience](ClientBuilder::patience). A request with your
+//!   own `request_id` is left for you to repeat.
 
 mod auth;
 mod builder;
@@ -91,10 +95,15 @@ pub use sql::{SqlResult, SqlRow, SqlScript};
 pub use tls::Tls;
 pub use transaction::{Transactions, Write};
 
+pub use bytes::Bytes;
 pub use quorate_balance as balance;
 pub use quorate_net::Token;
+/// The messages of the gRPC API, which the methods of this crate take and return.
+pub use quorate_proto as pb;
 pub use quorate_proto::command::v1::Reason;
+pub use quorate_resilience as resilience;
 pub use quorate_types::{FencingToken, KeyRange, Revision, SessionId};
+pub use tonic::Code;
 
 pub use call::resume::{Disposition, Resume};
 /// How watches resume, for the simulator. Not part of the API.

@@ -71,8 +71,8 @@ of_keys! {
 }
 
 impl Range {
-    /// Returns at most this many keys; default and maximum 10,000. A response also ends at about
-    /// 3 MiB.
+    /// Returns at most this many keys; zero means the default, which is the maximum, 10,000. A
+    /// response also ends at about 3 MiB.
     pub const fn limit(mut self, keys: u64) -> Self {
         self.0.limit = keys;
         self

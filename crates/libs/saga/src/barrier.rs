@@ -57,7 +57,8 @@ macro_rules! barrier {
         /// # Errors
         /// Those of the database.
         pub async fn purge(connection: &mut $connection, age: Duration) -> sqlx::Result<u64> {
-            let seconds = i64::try_from(age.as_secs()).unwrap_or(i64::MAX);
+            // No row is older than a century, and the databases refuse times before their calendar.
+            let seconds = age.as_secs().min(100 * 365 * 86_400).cast_signed();
             let mut count = 0;
             loop {
                 let result = sqlx::query(PURGE).bind(seconds).execute(&mut *connection).await?;

@@ -20,3 +20,5 @@ pub use protocol::{Input, Machine, Output};
 pub use runner::{Counts, Runner};
 pub use sagas::{Description, Error, Listed, Page, Sagas, Started};
 pub use transport::Participant;
+
+pub use quorate_client as client;

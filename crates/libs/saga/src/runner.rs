@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    panic::{AssertUnwindSafe, resume_unwind},
+    panic::resume_unwind,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -328,10 +328,11 @@ impl Route {
     async fn call(&self, request: Request) -> Option<Outcome> {
         let _permit = self.admit().await?;
         let limit = request.timeout;
-        let call = AssertUnwindSafe(async { self.participant.call(request).await });
-        Some(match timeout(limit, call.catch_unwind()).await {
+        let call =
+            quorate_runtime::catch_panic_async(async { self.participant.call(request).await });
+        Some(match timeout(limit, call).await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => Outcome::Unknown("the participant panicked".to_owned()),
+            Ok(Err(panic)) => Outcome::Unknown(format!("the participant {panic}")),
             Err(_) => Outcome::Unknown(format!("no response within {limit:?}")),
         })
     }

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use quorate_client::{Client, Reason, ShardUpdate, ShardWatch};
+use quorate_client::{Client, Error, Reason, ShardUpdate, ShardWatch};
 use quorate_types::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -19,23 +19,24 @@ pub(crate) fn update(assignment: &mut Assignment, update: ShardUpdate) {
     update.events.into_iter().for_each(|event| assignment.apply(event));
 }
 
-/// Passes each update to `take`. A failure passes nothing, so the last assignment stays valid; a set
-/// that no longer exists is an empty snapshot.
+/// Passes each update to `take`, and each failure. After a failure the last assignment stays valid, but a
+/// set that no longer exists is first an empty snapshot.
 pub(crate) async fn follow(
     client: &Client,
     set: &str,
     mut watch: ShardWatch,
-    mut take: impl FnMut(ShardUpdate),
+    mut take: impl FnMut(Result<ShardUpdate, Error>),
 ) -> Infallible {
     loop {
         match watch.next().await {
-            Ok(update) => take(update),
+            Ok(update) => take(Ok(update)),
             Err(error) => {
                 if error.reason() == Some(Reason::ShardSetNotFound) {
-                    take(ShardUpdate { is_snapshot: true, ..ShardUpdate::default() });
+                    take(Ok(ShardUpdate { is_snapshot: true, ..ShardUpdate::default() }));
                 } else {
                     tracing::warn!(set, %error, "watch of shards failed");
                 }
+                take(Err(error));
                 sleep_until(Instant::now() + PAUSE).await;
                 watch = client.shards().watch(set);
             }

@@ -17,4 +17,5 @@ pub use protocol::{Assignment, NOT_OWNER, lock_name, shard_of};
 pub use router::Router;
 
 pub use quorate_balance::{BoxError, HashKey};
+pub use quorate_client as client;
 pub use quorate_proto::shard::v1::ShardSet;

@@ -30,6 +30,7 @@ use tonic::{Status, body::Body};
 use tower::Service;
 
 use crate::{
+    Error,
     follow::{follow, update},
     protocol::{Assignment, NOT_OWNER},
 };
@@ -59,6 +60,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 pub struct Router {
     balancer: Balancer,
     assignment: watch::Receiver<Assignment>,
+    error: watch::Receiver<Option<Error>>,
     set: Arc<str>,
     _following: Arc<AbortOnDropHandle<()>>,
 }
@@ -111,6 +113,7 @@ impl Router {
         let snapshot = changes.next().await?;
         let (publish, assignment) = watch::channel(Assignment::default());
         let (resolve, members) = watch::channel(Vec::new());
+        let (fail, error) = watch::channel(None);
         let take = move |news: ShardUpdate| {
             let of_shards =
                 news.events.iter().all(|it| matches!(it.change, Some(Change::Shard(_))));
@@ -123,7 +126,11 @@ impl Router {
         take(snapshot);
         let (client, name) = (client.clone(), set.to_owned());
         let following = tokio::spawn(async move {
-            follow(&client, &name, changes, take).await;
+            let following = follow(&client, &name, changes, |news| {
+                fail.send_replace(news.map(&take).err().map(Error::from));
+            });
+            let Err(panic) = quorate_runtime::catch_panic_async(following).await;
+            fail.send_replace(Some(Error::Panicked(panic)));
         });
         // No other endpoint can take the calls, so none is ejected or left alone for long.
         let base = Duration::from_millis(50);
@@ -134,13 +141,20 @@ impl Router {
             .outlier(outlier::Config::off().validate().expect("nothing is enabled"))
             .resolve(Members(members));
         let following = Arc::new(AbortOnDropHandle::new(following));
-        Ok(Self { balancer, assignment, set: set.into(), _following: following })
+        Ok(Self { balancer, assignment, error, set: set.into(), _following: following })
     }
 
     /// A copy of the newest assignment that it knows.
     #[must_use]
     pub fn assignment(&self) -> Assignment {
         self.assignment.borrow().clone()
+    }
+
+    /// Why its assignment may be out of date, for a health check.
+    #[must_use]
+    pub fn error(&self) -> Option<Error> {
+        let is_gone = self.error.has_changed().is_err();
+        self.error.borrow().clone().or(is_gone.then_some(Error::ShutDown))
     }
 
     /// The balancer that has the connections, for its view and its metrics.
@@ -243,7 +257,7 @@ impl Router {
 }
 
 fn shut_down() -> Status {
-    NotSent::status("the router's runtime was shut down".into(), None)
+    NotSent::status("the router's background task has ended".into(), None)
 }
 
 /// A member's refusal and its token. The status omits the metadata, so that a server that returns

@@ -49,6 +49,13 @@ impl Coordinator {
         Ok(Transaction::begin(Arc::clone(&self.0), session))
     }
 
+    /// Why the last report of committed branches has failed, for a health check. Transactions still commit,
+    /// and a resolver finishes those branches.
+    #[must_use]
+    pub fn error(&self) -> Option<Error> {
+        self.0.finisher.error()
+    }
+
     /// Reports the committed branches that still wait for a batch, and closes the session once no
     /// transaction uses it. Call it before the process exits; without it, or if it fails, a resolver
     /// finishes those branches and the session expires. A later transaction opens a new session.
@@ -78,7 +85,7 @@ impl CoordinatorBuilder {
     }
 
     /// The time limit to begin, prepare, commit or roll back a branch; default 10 s. It does not apply
-    /// to the application's statements.
+    /// to the application's statements. With zero, each statement that has to wait fails.
     pub fn statement_timeout(mut self, limit: Duration) -> Self {
         self.0.statement_timeout = limit;
         self
@@ -92,6 +99,7 @@ impl CoordinatorBuilder {
     }
 
     /// Calls `hook` with the transaction's id at each of [`Step::CLIENT`]. The transaction waits for it.
+    /// A panic reaches the caller of the transaction, or at [`Step::Finished`] [`Coordinator::error`].
     pub fn on_step(mut self, hook: impl Fn(Step, &str) + Send + Sync + 'static) -> Self {
         self.0.observer = Observer::new(hook);
         self

@@ -47,6 +47,9 @@ pub enum Error {
     /// A call to the cluster has failed.
     #[error(transparent)]
     Cluster(#[from] quorate_client::Error),
+    /// A coordinator's background task has panicked, in a hook for example, or its runtime was shut down.
+    #[error("the coordinator's background task {0}")]
+    Background(String),
     /// The request cannot be carried out; the text says why.
     #[error("{0}")]
     Invalid(String),

@@ -5,11 +5,14 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::{Instant, sleep_until},
 };
 
-use crate::step::{Observer, Step};
+use crate::{
+    Error,
+    step::{Observer, Step},
+};
 use quorate_client::Transactions;
 use quorate_proto::transaction::v1::{Branch, BranchId, FinishRequest, FinishedBranches, Resource};
 
@@ -33,17 +36,29 @@ enum Message {
 
 /// The queue of a background task, which ends after the last report.
 #[derive(Debug)]
-pub(crate) struct Finisher(mpsc::Sender<Message>);
+pub(crate) struct Finisher {
+    queue: mpsc::Sender<Message>,
+    /// The failure of the last batch.
+    error: watch::Receiver<Option<Error>>,
+}
 
 impl Finisher {
     pub(crate) fn start(cluster: Transactions, observer: Observer) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUE_TRANSACTIONS_MAX);
-        tokio::spawn(run(cluster, observer, receiver));
-        Self(sender)
+        let (publish, error) = watch::channel(None);
+        tokio::spawn(run(cluster, observer, receiver, publish));
+        Self { queue: sender, error }
+    }
+
+    pub(crate) fn error(&self) -> Option<Error> {
+        if self.queue.is_closed() {
+            return Some(Error::Background("has ended with its runtime".to_owned()));
+        }
+        self.error.borrow().clone()
     }
 
     pub(crate) fn finish(&self, transaction_id: String, branches: Vec<Branch>) {
-        if self.0.try_send(Message::Finish { transaction_id, branches }).is_err() {
+        if self.queue.try_send(Message::Finish { transaction_id, branches }).is_err() {
             tracing::debug!("queue of finished branches is full; leaving them to a resolver");
         }
     }
@@ -51,13 +66,18 @@ impl Finisher {
     /// Waits until all earlier reports have succeeded or failed.
     pub(crate) async fn flush(&self) {
         let (done, flushed) = oneshot::channel();
-        if self.0.send(Message::Flush(done)).await.is_ok() {
+        if self.queue.send(Message::Flush(done)).await.is_ok() {
             flushed.await.ok();
         }
     }
 }
 
-async fn run(cluster: Transactions, observer: Observer, mut queue: mpsc::Receiver<Message>) {
+async fn run(
+    cluster: Transactions,
+    observer: Observer,
+    mut queue: mpsc::Receiver<Message>,
+    error: watch::Sender<Option<Error>>,
+) {
     let mut is_behind = false;
     while let Some(first) = queue.recv().await {
         if !is_behind && matches!(first, Message::Finish { .. }) {
@@ -76,7 +96,14 @@ async fn run(cluster: Transactions, observer: Observer, mut queue: mpsc::Receive
                 next = queue.try_recv().ok();
             }
         }
-        batch.send(&cluster, &observer).await;
+        if batch.count > 0 {
+            let sent = quorate_runtime::catch_panic_async(batch.send(&cluster, &observer)).await;
+            let sent = sent.unwrap_or_else(|panic| Err(Error::Background(panic.to_string())));
+            if let Err(error) = &sent {
+                tracing::warn!(%error, "cannot finish branches; leaving them to a resolver");
+            }
+            error.send_replace(sent.err());
+        }
         if let Some(done) = flush {
             done.send(()).ok();
         }
@@ -102,20 +129,18 @@ impl Batch {
         self.transaction_ids.push(transaction_id);
     }
 
-    async fn send(self, cluster: &Transactions, observer: &Observer) {
+    async fn send(self, cluster: &Transactions, observer: &Observer) -> Result<(), Error> {
         let mut all = Vec::new();
         for ((name, resource_id), branches) in self.branches {
             all.push(FinishedBranches { resource: Some(Resource { name, resource_id }), branches });
         }
         while !all.is_empty() {
             let resources = all.split_off(all.len().saturating_sub(CALL_RESOURCES_MAX));
-            if let Err(error) = cluster.finish(FinishRequest { resources }).await {
-                tracing::warn!(%error, "cannot finish branches; leaving them to a resolver");
-                return;
-            }
+            cluster.finish(FinishRequest { resources }).await?;
         }
         for transaction_id in &self.transaction_ids {
             observer.notify(Step::Finished, transaction_id);
         }
+        Ok(())
     }
 }

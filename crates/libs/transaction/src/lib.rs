@@ -38,4 +38,5 @@ pub use resolver::Resolver;
 pub use step::Step;
 pub use transaction::Transaction;
 
+pub use quorate_client as client;
 pub use quorate_proto::transaction::v1::BranchId;

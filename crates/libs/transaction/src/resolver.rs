@@ -61,19 +61,20 @@ impl Resolver {
     }
 
     /// Aborts an undecided transaction of a live session once its branch has been prepared for this long;
-    /// default 30 s.
+    /// default 30 s. With zero it aborts each one that it sees, and with `Duration::MAX` none.
     pub fn abort_after(mut self, limit: Duration) -> Self {
         self.timing.abort_after = limit;
         self
     }
 
-    /// Reports a branch as in doubt once it has been prepared for this long; default 5 s.
+    /// Reports a branch as in doubt once it has been prepared for this long; default 5 s. With
+    /// `Duration::MAX` it reports only those without a known decision.
     pub fn report_after(mut self, limit: Duration) -> Self {
         self.timing.report_after = limit;
         self
     }
 
-    /// The time limit of each statement, and to connect; default 10 s.
+    /// The time limit of each statement, and to connect; default 10 s. With zero, each round fails.
     pub fn statement_timeout(mut self, limit: Duration) -> Self {
         self.statement_timeout = limit;
         self

@@ -62,6 +62,9 @@ type Encode<'a> = dyn FnMut() -> Bytes + Send + 'a;
 /// The field of a request that limits its wait; `None` if it has no such limit.
 pub(crate) type Wait<Q> = fn(&mut Q) -> Option<&mut prost_types::Duration>;
 
+/// Is called with the request of each attempt, before that is sent.
+pub(crate) type Sending<'a, Q> = dyn FnMut(&Q) + Send + 'a;
+
 /// The time limit of a call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Limit {
@@ -123,6 +126,7 @@ impl Client {
         limit: Limit,
         request: &mut Q,
         wait: Wait<Q>,
+        sending: &mut Sending<'_, Q>,
     ) -> Result<Q::Response, Error> {
         let mut sent_at = None;
         let mut encode = || {
@@ -132,6 +136,7 @@ impl Client {
             {
                 *wait = span.saturating_sub(now - before).try_into().expect("it has not grown");
             }
+            sending(request);
             Bytes::from(request.encode_to_vec())
         };
         self.call_encoded(Q::METHOD, effect, limit, &mut encode).await
@@ -537,7 +542,7 @@ impl<'a> Attempts<'a> {
     ) -> Result<(), Error> {
         loop {
             let now = Instant::now();
-            if now + pause + margin >= give_up_at {
+            if pause.saturating_add(margin) >= give_up_at.saturating_duration_since(now) {
                 return Err(self.give_up(Cause::OutOfTime, true));
             }
             sleep_until(now + pause).await;

@@ -4,7 +4,7 @@ use tokio::time::Instant;
 
 use crate::{
     Client, Error,
-    call::{Limit, Wait, router::Effect},
+    call::{Limit, Sending, Wait, router::Effect},
 };
 use quorate_proto::{
     Unary, auth, cluster, config, discovery, election, event, group, kv, lock, session, shard,
@@ -23,7 +23,7 @@ const IDS_MAX: u32 = 4;
 impl Client {
     /// Sends a change with its request id, or with a generated one; all attempts have the same id.
     pub(crate) async fn change<Q: Identified>(&self, request: Q) -> Result<Q::Response, Error> {
-        self.change_within(Limit::Within(self.timeout), request, |_| None).await
+        self.change_within(Limit::Within(self.timeout), request, |_| None, &mut |_| ()).await
     }
 
     /// The same, with another time limit, for a request that may wait.
@@ -32,9 +32,10 @@ impl Client {
         limit: Limit,
         mut request: Q,
         wait: Wait<Q>,
+        sending: &mut Sending<'_, Q>,
     ) -> Result<Q::Response, Error> {
         if !request.request_id_mut().is_empty() {
-            return self.call_waiting(Effect::Write, limit, &mut request, wait).await;
+            return self.call_waiting(Effect::Write, limit, &mut request, wait, sending).await;
         }
         let began = Instant::now();
         let whole = wait(&mut request).and_then(|wait| Duration::try_from(*wait).ok());
@@ -46,7 +47,7 @@ impl Client {
             if let (Some(wait), Some(whole), true) = (wait(&mut request), whole, drawn > 1) {
                 *wait = whole.saturating_sub(began.elapsed()).try_into().expect("it has not grown");
             }
-            match self.call_waiting(Effect::Write, left, &mut request, wait).await {
+            match self.call_waiting(Effect::Write, left, &mut request, wait, sending).await {
                 Err(error) if self.ids.may_draw_again(&error) && drawn < IDS_MAX => {}
                 settled => return settled,
             }

@@ -11,5 +11,6 @@ pub(crate) mod resume;
 pub(crate) mod retries;
 pub(crate) mod router;
 pub(crate) mod stack;
+pub(crate) mod withdraw;
 
-pub(crate) use attempts::{ANSWER_BYTES_MAX, Attempts, Limit, Wait};
+pub(crate) use attempts::{ANSWER_BYTES_MAX, Attempts, Limit, Sending, Wait};

@@ -21,7 +21,7 @@ use tonic::Code;
 
 use crate::{
     Client, Discovery, Error, Reason,
-    call::request_ids::to_proto,
+    call::{Limit, request_ids::to_proto},
     lease::{
         Lease, LostReason,
         renewal::{Clock, Kept, Renewable, awaited, chance},
@@ -48,6 +48,7 @@ pub struct RegistrationRequest {
     ttl: Option<Duration>,
     critical_limit: Option<Duration>,
     ready_timeout: Duration,
+    weight: Option<u32>,
     request: RegisterRequest,
 }
 
@@ -59,6 +60,7 @@ impl RegistrationRequest {
             ttl: None,
             critical_limit: None,
             ready_timeout: READY_TIMEOUT_DEFAULT,
+            weight: None,
             request,
         }
     }
@@ -90,7 +92,7 @@ impl RegistrationRequest {
 
     /// The instance's weight in load balancing; 1 to 65,535, default 1.
     pub const fn weight(mut self, weight: u32) -> Self {
-        self.request.weight = weight;
+        self.weight = Some(weight);
         self
     }
 
@@ -144,8 +146,7 @@ impl RegistrationRequest {
 
     /// Registers the instance; the same as awaiting the request.
     ///
-    /// Not cancel-safe: if dropped, the instance may still be registered, and then expires after
-    /// its TTL.
+    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
     ///
     /// # Errors
     /// As [`Discovery::register_guard`]. UNAVAILABLE with the probe's last result if that has not
@@ -154,7 +155,13 @@ impl RegistrationRequest {
         let ttl = self.ttl.map(|ttl| to_proto(ttl, "ttl")).transpose()?;
         let limit = self.critical_limit.map(|it| to_proto(it, "deregister_critical_after"));
         let deregister_critical_after = limit.transpose()?;
-        let request = RegisterRequest { ttl, deregister_critical_after, ..self.request };
+        if self.weight == Some(0) {
+            return Err(Error::invalid(
+                "the weight must be at least 1; drain the instance instead",
+            ));
+        }
+        let weight = self.weight.unwrap_or_default();
+        let request = RegisterRequest { ttl, weight, deregister_critical_after, ..self.request };
         let waits = request.probe.is_some() && request.health() == Health::Unspecified;
         let registration = self.discovery.register_guard(request).await?;
         if waits && !self.ready_timeout.is_zero() {
@@ -192,8 +199,8 @@ pub enum RegistrationState {
 /// is [`RegistrationState::Missing`], and all calls fail with FAILED_PRECONDITION. The handle
 /// registers its instance again once the id is free.
 ///
-/// Dropping the handle deregisters the instance without waiting: the background task sends the
-/// request once, within the client's timeout. If the runtime has ended by then, or no node is
+/// Dropping the handle deregisters the instance without waiting: the background task tries for the
+/// client's patience. If the runtime has ended by then, or no node is
 /// reachable, the instance expires after its TTL. To wait for it, use
 /// [`Registration::deregister`].
 #[must_use = "the instance is deregistered when its handle is dropped"]
@@ -225,7 +232,8 @@ impl Registration {
         }
         let clock = Clock::start();
         let sent = clock.now();
-        let answer = client.discovery().register_instance(request.clone()).await?;
+        let limit = Limit::Within(client.timeout);
+        let answer = client.change_or_withdraw(limit, request.clone()).await?;
         request.registration_id = answer.registration_id;
         // Each new registration is a separate request.
         request.request_id.clear();
@@ -318,7 +326,10 @@ impl Registration {
     /// The state after the last renewal.
     #[must_use]
     pub fn state(&self) -> RegistrationState {
-        self.standing.borrow().clone()
+        match self.kept.claim().loss() {
+            Some(LostReason::Stopped(error)) => RegistrationState::Missing(error),
+            _ => self.standing.borrow().clone(),
+        }
     }
 
     /// Waits for the next change of the state and returns it; pending forever once the instance is
@@ -509,11 +520,12 @@ impl Renewable for Registered {
         matches!(error.code(), Code::NotFound | Code::InvalidArgument)
     }
 
-    async fn end(&self) -> Result<DeregisterResponse, Error> {
+    async fn end(&self, is_awaited: bool) -> Result<DeregisterResponse, Error> {
+        let client = self.shared.client.for_release(is_awaited);
         let (service, instance_id) = (self.service.clone(), self.instance_id.clone());
         let registration_id = self.registration_id;
         let request =
             DeregisterRequest { service, instance_id, registration_id, ..Default::default() };
-        self.shared.client.discovery().deregister(request).await
+        client.discovery().deregister(request).await
     }
 }

@@ -14,6 +14,7 @@ use quorate_proto::{
         Health, Instance, InstanceEvent, InstanceState, WatchRequest, instance_event::Kind,
     },
 };
+use quorate_runtime::catch_panic_async;
 use quorate_types::Duration;
 
 /// The pause before a failed watch is started again.
@@ -108,14 +109,17 @@ impl Registry {
                 Ok(None) => Error::unresolved("the registry watch ended".to_owned()),
                 Err(error) => error,
             };
-            // A new watch delivers the complete list, without instances that were removed in the
-            // meantime.
-            self.watch = None;
-            self.complete = false;
-            self.instances.clear();
-            self.pause_until = Some(Instant::now() + AGAIN);
+            self.restart();
             return Err(error);
         }
+    }
+
+    /// A new watch delivers the complete list, without instances that were removed in the meantime.
+    fn restart(&mut self) {
+        self.watch = None;
+        self.complete = false;
+        self.instances.clear();
+        self.pause_until = Some(Instant::now() + AGAIN);
     }
 }
 
@@ -144,7 +148,12 @@ pub(crate) fn follow_registry(client: Client) -> DropGuard {
         let router = Arc::clone(&client.router);
         let mut registry = Registry::new(client, NODE_SERVICE);
         loop {
-            match registry.next_list().await {
+            let listed = catch_panic_async(registry.next_list()).await.unwrap_or_else(|panic| {
+                tracing::error!(%panic, "watch of the nodes failed");
+                registry.restart();
+                Err(Error::stopped("the watch of the nodes", Some(&panic)))
+            });
+            match listed {
                 Ok(nodes) => router.registered(nodes),
                 Err(error) if error.code() == Code::Unimplemented => return,
                 Err(error) => {

@@ -6,10 +6,11 @@ use tonic::{Status, Streaming};
 use crate::{
     Client, Error, Registration, RegistrationRequest, Resuming,
     call::{
-        ANSWER_BYTES_MAX,
+        ANSWER_BYTES_MAX, Limit,
         reconcile::{Entry, Reconciling, is_overtaken},
         resume::{Disposition, Resume},
         stack::Node,
+        withdraw::Withdraw,
     },
 };
 use quorate_proto::discovery::v1::{
@@ -73,8 +74,7 @@ impl Discovery {
     /// handle is dropped. Without a TTL or a session, the TTL is 10 s. Must be called within a
     /// tokio runtime.
     ///
-    /// Not cancel-safe: if dropped, the instance may still be registered, and then expires after
-    /// its TTL.
+    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
     ///
     /// # Errors
     /// As [`Discovery::register_instance`].
@@ -84,7 +84,8 @@ impl Discovery {
 
     /// Registers an instance, or replaces the one with the same id.
     ///
-    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    /// If dropped, a request without an instance id is [withdrawn](crate#dropping-a-future). Another
+    /// one may or may not take effect, but never twice.
     ///
     /// # Errors
     /// INVALID_ARGUMENT for an invalid instance; DEADLINE_EXCEEDED with an unknown outcome;
@@ -93,6 +94,12 @@ impl Discovery {
         &self,
         request: RegisterRequest,
     ) -> Result<RegisterResponse, Error> {
+        if request.instance_id.is_empty() {
+            return self
+                .client
+                .change_or_withdraw(Limit::Within(self.client.timeout), request)
+                .await;
+        }
         self.client.change(request).await
     }
 
@@ -254,5 +261,20 @@ impl Entry for InstanceEvent {
         let Instance { service, instance_id, .. } = self.instance.take().unwrap_or_default();
         let instance = Some(Instance { service, instance_id, ..Default::default() });
         Self { kind: Kind::Removed.into(), instance, revision }
+    }
+}
+
+impl Withdraw for RegisterRequest {
+    fn subject(&self) -> Option<String> {
+        let Self { service, instance_id, .. } = self;
+        (!instance_id.is_empty()).then(|| format!("instance {service} {instance_id}"))
+    }
+
+    async fn release(self, registered: RegisterResponse, client: &Client) -> Result<(), Error> {
+        let RegisterResponse { instance_id, registration_id, .. } = registered;
+        let service = self.service;
+        let request =
+            DeregisterRequest { service, instance_id, registration_id, ..Default::default() };
+        client.discovery().deregister(request).await.map(drop)
     }
 }

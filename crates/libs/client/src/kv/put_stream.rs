@@ -30,6 +30,9 @@ use quorate_proto::kv::v1::{
 };
 use quorate_types::Revision;
 
+/// The background task, as errors name it.
+const TASK: &str = "the put stream";
+
 /// The default maximum number of puts per message.
 const MESSAGE_PUTS: usize = 512;
 
@@ -345,7 +348,11 @@ struct Carrier {
 
 impl Carrier {
     async fn run(mut self) {
-        let ended = self.carry().await;
+        let ended = quorate_runtime::catch_panic_async(self.carry()).await;
+        self.end(ended.unwrap_or_else(|panic| Err(Error::stopped(TASK, Some(&panic)))));
+    }
+
+    fn end(&self, ended: Result<(), Error>) {
         {
             let mut buffer = self.shared.lock();
             buffer.closed = true;
@@ -479,6 +486,15 @@ impl Carrier {
     }
 }
 
+/// Writers would otherwise wait for space indefinitely after the runtime has ended.
+impl Drop for Carrier {
+    fn drop(&mut self) {
+        if self.progress.borrow().ended.is_none() {
+            self.end(Err(stopped()));
+        }
+    }
+}
+
 fn size(put: &StreamedPut) -> usize {
     put.key.len() + put.value.len() + PUT_OVERHEAD_BYTES
 }
@@ -488,5 +504,5 @@ fn count(puts: &[StreamedPut]) -> u64 {
 }
 
 fn stopped() -> Error {
-    Error::broken("the stream's task ended unexpectedly")
+    Error::stopped(TASK, None)
 }

@@ -146,7 +146,8 @@ impl Kv {
         PutStream::new(self.client.clone(), None)
     }
 
-    /// The same, with another maximum number of puts per message, 1 to 10,000.
+    /// The same, with another maximum number of puts per message. Zero counts as 1, and more than
+    /// 10,000 as 10,000.
     pub fn put_stream_of(&self, message_puts: usize) -> PutStream {
         PutStream::new(self.client.clone(), Some(message_puts))
     }

@@ -2,7 +2,12 @@
 //!
 //! A later write replaces that binding, so the old lease cannot delete the new value.
 
-use crate::{Error, Kv, Range, call::request_ids::to_proto};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Error, Kv, Range,
+    call::{request_ids::to_proto, withdraw::Continued},
+};
 use quorate_proto::{
     kv::v1::{PutRequest, PutResponse},
     session::v1::{CloseSessionRequest, DescribeRequest, OpenSessionRequest},
@@ -18,6 +23,7 @@ impl Kv {
     /// removes it. The key is bound to a lease, which counts against the quota of sessions.
     ///
     /// Not cancel-safe: if dropped, the key may or may not be written, but never without its TTL.
+    /// No lease is left without its key.
     ///
     /// # Errors
     /// As [`Kv::put`]; INVALID_ARGUMENT for a TTL out of range, or a request with a session, a
@@ -53,10 +59,27 @@ impl Kv {
             lease_id,
             ..Default::default()
         };
+        let (kv, caller) = (self.clone(), CancellationToken::new());
+        let _leaves_if_dropped = caller.clone().drop_guard();
+        let write = async move { kv.put_with_lease(request, open, &caller).await };
+        Continued::new(write, Duration::MAX, |_| async {}).await
+    }
+
+    async fn put_with_lease(
+        &self,
+        request: PutRequest,
+        open: OpenSessionRequest,
+        caller: &CancellationToken,
+    ) -> Result<PutResponse, Error> {
+        let lease_id = open.lease_id;
         let (sessions, current) = (self.client.sessions(), Range::key(request.key.clone()));
         let (opened, before) = tokio::join!(sessions.open(open), self.range(current.keys_only()));
         opened?;
-        let written = self.put(PutRequest { lease_id, ..request }).await;
+        // A late put could overwrite what the caller has written since.
+        let written = match caller.is_cancelled() {
+            true => Err(Error::invalid("the caller has left")),
+            false => self.put(PutRequest { lease_id, ..request }).await,
+        };
         let unused = match &written {
             // A caller that may not read the key leaves the old lease to expire.
             Ok(_) => before.ok().and_then(|before| Some(before.kvs.first()?.lease_id)),

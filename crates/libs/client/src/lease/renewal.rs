@@ -2,10 +2,10 @@
 //! handle is dropped.
 //!
 //! Whether the lease is held depends only on the lease and the clock, not on whether the task has
-//! run. The task uses the runtime on which the handle was created; if that ends, the lease expires
-//! after its TTL.
+//! run. The task uses the runtime on which the handle was created; if that ends, the lease is lost,
+//! and expires after its TTL. After a panic in a renewal, the lease is lost too, but it is still released.
 
-use std::{future::Future, marker::PhantomData};
+use std::future::Future;
 
 use tokio::{
     sync::{oneshot, watch},
@@ -16,6 +16,7 @@ use crate::{
     Error,
     lease::{Lease, LostReason, Next},
 };
+use quorate_runtime::{Panic, catch_panic_async};
 use quorate_types::{Duration, Instant, Rng};
 
 /// The maximum delay for detecting a suspension of the machine.
@@ -53,13 +54,8 @@ pub(crate) trait Renewable: Send + Sync + 'static {
     /// Whether the error of a renewal means that it no longer exists.
     fn is_gone(error: &Error) -> bool;
 
-    /// Whether it is left to expire if its handle is dropped without a release.
-    fn expires_if_dropped(&self) -> bool {
-        false
-    }
-
-    /// Releases it.
-    fn end(&self) -> impl Future<Output = Result<Self::Ended, Error>> + Send;
+    /// Releases it. `is_awaited` is whether a caller waits for the result.
+    fn end(&self, is_awaited: bool) -> impl Future<Output = Result<Self::Ended, Error>> + Send;
 }
 
 /// The claim to a lease according to the clock of this process.
@@ -173,15 +169,16 @@ async fn lost(mut changes: watch::Receiver<Lease>, clock: Clock) -> LostReason {
     }
 }
 
-/// A request to the task to release the lease and report the result.
-type Order<T> = oneshot::Sender<Result<T, Error>>;
+/// A request to the task to release the lease and report the result, if a caller waits for it.
+type Order<T> = Option<oneshot::Sender<Result<T, Error>>>;
 
 /// A lease that is kept alive. Dropping it releases the lease in the background.
 #[derive(Debug)]
 pub(crate) struct Kept<R: Renewable> {
     claim: Claim,
     order: Option<oneshot::Sender<Order<R::Ended>>>,
-    kind: PhantomData<fn() -> R>,
+    /// Whether a drop leaves the lease to expire.
+    pub(crate) expires_if_dropped: bool,
 }
 
 impl<R: Renewable> Kept<R> {
@@ -189,8 +186,8 @@ impl<R: Renewable> Kept<R> {
     pub(crate) fn start(thing: R, lease: Lease, clock: Clock) -> Self {
         let claim = Claim { lease: watch::Sender::new(lease), clock };
         let (order, ordered) = oneshot::channel();
-        tokio::spawn(run(thing, claim.clone(), ordered));
-        Self { claim, order: Some(order), kind: PhantomData }
+        tokio::spawn(run(thing, Renewer(claim.clone()), ordered));
+        Self { claim, order: Some(order), expires_if_dropped: false }
     }
 
     pub(crate) const fn claim(&self) -> &Claim {
@@ -205,46 +202,65 @@ impl<R: Renewable> Kept<R> {
         let (reply, answer) = oneshot::channel();
         let order = self.order.take().expect("it is ended once");
         // If the task is gone, so is its end of `reply`.
-        let _ = order.send(reply);
+        let _ = order.send(Some(reply));
         self.claim.change(|lease, _| lease.end(LostReason::Released));
-        answer
-            .await
-            .unwrap_or_else(|_| Err(Error::broken("the runtime of the handle was shut down")))
+        answer.await.unwrap_or_else(|_| Err(Error::stopped("the release", None)))
     }
 }
 
 impl<R: Renewable> Drop for Kept<R> {
     fn drop(&mut self) {
-        // This closes the channel, and the task then releases the lease.
         self.claim.change(|lease, _| lease.end(LostReason::Released));
+        if let Some(order) = self.order.take().filter(|_| !self.expires_if_dropped) {
+            // The task may be gone.
+            let _ = order.send(None);
+        }
+    }
+}
+
+/// The task's side of a claim. However the task ends, the lease is not claimed afterwards.
+struct Renewer(Claim);
+
+impl Renewer {
+    fn stop(&self, panic: Option<&Panic>) {
+        let error = Error::stopped("the renewal", panic);
+        self.0.change(|lease, _| lease.end(LostReason::Stopped(error)));
+    }
+}
+
+impl Drop for Renewer {
+    fn drop(&mut self) {
+        self.stop(None);
     }
 }
 
 async fn run<R: Renewable>(
     thing: R,
-    claim: Claim,
+    renewer: Renewer,
     mut ordered: oneshot::Receiver<Order<R::Ended>>,
 ) {
     let order = tokio::select! {
         biased;
         order = &mut ordered => order,
-        () = renewals(&thing, &claim) => ordered.await,
-    };
-    if order.is_err() && thing.expires_if_dropped() {
-        return;
-    }
-    let ended = match claim.loss() {
-        Some(LostReason::Refused(error)) => Err(error),
-        _ => thing.end().await,
-    };
-    match order {
-        // The caller may have left in the meantime.
-        Ok(reply) => drop(reply.send(ended)),
-        Err(_) => {
-            if let Err(error) = ended {
-                tracing::debug!(%error, "release failed, it expires after its TTL");
+        renewed = catch_panic_async(renewals(&thing, &renewer.0)) => {
+            if let Err(panic) = renewed {
+                renewer.stop(Some(&panic));
             }
+            ordered.await
         }
+    };
+    let Ok(reply) = order else { return };
+    let ended = match renewer.0.loss() {
+        Some(LostReason::Refused(error)) => Err(error),
+        _ => catch_panic_async(thing.end(reply.is_some()))
+            .await
+            .unwrap_or_else(|panic| Err(Error::stopped("the release", Some(&panic)))),
+    };
+    match (reply, ended) {
+        // The caller may have left in the meantime.
+        (Some(reply), ended) => drop(reply.send(ended)),
+        (None, Err(error)) => tracing::debug!(%error, "release failed, it expires after its TTL"),
+        (None, Ok(_)) => {}
     }
 }
 

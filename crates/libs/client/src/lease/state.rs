@@ -39,6 +39,9 @@ pub enum LostReason {
         /// The error of the last renewal; `None` if there was no response.
         last: Option<Error>,
     },
+    /// Nothing renews it any more: its background task panicked, or that task's runtime was shut down.
+    #[error("{0}")]
+    Stopped(Error),
     /// The handle was released or dropped.
     #[error("it was released by this process")]
     Released,

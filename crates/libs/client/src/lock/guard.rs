@@ -12,6 +12,7 @@ use tonic::Code;
 use crate::{
     Client, Error, Locks,
     call::request_ids::to_proto,
+    client::LONGEST,
     lease::{
         Lease, LostReason,
         renewal::{Clock, Kept, Renewable, awaited, chance},
@@ -93,10 +94,10 @@ impl LockRequest {
         self
     }
 
-    /// Waits for the lock for at most this long; zero tries once. Default: as long as the future
-    /// lives.
+    /// Waits for the lock for at most this long; zero tries once. Default, and from 100 years on:
+    /// as long as the future lives.
     pub const fn wait(mut self, wait: Duration) -> Self {
-        self.wait = Some(wait);
+        self.wait = if wait.as_secs() < LONGEST.as_secs() { Some(wait) } else { None };
         self
     }
 
@@ -115,8 +116,7 @@ impl LockRequest {
 
     /// Waits for the lock; the same as awaiting the request.
     ///
-    /// Not cancel-safe: if dropped, the request leaves the queue, but a grant that is just being
-    /// sent expires after its TTL.
+    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
     ///
     /// # Errors
     /// As [`Locks::acquire_guard`].
@@ -139,8 +139,7 @@ impl LockRequest {
         self.locks.acquire_guard(request).await
     }
 
-    /// Tries once: `None` if the request would have to wait. Not cancel-safe, as
-    /// [`LockRequest::acquire`].
+    /// Tries once: `None` if the request would have to wait. If dropped, it is withdrawn too.
     ///
     /// # Errors
     /// As [`Locks::acquire_guard`], except for LOCK_HELD.
@@ -179,8 +178,8 @@ awaited!(LockRequest, acquire -> LockGuard);
 /// # async fn work() {}
 /// ```
 ///
-/// Dropping the guard releases the lock without waiting: the background task sends the release
-/// once, within the client's timeout. If the runtime has ended by then, as at the end of `main`,
+/// Dropping the guard releases the lock without waiting: the background task tries for the
+/// client's patience. If the runtime has ended by then, as at the end of `main`,
 /// or no node is reachable, the lock expires after its TTL. To wait for the release, use
 /// [`LockGuard::release`]. A lock with a [`LockRequest::lock_delay`] is not released by a drop.
 #[must_use = "the lock is released when its guard is dropped"]
@@ -202,7 +201,6 @@ impl LockGuard {
         let granted = clock.now();
         let ttl = grant.ttl.and_then(|ttl| Duration::try_from(ttl).ok()).unwrap_or(TTL_DEFAULT);
         let held = Held {
-            has_delay,
             name: grant.name.clone(),
             fencing_token: grant.fencing_token,
             client: client.clone(),
@@ -214,12 +212,18 @@ impl LockGuard {
         } else {
             Lease::unconfirmed(chance(), granted, ttl, granted.after(client.timeout()))
         };
-        let guard = Self { grant, kept: Kept::start(held, lease, clock) };
+        let mut guard = Self { grant, kept: Kept::start(held, lease, clock) };
         match guard.kept.claim().confirmed().await {
-            Ok(()) => Ok(guard),
-            Err(LostReason::Refused(error) | LostReason::Lapsed { last: Some(error) }) => {
-                Err(error)
+            Ok(()) => {
+                // From here on a drop may cut off work, which is what the lock delay is for.
+                guard.kept.expires_if_dropped = has_delay;
+                Ok(guard)
             }
+            Err(
+                LostReason::Refused(error)
+                | LostReason::Stopped(error)
+                | LostReason::Lapsed { last: Some(error) },
+            ) => Err(error),
             Err(_) => Err(Error::deadline(client.timeout(), true, None)),
         }
     }
@@ -316,7 +320,6 @@ impl fmt::Debug for LockGuard {
 
 /// A grant, as needed for renewals and the release.
 struct Held {
-    has_delay: bool,
     client: Client,
     name: String,
     fencing_token: u64,
@@ -335,14 +338,10 @@ impl Renewable for Held {
         matches!(error.code(), Code::FailedPrecondition | Code::NotFound)
     }
 
-    /// The work may have been cut off, which is what the lock delay is for.
-    fn expires_if_dropped(&self) -> bool {
-        self.has_delay
-    }
-
-    async fn end(&self) -> Result<ReleaseResponse, Error> {
+    async fn end(&self, is_awaited: bool) -> Result<ReleaseResponse, Error> {
+        let client = self.client.for_release(is_awaited);
         let (name, fencing_token) = (self.name.clone(), self.fencing_token);
         let request = ReleaseRequest { name, fencing_token, ..Default::default() };
-        self.client.locks().release(request).await
+        client.locks().release(request).await
     }
 }

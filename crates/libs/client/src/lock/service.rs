@@ -6,10 +6,11 @@ use tonic::{Status, Streaming};
 use crate::{
     Client, Error, LockGuard, LockRequest, Resuming,
     call::{
-        Limit,
+        Limit, Wait,
         reconcile::{Entry, Reconciling, is_overtaken},
         resume::{Disposition, Resume},
         stack::Node,
+        withdraw::Withdraw,
     },
     client::bounded,
 };
@@ -67,8 +68,7 @@ impl Locks {
     /// Acquires a lock like [`Locks::acquire`], and renews it until its guard is dropped. Must be
     /// called within a tokio runtime.
     ///
-    /// Not cancel-safe: if dropped, the request leaves the queue, but a grant that is just being
-    /// sent expires after its TTL.
+    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
     ///
     /// # Errors
     /// As [`Locks::acquire`].
@@ -80,8 +80,7 @@ impl Locks {
     /// absent; the client's timeout is added. If the lock was granted and lost before a response
     /// arrived, the request is repeated, unless it has its own id.
     ///
-    /// Not cancel-safe: if dropped, the request leaves the queue, but a grant that is just being
-    /// sent expires after its TTL.
+    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
     ///
     /// # Errors
     /// FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed, or (GRANT_ENDED) if the request's own id
@@ -97,7 +96,7 @@ impl Locks {
                 Limit::Waiting(bounded(timeout.saturating_add(wait)))
             }
         };
-        self.client.change_within(limit, request, |request| request.wait.as_mut()).await
+        self.client.change_or_withdraw(limit, request).await
     }
 
     /// Extends a held lock by its TTL. Count the response's `ttl` from before the call.
@@ -157,6 +156,24 @@ impl Locks {
     /// cancelled each other out are omitted.
     pub fn watch(&self, request: WatchRequest) -> LockWatch {
         Resuming::new(self.client.clone(), Reconciling::new(request))
+    }
+}
+
+impl Withdraw for AcquireRequest {
+    const WAIT: Wait<Self> = |request| request.wait.as_mut();
+
+    fn subject(&self) -> Option<String> {
+        Some(format!("lock {}", self.name))
+    }
+
+    fn stop_waiting(&mut self) {
+        self.wait = Some(prost_types::Duration::default());
+    }
+
+    async fn release(self, granted: AcquireResponse, client: &Client) -> Result<(), Error> {
+        let AcquireResponse { name, fencing_token, .. } = granted;
+        let request = ReleaseRequest { name, fencing_token, ..Default::default() };
+        client.locks().release(request).await.map(drop)
     }
 }
 

@@ -50,8 +50,7 @@ impl SessionRequest {
 
     /// Opens the session; the same as awaiting the request.
     ///
-    /// Not cancel-safe: if dropped, the session may still be opened, and then expires after its
-    /// TTL.
+    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
     ///
     /// # Errors
     /// As [`Sessions::open`].
@@ -178,8 +177,9 @@ impl Renewable for Open {
         error.code() == Code::NotFound
     }
 
-    async fn end(&self) -> Result<CloseSessionResponse, Error> {
+    async fn end(&self, is_awaited: bool) -> Result<CloseSessionResponse, Error> {
+        let client = self.client.for_release(is_awaited);
         let request = CloseSessionRequest { session_id: self.id.value(), ..Default::default() };
-        self.client.sessions().close(request).await
+        client.sessions().close(request).await
     }
 }

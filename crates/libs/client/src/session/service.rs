@@ -2,7 +2,7 @@
 
 use crate::{
     Client, Error, SessionGuard, SessionRequest,
-    call::{Limit, router::Effect},
+    call::{Limit, router::Effect, withdraw::Withdraw},
 };
 use quorate_proto::{
     Method,
@@ -60,8 +60,7 @@ impl Sessions {
     /// Opens a session like [`Sessions::open`], and renews it until its guard is dropped. Must be
     /// called within a tokio runtime.
     ///
-    /// Not cancel-safe: if dropped, the session may still be opened, and then expires after its
-    /// TTL.
+    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
     ///
     /// # Errors
     /// As [`Sessions::open`].
@@ -81,14 +80,13 @@ impl Sessions {
     /// Opens a session, or with `lease_id` a lease. Keys are bound to a lease by that id; it is
     /// renewed by the `session_id` of the response.
     ///
-    /// Not cancel-safe: if dropped, the session may still be opened, and then expires after its
-    /// TTL.
+    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
     ///
     /// # Errors
     /// ALREADY_EXISTS if a lease has the id; DEADLINE_EXCEEDED with an unknown outcome;
     /// UNAVAILABLE if nothing was proposed.
     pub async fn open(&self, request: OpenSessionRequest) -> Result<OpenSessionResponse, Error> {
-        self.client.change(request).await
+        self.client.change_or_withdraw(Limit::Within(self.client.timeout), request).await
     }
 
     /// Renews a session once. Count the response's `ttl` from before the call.
@@ -139,6 +137,17 @@ impl Sessions {
     /// NOT_FOUND if the session does not exist; otherwise as [`Sessions::list`].
     pub async fn describe(&self, request: DescribeRequest) -> Result<DescribeResponse, Error> {
         self.client.read(request).await
+    }
+}
+
+impl Withdraw for OpenSessionRequest {
+    fn subject(&self) -> Option<String> {
+        (self.lease_id != 0).then(|| format!("lease {}", self.lease_id))
+    }
+
+    async fn release(self, opened: OpenSessionResponse, client: &Client) -> Result<(), Error> {
+        let request = CloseSessionRequest { session_id: opened.session_id, ..Default::default() };
+        client.sessions().close(request).await.map(drop)
     }
 }
 

@@ -37,6 +37,7 @@ impl Member {
             definition: None,
             instance: RegisterRequest { address: address.into(), ..Default::default() },
             ttl: TTL_DEFAULT,
+            weight: 1,
         }
     }
 }
@@ -50,6 +51,7 @@ pub struct MemberBuilder {
     definition: Option<ShardSet>,
     instance: RegisterRequest,
     ttl: Duration,
+    weight: u32,
 }
 
 impl MemberBuilder {
@@ -80,7 +82,7 @@ impl MemberBuilder {
 
     /// The instance's weight, which determines its share; 1 to 65,535, default 1.
     pub const fn weight(mut self, weight: u32) -> Self {
-        self.instance.weight = weight;
+        self.weight = weight;
         self
     }
 
@@ -99,7 +101,7 @@ impl MemberBuilder {
     /// Registers the instance with the set's service and joins. The shards follow in the background.
     /// Must be called within a tokio runtime.
     ///
-    /// Not cancel-safe: if dropped, the instance may join, and is then removed with its session.
+    /// If dropped, the instance may join, and is then removed at once with its session.
     ///
     /// # Errors
     /// NOT_FOUND if the set does not exist; ALREADY_EXISTS if it has another service or number of
@@ -110,7 +112,12 @@ impl MemberBuilder {
     }
 
     async fn start(self, start: Start) -> Result<Member, Error> {
-        let Self { client, set, definition, mut instance, ttl } = self;
+        let Self { client, set, definition, mut instance, ttl, weight } = self;
+        if weight == 0 {
+            let refusal = tonic::Status::invalid_argument("the weight must be at least 1");
+            return Err(Error::Cluster(refusal.into()));
+        }
+        instance.weight = weight;
         if definition.is_some() {
             let request =
                 DefineRequest { set: definition, if_not_exists: true, ..Default::default() };
@@ -128,19 +135,27 @@ impl MemberBuilder {
         let instance_id = membership.instance.instance_id.as_str().into();
         let member = Member { shared: Arc::clone(&shared), instance_id, orders, result };
         tokio::spawn(async move {
-            let take = |news| {
+            let take = |news: Result<_, quorate_client::Error>| {
                 shared.change(|state| {
-                    update(&mut state.assignment, news);
-                    state.machine.observe(&state.assignment);
+                    state.watch_error = news.as_ref().err().cloned().map(Error::from);
+                    if let Ok(news) = news {
+                        update(&mut state.assignment, news);
+                        state.machine.observe(&state.assignment);
+                    }
                 });
             };
-            let ended = tokio::select! {
-                ended = membership.run(ordered) => ended,
-                never = follow(&shared.client, &set, watch, take) => match never {},
-                never = run_callbacks(&shared, &start) => match never {},
-                never = send_reports(&shared) => match never {},
+            let work = async {
+                tokio::select! {
+                    ended = membership.run(ordered) => ended,
+                    never = follow(&shared.client, &set, watch, take) => match never {},
+                    never = run_callbacks(&shared, &start) => match never {},
+                    never = send_reports(&shared) => match never {},
+                }
             };
-            publish.send_replace(Some(ended));
+            let ended = quorate_runtime::catch_panic_async(work).await;
+            // After a panic, the session would otherwise keep the shards from other members.
+            shared.change(|state| state.session = None);
+            publish.send_replace(Some(ended.unwrap_or_else(|panic| Err(Error::Panicked(panic)))));
         });
         Ok(member)
     }

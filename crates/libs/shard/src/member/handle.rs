@@ -98,6 +98,20 @@ impl Member {
         self.shared.lock().assignment.clone()
     }
 
+    /// Why it does not work now, for a health check: it has ended with an error, a shard's last callback
+    /// has failed, or it cannot follow the assignment.
+    #[must_use]
+    pub fn error(&self) -> Option<Error> {
+        let is_gone = self.result.has_changed().is_err();
+        if let Some(ended) =
+            self.result.borrow().clone().or(is_gone.then_some(Err(Error::ShutDown)))
+        {
+            return ended.err();
+        }
+        let state = self.shared.lock();
+        state.failures.values().next().or(state.watch_error.as_ref()).cloned()
+    }
+
     /// Hands its shards to other members and ends. It sets its instance to draining, and serves each
     /// shard until that moves. If no other member can take them, it flushes them. Keep the gRPC
     /// server running until this returns, and then shut that down gracefully.

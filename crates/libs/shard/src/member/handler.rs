@@ -11,7 +11,8 @@ use crate::protocol::lock_name;
 /// Loads and flushes the shards of a [`Member`](crate::Member).
 ///
 /// A shard has one callback at a time, and none while a [`ShardGuard`](crate::ShardGuard) of it
-/// exists. Callbacks of different shards run concurrently. An error or a panic is logged.
+/// exists. Callbacks of different shards run concurrently. An error or a panic is logged, and
+/// [`Member::error`](crate::Member::error) returns it.
 pub trait Handler: Send + Sync + 'static {
     /// Warms up a shard that another member still serves and changes. The move continues even if
     /// this fails, and it is cancelled after the set's `hand_over_timeout`. Shards without an owner

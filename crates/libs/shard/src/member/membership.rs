@@ -19,7 +19,7 @@ use super::shared::{Shared, State};
 /// again.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Why a member could not join, or has ended.
+/// Why a member could not join, does not work, or has ended.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -32,8 +32,21 @@ pub enum Error {
          within the set's hand_over_timeout"
     )]
     NotFlushed(usize),
-    /// The runtime on which it joined was shut down.
-    #[error("the member's runtime was shut down")]
+    /// A callback of the [`Handler`](crate::Handler) has returned an error or panicked.
+    #[error("`{callback}` of shard {shard} failed: {message}")]
+    Callback {
+        /// The shard's number.
+        shard: u32,
+        /// The name of the handler's method.
+        callback: &'static str,
+        /// The error or the panic, as text.
+        message: String,
+    },
+    /// The background task has panicked.
+    #[error("the background task {0}")]
+    Panicked(quorate_runtime::Panic),
+    /// The runtime of the background task was shut down.
+    #[error("the runtime of the background task was shut down")]
     ShutDown,
 }
 

@@ -1,12 +1,16 @@
 //! The state that a member's handles, guards and task share.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use quorate_client::{Client, SessionGuard};
 use quorate_runtime::Clock;
 use quorate_types::{Duration, Instant};
 use tokio::sync::watch;
 
+use super::membership::Error;
 use crate::protocol::{Assignment, Machine};
 
 #[derive(Debug)]
@@ -24,6 +28,10 @@ pub(super) struct State {
     pub(super) machine: Machine,
     pub(super) assignment: Assignment,
     pub(super) session: Option<SessionGuard>,
+    /// The shards whose last callback has failed.
+    pub(super) failures: BTreeMap<u32, Error>,
+    /// Why the assignment is not followed.
+    pub(super) watch_error: Option<Error>,
     /// When this state was locked.
     pub(super) now: Instant,
 }

@@ -1,10 +1,10 @@
 //! Carries out the decisions of a member's state machine: callbacks and reports.
 
-use std::{convert::Infallible, panic::AssertUnwindSafe, sync::Arc};
+use std::{convert::Infallible, sync::Arc};
 
-use futures_util::FutureExt as _;
 use quorate_balance::{BoxError, BoxFuture};
 use quorate_proto::shard::v1::ReportRequest;
+use quorate_runtime::catch_panic_async;
 use quorate_types::Duration;
 use tokio::{
     sync::Semaphore,
@@ -14,6 +14,7 @@ use tokio::{
 
 use super::{
     handler::{Grant, Handler},
+    membership::Error,
     shared::Shared,
 };
 use crate::protocol::Callback;
@@ -48,6 +49,15 @@ pub(super) fn erase<H: Handler>(handler: Arc<H>, set: Arc<str>) -> Start {
     })
 }
 
+const fn method(callback: Callback) -> &'static str {
+    match callback {
+        Callback::Prepare => "prepare",
+        Callback::Acquire(_) => "acquire",
+        Callback::Release(_) => "release",
+        Callback::Discard => "discard",
+    }
+}
+
 /// Runs each callback that is due in a task. Dropping this cancels them.
 pub(super) async fn run_callbacks(shared: &Arc<Shared>, start: &Start) -> Infallible {
     let mut changed = shared.changed.subscribe();
@@ -60,7 +70,7 @@ pub(super) async fn run_callbacks(shared: &Arc<Shared>, start: &Start) -> Infall
             (state.machine.poll(now), state.machine.next_deadline(), state.hand_over_timeout())
         };
         for (shard, callback) in due {
-            let work = AssertUnwindSafe(start(shard, callback)).catch_unwind();
+            let work = catch_panic_async(start(shard, callback));
             let (shared, permits) = (Arc::clone(shared), Arc::clone(&permits));
             running.spawn(async move {
                 let _permit = match callback {
@@ -73,11 +83,22 @@ pub(super) async fn run_callbacks(shared: &Arc<Shared>, start: &Start) -> Infall
                         .unwrap_or_else(|_| Ok(Err(format!("no result within {limit:?}").into()))),
                     _ => work.await,
                 };
-                let result = result.unwrap_or_else(|_| Err("it panicked".into()));
+                let result = result.unwrap_or_else(|panic| Err(panic.into()));
                 if let Err(error) = &result {
                     tracing::warn!(set = &*shared.set, shard, ?callback, %error, "callback failed");
                 }
-                shared.change(|state| state.machine.completed(state.now, shard, result.is_ok()));
+                let failure = result.err().map(|error| Error::Callback {
+                    shard,
+                    callback: method(callback),
+                    message: error.to_string(),
+                });
+                shared.change(|state| {
+                    state.machine.completed(state.now, shard, failure.is_none());
+                    match failure {
+                        Some(failure) => state.failures.insert(shard, failure),
+                        None => state.failures.remove(&shard),
+                    }
+                });
             });
         }
         while running.try_join_next().is_some() {}

@@ -51,13 +51,10 @@ impl Relay {
         self
     }
 
-    /// Sets the pause before an empty table is read again. Default 100 ms.
-    ///
-    /// # Panics
-    /// Above [`Relay::INTERVAL_MAX`], because the database closes a silent relay's connection.
+    /// Sets the pause before an empty table is read again. Default 100 ms; zero reads without a pause. A
+    /// longer one than [`Relay::INTERVAL_MAX`] counts as that, because the database closes a silent connection.
     pub fn interval(mut self, interval: Duration) -> Self {
-        assert!(interval <= Self::INTERVAL_MAX, "the interval {interval:?} is too long");
-        self.interval = interval;
+        self.interval = interval.min(Self::INTERVAL_MAX);
         self
     }
 

@@ -29,6 +29,7 @@ enum Turn {
     Refuse,
     Fail,
     Hang,
+    Panic,
 }
 
 /// Renews according to its script, and hangs after its end.
@@ -56,6 +57,7 @@ impl Renewable for Arc<Scripted> {
             Turn::Confirm => Ok(Some(TTL)),
             Turn::Refuse => Err(Error::invalid("gone")),
             Turn::Fail => Err(Error::broken("no answer")),
+            Turn::Panic => panic!("planted"),
             Turn::Hang => std::future::pending().await,
         }
     }
@@ -64,7 +66,7 @@ impl Renewable for Arc<Scripted> {
         error.message() == "gone"
     }
 
-    async fn end(&self) -> Result<u64, Error> {
+    async fn end(&self, _: bool) -> Result<u64, Error> {
         let _ = self.ended.send(());
         if self.end_hangs {
             std::future::pending::<()>().await;
@@ -225,4 +227,23 @@ fn without_its_runtime_it_lapses_and_can_be_dropped() {
     assert!(second.block_on(kept.end()).is_err(), "no task is left to do it, and it does not hang");
     assert!(!claim.is_valid());
     assert!(seen.ended.try_recv().is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_in_a_renewal_is_the_reason_of_the_loss_and_the_lease_is_still_released() {
+    let (kept, mut seen) = keep([Turn::Panic], false);
+    let lost = kept.claim().lost().await;
+    assert_eq!(lost.to_string(), "the renewal panicked: planted");
+    assert!(!kept.claim().is_valid());
+    drop(kept);
+    seen.ended.recv().await.expect("it is released");
+}
+
+#[test]
+fn a_lease_is_not_claimed_after_its_runtime_has_ended() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let (kept, _seen) = runtime.block_on(async { keep([], false) });
+    assert!(kept.claim().is_valid());
+    drop(runtime);
+    assert!(matches!(kept.claim().loss(), Some(LostReason::Stopped(_))));
 }

@@ -1,0 +1,182 @@
+//! Withdraws requests whose caller has left, so that a dropped future leaves nothing held.
+//!
+//! A node takes back what it could not deliver, but not a grant whose response is already on its way.
+//! So the client repeats the request with its id, which returns that grant, and releases it. A request
+//! with the caller's own id is never withdrawn: the caller may repeat it too, and then owns the grant.
+
+use std::{
+    collections::HashMap,
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    task::{Context, Poll},
+};
+
+use tokio::{
+    runtime::Handle,
+    sync::{OwnedRwLockReadGuard, RwLock},
+    time::{Instant, timeout},
+};
+
+use crate::{
+    Client, Error,
+    call::{Limit, Wait, change::Identified, router::Effect},
+};
+use quorate_resilience::layers::BoxFuture;
+use quorate_types::Duration;
+
+/// A request whose response is something that the caller must release.
+pub(crate) trait Withdraw: Identified + Clone + Send + Sync + 'static {
+    /// The field that limits its wait.
+    const WAIT: Wait<Self> = |_| None;
+
+    /// What a second request of this client would conflict on while this one is withdrawn.
+    fn subject(&self) -> Option<String>;
+
+    /// Makes it return without waiting.
+    fn stop_waiting(&mut self) {}
+
+    /// Releases what it was granted.
+    fn release(
+        self,
+        granted: Self::Response,
+        client: &Client,
+    ) -> impl Future<Output = Result<(), Error>> + Send;
+}
+
+/// The subjects of the withdrawals in flight. Each of those holds a read lock.
+#[derive(Debug, Default)]
+pub(crate) struct Withdrawals(Mutex<HashMap<String, Weak<RwLock<()>>>>);
+
+impl Withdrawals {
+    fn subjects(&self) -> MutexGuard<'_, HashMap<String, Weak<RwLock<()>>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn begin(&self, subject: String) -> OwnedRwLockReadGuard<()> {
+        let mut subjects = self.subjects();
+        if subjects.len() == subjects.capacity() {
+            subjects.retain(|_, lock| lock.strong_count() > 0);
+        }
+        let slot = subjects.entry(subject).or_default();
+        // A request that waits for the lock keeps new readers out.
+        slot.upgrade().and_then(|lock| lock.try_read_owned().ok()).unwrap_or_else(|| {
+            let lock = Arc::default();
+            *slot = Arc::downgrade(&lock);
+            lock.try_read_owned().expect("the lock is new")
+        })
+    }
+
+    async fn ended(&self, subject: &str) {
+        let lock = self.subjects().get(subject).and_then(Weak::upgrade);
+        if let Some(lock) = lock {
+            drop(lock.write().await);
+        }
+    }
+}
+
+impl Client {
+    /// As [`Client::change_within`]. The request is withdrawn if this future is dropped, or if its
+    /// outcome is unknown.
+    pub(crate) async fn change_or_withdraw<Q: Withdraw>(
+        &self,
+        mut limit: Limit,
+        mut request: Q,
+    ) -> Result<Q::Response, Error> {
+        if let Some(subject) = request.subject() {
+            let began = Instant::now();
+            // During an outage, the request fails in the usual way.
+            let _ = timeout(self.timeout / 2, self.withdrawals.ended(&subject)).await;
+            limit = limit.after(began.elapsed());
+        }
+        let has_own_id = !request.request_id_mut().is_empty();
+        let mut call = InFlight { client: self, runtime: Handle::current(), sent: None };
+        let mut note = |request: &Q| {
+            if !has_own_id {
+                call.sent = Some(request.clone());
+            }
+        };
+        let result = self.change_within(limit, request, Q::WAIT, &mut note).await;
+        if !result.as_ref().is_err_and(Error::outcome_unknown) {
+            call.sent = None;
+        }
+        result
+    }
+}
+
+/// Withdraws a request when it is dropped.
+struct InFlight<'a, Q: Withdraw> {
+    client: &'a Client,
+    runtime: Handle,
+    /// The last attempt, while it may hold something that the caller does not know.
+    sent: Option<Q>,
+}
+
+impl<Q: Withdraw> Drop for InFlight<'_, Q> {
+    fn drop(&mut self) {
+        let Some(mut request) = self.sent.take() else { return };
+        let client = self.client.for_cleanup();
+        let begun = request.subject().map(|subject| client.withdrawals.begin(subject));
+        request.stop_waiting();
+        self.runtime.spawn(async move {
+            let limit = Limit::Waiting(client.timeout);
+            let withdrawn = match client.call(Effect::Write, limit, &request).await {
+                Ok(granted) => request.release(granted, &client).await,
+                Err(error) => Err(error),
+            };
+            drop(begun);
+            // A refusal means that nothing is held.
+            if let Some(error) = withdrawn.err().filter(Error::is_outage) {
+                let method = Q::METHOD.name;
+                tracing::warn!(method, %error, "cannot withdraw an abandoned request");
+            }
+        });
+    }
+}
+
+/// A future that a background task continues if it is dropped, for requests that cannot be repeated.
+pub(crate) struct Continued<T: Send + 'static> {
+    work: Option<BoxFuture<T>>,
+    limit: Duration,
+    undo: Option<Box<dyn FnOnce(T) -> BoxFuture<()> + Send>>,
+    runtime: Handle,
+}
+
+impl<T: Send + 'static> Continued<T> {
+    /// The task continues `work` for at most `limit`, and passes its result to `undo`.
+    pub(crate) fn new<Undone: Future<Output = ()> + Send + 'static>(
+        work: impl Future<Output = T> + Send + 'static,
+        limit: Duration,
+        undo: impl FnOnce(T) -> Undone + Send + 'static,
+    ) -> Self {
+        Self {
+            work: Some(Box::pin(work)),
+            limit,
+            undo: Some(Box::new(|result| Box::pin(undo(result)))),
+            runtime: Handle::current(),
+        }
+    }
+}
+
+impl<T: Send + 'static> Future for Continued<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        // Work that panics is not put back.
+        let mut work = self.work.take().expect("it is not polled after its end");
+        let polled = work.as_mut().poll(context);
+        self.work = polled.is_pending().then_some(work);
+        polled
+    }
+}
+
+impl<T: Send + 'static> Drop for Continued<T> {
+    fn drop(&mut self) {
+        let Some((work, undo)) = self.work.take().zip(self.undo.take()) else { return };
+        let limit = self.limit;
+        self.runtime.spawn(async move {
+            if let Ok(result) = timeout(limit, work).await {
+                undo(result).await;
+            }
+        });
+    }
+}
