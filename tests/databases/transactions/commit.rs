@@ -1,6 +1,12 @@
 //! Two-phase commit over PostgreSQL, MariaDB and a node. `examples/shop` adds faults at each step.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use quorate_client::{Append, Client, Condition, Put};
 use quorate_proto::transaction::v1::{DescribeRequest, ListRequest, State};
@@ -175,6 +181,24 @@ async fn a_cancelled_commit_is_decided_while_its_session_lives() {
         stores.assert_items(&committed).await;
     }
     assert!(committed.contains(&3));
+}
+
+#[tokio::test]
+async fn a_panic_in_the_coordinators_task_is_reported_and_later_branches_are_finished() {
+    let stores = Stores::new("panicked").await;
+    let is_first = AtomicBool::new(true);
+    let coordinator = Coordinator::builder(&stores.client).on_step(move |step, _| {
+        assert!(step != Step::Finished || !is_first.swap(false, Relaxed), "planted");
+    });
+    let coordinator = coordinator.build();
+    for (item, has_panicked) in [(1, true), (2, false)] {
+        stores.write(&coordinator, item).await.commit().await.expect("it commits");
+        coordinator.close().await;
+        let error = coordinator.error().map(|error| error.to_string());
+        let expected = "the coordinator's background task panicked: planted";
+        assert_eq!(error.as_deref(), has_panicked.then_some(expected));
+    }
+    stores.assert_items(&[1, 2]).await;
 }
 
 #[tokio::test]

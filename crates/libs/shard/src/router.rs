@@ -150,9 +150,13 @@ impl Router {
         self.assignment.borrow().clone()
     }
 
-    /// Why its assignment may be out of date, for a health check.
+    /// Why it may not find the owners, for a health check: the set was deleted, or is not followed.
     #[must_use]
     pub fn error(&self) -> Option<Error> {
+        if self.assignment.borrow().set().is_none() {
+            let message = format!("shard set {:?} was deleted; define it again", self.set);
+            return Some(Error::Cluster(Status::not_found(message).into()));
+        }
         let is_gone = self.error.has_changed().is_err();
         self.error.borrow().clone().or(is_gone.then_some(Error::ShutDown))
     }

@@ -155,6 +155,13 @@ impl RegistrationRequest {
         let ttl = self.ttl.map(|ttl| to_proto(ttl, "ttl")).transpose()?;
         let limit = self.critical_limit.map(|it| to_proto(it, "deregister_critical_after"));
         let deregister_critical_after = limit.transpose()?;
+        // The API would register an instance that never expires.
+        if self.ttl == Some(Duration::ZERO) {
+            return Err(Error::invalid("the TTL must be at least 1 s"));
+        }
+        if self.critical_limit == Some(Duration::ZERO) {
+            return Err(Error::invalid("`deregister_critical_after` must be at least 1 s"));
+        }
         if self.weight == Some(0) {
             return Err(Error::invalid(
                 "the weight must be at least 1; drain the instance instead",
