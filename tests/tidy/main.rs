@@ -183,6 +183,19 @@ fn no_documented_query_compares_an_aggregate_with_zero() {
     assert_eq!(aggregates.find(|row| row.contains(") == 0")), None, "use absent()");
 }
 
+/// The crate `quorate` builds the whole server. Hidden lines of an example may use it for a cluster.
+#[test]
+fn the_guides_import_from_the_small_crates() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut guides = Vec::new();
+    collect(root, &root.join("docs/guides"), &mut guides);
+    assert!(!guides.is_empty(), "no guides were found");
+    for Source { path, text } in &guides {
+        let mut lines = text.lines().filter(|line| !line.starts_with("# "));
+        assert_eq!(lines.find(|line| line.contains("use quorate::")), None, "{path}");
+    }
+}
+
 /// All violations, one per line.
 fn problems(sources: &[Source], longer: &[(&str, usize)]) -> Vec<String> {
     let mut found = Vec::new();
