@@ -610,6 +610,11 @@ pub struct ListStreamsResponse {
     /// The position of the last event of all streams.
     #[prost(uint64, tag = "3")]
     pub last_position: u64,
+    /// When streams with the request's prefix last lost events. It can include more streams: all that share
+    /// the prefix up to its last `/`, or up to the first `-` after that. Absent if the prefix has neither,
+    /// if the caller may not read all those streams, and below feature level 2.
+    #[prost(message, optional, tag = "4")]
+    pub removals: ::core::option::Option<Removals>,
 }
 impl ::prost::Name for ListStreamsResponse {
     const NAME: &'static str = "ListStreamsResponse";
@@ -619,6 +624,27 @@ impl ::prost::Name for ListStreamsResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.event.v1.ListStreamsResponse".into()
+    }
+}
+/// When some streams last lost events by a trim, a limit, compaction or a deletion.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Removals {
+    /// Changes with each such removal. If it is the same as in an earlier response, there was none between.
+    #[prost(uint64, tag = "1")]
+    pub stamp: u64,
+    /// None of the streams was deleted after an event with a later position was recorded; 0 if none ever
+    /// was. It also covers erased names, and deletions whose notices are no longer kept.
+    #[prost(uint64, tag = "2")]
+    pub last_deletion_position: u64,
+}
+impl ::prost::Name for Removals {
+    const NAME: &'static str = "Removals";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.Removals".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.Removals".into()
     }
 }
 /// Requests the description of one stream.

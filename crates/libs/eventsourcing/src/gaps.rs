@@ -4,7 +4,7 @@
 //! their first retained versions, and the store's notices have the deleted streams. Look at them
 //! after a read, so that a removal during the read is found too.
 
-use futures_util::TryStreamExt as _;
+use futures_util::{TryStreamExt as _, future::try_join_all};
 use quorate_proto::event::v1::{Deletion, ReadRequest, RecordedEvent, Stream};
 
 use crate::{Gap, Store, StoreError, records::Records, store::first_event};
@@ -105,6 +105,10 @@ async fn deleted(
     after: u64,
     floor: u64,
 ) -> Result<Vec<Removal>, StoreError> {
+    let last = store.removals(prefix).await?.map_or(u64::MAX, |it| it.last_deletion_position);
+    if last <= after {
+        return Ok(Vec::new());
+    }
     let mut notices = store.deletions(prefix, after).await;
     if matches!(notices, Err(StoreError::Trimmed(_))) && floor > after {
         notices = store.deletions(prefix, floor).await;
@@ -114,12 +118,19 @@ async fn deleted(
         notices => notices?,
     };
     let removal = |Deletion { stream, version, position, .. }| Removal {
+        // A notice without a name may be of other streams.
+        bound: if stream.is_empty() { position.min(last) } else { position },
         stream,
         version,
-        bound: position,
         is_total: true,
     };
     Ok(notices.into_iter().map(removal).collect())
+}
+
+/// Values that change if streams with these prefixes lose events; `None` if the store has none.
+pub(crate) async fn stamps(store: &dyn Store, prefixes: &[String]) -> Result<Option<Vec<u64>>, StoreError> {
+    let removals = try_join_all(prefixes.iter().map(|prefix| store.removals(prefix))).await?;
+    Ok(removals.into_iter().map(|removals| Some(removals?.stamp)).collect())
 }
 
 /// A gap for a reader that needs all events of these streams, unless its operator has accepted it.

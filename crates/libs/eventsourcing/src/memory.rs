@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate_proto::event::v1::{
-    AppendRequest, AppendResponse, Deletion, Event, ExpectedState, ReadRequest, RecordedEvent,
+    AppendRequest, AppendResponse, Deletion, Event, ExpectedState, ReadRequest, RecordedEvent, Removals,
     Stream, SubscribeRequest, SubscribeResponse, append_request::Expected,
 };
 use tokio::sync::watch;
@@ -213,6 +213,10 @@ impl Store for MemoryStore {
 
     async fn deletions(&self, _prefix: &str, _after: u64) -> Result<Vec<Deletion>, StoreError> {
         Ok(Vec::new())
+    }
+
+    async fn removals(&self, _prefix: &str) -> Result<Option<Removals>, StoreError> {
+        Ok(Some(Removals::default()))
     }
 
     async fn snapshot(&self, key: &str) -> Result<Option<Bytes>, StoreError> {

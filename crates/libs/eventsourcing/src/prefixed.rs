@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use quorate_client::{Client, Put};
 use quorate_proto::event::v1::{
-    AppendRequest, AppendResponse, Deletion, EventFilter, ReadRequest, RecordedEvent, Stream,
+    AppendRequest, AppendResponse, Deletion, EventFilter, ReadRequest, RecordedEvent, Removals, Stream,
     SubscribeRequest, SubscribeResponse,
 };
 
@@ -134,6 +134,10 @@ impl Store for Prefixed {
         let mut deletions = self.client.deletions(&self.name(prefix), after).await?;
         deletions.iter_mut().for_each(|deletion| self.strip_name(&mut deletion.stream));
         Ok(deletions)
+    }
+
+    async fn removals(&self, prefix: &str) -> Result<Option<Removals>, StoreError> {
+        self.client.removals(&self.name(prefix)).await
     }
 
     async fn snapshot(&self, key: &str) -> Result<Option<Bytes>, StoreError> {

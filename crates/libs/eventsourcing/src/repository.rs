@@ -12,7 +12,6 @@ use quorate_proto::event::v1::{
 };
 use quorate_resilience::backoff::{self, Backoff};
 use quorate_types::Rng;
-use tokio::time::Instant;
 
 use crate::{
     Aggregate, At, CommandError, Error, Loaded, Recorded, Restored, Scope, Store, StoreError,
@@ -63,12 +62,11 @@ pub struct Repository {
     metadata: BTreeMap<String, String>,
     attempts: u32,
     snapshot_every: u64,
-    gap_check_interval: Duration,
     gap_checks: Arc<Mutex<GapChecks>>,
 }
 
-/// When the queries of an aggregate last found no gap in the streams with some prefixes.
-type GapChecks = BTreeMap<(&'static str, Vec<String>, Tolerance), Instant>;
+/// The stamps of removals at which the queries of an aggregate last found no gap in the streams with some prefixes.
+type GapChecks = BTreeMap<(&'static str, Vec<String>, Tolerance), Vec<u64>>;
 
 /// The effect of a command.
 #[derive(Clone, Debug, PartialEq)]
@@ -93,7 +91,6 @@ impl Repository {
             metadata: BTreeMap::new(),
             attempts: 10,
             snapshot_every: 0,
-            gap_check_interval: Duration::ZERO,
             gap_checks: Arc::default(),
         }
     }
@@ -127,17 +124,6 @@ impl Repository {
     #[must_use]
     pub const fn snapshot_every(mut self, events: u64) -> Self {
         self.snapshot_every = events;
-        self
-    }
-
-    /// How long this repository and its clones rely on a query's check for removed events. With zero, the
-    /// default, each query checks; with [`Duration::MAX`], only the first one does.
-    ///
-    /// The check lists the streams of the aggregate's kind, with one request for each 1,000. A longer
-    /// interval saves that, but a removal can go unnoticed for so long.
-    #[must_use]
-    pub const fn gap_check_interval(mut self, interval: Duration) -> Self {
-        self.gap_check_interval = interval;
         self
     }
 
@@ -480,8 +466,12 @@ impl Repository {
         while let Some(events) = batches.try_next().await? {
             scope.relevant::<A>(events)?.into_iter().try_for_each(&mut visit)?;
         }
-        let (key, now) = ((A::NAME, prefixes, scope.tolerance), Instant::now());
-        if self.gap_checks().get(&key).is_some_and(|at| now - *at < self.gap_check_interval) {
+        if scope.tolerance == Tolerance::All {
+            return Ok(());
+        }
+        let stamps = gaps::stamps(&*self.store, &prefixes).await?;
+        let key = (A::NAME, prefixes, scope.tolerance);
+        if stamps.is_some() && self.gap_checks().get(&key) == stamps.as_ref() {
             return Ok(());
         }
         let records = self.records::<A>();
@@ -492,7 +482,7 @@ impl Repository {
         if checks.len() == GAP_CHECKS_MAX {
             checks.clear();
         }
-        checks.insert(key, now);
+        checks.extend(stamps.map(|stamps| (key, stamps)));
         Ok(())
     }
 

@@ -12,7 +12,7 @@ use quorate_client::{Client, Put, Reason};
 use quorate_proto::cluster::v1::StatusRequest;
 use quorate_proto::event::v1::{
     AppendRequest, AppendResponse, Deletion, DescribeStreamRequest, EventFilter,
-    ListStreamsRequest, ReadRequest, RecordedEvent, Stream, SubscribeRequest, SubscribeResponse,
+    ListStreamsRequest, ReadRequest, RecordedEvent, Removals, Stream, SubscribeRequest, SubscribeResponse,
 };
 
 use crate::StoreError;
@@ -82,6 +82,15 @@ pub trait Store: Debug + Send + Sync + 'static {
     /// # Errors
     /// [`StoreError::Trimmed`] if the store no longer knows all of them.
     async fn deletions(&self, prefix: &str, after: u64) -> Result<Vec<Deletion>, StoreError>;
+
+    /// When the streams with a prefix last lost events. Default: `None`, which means that the store does
+    /// not know. Each query then lists the streams, and an erased name counts for every prefix.
+    ///
+    /// # Errors
+    /// If the store cannot be reached.
+    async fn removals(&self, _prefix: &str) -> Result<Option<Removals>, StoreError> {
+        Ok(None)
+    }
 
     /// The last saved snapshot with this key.
     ///
@@ -191,6 +200,11 @@ impl Store for Client {
             }
         }
         Err(StoreError::Other("the subscription ended".into()))
+    }
+
+    async fn removals(&self, prefix: &str) -> Result<Option<Removals>, StoreError> {
+        let request = ListStreamsRequest { prefix: prefix.into(), page_size: 1, ..Default::default() };
+        Ok(self.events().list_streams(request).await?.removals)
     }
 
     async fn snapshot(&self, key: &str) -> Result<Option<Bytes>, StoreError> {

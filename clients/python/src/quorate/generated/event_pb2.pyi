@@ -890,6 +890,7 @@ class ListStreamsResponse(google.protobuf.message.Message):
     STREAMS_FIELD_NUMBER: builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
     LAST_POSITION_FIELD_NUMBER: builtins.int
+    REMOVALS_FIELD_NUMBER: builtins.int
     next_page_token: builtins.str
     """The token for the next page; empty on the last page."""
     last_position: builtins.int
@@ -898,16 +899,49 @@ class ListStreamsResponse(google.protobuf.message.Message):
     def streams(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Stream]:
         """The streams, ordered by name."""
 
+    @property
+    def removals(self) -> global___Removals:
+        """When streams with the request's prefix last lost events. It can include more streams: all that share
+        the prefix up to its last `/`, or up to the first `-` after that. Absent if the prefix has neither,
+        if the caller may not read all those streams, and below feature level 2.
+        """
+
     def __init__(
         self,
         *,
         streams: collections.abc.Iterable[global___Stream] | None = ...,
         next_page_token: builtins.str = ...,
         last_position: builtins.int = ...,
+        removals: global___Removals | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["last_position", b"last_position", "next_page_token", b"next_page_token", "streams", b"streams"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["removals", b"removals"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["last_position", b"last_position", "next_page_token", b"next_page_token", "removals", b"removals", "streams", b"streams"]) -> None: ...
 
 global___ListStreamsResponse = ListStreamsResponse
+
+@typing.final
+class Removals(google.protobuf.message.Message):
+    """When some streams last lost events by a trim, a limit, compaction or a deletion."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STAMP_FIELD_NUMBER: builtins.int
+    LAST_DELETION_POSITION_FIELD_NUMBER: builtins.int
+    stamp: builtins.int
+    """Changes with each such removal. If it is the same as in an earlier response, there was none between."""
+    last_deletion_position: builtins.int
+    """None of the streams was deleted after an event with a later position was recorded; 0 if none ever
+    was. It also covers erased names, and deletions whose notices are no longer kept.
+    """
+    def __init__(
+        self,
+        *,
+        stamp: builtins.int = ...,
+        last_deletion_position: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["last_deletion_position", b"last_deletion_position", "stamp", b"stamp"]) -> None: ...
+
+global___Removals = Removals
 
 @typing.final
 class DescribeStreamRequest(google.protobuf.message.Message):

@@ -1,10 +1,10 @@
 //! Aggregates, queries and snapshots after removals and restores.
 
-use std::time::Duration;
+use std::sync::{Arc, atomic::{AtomicU64, Ordering::Relaxed}};
 
-use quorate_eventsourcing::{At, CommandError, Error, Filter, Repository, Scope, Store as _};
+use quorate_eventsourcing::{At, CommandError, Error, Filter, Repository, Scope, Selection, Store as _, pb::{AppendRequest, Event}};
 
-use super::{REMOVALS, Removal, Site};
+use super::{REMOVALS, Removal, Site, Sums, deposited};
 use crate::bank::{Account, Command};
 
 fn bank() -> Scope {
@@ -40,14 +40,31 @@ async fn every_removal_fails_a_query_until_it_is_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_check_for_gaps_is_reused_only_within_its_interval() {
+async fn removals_from_other_streams_stop_no_reader_and_a_query_lists_no_streams_again() {
     let site = Site::start().await;
-    let every = |interval| Repository::new(site.client.clone()).gap_check_interval(interval);
-    let (always, once) = (every(Duration::ZERO), every(Duration::MAX));
-    assert!(!has_gap(&always, bank()).await && !has_gap(&once, bank()).await);
-    site.lose("a", Removal::Trim).await;
-    assert!(has_gap(&always, bank()).await && !has_gap(&once, bank()).await);
-    assert!(has_gap(&every(Duration::MAX), bank()).await);
+    let calls = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&calls);
+    let repository = Repository::new(site.client.with_interceptor(move |request| {
+        counted.fetch_add(1, Relaxed);
+        Ok(request)
+    }));
+    for first in [0, 100, 200, 300, 400, 500, 600, 700, 800, 900, 1_000, 1_100, 1_200] {
+        let event = |id| Event { stream: format!("account-{id}"), ..deposited(1) };
+        let events = (first..first + 100).map(event).collect();
+        site.client.append(AppendRequest { events, ..Default::default() }).await.expect("appended");
+    }
+    assert!(!has_gap(&repository, bank()).await);
+    for other in ["customer-ada", "accounts", "shop/account-1"] {
+        site.append(other, deposited(1)).await;
+        site.erase(other).await;
+    }
+    let before = calls.load(Relaxed);
+    assert!(!has_gap(&repository, bank()).await);
+    assert_eq!(calls.load(Relaxed) - before, 2, "the events, and the stamp of removals");
+
+    assert!(!has_gap(&site.repository, bank()).await);
+    let projector = site.projector(&Sums::default(), Selection::of::<Account>());
+    projector.catch_up().await.expect("a new view has all accounts");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -170,7 +170,7 @@ layouts! {
     Head | Timer | Request | RequestWindow | PutStream => Layout::Internal,
     EndedSession | UserSession | WaiterRequest | WaiterOrigin | EventLabel => Layout::Internal,
     StreamEvent | EventId | LatestOfKey | Superseded | Tombstone | Notice => Layout::Internal,
-    Erasures | Erasure | ErasedName => Layout::Internal,
+    Erasures | Erasure | ErasedName | Removals => Layout::Internal,
     Lease | LeaseSize => Layout::Internal,
     GroupDetail | GroupSweep | GroupInput => Layout::Internal,
     Query | QueryRoster | QueryTrimmed | QueryState | QueryOutput => Layout::Internal,

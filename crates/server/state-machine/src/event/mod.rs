@@ -13,6 +13,7 @@ pub(crate) mod merge;
 pub(crate) mod notices;
 pub(crate) mod page;
 pub(crate) mod prefixes;
+pub(crate) mod removals;
 pub(crate) mod retention;
 pub(crate) mod span;
 pub(crate) mod start;

@@ -38,6 +38,11 @@ fn load(reader: &dyn Reader, from: u64, count_max: u64) -> Result<Vec<Deletion>,
     rows.map(|row| write_buffer::decode(row?.1)).collect()
 }
 
+/// The position of a notice that is kept; 0 for the number 0.
+pub(super) fn position_of(reader: &dyn Reader, number: u64) -> Result<u64, StoreError> {
+    Ok(load(reader, number, 1)?.first().map_or(0, |notice| notice.position))
+}
+
 /// Records that a stream was deleted after `version`, or that the event with this version was redacted.
 pub(crate) fn note(buffer: &mut WriteBuffer<'_>, stream: &str, version: u64, redacted: bool) {
     buffer.head.notices += 1;

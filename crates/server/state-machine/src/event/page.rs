@@ -135,6 +135,7 @@ impl View {
         let size = page_size(request.page_size);
         let mut response = ListStreamsResponse {
             last_position: self.head()?.position.value(),
+            removals: self.removals(&request.prefix)?,
             ..ListStreamsResponse::default()
         };
         for row in self.scan_visible(

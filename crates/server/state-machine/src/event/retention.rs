@@ -16,6 +16,7 @@ use crate::{
         compact,
         conditions::{check_expectation, check_expected},
         limits::{LimitsRow, check_change, describe},
+        removals,
         span::{Span, last_that, span_at, spans, version_until},
         stream::{
             StreamBounds, StreamRow, check_stream, check_writable, first_owing, owing_key,
@@ -158,6 +159,8 @@ impl Command for DeleteStreamRequest {
         compact::arm(buffer, name, &mut row, LimitsRow::default())?;
         row.deleted = true;
         sweep_and_save(buffer, name, row, owed, SWEPT_PER_COMMAND)?;
+        removals::note(buffer, name, true)?;
+        removals::note_earlier(buffer)?;
         super::notices::note(buffer, name, last, false);
         done(DeleteStreamResponse { stream: name.clone(), last_version: last, deleted_count })
     }
@@ -305,6 +308,7 @@ fn trim_to(
         group::note_removal(buffer, name, row.trimmed + 1..=version)?;
         row.bytes_trimmed = row.bytes_trimmed.max(span.bytes_through(buffer, version)?);
         row.trimmed = version;
+        removals::note(buffer, name, false)?;
         inputs::trimmed(buffer, name, Position::new(span.position_of(version)))?;
     }
     Ok(())

@@ -90,6 +90,8 @@ pub(crate) enum Table {
     ErasedName = 0x4f,
     /// `number` -> the notice of a deletion or redaction (`event/notices.rs`).
     Notice = 0x4b,
+    /// `hash of a prefix` -> when its streams last lost events (`event/removals.rs`).
+    Removals = 0x4c,
     /// `deadline, kind, key` of timers.
     Timer = 0x50,
     /// `number` -> a request with a UUID and its outcome, in each window's order of forgetting.

@@ -6,7 +6,7 @@ use crate::{
     event::{
         block::StoredEvent,
         limits::LimitsRow,
-        retention,
+        removals, retention,
         span::span_at,
         stream::{StreamRow, load_stream},
         write::{Edit, rewrite},
@@ -55,12 +55,15 @@ fn advance(
         return Ok(false);
     }
     row.is_removing = true;
-    let mut readers = Readers::of(name);
+    let (mut readers, stored) = (Readers::of(name), row.events_stored);
     // A tombstone must outlast the events that it supersedes, or their key would come back.
     let is_done = remove(buffer, row, &mut readers, Mark::Superseded, limits)?
         && (row.first_superseded > 0
             || remove(buffer, row, &mut readers, Mark::Tombstone, limits)?);
     readers.save(buffer)?;
+    if row.events_stored < stored {
+        removals::note(buffer, name, false)?;
+    }
     row.is_removing = !is_done;
     Ok(is_done && core::mem::take(&mut row.superseded_count) < MARKS_MAX)
 }

@@ -57,6 +57,7 @@ impl Command for RedactEventRequest {
                     };
                     rewrite(buffer, &mut row, &span, &block, edit)?;
                     retention::save(buffer, name, &row)?;
+                    crate::event::removals::note_earlier(buffer)?;
                     notices::note(buffer, name, version, true);
                 }
                 group::forget_reasons(buffer, name, position)?;
