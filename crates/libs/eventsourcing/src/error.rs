@@ -4,6 +4,7 @@ use std::{error::Error as StdError, fmt};
 
 use quorate_client::Reason;
 use quorate_proto::event::v1::RecordedEvent;
+use quorate_runtime::Panic;
 
 /// Any error, as applications return it.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
@@ -169,14 +170,6 @@ impl Restored {
     pub(crate) fn new(store: &str) -> Self {
         Self { store: store.to_owned() }
     }
-}
-
-/// A panic in code of the application.
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[error("panicked: {message}")]
-pub struct Panic {
-    /// The message of the panic.
-    pub message: String,
 }
 
 /// Whether a call of the cluster would fail again after waiting.

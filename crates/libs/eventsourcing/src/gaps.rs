@@ -128,7 +128,10 @@ async fn deleted(
 }
 
 /// Values that change if streams with these prefixes lose events; `None` if the store has none.
-pub(crate) async fn stamps(store: &dyn Store, prefixes: &[String]) -> Result<Option<Vec<u64>>, StoreError> {
+pub(crate) async fn stamps(
+    store: &dyn Store,
+    prefixes: &[String],
+) -> Result<Option<Vec<u64>>, StoreError> {
     let removals = try_join_all(prefixes.iter().map(|prefix| store.removals(prefix))).await?;
     Ok(removals.into_iter().map(|removals| Some(removals?.stamp)).collect())
 }

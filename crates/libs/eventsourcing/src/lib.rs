@@ -31,7 +31,7 @@ mod tests;
 
 pub use aggregate::Aggregate;
 pub use error::{
-    BoxError, CommandError, DecodeError, Error, Gap, Panic, Restored, StoreError, UnknownType,
+    BoxError, CommandError, DecodeError, Error, Gap, Restored, StoreError, UnknownType,
 };
 pub use load::At;
 pub use memory::MemoryStore;
@@ -61,3 +61,4 @@ pub use quorate_client::{self as client, Client, Filter};
 /// The messages of [`Store`].
 pub use quorate_proto::event::v1 as pb;
 pub use quorate_proto::event::v1::RecordedEvent;
+pub use quorate_runtime::Panic;

@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate_proto::event::v1::{
-    AppendRequest, AppendResponse, Deletion, Event, ExpectedState, ReadRequest, RecordedEvent, Removals,
-    Stream, SubscribeRequest, SubscribeResponse, append_request::Expected,
+    AppendRequest, AppendResponse, Deletion, Event, ExpectedState, ReadRequest, RecordedEvent,
+    Removals, Stream, SubscribeRequest, SubscribeResponse, append_request::Expected,
 };
 use tokio::sync::watch;
 use uuid::Uuid;

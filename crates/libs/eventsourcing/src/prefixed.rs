@@ -5,8 +5,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use quorate_client::{Client, Put};
 use quorate_proto::event::v1::{
-    AppendRequest, AppendResponse, Deletion, EventFilter, ReadRequest, RecordedEvent, Removals, Stream,
-    SubscribeRequest, SubscribeResponse,
+    AppendRequest, AppendResponse, Deletion, EventFilter, ReadRequest, RecordedEvent, Removals,
+    Stream, SubscribeRequest, SubscribeResponse,
 };
 
 use crate::{Batches, Store, StoreError, store::SNAPSHOTS};

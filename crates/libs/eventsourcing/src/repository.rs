@@ -11,6 +11,7 @@ use quorate_proto::event::v1::{
     AppendCondition, AppendRequest, ReadRequest, RecordedEvent, append_request::Expected,
 };
 use quorate_resilience::backoff::{self, Backoff};
+use quorate_runtime::catch_panic_async;
 use quorate_types::Rng;
 
 use crate::{
@@ -24,7 +25,6 @@ use crate::{
     records::{GAPS_ACCEPTED, Record, Records},
     selection,
     snapshot::{self, Folded},
-    status::catch,
 };
 
 /// How many checks for gaps are remembered.
@@ -174,7 +174,7 @@ impl Repository {
         once: Option<Once<'_>>,
     ) -> Outcome<A> {
         let _turn = queue::enter(self.store.location(), scope.queues::<A>()).await;
-        catch(self.repeat::<A>(scope, command, once)).await.map_err(Error::from)?
+        catch_panic_async(self.repeat::<A>(scope, command, once)).await.map_err(Error::from)?
     }
 
     async fn repeat<A: Aggregate>(
@@ -338,7 +338,7 @@ impl Repository {
     /// If the store cannot be read, or an event cannot be decoded. [`Error::Gap`] if the stream was
     /// deleted, or has lost events that no snapshot includes. See also [`Scope::query`].
     pub async fn load<A: Aggregate>(&self, scope: impl Into<Scope>) -> Result<Loaded<A>, Error> {
-        Ok(catch(self.current(&scope.into())).await??.loaded)
+        Ok(catch_panic_async(self.current(&scope.into())).await??.loaded)
     }
 
     async fn current<A: Aggregate>(&self, scope: &Scope) -> Result<Folded<A>, Error> {
@@ -373,7 +373,7 @@ impl Repository {
             }
             Ok(folded.loaded.version)
         };
-        catch(save).await?
+        catch_panic_async(save).await?
     }
 
     async fn save<A: Aggregate>(&self, stream: &str, folded: &Folded<A>) -> Result<(), Error> {
@@ -394,9 +394,9 @@ impl Repository {
     ) -> Result<Loaded<A>, Error> {
         let scope = scope.into();
         if scope.is_query() {
-            return Ok(catch(self.fold_query(&scope, Some(at))).await??.loaded);
+            return Ok(catch_panic_async(self.fold_query(&scope, Some(at))).await??.loaded);
         }
-        Ok(catch(self.source(&scope.stream::<A>()).until(Some(at))).await??.loaded)
+        Ok(catch_panic_async(self.source(&scope.stream::<A>()).until(Some(at))).await??.loaded)
     }
 
     /// All events of an aggregate: who changed what, and when.
@@ -418,7 +418,7 @@ impl Repository {
             history.push(Recorded::new(event, false));
             Ok(())
         };
-        catch(self.query::<A>(&scope, add)).await??;
+        catch_panic_async(self.query::<A>(&scope, add)).await??;
         Ok(history)
     }
 

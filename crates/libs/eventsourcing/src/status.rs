@@ -1,15 +1,9 @@
-//! Whether a projector or a process manager works, and panics of the application's code as errors.
+//! Whether a projector or a process manager works.
 
 use std::{
     fmt::Display,
-    future::Future,
-    panic::AssertUnwindSafe,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
-
-use futures_util::FutureExt as _;
-
-use crate::Panic;
 
 /// Whether a projector or a process manager works, for a health check. Clones share it.
 ///
@@ -68,13 +62,4 @@ impl RunStatus {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Runs code of the application. Whatever it was changing is discarded after a panic.
-pub(crate) async fn catch<T>(work: impl Future<Output = T>) -> Result<T, Panic> {
-    AssertUnwindSafe(work).catch_unwind().await.map_err(|payload| {
-        let text = payload.downcast_ref::<String>().map(String::as_str);
-        let message = text.or_else(|| payload.downcast_ref::<&str>().copied());
-        Panic { message: message.unwrap_or("no message").to_owned() }
-    })
 }

@@ -12,7 +12,8 @@ use quorate_client::{Client, Put, Reason};
 use quorate_proto::cluster::v1::StatusRequest;
 use quorate_proto::event::v1::{
     AppendRequest, AppendResponse, Deletion, DescribeStreamRequest, EventFilter,
-    ListStreamsRequest, ReadRequest, RecordedEvent, Removals, Stream, SubscribeRequest, SubscribeResponse,
+    ListStreamsRequest, ReadRequest, RecordedEvent, Removals, Stream, SubscribeRequest,
+    SubscribeResponse,
 };
 
 use crate::StoreError;
@@ -203,7 +204,8 @@ impl Store for Client {
     }
 
     async fn removals(&self, prefix: &str) -> Result<Option<Removals>, StoreError> {
-        let request = ListStreamsRequest { prefix: prefix.into(), page_size: 1, ..Default::default() };
+        let request =
+            ListStreamsRequest { prefix: prefix.into(), page_size: 1, ..Default::default() };
         Ok(self.events().list_streams(request).await?.removals)
     }
 

@@ -1,8 +1,8 @@
 //! What a check is, and how it is scheduled.
 
-use std::{panic::AssertUnwindSafe, time::Duration};
+use std::time::Duration;
 
-use futures_util::FutureExt as _;
+use quorate_runtime::catch_panic_async;
 
 use crate::{Outcome, Thresholds};
 
@@ -16,10 +16,10 @@ pub trait Check: Send + Sync + 'static {
     /// Runs the check once. A timeout or a panic is a failure.
     fn run_within(&self, timeout: Duration) -> impl Future<Output = Outcome> + Send {
         async move {
-            let run = AssertUnwindSafe(async { self.run().await }).catch_unwind();
+            let run = catch_panic_async(async { self.run().await });
             match tokio::time::timeout(timeout, run).await {
                 Ok(Ok(outcome)) => outcome,
-                Ok(Err(_)) => Outcome::failing("the check panicked"),
+                Ok(Err(panic)) => Outcome::failing(format!("the check {panic}")),
                 Err(_) => Outcome::failing(format!("no answer within {timeout:?}")),
             }
         }

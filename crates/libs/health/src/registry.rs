@@ -1,8 +1,7 @@
 //! The registry: runs each check in a task of its own, and publishes the results.
 
-use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use futures_util::FutureExt as _;
 use tokio::{
     sync::{broadcast, watch},
     time::Instant,
@@ -228,9 +227,11 @@ impl Reporter {
         loop {
             let began = Instant::now();
             // A check can override `run_within`, or panic when its future is dropped.
-            let run = AssertUnwindSafe(async { check.run_within(options.timeout).await });
+            let run = quorate_runtime::catch_panic_async(async {
+                check.run_within(options.timeout).await
+            });
             let outcome =
-                run.catch_unwind().await.unwrap_or_else(|_| Outcome::failing("the check panicked"));
+                run.await.unwrap_or_else(|panic| Outcome::failing(format!("the check {panic}")));
             let change = self.record(outcome, began.elapsed());
             if let Some(Change { check, from, to, detail }) = change {
                 if (from, to) == (State::Starting, State::Passing) {

@@ -163,7 +163,7 @@ async fn observers_see_timeouts_and_panics_on_schedule_until_the_registry_is_dro
     health.add("works", || async { Outcome::passing() }, Options::default()).unwrap();
     for (second, check, to, detail) in [
         (0, "works", State::Passing, ""),
-        (10, "panics", State::Failing, "the check panicked"),
+        (10, "panics", State::Failing, "the check panicked: on purpose"),
         (16, "hangs", State::Failing, "no answer within 2s"),
     ] {
         let change =

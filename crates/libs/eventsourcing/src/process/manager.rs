@@ -21,6 +21,7 @@ use quorate_proto::{
         Progress, SettleParkedRequest, SettleRequest, Settlement, Strategy,
     },
 };
+use quorate_runtime::catch_panic_async;
 use tokio::time::timeout;
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
@@ -32,7 +33,6 @@ use crate::{
     gaps::{self, Tolerance},
     process::steps::{Due, Process, Steps, Timer},
     records::{GAPS_ACCEPTED, GROUP_CREATED, Record, Records},
-    status::catch,
 };
 
 /// The keys of timers begin with this.
@@ -161,7 +161,8 @@ impl<P: Process> ProcessManager<P> {
     /// Returns the first error for which waiting does not help.
     pub async fn run(&self) -> ProcessError {
         let _run = self.status.start();
-        let Err(error) = catch(self.work()).await.unwrap_or_else(|panic| Err(panic.into()));
+        let Err(error) =
+            catch_panic_async(self.work()).await.unwrap_or_else(|panic| Err(panic.into()));
         tracing::error!(process = P::NAME, %error, "process manager stopped");
         self.status.fail(&error);
         error
@@ -373,7 +374,7 @@ impl<P: Process> Run<'_, P> {
     async fn handle(&self, delivery: Delivery, running: &Running) -> Result<(), ProcessError> {
         let event = self.manager.cluster.strip(delivery.event.unwrap_or_default());
         let position = event.position;
-        let reacted = catch(self.react(event, delivery.attempt > 1)).await;
+        let reacted = catch_panic_async(self.react(event, delivery.attempt > 1)).await;
         let reacted =
             reacted.unwrap_or_else(|source| Err(ProcessError::Event { position, source }));
         let is_parked = || async { Ok(self.manager.records.is_parked(position).await?) };
@@ -492,7 +493,7 @@ impl<P: Process> Run<'_, P> {
             return Ok(());
         }
         let steps = self.steps(&later.id, later.due);
-        match catch(async { process.on_timer(&Timer { data }, &steps).await }).await? {
+        match catch_panic_async(async { process.on_timer(&Timer { data }, &steps).await }).await? {
             Ok(()) => {
                 kv.delete_range(Delete::key(later.key(timers))).await?;
             }

@@ -5,11 +5,12 @@
 use std::{collections::BTreeMap, ops::Deref, slice};
 
 use quorate_proto::event::v1::RecordedEvent;
+use quorate_runtime::catch_panic_async;
 use quorate_types::{Planted, planted};
 
 use crate::{
     BoxError, Checkpoint, Origin, Progress, Projection, ProjectionError, Recorded, Selection,
-    ViewError, Views, gaps::Tolerance, projection::origin::digest, status::catch,
+    ViewError, Views, gaps::Tolerance, projection::origin::digest,
 };
 
 /// What a projection changes in a kind of view.
@@ -239,6 +240,6 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
             }
             Ok(())
         };
-        catch(apply).await.unwrap_or_else(|panic| Err(failed(event, panic.into())))
+        catch_panic_async(apply).await.unwrap_or_else(|panic| Err(failed(event, panic.into())))
     }
 }

@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
 use quorate_proto::event::v1::{SubscribeRequest, SubscribeResponse};
+use quorate_runtime::catch_panic_async;
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
@@ -19,7 +20,6 @@ use crate::{
     },
     records::{GAPS_ACCEPTED, RESTORE_ACCEPTED, Record, Records},
     selection,
-    status::catch,
 };
 
 /// The pause after an interruption.
@@ -143,7 +143,8 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
     /// Follows one subscription, and reports its failure.
     async fn attempt(&self, once: bool) -> Result<Option<u64>, ProjectionError> {
         self.applier.views.started(&self.store);
-        let outcome = catch(self.follow(once)).await.unwrap_or_else(|panic| Err(panic.into()));
+        let outcome =
+            catch_panic_async(self.follow(once)).await.unwrap_or_else(|panic| Err(panic.into()));
         if let Err(error) = &outcome {
             self.status.fail(error);
             if error.is_final() {

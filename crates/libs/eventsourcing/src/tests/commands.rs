@@ -208,7 +208,7 @@ async fn the_queue_continues_after_dropped_and_panicking_commands() {
     let [running, waiting, panicking, last] = commands;
     execute("b", false).await.expect("another aggregate does not wait");
     drop((waiting, running));
-    assert!(matches!(failure(panicking.await), Error::Panic(it) if it.message == "planted"));
+    assert!(matches!(failure(panicking.await), Error::Panic(it) if it.message() == "planted"));
     last.await.expect("it is the first that ends");
     assert_eq!((store.appends.load(Ordering::Relaxed), queue::count(&store.location())), (2, 0));
 }

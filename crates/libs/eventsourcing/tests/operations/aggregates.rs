@@ -1,8 +1,14 @@
 //! Aggregates, queries and snapshots after removals and restores.
 
-use std::sync::{Arc, atomic::{AtomicU64, Ordering::Relaxed}};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
-use quorate_eventsourcing::{At, CommandError, Error, Filter, Repository, Scope, Selection, Store as _, pb::{AppendRequest, Event}};
+use quorate_eventsourcing::{
+    At, CommandError, Error, Filter, Repository, Scope, Selection, Store as _,
+    pb::{AppendRequest, Event},
+};
 
 use super::{REMOVALS, Removal, Site, Sums, deposited};
 use crate::bank::{Account, Command};

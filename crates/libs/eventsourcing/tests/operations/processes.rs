@@ -136,7 +136,7 @@ async fn a_timer_at_zero_runs_one_at_the_maximum_is_not_saved_and_a_panic_is_rep
     site.deposit("a", &[REMINDS]).await;
     let error = in_time(manager(&site, accounts()).0.run()).await;
     assert!(
-        matches!(&error, ProcessError::Panic(it) if it.message == "planted in a timer"),
+        matches!(&error, ProcessError::Panic(it) if it.message() == "planted in a timer"),
         "{error}"
     );
     let timers = site.client.kv().range(Range::prefix("eventsourcing/timers/")).await;

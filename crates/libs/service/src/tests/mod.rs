@@ -166,7 +166,7 @@ async fn a_channel_whose_resolver_has_panicked_fails_its_check() {
         }
     }
     let backend = Backend::start(layer()).await;
-    let channel = Channel::over(Panics(Endpoint::new(&backend.server.address().to_string()).ok()));
+    let channel = Channel::over(Panics(Endpoint::new(backend.server.address().to_string()).ok()));
     call(&channel, "Join").await.unwrap();
     eventually("the check fails", async || channel.run().await.verdict == Verdict::Failing).await;
 }

@@ -55,7 +55,5 @@ impl<T> fmt::Debug for Caught<T> {
 
 /// The message of a panic.
 pub(super) fn panic_message(payload: &Payload) -> String {
-    let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| payload.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "with a payload that is not text".to_owned())
+    quorate_runtime::Panic::of(&**payload).message().to_owned()
 }
