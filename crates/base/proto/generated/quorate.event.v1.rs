@@ -551,6 +551,13 @@ pub struct Stream {
     /// The prefix whose rule `limits` come from; unset if they are the stream's own, or if there are none.
     #[prost(string, optional, tag = "9")]
     pub limits_prefix: ::core::option::Option<::prost::alloc::string::String>,
+    /// The position of the event before `first_version`; 0 if there is none, or if it was removed below
+    /// feature level 2.
+    #[prost(uint64, tag = "10")]
+    pub last_removed_position: u64,
+    /// Its version when it was last deleted; 0 if it never was, or only below feature level 2.
+    #[prost(uint64, tag = "11")]
+    pub deleted_version: u64,
 }
 impl ::prost::Name for Stream {
     const NAME: &'static str = "Stream";
@@ -632,8 +639,8 @@ pub struct Removals {
     /// Changes with each such removal. If it is the same as in an earlier response, there was none between.
     #[prost(uint64, tag = "1")]
     pub stamp: u64,
-    /// None of the streams was deleted after an event with a later position was recorded; 0 if none ever
-    /// was. It also covers erased names, and deletions whose notices are no longer kept.
+    /// No deleted stream had an event after this position; 0 if none was deleted. It also covers erased
+    /// names, and deletions whose notices are no longer kept.
     #[prost(uint64, tag = "2")]
     pub last_deletion_position: u64,
 }

@@ -36,7 +36,7 @@ pub async fn check(store: impl Store) {
     tests().one_of_several_appends_with_the_same_version_succeeds().await;
     tests().a_condition_selects_by_type_tags_and_position().await;
     tests().a_subscription_delivers_each_event_once_and_in_order().await;
-    tests().the_last_snapshot_is_returned().await;
+    tests().a_snapshot_replaces_only_the_expected_one().await;
     tests().a_stream_is_listed_and_described_with_its_versions().await;
 }
 
@@ -176,11 +176,14 @@ impl Test {
         assert_eq!(versions, [2, 4, 6, 8]);
     }
 
-    async fn the_last_snapshot_is_returned(self) {
+    async fn a_snapshot_replaces_only_the_expected_one(self) {
         let snapshot = || self.store.snapshot(&self.name);
         assert_eq!(snapshot().await.expect("it can be read"), None);
-        for value in ["first", "second"] {
-            self.store.save_snapshot(&self.name, value.into()).await.expect("it can be saved");
+        let (first, late) = (Some("first"), "late");
+        for (value, old) in [("first", None), (late, None), ("second", first), (late, first)] {
+            let saved =
+                self.store.save_snapshot(&self.name, value.into(), old.map(Into::into)).await;
+            assert_eq!(saved.expect("it can be saved"), value != late);
         }
         assert_eq!(snapshot().await.expect("it can be read").as_deref(), Some(&b"second"[..]));
     }

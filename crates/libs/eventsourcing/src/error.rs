@@ -66,7 +66,7 @@ pub enum Error {
     /// An event cannot be read.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// A query selects an event that this program does not know.
+    /// The aggregate or the query has an event of a type that this program does not know.
     #[error(transparent)]
     UnknownType(#[from] UnknownType),
     /// The state may depend on events that were removed.
@@ -207,7 +207,10 @@ impl DecodeError {
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { stream, version, kind, source, .. } = self;
-        write!(f, "event {version} of stream \"{stream}\", of type \"{kind}\": {source}")
+        write!(
+            f,
+            "event {version} of stream \"{stream}\", of type \"{kind}\": {source}; convert it in `upcast`"
+        )
     }
 }
 

@@ -4,10 +4,18 @@
 //! their first retained versions, and the store's notices have the deleted streams. Look at them
 //! after a read, so that a removal during the read is found too.
 
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
 use futures_util::{TryStreamExt as _, future::try_join_all};
 use quorate_proto::event::v1::{Deletion, ReadRequest, RecordedEvent, Stream};
 
 use crate::{Gap, Store, StoreError, records::Records, store::first_event};
+
+/// The most results that a repository keeps.
+const CHECKS_MAX: usize = 1_024;
 
 /// The removals that a reader has declared harmless.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,12 +33,45 @@ pub(crate) struct Removal {
     /// The last removed version.
     pub(crate) version: u64,
     /// None of them had a later position.
-    bound: u64,
+    pub(crate) bound: u64,
+    /// Whether the last one had exactly that position.
+    pub(crate) is_exact: bool,
     /// Whether they were all events of the stream.
     pub(crate) is_total: bool,
 }
 
 impl Removal {
+    /// What a stream has lost at its start, unless the reader tolerates it.
+    pub(crate) fn of(stream: Stream, tolerance: Tolerance) -> Option<Self> {
+        let Stream { name, version, first_version, last_position, last_removed_position, .. } =
+            stream;
+        let is_tolerated =
+            tolerance > Tolerance::None && first_version == stream.deleted_version + 1;
+        let is_exact = last_removed_position > 0;
+        (first_version > 1 && !is_tolerated).then(|| Self {
+            stream: name,
+            version: first_version - 1,
+            bound: if is_exact { last_removed_position } else { last_position },
+            is_exact,
+            is_total: first_version > version,
+        })
+    }
+
+    /// Looks up the exact position, which the notice of a deletion lacks, unless that is at most `floor`.
+    pub(crate) async fn refine(&mut self, store: &dyn Store, floor: u64) -> Result<(), StoreError> {
+        if !self.is_exact
+            && self.bound > floor
+            && !self.stream.is_empty()
+            && let Some(exact) = store.describe(&self.stream).await?
+            && let Some(exact) = Self::of(exact, Tolerance::None)
+            && exact.is_exact
+            && exact.version == self.version
+        {
+            (self.bound, self.is_exact) = (exact.bound, true);
+        }
+        Ok(())
+    }
+
     pub(crate) fn gap(self) -> Gap {
         let Self { stream, version, .. } = self;
         if stream.is_empty() { Gap::Unnamed } else { Gap::Stream { stream, version } }
@@ -38,7 +79,7 @@ impl Removal {
 
     /// Whether one of the events may have had a later position.
     pub(crate) async fn is_after(&self, store: &dyn Store, floor: u64) -> Result<bool, StoreError> {
-        if self.bound <= floor || floor == 0 || self.stream.is_empty() {
+        if self.bound <= floor || floor == 0 || self.is_exact || self.stream.is_empty() {
             return Ok(self.bound > floor);
         }
         let request = ReadRequest { stream: self.stream.clone(), ..ReadRequest::default() };
@@ -75,20 +116,11 @@ pub(crate) async fn survey(
         while let Some(page) = pages.try_next().await? {
             survey.streams += page.len();
             let changed = |stream: &Stream| stream.last_position > after && !stream.deleted;
-            for Stream { name, version, first_version, last_position, limits, .. } in
-                page.into_iter().filter(changed)
-            {
-                if limits.is_some_and(|limits| limits.compact()) {
-                    survey.compacted.push(name.clone());
+            for stream in page.into_iter().filter(changed) {
+                if stream.limits.is_some_and(|limits| limits.compact()) {
+                    survey.compacted.push(stream.name.clone());
                 }
-                if first_version > 1 {
-                    survey.removals.push(Removal {
-                        stream: name,
-                        version: first_version - 1,
-                        bound: last_position,
-                        is_total: first_version > version,
-                    });
-                }
+                survey.removals.extend(Removal::of(stream, tolerance));
             }
         }
         // After the list, so that a stream that is deleted in between is in one of them.
@@ -122,18 +154,68 @@ async fn deleted(
         bound: if stream.is_empty() { position.min(last) } else { position },
         stream,
         version,
+        is_exact: false,
         is_total: true,
     };
     Ok(notices.into_iter().map(removal).collect())
 }
 
-/// Values that change if streams with these prefixes lose events; `None` if the store has none.
-pub(crate) async fn stamps(
-    store: &dyn Store,
-    prefixes: &[String],
-) -> Result<Option<Vec<u64>>, StoreError> {
-    let removals = try_join_all(prefixes.iter().map(|prefix| store.removals(prefix))).await?;
-    Ok(removals.into_iter().map(|removals| Some(removals?.stamp)).collect())
+/// The name of an aggregate, the prefixes of its query, and what that tolerates.
+type Reader = (&'static str, Vec<String>, Tolerance);
+
+/// The results of [`find`] for the queries of a repository. Each holds until the next removal.
+#[derive(Debug, Default)]
+pub(crate) struct Checks {
+    results: Mutex<BTreeMap<Reader, Checked>>,
+    /// Queries that arrive during a listing wait for its result.
+    listing: tokio::sync::Mutex<()>,
+}
+
+#[derive(Clone, Debug)]
+struct Checked {
+    stamps: Vec<u64>,
+    /// With the position up to which gaps were accepted then.
+    gap: Option<(Gap, u64)>,
+}
+
+impl Checks {
+    fn results(&self) -> MutexGuard<'_, BTreeMap<Reader, Checked>> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// As [`find`], for the queries of an aggregate.
+    pub(crate) async fn find(
+        &self,
+        store: &dyn Store,
+        key: Reader,
+        records: &Records,
+    ) -> Result<Option<Gap>, StoreError> {
+        let (_, prefixes, tolerance) = &key;
+        let removals = try_join_all(prefixes.iter().map(|prefix| store.removals(prefix))).await?;
+        let stamps: Option<Vec<u64>> = removals.into_iter().map(|it| Some(it?.stamp)).collect();
+        let Some(stamps) = stamps else { return find(store, prefixes, *tolerance, records).await };
+        let known =
+            || self.results().get(&key).filter(|it| it.stamps == stamps).map(|it| it.gap.clone());
+        if known() == Some(None) {
+            return Ok(None);
+        }
+        let _listing = self.listing.lock().await;
+        if known() == Some(None) {
+            return Ok(None);
+        }
+        let accepted = records.accepted().await?.position;
+        if let Some((gap, _)) = known().flatten().filter(|(_, then)| *then == accepted) {
+            return Ok(Some(gap));
+        }
+        let gap = find(store, prefixes, *tolerance, records).await?;
+        let mut results = self.results();
+        if results.len() == CHECKS_MAX {
+            results.clear();
+        }
+        results
+            .insert(key.clone(), Checked { stamps, gap: gap.clone().map(|gap| (gap, accepted)) });
+        Ok(gap)
+    }
 }
 
 /// A gap for a reader that needs all events of these streams, unless its operator has accepted it.
@@ -146,19 +228,7 @@ pub(crate) async fn find(
     if tolerance == Tolerance::All {
         return Ok(None);
     }
-    let Some(gap) = find_after(store, prefixes, tolerance, 0).await? else { return Ok(None) };
-    match records.accepted().await?.position {
-        0 => Ok(Some(gap)),
-        floor => find_after(store, prefixes, tolerance, floor).await,
-    }
-}
-
-async fn find_after(
-    store: &dyn Store,
-    prefixes: &[String],
-    tolerance: Tolerance,
-    floor: u64,
-) -> Result<Option<Gap>, StoreError> {
+    let floor = records.accepted().await?.position;
     let survey = survey(store, prefixes, tolerance, floor, floor).await?;
     for removal in survey.removals {
         if removal.is_after(store, floor).await? {

@@ -76,7 +76,18 @@ impl<A: Aggregate> Folded<A> {
 }
 
 pub(crate) fn decode<A: Aggregate>(event: &RecordedEvent) -> Result<Vec<A::Event>, Error> {
-    aggregate::decode::<A>(event).map_err(|error| DecodeError::new(event, error).into())
+    aggregate::decode::<A>(event).map_err(|error| match aggregate::knows::<A>(event) {
+        true => DecodeError::new(event, error).into(),
+        false => crate::UnknownType::of(event).into(),
+    })
+}
+
+/// The saved snapshot at the time of a load.
+#[derive(Default)]
+pub(crate) struct Base {
+    pub(crate) snapshot: Option<bytes::Bytes>,
+    /// Its version, or 0 if it was not used.
+    pub(crate) version: u64,
 }
 
 /// The stream of one aggregate.
@@ -87,19 +98,26 @@ pub(crate) struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// The current state, and the version of the snapshot that it follows from, or 0. Without
-    /// `snapshots`, one is used only if the first events were removed.
+    /// The current state, and what it follows from. Without `snapshots`, one is used only if the first
+    /// events were removed.
     pub(crate) async fn current<A: Aggregate>(
         self,
         snapshots: bool,
-    ) -> Result<(Folded<A>, u64), Error> {
-        if snapshots && let Some(current) = self.after_snapshot().await? {
-            return Ok(current);
-        }
-        match self.until(None).await {
-            Err(gap @ Error::Gap(_)) if !snapshots => self.after_snapshot().await?.ok_or(gap),
-            folded => Ok((folded?, 0)),
-        }
+    ) -> Result<(Folded<A>, Base), Error> {
+        let gap = match snapshots {
+            true => None,
+            false => match self.until(None).await {
+                Err(gap @ Error::Gap(_)) => Some(gap),
+                folded => return Ok((folded?, Base::default())),
+            },
+        };
+        let snapshot = self.store.snapshot(self.stream).await?;
+        let (folded, version) = match (self.after_snapshot(snapshot.as_deref()).await?, gap) {
+            (Some(current), _) => current,
+            (None, Some(gap)) => return Err(gap),
+            (None, None) => (self.until(None).await?, 0),
+        };
+        Ok((folded, Base { snapshot, version }))
     }
 
     /// The state from the first event on.
@@ -119,10 +137,13 @@ impl Source<'_> {
         Ok(history)
     }
 
-    /// Like [`Source::current`]; `None` if no snapshot fits the state's type and the stream.
-    async fn after_snapshot<A: Aggregate>(self) -> Result<Option<(Folded<A>, u64)>, Error> {
-        let Some(bytes) = self.store.snapshot(self.stream).await? else { return Ok(None) };
-        let Some(mut folded) = snapshot::read::<A>(&bytes) else {
+    /// The current state and the version of the snapshot; `None` unless that fits the state's type and the stream.
+    async fn after_snapshot<A: Aggregate>(
+        self,
+        snapshot: Option<&[u8]>,
+    ) -> Result<Option<(Folded<A>, u64)>, Error> {
+        let Some(bytes) = snapshot else { return Ok(None) };
+        let Some(mut folded) = snapshot::read::<A>(bytes) else {
             tracing::info!(stream = self.stream, "snapshot of another state discarded");
             return Ok(None);
         };

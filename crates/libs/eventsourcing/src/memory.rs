@@ -223,8 +223,15 @@ impl Store for MemoryStore {
         Ok(self.log().snapshots.get(key).cloned())
     }
 
-    async fn save_snapshot(&self, key: &str, snapshot: Bytes) -> Result<(), StoreError> {
-        self.log().snapshots.insert(key.to_owned(), snapshot);
-        Ok(())
+    async fn save_snapshot(
+        &self,
+        key: &str,
+        snapshot: Bytes,
+        replaces: Option<Bytes>,
+    ) -> Result<bool, StoreError> {
+        let snapshots = &mut self.log().snapshots;
+        let is_unchanged = snapshots.get(key) == replaces.as_ref();
+        snapshots.extend(is_unchanged.then(|| (key.to_owned(), snapshot)));
+        Ok(is_unchanged)
     }
 }

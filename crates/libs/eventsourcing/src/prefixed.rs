@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use quorate_client::{Client, Put};
+use quorate_client::Client;
 use quorate_proto::event::v1::{
     AppendRequest, AppendResponse, Deletion, EventFilter, ReadRequest, RecordedEvent, Removals,
     Stream, SubscribeRequest, SubscribeResponse,
@@ -144,8 +144,12 @@ impl Store for Prefixed {
         Ok(self.client.kv().get(self.name(SNAPSHOTS) + key).await?.map(|pair| pair.value))
     }
 
-    async fn save_snapshot(&self, key: &str, snapshot: Bytes) -> Result<(), StoreError> {
-        self.client.kv().put(Put::new(self.name(SNAPSHOTS) + key, snapshot)).await?;
-        Ok(())
+    async fn save_snapshot(
+        &self,
+        key: &str,
+        snapshot: Bytes,
+        replaces: Option<Bytes>,
+    ) -> Result<bool, StoreError> {
+        crate::store::replace(&self.client, self.name(SNAPSHOTS) + key, snapshot, replaces).await
     }
 }

@@ -1,10 +1,6 @@
 //! Loads aggregates, decides commands, and appends their events.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::TryStreamExt as _;
 use quorate_proto::event::v1::{
@@ -18,7 +14,7 @@ use crate::{
     Aggregate, At, CommandError, Error, Loaded, Recorded, Restored, Scope, Store, StoreError,
     aggregate, clock,
     gaps::{self, Tolerance},
-    load::{Source, decode},
+    load::{Base, Source, decode},
     once::Once,
     queue,
     recorded::ACTOR,
@@ -26,9 +22,6 @@ use crate::{
     selection,
     snapshot::{self, Folded},
 };
-
-/// How many checks for gaps are remembered.
-const GAP_CHECKS_MAX: usize = 1_000;
 
 /// Executes commands and reads aggregates.
 ///
@@ -62,11 +55,8 @@ pub struct Repository {
     metadata: BTreeMap<String, String>,
     attempts: u32,
     snapshot_every: u64,
-    gap_checks: Arc<Mutex<GapChecks>>,
+    gap_checks: Arc<gaps::Checks>,
 }
-
-/// The stamps of removals at which the queries of an aggregate last found no gap in the streams with some prefixes.
-type GapChecks = BTreeMap<(&'static str, Vec<String>, Tolerance), Vec<u64>>;
 
 /// The effect of a command.
 #[derive(Clone, Debug, PartialEq)]
@@ -348,8 +338,8 @@ impl Repository {
         let (stream, snapshots) = (&scope.stream::<A>(), self.snapshot_every > 0);
         let (folded, before) = self.source(stream).current::<A>(snapshots).await?;
         if snapshots
-            && folded.loaded.version - before >= self.snapshot_every
-            && let Err(error) = self.save(stream, &folded).await
+            && folded.loaded.version - before.version >= self.snapshot_every
+            && let Err(error) = self.save(stream, &folded, before).await
         {
             tracing::warn!(stream, %error, "snapshot not saved");
         }
@@ -367,18 +357,25 @@ impl Repository {
     pub async fn save_snapshot<A: Aggregate>(&self, id: &str) -> Result<u64, Error> {
         let stream = &Scope::from(id).stream::<A>();
         let save = async {
-            let (folded, _) = self.source(stream).current::<A>(true).await?;
-            if folded.loaded.version > 0 {
-                self.save(stream, &folded).await?;
+            loop {
+                let (folded, before) = self.source(stream).current::<A>(true).await?;
+                if folded.loaded.version == 0 || self.save(stream, &folded, before).await? {
+                    return Ok(folded.loaded.version);
+                }
             }
-            Ok(folded.loaded.version)
         };
         catch_panic_async(save).await?
     }
 
-    async fn save<A: Aggregate>(&self, stream: &str, folded: &Folded<A>) -> Result<(), Error> {
+    /// Returns `false` if another snapshot was saved since the load. That may be the only copy of later events.
+    async fn save<A: Aggregate>(
+        &self,
+        stream: &str,
+        folded: &Folded<A>,
+        before: Base,
+    ) -> Result<bool, Error> {
         let snapshot = snapshot::write(folded).map_err(Error::Encode)?;
-        Ok(self.store.save_snapshot(stream, snapshot).await?)
+        Ok(self.store.save_snapshot(stream, snapshot, before.snapshot).await?)
     }
 
     /// The state at a point in the past. It uses no snapshot.
@@ -469,25 +466,9 @@ impl Repository {
         if scope.tolerance == Tolerance::All {
             return Ok(());
         }
-        let stamps = gaps::stamps(&*self.store, &prefixes).await?;
-        let key = (A::NAME, prefixes, scope.tolerance);
-        if stamps.is_some() && self.gap_checks().get(&key) == stamps.as_ref() {
-            return Ok(());
-        }
-        let records = self.records::<A>();
-        if let Some(gap) = gaps::find(&*self.store, &key.1, scope.tolerance, &records).await? {
-            return Err(gap.into());
-        }
-        let mut checks = self.gap_checks();
-        if checks.len() == GAP_CHECKS_MAX {
-            checks.clear();
-        }
-        checks.extend(stamps.map(|stamps| (key, stamps)));
-        Ok(())
-    }
-
-    fn gap_checks(&self) -> MutexGuard<'_, GapChecks> {
-        self.gap_checks.lock().unwrap_or_else(PoisonError::into_inner)
+        let (reader, records) = ((A::NAME, prefixes, scope.tolerance), self.records::<A>());
+        let gap = self.gap_checks.find(&*self.store, reader, &records).await?;
+        gap.map_or(Ok(()), |gap| Err(gap.into()))
     }
 }
 

@@ -124,7 +124,17 @@ impl Scope {
             return Err(UnknownType::of(unknown));
         }
         let filters = self.confined::<A>();
-        events.retain(|event| filters.iter().any(|filter| selection::matches(filter, event)));
+        let is_selected =
+            |event: &_| filters.iter().any(|filter| selection::matches(filter, event));
+        // A filter names the current types, so an old event counts as what `upcast` makes of it.
+        let becomes_selected = |event: &RecordedEvent| match A::upcast(event) {
+            Ok(current) => current.iter().flatten().any(|current| {
+                let as_type = |(r#type, _)| RecordedEvent { r#type, ..event.clone() };
+                crate::codec::encode(current).map(as_type).ok().is_none_or(|it| is_selected(&it))
+            }),
+            Err(_) => true,
+        };
+        events.retain(|event| is_selected(event) || becomes_selected(event));
         Ok(events)
     }
 

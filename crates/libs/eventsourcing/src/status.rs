@@ -3,7 +3,10 @@
 use std::{
     fmt::Display,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
+
+use tokio::time::Instant;
 
 /// Whether a projector or a process manager works, for a health check. Clones share it.
 ///
@@ -22,6 +25,8 @@ pub struct RunStatus(Arc<Mutex<State>>);
 struct State {
     runs: usize,
     problem: Option<String>,
+    /// A failure that does not stop the run, and until when it is reported.
+    failure: Option<(String, Instant)>,
 }
 
 /// A call of `run` that has not ended.
@@ -37,11 +42,15 @@ impl RunStatus {
     /// Succeeds while `run` is active and reaches its events.
     ///
     /// # Errors
-    /// Why `run` has stopped or is interrupted; or that it has not started or was dropped.
+    /// Why `run` has stopped or is interrupted; that it has not started or was dropped; or, for two
+    /// minutes, that a timer or the fifth attempt of an event has failed.
     pub fn check(&self) -> Result<(), String> {
         match &*self.state() {
             State { problem: Some(problem), .. } => Err(problem.clone()),
             State { runs: 0, .. } => Err("not running".to_owned()),
+            State { failure: Some((failure, until)), .. } if Instant::now() < *until => {
+                Err(failure.clone())
+            }
             State { .. } => Ok(()),
         }
     }
@@ -53,6 +62,10 @@ impl RunStatus {
 
     pub(crate) fn fail(&self, problem: &impl Display) {
         self.state().problem = Some(problem.to_string());
+    }
+
+    pub(crate) fn fail_for(&self, failure: String, span: Duration) {
+        self.state().failure = Some((failure, Instant::now() + span));
     }
 
     pub(crate) fn recover(&self) {

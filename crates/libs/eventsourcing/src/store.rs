@@ -8,7 +8,7 @@ use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
-use quorate_client::{Client, Put, Reason};
+use quorate_client::{Client, Condition, Put, Reason, Revision, Txn};
 use quorate_proto::cluster::v1::StatusRequest;
 use quorate_proto::event::v1::{
     AppendRequest, AppendResponse, Deletion, DescribeStreamRequest, EventFilter,
@@ -68,7 +68,7 @@ pub trait Store: Debug + Send + Sync + 'static {
     fn location(&self) -> String;
 
     /// Lists the streams with a prefix, with their `name`, `version`, `first_version`, `last_position`,
-    /// `create_time`, and whether their `limits` compact them.
+    /// `create_time`, and whether their `limits` compact them. `last_removed_position` and `deleted_version` may be 0.
     fn streams(&self, prefix: &str) -> Batches<Vec<Stream>>;
 
     /// A stream as in [`Store::streams`], also if it is `deleted`; `None` if it never existed.
@@ -99,11 +99,33 @@ pub trait Store: Debug + Send + Sync + 'static {
     /// If the store cannot be reached.
     async fn snapshot(&self, key: &str) -> Result<Option<Bytes>, StoreError>;
 
-    /// Saves a snapshot.
+    /// Saves a snapshot if the saved one is still `replaces`, in one step. Returns whether it did.
     ///
     /// # Errors
     /// If it cannot be saved, for example because it is too large.
-    async fn save_snapshot(&self, key: &str, snapshot: Bytes) -> Result<(), StoreError>;
+    async fn save_snapshot(
+        &self,
+        key: &str,
+        snapshot: Bytes,
+        replaces: Option<Bytes>,
+    ) -> Result<bool, StoreError>;
+}
+
+/// Writes a key if it has the value `old`. The request compares revisions, because values can be large.
+pub(crate) async fn replace(
+    client: &Client,
+    key: String,
+    new: Bytes,
+    old: Option<Bytes>,
+) -> Result<bool, StoreError> {
+    let unchanged = match (client.kv().get(key.clone()).await?, old) {
+        (None, None) => Condition::missing(key.clone()),
+        (Some(saved), Some(old)) if saved.value == old => {
+            Condition::unchanged_since(key.clone(), Revision::new(saved.mod_revision))
+        }
+        _ => return Ok(false),
+    };
+    Ok(client.kv().txn(Txn::new().when(unchanged).then(Put::new(key, new))).await?.succeeded)
 }
 
 /// The first event of a read.
@@ -213,8 +235,12 @@ impl Store for Client {
         Ok(self.kv().get(format!("{SNAPSHOTS}{key}")).await?.map(|pair| pair.value))
     }
 
-    async fn save_snapshot(&self, key: &str, snapshot: Bytes) -> Result<(), StoreError> {
-        self.kv().put(Put::new(format!("{SNAPSHOTS}{key}"), snapshot)).await?;
-        Ok(())
+    async fn save_snapshot(
+        &self,
+        key: &str,
+        snapshot: Bytes,
+        replaces: Option<Bytes>,
+    ) -> Result<bool, StoreError> {
+        replace(self, format!("{SNAPSHOTS}{key}"), snapshot, replaces).await
     }
 }

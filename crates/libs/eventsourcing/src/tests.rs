@@ -159,9 +159,14 @@ impl Store for Flaky {
         self.inner.snapshot(key).await
     }
 
-    async fn save_snapshot(&self, key: &str, snapshot: Bytes) -> Result<(), StoreError> {
+    async fn save_snapshot(
+        &self,
+        key: &str,
+        snapshot: Bytes,
+        replaces: Option<Bytes>,
+    ) -> Result<bool, StoreError> {
         self.snapshots.fetch_add(1, Ordering::Relaxed);
-        self.inner.save_snapshot(key, snapshot).await
+        self.inner.save_snapshot(key, snapshot, replaces).await
     }
 }
 
@@ -323,7 +328,7 @@ async fn old_events_become_none_one_or_several() {
     let error = repository.load::<Account>("a").await.expect_err("this type is unknown");
     let message = error.to_string();
     assert!(
-        message.starts_with("event 5 of stream \"account-a\", of type \"Closed\""),
+        matches!(&error, Error::UnknownType(it) if it.version == 5 && it.kind == "Closed"),
         "{message}"
     );
 }

@@ -782,6 +782,8 @@ class Stream(google.protobuf.message.Message):
     LIMITS_FIELD_NUMBER: builtins.int
     DELETED_FIELD_NUMBER: builtins.int
     LIMITS_PREFIX_FIELD_NUMBER: builtins.int
+    LAST_REMOVED_POSITION_FIELD_NUMBER: builtins.int
+    DELETED_VERSION_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The stream's name."""
     version: builtins.int
@@ -796,6 +798,12 @@ class Stream(google.protobuf.message.Message):
     """Whether it was deleted and not appended to since."""
     limits_prefix: builtins.str
     """The prefix whose rule `limits` come from; unset if they are the stream's own, or if there are none."""
+    last_removed_position: builtins.int
+    """The position of the event before `first_version`; 0 if there is none, or if it was removed below
+    feature level 2.
+    """
+    deleted_version: builtins.int
+    """Its version when it was last deleted; 0 if it never was, or only below feature level 2."""
     @property
     def create_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
         """When its first event was recorded, according to the clocks of a quorum; unset before that."""
@@ -816,9 +824,11 @@ class Stream(google.protobuf.message.Message):
         limits: global___StreamLimits | None = ...,
         deleted: builtins.bool = ...,
         limits_prefix: builtins.str | None = ...,
+        last_removed_position: builtins.int = ...,
+        deleted_version: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_limits_prefix", b"_limits_prefix", "create_time", b"create_time", "limits", b"limits", "limits_prefix", b"limits_prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limits_prefix", b"_limits_prefix", "bytes", b"bytes", "create_time", b"create_time", "deleted", b"deleted", "first_version", b"first_version", "last_position", b"last_position", "limits", b"limits", "limits_prefix", b"limits_prefix", "name", b"name", "version", b"version"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_limits_prefix", b"_limits_prefix", "bytes", b"bytes", "create_time", b"create_time", "deleted", b"deleted", "deleted_version", b"deleted_version", "first_version", b"first_version", "last_position", b"last_position", "last_removed_position", b"last_removed_position", "limits", b"limits", "limits_prefix", b"limits_prefix", "name", b"name", "version", b"version"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_limits_prefix", b"_limits_prefix"]) -> typing.Literal["limits_prefix"] | None: ...
 
 global___Stream = Stream
@@ -930,8 +940,8 @@ class Removals(google.protobuf.message.Message):
     stamp: builtins.int
     """Changes with each such removal. If it is the same as in an earlier response, there was none between."""
     last_deletion_position: builtins.int
-    """None of the streams was deleted after an event with a later position was recorded; 0 if none ever
-    was. It also covers erased names, and deletions whose notices are no longer kept.
+    """No deleted stream had an event after this position; 0 if none was deleted. It also covers erased
+    names, and deletions whose notices are no longer kept.
     """
     def __init__(
         self,

@@ -46,6 +46,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// After how many attempts an event is parked: after about a quarter of an hour.
 const ATTEMPTS: u32 = 20;
+/// From which attempt on the status reports an event, and for how long it reports a failure: until the next attempt.
+const ATTEMPTS_REPORTED: u32 = 5;
+const FAILED_FOR: Duration = PAUSE_MAX.saturating_mul(2);
 /// How many events are handled at the same time before more are fetched.
 const EVENTS_MANY: usize = 100;
 /// How long other events may still take when one stops the process manager.
@@ -61,7 +64,7 @@ pub enum ProcessError {
     UnknownType(#[from] UnknownType),
     /// Events were removed before they were handled. See [`ProcessManager::accept_gaps`] and
     /// [`Selection::allow_gaps`].
-    #[error("{0}; accept the gaps, or allow them in the selection")]
+    #[error("{0}; to continue without them, call `accept_gaps`, or `allow_gaps` on the selection")]
     Gap(#[from] Gap),
     /// The cluster was restored. The next run continues where the backup was, and does not undo what
     /// lost events have caused outside the cluster.
@@ -334,7 +337,7 @@ impl<P: Process> Run<'_, P> {
         let consumer = cluster.client.groups().consumer(group, Uuid::new_v4().to_string());
         let running = Running::default();
         let mut handling = FuturesUnordered::new();
-        // A fetch must not be dropped, because its events would wait for their timeout.
+        // A fetch must not be dropped while it checks its events, which would wait for their timeout.
         let mut fetch = Box::pin(self.fetch(&consumer));
         let error = loop {
             tokio::select! {
@@ -382,6 +385,11 @@ impl<P: Process> Run<'_, P> {
             Ok(Ok(())) => (settlement(Action::Acknowledge, None, ""), None),
             Ok(Err(error)) => {
                 tracing::warn!(process = P::NAME, position, %error, "event failed");
+                if delivery.attempt >= ATTEMPTS_REPORTED {
+                    let problem =
+                        format!("the event at position {position} keeps failing: {error}");
+                    self.manager.status.fail_for(problem, FAILED_FOR);
+                }
                 let pause = PAUSE.saturating_mul(1 << delivery.attempt.min(16)).min(PAUSE_MAX);
                 (settlement(Action::Retry, Some(pause), &error.to_string()), None)
             }
@@ -418,7 +426,9 @@ impl<P: Process> Run<'_, P> {
         // Unlike its position, an event's id stays the same when the event is imported elsewhere.
         let cause = format!("{} {}", event.stream, event.id);
         let event = Recorded::new(event, replayed);
-        Ok(self.manager.process.on_event(&event, &self.steps(&cause, event.time())).await)
+        let steps = self.steps(&cause, event.time());
+        let reacted = self.manager.process.on_event(&event, &steps).await;
+        steps.unknown.into_inner().map_or(Ok(reacted), |unknown| Err(unknown.into()))
     }
 
     async fn check_compaction(&self, stream: &str) -> Result<(), ProcessError> {
@@ -450,6 +460,7 @@ impl<P: Process> Run<'_, P> {
             identity: self.identity.clone(),
             time,
             next: AtomicU64::new(0),
+            unknown: Default::default(),
         }
     }
 
@@ -493,12 +504,20 @@ impl<P: Process> Run<'_, P> {
             return Ok(());
         }
         let steps = self.steps(&later.id, later.due);
-        match catch_panic_async(async { process.on_timer(&Timer { data }, &steps).await }).await? {
+        let ran =
+            catch_panic_async(async { process.on_timer(&Timer { data }, &steps).await }).await?;
+        if let Some(unknown) = steps.unknown.into_inner() {
+            return Err(unknown.into());
+        }
+        match ran {
             Ok(()) => {
                 kv.delete_range(Delete::key(later.key(timers))).await?;
             }
             Err(error) => {
                 tracing::warn!(process = P::NAME, timer = %later.id, %error, "timer failed");
+                self.manager
+                    .status
+                    .fail_for(format!("timer {} failed: {error}", later.id), FAILED_FOR);
             }
         }
         Ok(())

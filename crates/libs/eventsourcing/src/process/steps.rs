@@ -71,6 +71,8 @@ pub struct Steps {
     /// When it happened.
     pub(super) time: SystemTime,
     pub(super) next: AtomicU64,
+    /// The first unknown type that a command has met. No further attempt of this program can succeed.
+    pub(super) unknown: std::sync::OnceLock<crate::UnknownType>,
 }
 
 impl Steps {
@@ -78,20 +80,20 @@ impl Steps {
     /// also a rejection.
     ///
     /// # Errors
-    /// The rejection, or a failure. Return the failure, so that the event is delivered again.
+    /// The rejection, or a failure. Return the failure, so that the event is delivered again. An event of
+    /// an unknown type in the aggregate stops the process manager.
     pub async fn execute<A: Aggregate>(
         &self,
         scope: impl Into<Scope> + Send,
         command: A::Command,
     ) -> Result<Committed<A::Event>, CommandError<A::Rejection>> {
         let id = self.next();
-        self.repository
-            .run::<A>(
-                &scope.into(),
-                command,
-                Some(Once { id: &id, reacts_in: Some(&self.identity) }),
-            )
-            .await
+        let once = Once { id: &id, reacts_in: Some(&self.identity) };
+        let outcome = self.repository.run::<A>(&scope.into(), command, Some(once)).await;
+        if let Err(CommandError::Failed(crate::Error::UnknownType(unknown))) = &outcome {
+            self.unknown.get_or_init(|| unknown.clone());
+        }
+        outcome
     }
 
     /// Sets a timer: [`Process::on_timer`] runs this long after the event, at most about a second late.

@@ -10,7 +10,7 @@ use quorate_proto::event::v1::{ReadRequest, RecordedEvent, SubscribeResponse};
 
 use crate::{
     Gap, Origin, Projection, ProjectionError, Selection, Store, StoreError, Views,
-    gaps::{self, Tolerance},
+    gaps::{self, Removal, Tolerance},
     projection::{
         apply::{Applier, Evidence, Target},
         origin::digest,
@@ -106,6 +106,7 @@ impl<V: Views, P: Projection<Target<V>>> Audit<'_, V, P> {
             if event.version > *last + 1
                 && event.position - 1 > self.state.accepted
                 && !self.has_predecessor(event).await?
+                && !self.follows_allowed_gap(event).await?
             {
                 return Ok(Some(gaps::before(event)));
             }
@@ -123,6 +124,15 @@ impl<V: Views, P: Projection<Target<V>>> Audit<'_, V, P> {
         }
     }
 
+    /// Whether the event is the first of its stream, after a removal that is accepted or tolerated.
+    async fn follows_allowed_gap(&self, event: &RecordedEvent) -> Result<bool, StoreError> {
+        let stream = self.store.describe(&event.stream).await?;
+        Ok(stream.filter(|stream| stream.first_version == event.version).is_some_and(|stream| {
+            let removal = Removal::of(stream, self.selection.tolerance);
+            removal.is_none_or(|removal| removal.bound <= self.state.accepted)
+        }))
+    }
+
     /// A removal of events that are neither in the view nor in this batch.
     async fn survey(
         &mut self,
@@ -131,7 +141,8 @@ impl<V: Views, P: Projection<Target<V>>> Audit<'_, V, P> {
     ) -> Result<Option<Gap>, ProjectionError> {
         let (prefixes, tolerance) = (self.selection.prefixes(), self.selection.tolerance);
         let floor = origin.verified.max(self.state.accepted);
-        let survey = gaps::survey(self.store, &prefixes, tolerance, origin.verified, floor).await?;
+        let mut survey =
+            gaps::survey(self.store, &prefixes, tolerance, origin.verified, floor).await?;
         self.state.survey_in = survey.streams;
         let streams = survey.removals.iter().map(|removal| digest(&removal.stream)).collect();
         let mut versions = self.versions(streams).await?;
@@ -139,11 +150,28 @@ impl<V: Views, P: Projection<Target<V>>> Audit<'_, V, P> {
             let last = versions.entry(digest(&event.stream)).or_default();
             *last = event.version.max(*last);
         }
+        // An erased name begins at version 1 again, so versions alone can mislead.
+        for removal in &mut survey.removals {
+            if versions.get(&digest(&removal.stream)).is_some_and(|last| *last >= removal.version) {
+                removal.refine(self.store, floor).await?;
+            }
+        }
+        let mut position = floor;
+        if survey.removals.iter().any(|removal| removal.is_exact && removal.bound > floor) {
+            let begun = self.applier.views.begin(P::NAME, P::VERSION).await;
+            position =
+                begun.map_err(ProjectionError::View)?.1.position.unwrap_or_default().max(floor);
+        }
+        let is_unseen = |removal: &Removal| {
+            let is_in_batch = events.binary_search_by_key(&removal.bound, |it| it.position).is_ok();
+            removal.is_exact && removal.bound > position && !is_in_batch
+        };
         let mut passed = BTreeMap::new();
         for removal in survey.removals {
             let stream = digest(&removal.stream);
             let is_named = !removal.stream.is_empty();
-            if is_named && versions.get(&stream).is_some_and(|last| *last >= removal.version) {
+            let has_version = versions.get(&stream).is_some_and(|last| *last >= removal.version);
+            if is_named && has_version && !is_unseen(&removal) {
                 continue;
             }
             if removal.is_after(self.store, floor).await? {

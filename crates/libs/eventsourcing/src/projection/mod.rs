@@ -224,7 +224,9 @@ pub enum ProjectionError {
     UnknownType(#[from] UnknownType),
     /// Events were removed before the view got them. See [`Projector::accept_gaps`] and
     /// [`Selection::allow_gaps`].
-    #[error("{0}; accept the gaps, or allow them in the selection")]
+    #[error(
+        "{0}; the view would be incomplete; to accept that, call `accept_gaps`, or `allow_gaps` on the selection"
+    )]
     Gap(#[from] Gap),
     /// The view has events that the store may not have. Build it again with another
     /// [`Projection::VERSION`], or see [`Projector::accept_restore`].

@@ -212,3 +212,13 @@ async fn the_queue_continues_after_dropped_and_panicking_commands() {
     last.await.expect("it is the first that ends");
     assert_eq!((store.appends.load(Ordering::Relaxed), queue::count(&store.location())), (2, 0));
 }
+
+#[tokio::test]
+async fn a_query_for_a_type_includes_old_events_that_become_that_type() {
+    let store = Flaky::default();
+    store.add("account-a", "Deposited", "10", &["t"]).await;
+    store.add("account-a", "Moved", "[3, 5]", &["t"]).await;
+    let filter = Filter::default().tag("t").kind("Deposited");
+    let loaded = Repository::new(store).load::<Account>(Scope::query("a", filter)).await;
+    assert_eq!(loaded.expect("it can be read").state.balance, 12);
+}

@@ -119,7 +119,9 @@ async fn events_and_snapshots_of_release_0_1_load() {
     assert_eq!(balance(&repository, "a").await, 70);
 
     // Other states than the events give, which shows that the snapshots are used.
-    let save = async |bytes: &'static str| store.save_snapshot("account-a", bytes.into()).await;
+    let save = async |bytes: &'static str| {
+        store.save_snapshot("account-a", bytes.into(), store.snapshot("account-a").await?).await
+    };
     save(r#"{"state_version":1,"version":1,"position":1,"state":{"balance":500}}"#).await.unwrap();
     assert_eq!(balance(&repository, "a").await, 470);
     save(r#"{"state_version":1,"version":2,"position":2,"state":[3,1,4,5,9,2,6]}"#).await.unwrap();

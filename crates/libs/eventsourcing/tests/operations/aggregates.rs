@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use quorate_eventsourcing::{
-    At, CommandError, Error, Filter, Repository, Scope, Selection, Store as _,
+    At, CommandError, Error, Filter, ProjectionError, Repository, Scope, Selection, Store as _,
     pb::{AppendRequest, Event},
 };
 
@@ -38,7 +38,8 @@ async fn every_removal_fails_a_query_until_it_is_accepted() {
         assert!(matches!(repository.history::<Account>(bank()).await, Err(Error::Gap(_))));
         assert_eq!(has_gap(repository, &id).await, removal != Removal::Erasure, "{id} by its id");
 
-        let is_deleted = matches!(removal, Removal::Deletion | Removal::Erasure);
+        let is_deleted =
+            matches!(removal, Removal::Deletion | Removal::Recreation | Removal::Erasure);
         assert_eq!(has_gap(repository, bank().allow_deleted_streams()).await, !is_deleted, "{id}");
         assert!(!has_gap(repository, bank().allow_gaps()).await);
         repository.accept_gaps::<Account>("known").await.expect("it is recorded");
@@ -82,7 +83,10 @@ async fn a_snapshot_replaces_exactly_the_events_that_it_includes() {
         assert_eq!(repository.save_snapshot::<Account>(id).await.expect("it is saved"), 2);
     }
     let of_0_1 = r#"{"state_version":1,"version":2,"position":4,"state":{"balance":3}}"#;
-    site.client.save_snapshot("account-old", of_0_1.into()).await.expect("it is saved");
+    let saved = site.client.snapshot("account-old").await.expect("it can be read");
+    assert!(
+        site.client.save_snapshot("account-old", of_0_1.into(), saved).await.expect("it is saved")
+    );
     for id in ["a", "old"] {
         site.trim(&format!("account-{id}"), 3).await;
         site.execute(id, Command::Withdraw(3)).await;
@@ -118,7 +122,7 @@ async fn a_snapshot_of_lost_events_is_not_used_after_a_restore() {
     site.restore().await;
     // The same version and position, and a process that saves what it read before the restore.
     site.deposit("a", &[100]).await;
-    site.client.save_snapshot("account-a", late).await.expect("it is saved");
+    assert!(site.client.save_snapshot("account-a", late, None).await.expect("it is saved"));
     let loaded = site.repository.clone().snapshot_every(100).load::<Account>("a").await;
     assert_eq!(loaded.expect("it can be read").state.balance, 100);
 }
@@ -133,4 +137,44 @@ async fn a_command_is_not_repeated_after_its_events_were_trimmed() {
     site.trim("account-a", version + 1).await;
     assert!(deposit().await.expect("the snapshot knows it").repeated);
     assert_eq!(site.balance("a").await, 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_accepted_or_tolerated_gap_stays_so_when_its_stream_gets_another_event() {
+    for removal in [Removal::TrimAll, Removal::Deletion] {
+        let site = Site::start().await;
+        site.deposit("other", &[1]).await;
+        site.lose("a", removal).await;
+        let (mut scope, mut selection) = (bank(), Selection::of::<Account>());
+        if removal == Removal::Deletion {
+            (scope, selection) = (scope.allow_deleted_streams(), selection.allow_deleted_streams());
+        }
+        let projector = site.projector(&Sums::default(), selection);
+        if removal == Removal::TrimAll {
+            site.repository.accept_gaps::<Account>("known").await.expect("it is recorded");
+            projector.accept_gaps("known").await.expect("it is recorded");
+        }
+        site.append("unrelated", deposited(1)).await;
+        site.deposit("a", &[5]).await;
+        assert!(!has_gap(&site.repository, scope).await, "{removal:?}");
+        projector.catch_up().await.expect("it has no other gap");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_view_survives_the_erasure_of_its_events_but_not_a_gap_in_a_new_stream_with_that_name() {
+    let site = Site::start().await;
+    let projector = site.projector(&Sums::default(), Selection::of::<Account>());
+    site.deposit("a", &[1, 1, 1, 1, 1]).await;
+    projector.catch_up().await.expect("it has all events");
+    site.append("unrelated", deposited(1)).await;
+    site.erase("account-a").await;
+    projector.catch_up().await.expect("it had the erased events");
+
+    let has_gap = async || matches!(projector.catch_up().await, Err(ProjectionError::Gap(_)));
+    site.deposit("a", &[100, 100, 100, 1_000]).await;
+    site.trim("account-a", 4).await;
+    assert!(has_gap().await);
+    site.delete("account-a").await;
+    assert!(has_gap().await);
 }

@@ -204,3 +204,28 @@ async fn a_restore_stops_a_process_and_a_lost_event_causes_no_command() {
     site.deposit("a", &[2]).await;
     copies(&site, &manager, 3).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unknown_type_in_the_aggregate_of_a_step_stops_a_process_at_once() {
+    let site = Site::start().await;
+    site.deposit("a", &[5]).await;
+    let position = site.append("account-copy", event("FeeCharged", 1)).await;
+    let (old, _) = manager(&site, accounts().ignore::<Account>("FeeCharged"));
+    let error = in_time(old.run()).await;
+    assert!(matches!(&error, ProcessError::UnknownType(it) if it.position == position), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_event_that_keeps_failing_fails_the_status() {
+    let site = Site::start().await;
+    site.deposit("copy", &[1]).await;
+    site.delete("account-copy").await;
+    site.deposit("a", &[5]).await;
+    let (manager, _) = manager(&site, accounts().allow_gaps());
+    let is_reported =
+        async || manager.status().check().is_err_and(|it| it.contains("keeps failing"));
+    tokio::select! {
+        error = manager.run() => panic!("{error}"),
+        () = until(is_reported) => {}
+    }
+}

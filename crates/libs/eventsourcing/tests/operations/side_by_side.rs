@@ -185,7 +185,7 @@ async fn write(site: &Site, rng: &mut Rng) -> Fact {
     } else {
         match site.repository.execute::<Account>(&id, Command::Deposit(amount)).await {
             Ok(done) => return Fact { stream, position: done.position, change },
-            Err(CommandError::Failed(Error::Decode(error))) if error.kind == "FeeCharged" => {}
+            Err(CommandError::Failed(Error::UnknownType(error))) if error.kind == "FeeCharged" => {}
             // Its state cannot hold the negative balance of a snapshot.
             Err(CommandError::Failed(Error::Gap(_))) => {}
             Err(error) => panic!("{error}"),

@@ -6,7 +6,7 @@
 
 use ring::digest::{SHA256, digest};
 
-use super::notices;
+use super::{notices, stream::StreamRow};
 use crate::{
     auth::names::Names,
     rows::{
@@ -43,11 +43,11 @@ fn earlier_key() -> Key {
     Key::of(Table::Removals)
 }
 
-/// Records that a stream has lost events, and whether it was deleted.
+/// Records that a stream has lost events, and its last position if it was deleted; else 0.
 pub(crate) fn note(
     buffer: &mut WriteBuffer<'_>,
     stream: &str,
-    is_deleted: bool,
+    deleted_position: u64,
 ) -> Result<(), StoreError> {
     if !buffer.has_level(2) {
         return Ok(());
@@ -56,12 +56,22 @@ pub(crate) fn note(
         let mut row = buffer.load::<Removals>(&key)?.unwrap_or_default();
         // A time is not used again after a restore, as a count would be.
         row.stamp = row.stamp.saturating_add(1).max(buffer.now.as_millis());
-        if is_deleted {
-            row.last_deletion_position = buffer.head.position.value();
-        }
+        row.last_deletion_position = row.last_deletion_position.max(deleted_position);
         buffer.save(key, &row);
     }
     Ok(())
+}
+
+/// Records that a stream was deleted, also in its row.
+pub(super) fn note_deletion(
+    buffer: &mut WriteBuffer<'_>,
+    stream: &str,
+    row: &mut StreamRow,
+) -> Result<(), StoreError> {
+    if buffer.has_level(2) {
+        row.deleted_version = row.version;
+    }
+    note(buffer, stream, row.last_position)
 }
 
 /// Keeps the position of the last notice of level 1. Call it before each new notice.

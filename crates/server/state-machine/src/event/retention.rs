@@ -158,8 +158,8 @@ impl Command for DeleteStreamRequest {
         LimitsRow::default().assign(&mut row);
         compact::arm(buffer, name, &mut row, LimitsRow::default())?;
         row.deleted = true;
+        removals::note_deletion(buffer, name, &mut row)?;
         sweep_and_save(buffer, name, row, owed, SWEPT_PER_COMMAND)?;
-        removals::note(buffer, name, true)?;
         removals::note_earlier(buffer)?;
         super::notices::note(buffer, name, last, false);
         done(DeleteStreamResponse { stream: name.clone(), last_version: last, deleted_count })
@@ -308,7 +308,10 @@ fn trim_to(
         group::note_removal(buffer, name, row.trimmed + 1..=version)?;
         row.bytes_trimmed = row.bytes_trimmed.max(span.bytes_through(buffer, version)?);
         row.trimmed = version;
-        removals::note(buffer, name, false)?;
+        if buffer.has_level(2) {
+            row.trimmed_position = span.position_of(version);
+        }
+        removals::note(buffer, name, 0)?;
         inputs::trimmed(buffer, name, Position::new(span.position_of(version)))?;
     }
     Ok(())

@@ -109,6 +109,12 @@ pub(crate) struct StreamRow {
     /// Whether an event ever had a derived id.
     #[prost(bool, tag = "31")]
     pub(crate) derived_ids: bool,
+    /// The position of the last trimmed event, from level 2 on.
+    #[prost(uint64, tag = "32")]
+    pub(crate) trimmed_position: u64,
+    /// Its version at its last deletion, from level 2 on.
+    #[prost(uint64, tag = "33")]
+    pub(crate) deleted_version: u64,
 }
 
 impl StreamRow {
@@ -173,6 +179,8 @@ impl StreamRow {
                 .then(|| self.bytes())
                 .ok_or_else(malformed)?,
             deleted: self.deleted,
+            last_removed_position: self.trimmed_position,
+            deleted_version: self.deleted_version,
             ..Stream::default()
         })
     }

@@ -62,7 +62,7 @@ fn advance(
             || remove(buffer, row, &mut readers, Mark::Tombstone, limits)?);
     readers.save(buffer)?;
     if row.events_stored < stored {
-        removals::note(buffer, name, false)?;
+        removals::note(buffer, name, 0)?;
     }
     row.is_removing = !is_done;
     Ok(is_done && core::mem::take(&mut row.superseded_count) < MARKS_MAX)
