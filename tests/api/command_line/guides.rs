@@ -50,6 +50,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/operations/deploy.md", "needs three machines"),
     ("docs/operations/install.md", "needs the artifacts; tests/conformance/release installs them"),
     ("docs/guides/eventsourcing.md", "needs cargo"),
+    ("docs/guides/resilience.md", "needs cargo"),
     ("docs/operations/memory.md", "needs a full index"),
     (
         "docs/operations/cluster.md",

@@ -29,6 +29,9 @@ use quorate_resilience::{
     retry_budget::RetryBudget,
 };
 
+/// How long a registered instance may be silent before a ping, and then until it answers.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+
 type Attempts = GrpcCircuitBreaker<GrpcConcurrencyLimit<GrpcHedge<Balancer>>>;
 type Stack = GrpcResponseTimeout<GrpcDeadline<GrpcRetry<Attempts>>>;
 
@@ -162,6 +165,7 @@ pub struct ChannelBuilder {
     budget: Option<Arc<RetryBudget>>,
     hedge: hedge::ValidConfig,
     breaker: circuit_breaker::ValidConfig,
+    verdict: fn(layers::Outcome) -> circuit_breaker::Verdict,
     hang: hang::ValidConfig,
     limit: concurrency_limit::ValidConfig,
 }
@@ -174,6 +178,8 @@ impl Default for ChannelBuilder {
             // Failures in a row may come from one endpoint, which the balancer ejects.
             consecutive_failures: None,
             open: backoff::Config { max: seconds(5), ..breaker.open },
+            // The probe may be a call that is meant to take long.
+            probe_timeout: seconds(1),
             ..breaker
         };
         let limit = concurrency_limit::Config {
@@ -192,6 +198,7 @@ impl Default for ChannelBuilder {
             budget: None,
             hedge: hedge.validate().expect(valid),
             breaker: breaker.validate().expect(valid),
+            verdict: layers::circuit_breaker::verdict,
             hang: hang::ValidConfig::default(),
             limit: limit.validate().expect(valid),
         }
@@ -242,9 +249,20 @@ impl ChannelBuilder {
     }
 
     /// Sets the breaker of the whole service. Default: it opens if half of at least 20 calls in 10 s
-    /// fail; for 1 s, doubling up to 5 s. Calls fail at once meanwhile.
+    /// fail; for 1 s, doubling up to 5 s. Calls fail at once meanwhile. Then it admits a probe, and another
+    /// one each second until it has a result.
     pub const fn circuit_breaker(mut self, config: circuit_breaker::ValidConfig) -> Self {
         self.breaker = config;
+        self
+    }
+
+    /// Sets which results count for the breaker. Default: broken calls, hangs, UNAVAILABLE, INTERNAL,
+    /// UNKNOWN and DATA_LOSS are failures. Exclude a code that bad input of one caller can cause.
+    pub const fn verdict(
+        mut self,
+        verdict: fn(layers::Outcome) -> circuit_breaker::Verdict,
+    ) -> Self {
+        self.verdict = verdict;
         self
     }
 
@@ -262,17 +280,23 @@ impl ChannelBuilder {
         self
     }
 
-    /// As [`Channel::discover`].
+    /// As [`Channel::discover`]. It pings quiet connections, so that the streams of a frozen instance end.
     #[must_use]
     pub fn discover(self, client: &Client, service: impl Into<String>) -> Channel {
-        self.resolve(Registry::new(client.clone(), service))
+        let connector = quorate_balance::Http2Connector::new().keep_alive(KEEP_ALIVE);
+        let balancer = self.default_balancer().connect(connector);
+        self.balancer(balancer.resolve(Registry::new(client.clone(), service)))
     }
 
     /// As [`Channel::over`]. Its balancer has the defaults, and follows the health of the endpoints.
     #[must_use]
     pub fn resolve(self, resolver: impl Resolver) -> Channel {
-        let balancer = Balancer::builder().health_check("").hang(self.hang).resolve(resolver);
+        let balancer = self.default_balancer().resolve(resolver);
         self.balancer(balancer)
+    }
+
+    fn default_balancer(&self) -> quorate_balance::BalancerBuilder {
+        Balancer::builder().health_check("").hang(self.hang)
     }
 
     /// The channel over your own balancer: with TLS, another policy, or interceptors.
@@ -284,8 +308,10 @@ impl ChannelBuilder {
         let retry = retry.repeatable(move |path| for_retries(path));
         let hedge = GrpcHedgeLayer::new(self.hedge).budget(budget);
         let hedge = hedge.repeatable(move |path| for_hedges(path));
-        let breaker =
-            GrpcCircuitBreakerLayer::new(self.breaker).hang(self.hang).ignore_established_streams();
+        let breaker = GrpcCircuitBreakerLayer::new(self.breaker)
+            .verdict(self.verdict)
+            .hang(self.hang)
+            .ignore_established_streams();
         let limit = GrpcConcurrencyLimitLayer::new(self.limit);
         let timeout = GrpcResponseTimeoutLayer::new(self.response_timeout);
         let deadline = GrpcDeadlineLayer::new(self.deadline);

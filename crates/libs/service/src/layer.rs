@@ -121,7 +121,16 @@ where
 
     fn layer(&self, inner: S) -> ServerService {
         let inner = inner
-            .map_response(|response: Response<B>| response.map(Body::new))
+            .map_response(|response: Response<B>| {
+                let mut response = response.map(Body::new);
+                // A handler's quota is per caller, so it must not lower the limit of all.
+                if quorate_resilience::layers::code_of(&response)
+                    == Some(tonic::Code::ResourceExhausted)
+                {
+                    response.extensions_mut().insert(quorate_resilience::layers::RefusedHere);
+                }
+                response
+            })
             .map_err(|error: S::Error| Status::from_error(error.into()));
         let Self { deadline, shed, limit, lifecycle } = self;
         let stack = (deadline, shed, limit).layer(inner);

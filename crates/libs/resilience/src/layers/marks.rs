@@ -75,7 +75,7 @@ pub(super) fn must_report(budget: &Arc<RetryBudget>, extensions: &mut Extensions
 /// In the extensions of a response: a layer of this process created it before anything was sent.
 /// Details from the network may have been copied from another server.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RefusedHere;
+pub struct RefusedHere;
 
 /// In the extensions of a response: an open breaker of this process rejected the call, so an outer
 /// retry layer must return it instead of waiting for the breaker.

@@ -70,7 +70,7 @@ pub use hedge::{GrpcHedge, GrpcHedgeLayer};
 pub use load_shed::LoadShedHandle;
 #[cfg(feature = "all-layers")]
 pub use load_shed::{GrpcLoadShed, GrpcLoadShedLayer};
-pub use marks::{NotSent, Repeatable, Tried};
+pub use marks::{NotSent, RefusedHere, Repeatable, Tried};
 pub use outcome::{Outcome, code_in, code_of, is_failure, observe};
 #[cfg(feature = "all-layers")]
 pub use rate_limit::{GrpcRateLimit, GrpcRateLimitLayer, RateLimitHandle};

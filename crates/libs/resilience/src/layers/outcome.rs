@@ -137,6 +137,10 @@ pub fn code_of<B>(response: &Response<B>) -> Option<Code> {
     code_in(response.headers()).or_else(|| match response.status() {
         StatusCode::OK => None,
         StatusCode::BAD_REQUEST => Some(Code::Internal),
+        // gRPC has no code for these. The caller chooses the size, so they must not count as failures.
+        StatusCode::PAYLOAD_TOO_LARGE
+        | StatusCode::URI_TOO_LONG
+        | StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => Some(Code::InvalidArgument),
         StatusCode::UNAUTHORIZED => Some(Code::Unauthenticated),
         StatusCode::FORBIDDEN => Some(Code::PermissionDenied),
         StatusCode::NOT_FOUND => Some(Code::Unimplemented),

@@ -1,7 +1,7 @@
 //! Finds out from its body whether a request is a stream, so that no user has to list such methods.
 //!
 //! A unary request is one message and then its end. A request is a stream if a second message
-//! begins, or if its sender pauses between messages. The body passes unchanged.
+//! begins, or if its sender pauses between messages or stalls within the first. The body passes unchanged.
 
 use std::{
     future::pending,
@@ -27,13 +27,17 @@ use tonic::{Status, body::Body};
 /// request are separate frames, which may arrive with a small delay.
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// So does a first message that takes longer. Otherwise a few bytes could hold all permits of a server.
+const STALL: Duration = Duration::from_secs(1);
+
 /// The length of the prefix of a message: a flag, and the length in four bytes.
 const PREFIX_BYTES: u8 = 5;
 
 const FIRST_MESSAGE: u8 = 0;
 const PAUSED: u8 = 1;
-const MORE_MESSAGES: u8 = 2;
-const ENDED: u8 = 3;
+const INCOMPLETE: u8 = 2;
+const MORE_MESSAGES: u8 = 3;
+const ENDED: u8 = 4;
 
 /// The progress of a request's body; `None` for an empty one.
 #[derive(Debug)]
@@ -86,6 +90,16 @@ impl Upload {
             match progress.wait_for(|phase| phase != FIRST_MESSAGE).await {
                 ENDED => return pending().await,
                 PAUSED => Box::pin(sleep_until(Instant::now() + PAUSE)).await,
+                INCOMPLETE => {
+                    let is_whole =
+                        progress.wait_for(|phase| phase >= MORE_MESSAGES || phase == PAUSED);
+                    if Box::pin(tokio::time::timeout(STALL, is_whole)).await.is_err()
+                        && progress.phase.load(SeqCst) == INCOMPLETE
+                    {
+                        return;
+                    }
+                    continue;
+                }
                 _ => return,
             }
             if matches!(progress.phase.load(SeqCst), PAUSED | MORE_MESSAGES) {
@@ -146,6 +160,7 @@ impl HttpBody for Followed {
         let is_open = self.progress.phase.load(SeqCst) < MORE_MESSAGES;
         match &polled {
             Poll::Pending if is_open && self.is_between_messages() => self.progress.set(PAUSED),
+            Poll::Pending if is_open => self.progress.set(INCOMPLETE),
             Poll::Pending => {}
             Poll::Ready(Some(Ok(frame))) if !self.body.is_end_stream() => {
                 if let Some(data) = frame.data_ref().filter(|_| is_open) {
@@ -198,8 +213,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_request_is_a_stream_after_a_pause_between_messages_or_with_a_second_one() {
         assert!(!is_stream(&[b"\0\0\0\0\x02ab"], true).await);
-        assert!(!is_stream(&[b"\0\0", b"\0\0\x02a"], false).await, "a large message is arriving");
-        assert!(!is_stream(&[b"\0\0\0"], false).await);
+        assert!(is_stream(&[b"\0\0", b"\0\0\x02a"], false).await, "it has stalled");
+        assert!(is_stream(&[b"\0\0\0"], false).await);
         assert!(is_stream(&[], false).await);
         assert!(is_stream(&[b"\x01\0", b"\0\0\x02a", b"b"], false).await);
         assert!(is_stream(&[b"\0\0\0\0\x02ab\0\0"], false).await);

@@ -83,6 +83,7 @@ async fn handle(method: &str, messages: Streaming<String>) -> Result<Messages, S
         "Hang" => pending().await,
         "Slow" => sleep_until(Instant::now() + Duration::from_millis(100)).await,
         "Fail" => return Err(Status::unavailable("on purpose")),
+        "Quota" => return Err(Status::resource_exhausted("on purpose")),
         "Panic" => panic!("on purpose"),
         _ => {}
     }

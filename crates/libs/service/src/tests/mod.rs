@@ -100,6 +100,18 @@ async fn a_server_without_free_permits_answers_health_checks() {
 }
 
 #[tokio::test]
+async fn the_quota_of_one_caller_does_not_lower_the_limit_of_the_server() {
+    let backend = Backend::start(layer()).await;
+    let channel = channel(Channel::builder(), &[&backend]);
+    let limit = || backend.server.layer().concurrency_limit().stats().limit;
+    let before = limit();
+    for _ in 0..100 {
+        assert_eq!(call(&channel, "Quota").await.unwrap_err().code(), Code::ResourceExhausted);
+    }
+    assert_eq!(limit(), before);
+}
+
+#[tokio::test]
 async fn only_a_repeatable_call_is_sent_twice() {
     let backend = Backend::start(layer()).await;
     let repeats = Channel::builder().repeatable(|path| path.ends_with("/Fail"));
@@ -124,6 +136,28 @@ async fn a_hanging_service_opens_the_breaker_and_then_calls_fail_without_a_retry
     assert!(refused.message().contains("circuit breaker"), "{refused}");
     assert_eq!(channel.retry_stats().retries, 0);
     assert_ne!(channel.run().await.verdict, Verdict::Passing);
+}
+
+#[tokio::test]
+async fn a_long_call_as_the_probe_does_not_keep_the_breaker_half_open() {
+    let backend = Backend::start(layer()).await;
+    let channel = channel(Channel::builder().response_timeout(Duration::MAX), &[&backend]);
+    channel.balancer().ready().await.unwrap();
+    join_all((0..20).map(|_| call(&channel, "Fail"))).await;
+    let is_probed = async || {
+        // A refused call returns at once, and the probe never.
+        let (channel, (sent, mut refused)) = (channel.clone(), tokio::sync::oneshot::channel());
+        tokio::spawn(async move { sent.send(call(&channel, "Hang").await) });
+        timeout(Duration::from_millis(200), &mut refused).await.is_err()
+    };
+    eventually("a probe", is_probed).await;
+    let mut refusals = 0;
+    let mut ticks = interval(Duration::from_millis(100));
+    while call(&channel, "Join").await.is_err() {
+        refusals += 1;
+        ticks.tick().await;
+    }
+    assert!(refusals < 50, "the breaker waited for its first probe");
 }
 
 #[tokio::test]

@@ -111,8 +111,8 @@ fn late(side: Side) -> Status {
              request may have taken effect: check before you retry"
         }
         Side::Server => {
-            "the deadline ran out before the answer was whole; what was asked for may have been \
-             done: read before asking again"
+            "the deadline expired before the response was complete, and the server ended the call; the \
+             request may have taken effect: check before you retry"
         }
     })
 }
