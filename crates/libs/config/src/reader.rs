@@ -89,6 +89,8 @@ pub(crate) struct Trace {
     /// The fields with their aliases, or the variants, of the probed table.
     pub(crate) names: Option<&'static [&'static str]>,
     pub(crate) is_enum: bool,
+    /// Whether the read ended with an error. Otherwise the type has discarded all errors.
+    pub(crate) has_failed: bool,
     /// Identifies the field that the first key of the probed struct names.
     pub(crate) field: Option<u64>,
 }
@@ -133,7 +135,8 @@ pub(crate) fn read<T: DeserializeOwned>(node: Node<'_>) -> (Result<T, Failure>, 
         }
         Err(fault) => Err(Failure { keys: Vec::new(), fault }),
     };
-    (result, TRACE.replace(outer))
+    let trace = Trace { has_failed: result.is_err(), ..TRACE.replace(outer) };
+    (result, trace)
 }
 
 #[derive(Debug, thiserror::Error)]

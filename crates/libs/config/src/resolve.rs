@@ -196,6 +196,7 @@ impl Draft {
         for (index, _, keys) in self.effective().filter(|_| !trace.errors.is_empty()) {
             let probed = self.probe_at(&keys);
             if let Some(refusal) = probed.refusals().first()
+                && !probed.has_failed
                 && probed.errors.len() == trace.errors.len()
                 && let Some(at) = probed.errors.iter().position(|error| error == refusal)
             {

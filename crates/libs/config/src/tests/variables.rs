@@ -173,6 +173,25 @@ fn a_field_is_preferred_to_a_map_for_all_other_keys() {
 }
 
 #[test]
+fn an_untagged_enum_does_not_make_another_variable_look_ignored() {
+    #[derive(serde::Deserialize)]
+    #[serde(untagged)]
+    #[expect(dead_code, reason = "only its shape matters")]
+    enum Source {
+        Url(String),
+        Parts { host: String },
+    }
+    #[derive(serde::Deserialize)]
+    struct Shape {
+        port: u16,
+        #[serde(rename = "source")]
+        _source: Source,
+    }
+    let defaults = json!({ "port": 1, "source": { "host": "a" } });
+    assert_eq!(value::<Shape>(defaults, "PORT=8").port, 8);
+}
+
+#[test]
 fn a_variable_without_effect_is_reported() {
     let tagged = json!({ "type": "Full", "port": 1, "hosts": [] });
     assert_error::<Tagged<Database>>(
