@@ -19,7 +19,7 @@ use crate::{
         retries::{Retries, RetryStats},
         router::Router,
         stack::{Settings, Stack},
-        withdraw::Withdrawals,
+        withdrawals::Withdrawals,
     },
 };
 use quorate_balance::{Balancer, BalancerView, Endpoint, Interceptors};

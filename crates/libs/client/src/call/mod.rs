@@ -12,5 +12,6 @@ pub(crate) mod retries;
 pub(crate) mod router;
 pub(crate) mod stack;
 pub(crate) mod withdraw;
+pub(crate) mod withdrawals;
 
 pub(crate) use attempts::{ANSWER_BYTES_MAX, Attempts, Limit, Sending, Wait};

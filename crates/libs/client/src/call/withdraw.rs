@@ -1,19 +1,16 @@
 //! Withdraws requests whose caller has left, so that a dropped future leaves nothing held.
 //!
-//! A node takes back what it could not deliver, but not a grant whose response is already on its way.
+//! A node takes back what it could not deliver, but not a grant whose response is already in flight.
 //! So the client repeats the request with its id, which returns that grant, and releases it. A request
 //! with the caller's own id is never withdrawn: the caller may repeat it too, and then owns the grant.
 
 use std::{
-    collections::HashMap,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     task::{Context, Poll},
 };
 
 use tokio::{
     runtime::Handle,
-    sync::{OwnedRwLockReadGuard, RwLock},
     time::{Instant, timeout},
 };
 
@@ -35,43 +32,17 @@ pub(crate) trait Withdraw: Identified + Clone + Send + Sync + 'static {
     /// Makes it return without waiting.
     fn stop_waiting(&mut self) {}
 
+    /// Whether repeating it would take something from another client, so that it holds nothing.
+    fn is_superseded(&self, _client: &Client) -> impl Future<Output = bool> + Send {
+        async { false }
+    }
+
     /// Releases what it was granted.
     fn release(
         self,
         granted: Self::Response,
         client: &Client,
     ) -> impl Future<Output = Result<(), Error>> + Send;
-}
-
-/// The subjects of the withdrawals in flight. Each of those holds a read lock.
-#[derive(Debug, Default)]
-pub(crate) struct Withdrawals(Mutex<HashMap<String, Weak<RwLock<()>>>>);
-
-impl Withdrawals {
-    fn subjects(&self) -> MutexGuard<'_, HashMap<String, Weak<RwLock<()>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn begin(&self, subject: String) -> OwnedRwLockReadGuard<()> {
-        let mut subjects = self.subjects();
-        if subjects.len() == subjects.capacity() {
-            subjects.retain(|_, lock| lock.strong_count() > 0);
-        }
-        let slot = subjects.entry(subject).or_default();
-        // A request that waits for the lock keeps new readers out.
-        slot.upgrade().and_then(|lock| lock.try_read_owned().ok()).unwrap_or_else(|| {
-            let lock = Arc::default();
-            *slot = Arc::downgrade(&lock);
-            lock.try_read_owned().expect("the lock is new")
-        })
-    }
-
-    async fn ended(&self, subject: &str) {
-        let lock = self.subjects().get(subject).and_then(Weak::upgrade);
-        if let Some(lock) = lock {
-            drop(lock.write().await);
-        }
-    }
 }
 
 impl Client {
@@ -118,6 +89,9 @@ impl<Q: Withdraw> Drop for InFlight<'_, Q> {
         let begun = request.subject().map(|subject| client.withdrawals.begin(subject));
         request.stop_waiting();
         self.runtime.spawn(async move {
+            if request.is_superseded(&client).await {
+                return;
+            }
             let limit = Limit::Waiting(client.timeout);
             let withdrawn = match client.call(Effect::Write, limit, &request).await {
                 Ok(granted) => request.release(granted, &client).await,

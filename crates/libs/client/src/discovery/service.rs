@@ -270,6 +270,24 @@ impl Withdraw for RegisterRequest {
         (!instance_id.is_empty()).then(|| format!("instance {service} {instance_id}"))
     }
 
+    async fn is_superseded(&self, client: &Client) -> bool {
+        let mut request = ResolveRequest { service: self.service.clone(), ..Default::default() };
+        while !self.instance_id.is_empty() {
+            // Without an answer it is left to expire.
+            let Ok(page) = client.read(request.clone()).await else { return true };
+            if let Some(listed) =
+                page.instances.iter().find(|it| it.instance_id == self.instance_id)
+            {
+                return listed.address != self.address;
+            }
+            if page.next_page_token.is_empty() {
+                break;
+            }
+            request.page_token = page.next_page_token;
+        }
+        false
+    }
+
     async fn release(self, registered: RegisterResponse, client: &Client) -> Result<(), Error> {
         let RegisterResponse { instance_id, registration_id, .. } = registered;
         let service = self.service;

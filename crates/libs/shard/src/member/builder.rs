@@ -11,9 +11,10 @@ use quorate_types::Duration;
 use tokio::sync::watch;
 
 use super::{
+    error::Error,
     handle::Member,
     handler::Handler,
-    membership::{Error, Membership, Order},
+    membership::{Membership, Order},
     shared::Shared,
     work::{Start, erase, run_callbacks, send_reports},
 };

@@ -8,8 +8,9 @@ use tokio::{sync::watch, time::timeout};
 use tonic::Status;
 
 use super::{
+    error::Error,
     handler::Grant,
-    membership::{Error, Order},
+    membership::Order,
     shared::{Shared, State},
 };
 use crate::protocol::{Admission, Assignment, NOT_OWNER};

@@ -4,6 +4,7 @@
 //! member keeps its session (`membership.rs`) and carries out its decisions (`work.rs`).
 
 mod builder;
+mod error;
 mod handle;
 mod handler;
 mod membership;
@@ -11,6 +12,6 @@ mod shared;
 mod work;
 
 pub use builder::MemberBuilder;
+pub use error::Error;
 pub use handle::{Member, NotOwner, ShardGuard};
 pub use handler::{Grant, Handler};
-pub use membership::Error;

@@ -10,7 +10,7 @@ use quorate_runtime::Clock;
 use quorate_types::{Duration, Instant};
 use tokio::sync::watch;
 
-use super::membership::Error;
+use super::error::Error;
 use crate::protocol::{Assignment, Machine};
 
 #[derive(Debug)]

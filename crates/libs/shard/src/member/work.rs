@@ -13,8 +13,8 @@ use tokio::{
 };
 
 use super::{
+    error::Error,
     handler::{Grant, Handler},
-    membership::Error,
     shared::Shared,
 };
 use crate::protocol::Callback;

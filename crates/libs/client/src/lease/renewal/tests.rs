@@ -216,13 +216,13 @@ async fn what_lapsed_may_still_be_there_and_is_ended() {
 }
 
 #[test]
-fn without_its_runtime_it_lapses_and_can_be_dropped() {
+fn without_its_runtime_it_is_lost_and_can_be_dropped() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
     let first = runtime().expect("a runtime");
     let (kept, mut seen) = first.block_on(async { keep([], false) });
     let claim = kept.claim().clone();
     drop(first);
-    assert!(claim.is_valid(), "the clock alone tells");
+    assert!(matches!(claim.loss(), Some(LostReason::Stopped(_))), "nothing renews it");
     let second = runtime().expect("a runtime");
     assert!(second.block_on(kept.end()).is_err(), "no task is left to do it, and it does not hang");
     assert!(!claim.is_valid());
@@ -237,13 +237,4 @@ async fn a_panic_in_a_renewal_is_the_reason_of_the_loss_and_the_lease_is_still_r
     assert!(!kept.claim().is_valid());
     drop(kept);
     seen.ended.recv().await.expect("it is released");
-}
-
-#[test]
-fn a_lease_is_not_claimed_after_its_runtime_has_ended() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    let (kept, _seen) = runtime.block_on(async { keep([], false) });
-    assert!(kept.claim().is_valid());
-    drop(runtime);
-    assert!(matches!(kept.claim().loss(), Some(LostReason::Stopped(_))));
 }
