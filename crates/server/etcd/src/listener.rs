@@ -21,7 +21,7 @@ use quorate_etcd_proto::{
     v3electionpb::election_server::ElectionServer,
     v3lockpb::lock_server::LockServer,
 };
-use quorate_grpc::{Answer, Handler, Listener, Services};
+use quorate_grpc::{Answer, Handler, Listener, Reporters, Requests, Services};
 use quorate_health::Health;
 use quorate_net::Caller;
 use quorate_types::Duration;
@@ -43,12 +43,13 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// All services over a request layer. Their calls take the same way as those of `native`.
+    /// All services over a request layer.
     #[must_use]
-    pub fn new(api: Arc<Api>, native: &quorate_grpc::Frontend, options: Options) -> Self {
+    pub fn new(api: Arc<Api>, reporters: Arc<Reporters>, options: Options) -> Self {
         let Options { health, progress_interval } = options;
         let translator = Translator { api: Arc::clone(&api), progress_interval };
-        let requests = native.requests_of(&ETCD, services(&translator).with(health.grpc()));
+        let requests =
+            Requests::new(&ETCD, &api, services(&translator).with(health.grpc()), reporters);
         Self { calls: Calls { api, requests }, health }
     }
 

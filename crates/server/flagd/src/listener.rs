@@ -13,7 +13,7 @@ use quorate_api::{
     Principal,
 };
 use quorate_grpc::{
-    Answer, Handler, Listener, Protocol, Protos, Requests, Services,
+    Answer, Handler, Listener, Protocol, Protos, Reporters, Requests, Services,
     rows::{exempt, exempt_stream, read, stream},
 };
 use quorate_health::Health;
@@ -53,13 +53,13 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// The service over a request layer. Its calls take the same way as those of `native`.
+    /// The service over a request layer.
     #[must_use]
-    pub fn new(api: Arc<Api>, native: &quorate_grpc::Frontend, health: Health) -> Self {
+    pub fn new(api: Arc<Api>, reporters: Arc<Reporters>, health: Health) -> Self {
         let server = FlagSyncServiceServer::new(Translator::new(Arc::clone(&api)))
             .max_decoding_message_size(api.admission().message_bytes_max());
         let services = Services::default().with(server).with(health.grpc());
-        Self { api, requests: native.requests_of(&FLAGD, services) }
+        Self { requests: Requests::new(&FLAGD, &api, services, reporters), api }
     }
 
     /// Serves clients until the listener stops, then until the last connection has closed.

@@ -20,7 +20,10 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::{Sleep, sleep_until};
 use tonic::{Status, body::Body};
 
-use crate::{protocol::Protocol, services::too_large, shape::Scanner};
+use crate::{
+    protocol::{Protocol, too_large},
+    shape::Scanner,
+};
 use quorate_api::{Call, Kind, Memory, Refusal, Ticket, deadline_exceeded};
 use quorate_net::Permit;
 use quorate_resilience::layers::{BoxFuture, Due, deadline};

@@ -1,21 +1,16 @@
-//! Assembles the native services, and lends the way of their calls to other protocols.
+//! Assembles the native services.
 
 use std::sync::Arc;
 
-use http::Request;
+use http::{Request, header::AUTHORIZATION};
 use tokio::task::JoinHandle;
-use tonic::{body::Body, service::Routes};
+use tonic::{Status, body::Body, service::Routes};
 use tower::ServiceExt as _;
 
+use crate::{Answer, Handler, Listener, NATIVE_PROTOS, Protocol, Reporters, Requests, Services};
 use crate::{
-    listener::{Handler, Listener},
-    methods,
-    protocol::{NATIVE, Protocol},
-    requests::{Reporters, Requests},
-    router::{Answer, Services},
+    methods::{self, METHODS},
     services::{Translator, reflection},
-    slow::SlowLog,
-    spans::Spans,
 };
 use quorate_api::Api;
 use quorate_health::Health;
@@ -34,22 +29,23 @@ use quorate_proto::{
     session::v1::session_service_server::SessionServiceServer,
     shard::v1::shard_service_server::ShardServiceServer,
     sql::v1::sql_service_server::SqlServiceServer,
+    status::from_refusal,
     transaction::v1::transaction_service_server::TransactionServiceServer,
 };
-use quorate_types::Duration;
 
-/// What the front end serves beside the request layer, and how it reports requests.
-#[derive(Debug)]
-pub struct Options<L> {
-    /// Answers `grpc.health.v1`.
-    pub health: Health,
-    /// Injects faults; without it, there is no such service.
-    pub lab: Option<L>,
-    /// Requests that take at least this long are logged; zero disables it.
-    pub slow_request: Duration,
-    /// Exports requests as spans.
-    pub spans: Spans,
-}
+/// Quorate's own protocol.
+static NATIVE: Protocol = Protocol {
+    operations: METHODS,
+    protos: &NATIVE_PROTOS,
+    credential: |headers| headers.get(AUTHORIZATION),
+    status: from_refusal,
+    unknown: |path| match path.starts_with("/etcdserverpb.") {
+        true => Status::unimplemented(
+            "this is Quorate's own API; etcd's is at the node's --etcd-listen",
+        ),
+        false => Status::unimplemented(""),
+    },
+};
 
 /// The gRPC services of a node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -59,12 +55,18 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// All services over a request layer, with health checks and reflection.
+    /// All services over a request layer, with health checks and reflection. `lab` injects faults;
+    /// without it, there is no such service.
     #[must_use]
-    pub fn new(api: Arc<Api>, options: Options<impl LabService>) -> Self {
+    pub fn new(
+        api: Arc<Api>,
+        reporters: Arc<Reporters>,
+        health: Health,
+        lab: Option<impl LabService>,
+    ) -> Self {
         let mut names = Vec::from_iter(methods::services());
-        let mut services = services(&api).with(options.health.grpc());
-        if let Some(lab) = options.lab {
+        let mut services = services(&api).with(health.grpc());
+        if let Some(lab) = lab {
             services = services.with(LabServiceServer::new(lab));
             names.push(lab_service_server::SERVICE_NAME);
         }
@@ -74,32 +76,14 @@ impl Frontend {
             services = services
                 .with_handler(name, move |request| Box::pin(reflected.clone().oneshot(request)));
         }
-        let reporters = Reporters {
-            metrics: api.metrics().clone(),
-            slow: SlowLog::new(options.slow_request),
-            spans: options.spans,
-            activity: Arc::clone(api.activity()),
-        };
-        let requests = requests(&api, &NATIVE, services, Arc::new(reporters));
+        let requests = Requests::new(&NATIVE, &api, services, reporters);
         Self { api, requests }
-    }
-
-    /// The way of another protocol's calls. They share the limits, the metrics, the log of slow
-    /// requests and the spans with the native ones.
-    #[must_use]
-    pub fn requests_of(&self, protocol: &'static Protocol, services: Services) -> Arc<Requests> {
-        requests(&self.api, protocol, services, Arc::clone(&self.requests.reporters))
     }
 
     /// Keeps the leader's address in the responses current. Ends with the node.
     pub fn follow_leader(&self) -> impl Future<Output = ()> + use<> {
         let hint = self.requests.leader.clone();
         self.api.follow_leader(move |address| hint.set(address))
-    }
-
-    /// Changes the duration from which requests are logged.
-    pub fn set_slow_request(&self, slow: Duration) {
-        self.requests.reporters.slow.set_threshold(slow);
     }
 
     /// Serves clients until `stop`, then until the last connection has closed.
@@ -116,16 +100,6 @@ impl Handler for Frontend {
     fn call(&self, connection: Caller, request: Request<Body>) -> Answer {
         self.requests.call(connection, request)
     }
-}
-
-fn requests(
-    api: &Arc<Api>,
-    protocol: &'static Protocol,
-    services: Services,
-    reporters: Arc<Reporters>,
-) -> Arc<Requests> {
-    let admission = api.admission().clone();
-    Arc::new(Requests::new(protocol, admission, Some(Arc::clone(api)), services, reporters))
 }
 
 fn services(api: &Arc<Api>) -> Services {

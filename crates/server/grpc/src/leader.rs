@@ -13,10 +13,11 @@ const LEADER: HeaderName = HeaderName::from_static(LEADER_KEY);
 
 /// The leader's client address, if known to this node. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LeaderHint(Arc<ArcSwapOption<HeaderValue>>);
+pub struct LeaderHint(Arc<ArcSwapOption<HeaderValue>>);
 
 impl LeaderHint {
-    pub(crate) fn set(&self, address: Option<String>) {
+    /// Changes the address; `None` if no leader is known.
+    pub fn set(&self, address: Option<String>) {
         self.0.store(address.and_then(|address| address.try_into().ok()).map(Arc::new));
     }
 

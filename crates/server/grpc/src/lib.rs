@@ -3,7 +3,7 @@
 //! `requests.rs` admits and measures each call, and `services/` has one file for each service.
 //! Nothing here decides whether a call is served, or reaches the replica. Another protocol over gRPC
 //! describes itself as a [`Protocol`], and gets the same way for its calls from
-//! [`Frontend::requests_of`].
+//! [`Requests::new`].
 
 mod buffers;
 mod frontend;
@@ -19,18 +19,21 @@ mod services;
 mod shape;
 mod slow;
 mod spans;
+#[cfg(test)]
+mod tests;
 
 pub use buffers::counted;
-pub use frontend::{Frontend, Options};
+pub use frontend::Frontend;
+pub use leader::LeaderHint;
 pub use listener::{Gate, Handler, Listener};
 pub use methods::services as service_names;
-pub use protocol::{Protocol, broken};
+pub use protocol::{Protocol, broken, too_large};
 pub use requests::{
-    Requests,
+    Reporters, Requests,
     plain::{Serve, http_code},
 };
 pub use responses::{Responses, streamed};
-pub use router::{Answer, Services};
-pub use services::{parts, reflection::add as add_reflection, too_large};
-pub use shape::{PREFIX_BYTES, Protos, scanned};
+pub use router::{Answer, Services, parts};
+pub use services::reflection::add as add_reflection;
+pub use shape::{NATIVE_PROTOS, PREFIX_BYTES, Protos, scanned};
 pub use spans::Spans;

@@ -5,7 +5,8 @@
 //! with the protos.
 
 use crate::rows::{
-    change, change_stream, exempt, exempt_stream, finite_stream, read, renewal_stream, stream, wait,
+    change, change_stream, exempt, exempt_stream, finite_stream, names, read, renewal_stream,
+    stream, wait,
 };
 use quorate_api::{
     Class, Kind, Operation,
@@ -16,11 +17,6 @@ use quorate_proto::auth::v1::Access;
 
 const STATUS: Permission = Permission::Cluster(Access::Read, cluster_names::STATUS);
 const LEADERSHIP: Permission = Permission::Cluster(Access::Write, cluster_names::LEADERSHIP);
-
-/// The names of an RPC's service and method, such as `quorate.kv.v1.KvService` and `Put`.
-pub(crate) fn names(method: &Operation) -> (&'static str, &'static str) {
-    method.name[1..].split_once('/').expect("a path has two parts")
-}
 
 /// All RPCs, ordered by service.
 #[rustfmt::skip]
@@ -163,12 +159,6 @@ pub(crate) static METHODS: &[Operation] = &[
     exempt_stream("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Kind::Exempt, Public),
     exempt_stream("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Kind::Exempt, Public),
 ];
-
-/// The row of the call with this path.
-#[cfg(test)]
-pub(crate) fn find(path: &str) -> Option<&'static Operation> {
-    METHODS.iter().find(|method| method.name == path)
-}
 
 /// The names of the services for applications and operators: all but the exempt ones.
 pub fn services() -> impl Iterator<Item = &'static str> {

@@ -1,15 +1,12 @@
-//! What differs between the protocols that are served over gRPC, and the native one.
+//! What differs between the protocols that are served over gRPC.
 
 use std::{error::Error as _, sync::Arc};
 
-use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
+use http::{HeaderMap, HeaderValue};
 use tonic::Status;
 
-use crate::{
-    methods::METHODS,
-    shape::{NATIVE_PROTOS, Protos},
-};
-use quorate_api::{Operation, Refusal};
+use crate::shape::Protos;
+use quorate_api::{COMMAND_BYTES_MAX, Operation, Refusal};
 use quorate_proto::{
     command::v1::Reason,
     refusal,
@@ -31,24 +28,6 @@ pub struct Protocol {
     pub unknown: fn(&str) -> Status,
 }
 
-/// Quorate's own protocol.
-pub(crate) static NATIVE: Protocol = Protocol {
-    operations: METHODS,
-    protos: &NATIVE_PROTOS,
-    credential: authorization,
-    status: from_refusal,
-    unknown: |path| match path.starts_with("/etcdserverpb.") {
-        true => Status::unimplemented(
-            "this is Quorate's own API; etcd's is at the node's --etcd-listen",
-        ),
-        false => Status::unimplemented(""),
-    },
-};
-
-fn authorization(headers: &HeaderMap) -> Option<&HeaderValue> {
-    headers.get(AUTHORIZATION)
-}
-
 impl Protocol {
     /// The error of a request's body. tonic either sends it to the client, or passes it to the
     /// service, where [`broken`] recovers the refusal.
@@ -65,4 +44,12 @@ impl Protocol {
 pub fn broken(status: Status) -> Refusal {
     let native = status.source().and_then(|source| source.downcast_ref::<Status>());
     native.and_then(to_refusal).unwrap_or_else(|| refusal(Reason::Internal, status.message()))
+}
+
+/// The refusal of a message that is not decoded because of its size.
+#[must_use]
+pub fn too_large(message_bytes_max: usize) -> Refusal {
+    let limit = COMMAND_BYTES_MAX.min(message_bytes_max);
+    let message = format!("the request is larger than the limit of {limit} bytes");
+    refusal(Reason::TooLarge, message).with("limit", limit)
 }

@@ -21,10 +21,10 @@ use tonic::{Code, Status, body::Body};
 use crate::{
     buffers::{Buffers, Held, Outgoing},
     leader::LeaderHint,
-    methods::names,
     protocol::Protocol,
     responses,
     router::{Answer, Services},
+    rows::names,
     slow::{Ended, SlowLog},
     spans::Spans,
 };
@@ -51,17 +51,33 @@ pub struct Requests {
     services: Services,
     /// The prepared headers of each rejection by overload control, by class and by [`Why`].
     rejections: [[HeaderMap; 2]; 4],
-    pub(crate) leader: LeaderHint,
-    pub(crate) reporters: Arc<Reporters>,
+    /// The address that responses name as the leader's. They name none until it is set.
+    pub leader: LeaderHint,
+    reporters: Arc<Reporters>,
 }
 
-/// The receivers of completed requests.
+/// The receivers of completed requests. All protocols of a node share them.
 #[derive(Debug)]
-pub(crate) struct Reporters {
-    pub(crate) metrics: Metrics,
-    pub(crate) slow: SlowLog,
-    pub(crate) spans: Spans,
-    pub(crate) activity: Arc<Activity>,
+pub struct Reporters {
+    metrics: Metrics,
+    slow: SlowLog,
+    spans: Spans,
+    activity: Arc<Activity>,
+}
+
+impl Reporters {
+    /// Reports to the metrics and observers of `api` and to `spans`, and logs requests that take at
+    /// least `slow_request`; zero logs none.
+    #[must_use]
+    pub fn new(api: &Api, slow_request: Duration, spans: Spans) -> Arc<Self> {
+        let (metrics, activity) = (api.metrics().clone(), Arc::clone(api.activity()));
+        Arc::new(Self { metrics, slow: SlowLog::new(slow_request), spans, activity })
+    }
+
+    /// Changes the duration from which requests are logged.
+    pub fn set_slow_request(&self, slow_request: Duration) {
+        self.slow.set_threshold(slow_request);
+    }
 }
 
 /// An RPC with its counters.
@@ -73,7 +89,19 @@ struct Measured {
 }
 
 impl Requests {
-    pub(crate) fn new(
+    /// Passes the calls of `protocol` to `services`, once `api` has admitted and authenticated them.
+    #[must_use]
+    pub fn new(
+        protocol: &'static Protocol,
+        api: &Arc<Api>,
+        services: Services,
+        reporters: Arc<Reporters>,
+    ) -> Arc<Self> {
+        let admission = api.admission().clone();
+        Arc::new(Self::with(protocol, admission, Some(Arc::clone(api)), services, reporters))
+    }
+
+    fn with(
         protocol: &'static Protocol,
         admission: Admission,
         api: Option<Arc<Api>>,

@@ -9,6 +9,8 @@ use http::{Request, Response};
 use tonic::{Status, body::Body, codegen::BoxFuture, server::NamedService};
 use tower::Service;
 
+use quorate_api::Call;
+
 /// The future of a response, as generated servers return it.
 pub type Answer = BoxFuture<Response<Body>, Infallible>;
 
@@ -28,7 +30,9 @@ impl Services {
         self.with_handler(S::NAME, move |request| server.clone().call(request))
     }
 
-    pub(crate) fn with_handler(
+    /// Adds a function that answers the calls of the service `name`.
+    #[must_use]
+    pub fn with_handler(
         mut self,
         name: &'static str,
         handler: impl Fn(Request<Body>) -> Answer + Send + Sync + 'static,
@@ -44,6 +48,13 @@ impl Services {
             None => Box::pin(async { Ok(Status::unimplemented("").into_http()) }),
         }
     }
+}
+
+/// The admitted call and the message of a request.
+#[must_use]
+pub fn parts<T>(mut request: tonic::Request<T>) -> (Call, T) {
+    let call = request.extensions_mut().remove().expect("only admitted calls reach a service");
+    (call, request.into_inner())
 }
 
 impl fmt::Debug for Services {

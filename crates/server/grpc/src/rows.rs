@@ -2,6 +2,15 @@
 
 use quorate_api::{Class, Kind, Needs, Operation, Permission};
 
+/// The names of an RPC's service and method, such as `quorate.kv.v1.KvService` and `Put`.
+///
+/// # Panics
+/// If the name of the row is no such path.
+#[must_use]
+pub fn names(method: &Operation) -> (&'static str, &'static str) {
+    method.name[1..].split_once('/').expect("a path has two parts")
+}
+
 /// A read that returns.
 #[must_use]
 pub const fn read(path: &'static str, class: Class, permission: Permission) -> Operation {

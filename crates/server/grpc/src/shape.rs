@@ -22,9 +22,8 @@ mod schema;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use schema::NATIVE_PROTOS;
-pub use schema::Protos;
 use schema::{Content, Field, Schema, Shape};
+pub use schema::{NATIVE_PROTOS, Protos};
 
 /// The prefix of a gRPC message: a compression flag and the length.
 pub const PREFIX_BYTES: usize = 5;

@@ -153,6 +153,8 @@ fn write(metrics: &Metrics, ended: &Ended<'_>, left_out: u64) {
     let subject = (!trace.subject.is_empty()).then(|| trace.subject.to_text());
     let trace_id = ended.parent.map(|parent| format!("{:032x}", parent.trace_id));
     tracing::warn!(
+        // Operators filter logs by this target.
+        target: "quorate_grpc::slow",
         method = format!("{}/{}", ended.method.service(), ended.method.method()),
         code = MethodMetrics::code_name(ended.code as usize),
         about = subject,

@@ -16,7 +16,7 @@ use crate::{
 };
 use quorate_api::{Api, Class, Operation, Permission::OfRequest};
 use quorate_grpc::{
-    Answer, Handler, Listener, Protocol, Protos, Requests, Serve, Services,
+    Answer, Handler, Listener, Protocol, Protos, Reporters, Requests, Serve, Services,
     rows::{change, read},
 };
 use quorate_health::{Health, Probe};
@@ -50,11 +50,10 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// All routes over a request layer. Their calls take the same way as those of `native`.
-    /// `health` answers `/readyz`.
+    /// All routes over a request layer. `health` answers `/readyz`.
     #[must_use]
-    pub fn new(api: Arc<Api>, native: &quorate_grpc::Frontend, health: Health) -> Self {
-        Self { api, requests: native.requests_of(&HTTP, Services::default()), health }
+    pub fn new(api: Arc<Api>, reporters: Arc<Reporters>, health: Health) -> Self {
+        Self { requests: Requests::new(&HTTP, &api, Services::default(), reporters), api, health }
     }
 
     /// Serves clients until the listener stops, then until the last connection has closed.

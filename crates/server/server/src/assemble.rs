@@ -20,7 +20,7 @@ use crate::{
 };
 use quorate_api::{Api, ApiOptions, Drain};
 use quorate_api::{joining::once_caught_up, sql::Pool};
-use quorate_grpc::{Frontend, Listener, Spans};
+use quorate_grpc::{Frontend, Listener, Reporters, Spans};
 use quorate_metrics::Metrics;
 use quorate_net::ConnectionLimits;
 use quorate_net::{ListenOptions, Tls};
@@ -43,7 +43,7 @@ pub struct Server {
     pub(super) registration: Registration,
     pub(super) queries: Arc<Persistent>,
     pub(super) api: Arc<Api>,
-    pub(super) grpc: Frontend,
+    pub(super) reporters: Arc<Reporters>,
     /// Closed first: the node then no longer reports itself as healthy or renews its registration.
     pub(super) leaving: scope::Scope,
     /// Cancelled next: the listeners for clients then accept no more connections.
@@ -240,13 +240,9 @@ impl Server {
         transport.serve_reads(&api);
         let health =
             NodeHealth::new(handle.clone(), certificates.client.clone(), first_secret.is_some());
-        let options = quorate_grpc::Options {
-            health: health.registry.clone(),
-            lab,
-            slow_request,
-            spans: spans.clone(),
-        };
-        let grpc = Frontend::new(Arc::clone(&api), options);
+        let reporters = Reporters::new(&api, slow_request, spans.clone());
+        let grpc =
+            Frontend::new(Arc::clone(&api), Arc::clone(&reporters), health.registry.clone(), lab);
         let [client_options, peer_options, admin_options] =
             certificates.options(limits.connections, &metrics);
         let listener = |incoming, gate| Listener {
@@ -263,19 +259,24 @@ impl Server {
             let gate = info.has_sticky_clients.then(|| health.gate());
             let listener = listener(native.sibling(socket, options), gate);
             let (api, health) = (Arc::clone(&api), health.registry.clone());
+            let reporters = Arc::clone(&reporters);
             clients.push(match adapter {
                 Adapter::Etcd => {
                     let progress_interval = limits.etcd_progress_interval;
                     let options = quorate_etcd::Options { health, progress_interval };
-                    quorate_etcd::Frontend::new(api, &grpc, options).serve(listener)
+                    quorate_etcd::Frontend::new(api, reporters, options).serve(listener)
                 }
                 Adapter::Kafka => {
                     let address = registration.metadata(KAFKA_ADDRESS_KEY);
                     quorate_kafka::Frontend::new(api, address).serve(listener)
                 }
-                Adapter::Xds => quorate_xds::Frontend::new(api, &grpc, health).serve(listener),
-                Adapter::Flagd => quorate_flagd::Frontend::new(api, &grpc, health).serve(listener),
-                Adapter::Http => quorate_http::Frontend::new(api, &grpc, health).serve(listener),
+                Adapter::Xds => quorate_xds::Frontend::new(api, reporters, health).serve(listener),
+                Adapter::Flagd => {
+                    quorate_flagd::Frontend::new(api, reporters, health).serve(listener)
+                }
+                Adapter::Http => {
+                    quorate_http::Frontend::new(api, reporters, health).serve(listener)
+                }
             });
         }
         clients.push(grpc.serve(listener(native, None)));
@@ -317,7 +318,7 @@ impl Server {
             registration,
             queries,
             api,
-            grpc,
+            reporters,
             leaving,
             closing,
             tasks,

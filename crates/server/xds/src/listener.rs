@@ -26,8 +26,8 @@ use quorate_api::{
     Principal,
 };
 use quorate_grpc::{
-    Answer, Handler, Listener, Protocol, Protos, Requests, Responses, Services, parts, rows,
-    streamed,
+    Answer, Handler, Listener, Protocol, Protos, Reporters, Requests, Responses, Services, parts,
+    rows, streamed,
 };
 use quorate_health::Health;
 use quorate_net::{Caller, token_sha256};
@@ -73,14 +73,14 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// The service over a request layer. Its calls take the same way as those of `native`.
+    /// The service over a request layer.
     #[must_use]
-    pub fn new(api: Arc<Api>, native: &quorate_grpc::Frontend, health: Health) -> Self {
+    pub fn new(api: Arc<Api>, reporters: Arc<Reporters>, health: Health) -> Self {
         let service = Ads { api: Arc::clone(&api), hub: Hub::new(api.metrics().clone()) };
         let server = AggregatedDiscoveryServiceServer::new(service)
             .max_decoding_message_size(REQUEST_BYTES_MAX);
         let services = Services::default().with(server).with(health.grpc());
-        Self { api, requests: native.requests_of(&XDS, services) }
+        Self { requests: Requests::new(&XDS, &api, services, reporters), api }
     }
 
     /// Serves clients until the listener stops, then until the last connection has closed.

@@ -7,18 +7,14 @@ use tokio::time::{advance, timeout};
 use tonic::Code;
 
 use super::*;
-use crate::{methods::find, protocol::NATIVE, shape::PREFIX_BYTES};
+use crate::{
+    shape::PREFIX_BYTES,
+    tests::{HEALTH_WATCH, KEEP_ALIVE, PROTOCOL, PUT, RANGE, REFLECTION, WATCH},
+};
 use quorate_api::{Admission, Arrival, Drain, Limits, Principal};
 use quorate_metrics::Metrics;
 use quorate_net::Caller;
 use quorate_proto::{command::v1::Reason, status::reason};
-
-const RANGE: &str = "/quorate.kv.v1.KvService/Range";
-const PUT: &str = "/quorate.kv.v1.KvService/Put";
-const WATCH: &str = "/quorate.kv.v1.KvService/Watch";
-const KEEP_ALIVE: &str = "/quorate.session.v1.SessionService/KeepAlive";
-const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
-const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
 
 /// A node with 1 MiB for its clients, and one client.
 struct Node {
@@ -38,7 +34,7 @@ impl Node {
     /// A call with a deadline of one second.
     fn admit(&self, path: &str) -> (Call, Ticket) {
         let arrival = Arrival {
-            operation: find(path).expect("it has a row"),
+            operation: PROTOCOL.operations.iter().find(|row| row.name == path).unwrap(),
             principal: Principal::Anonymous,
             connection: Some(self.caller.clone()),
             timeout: (path != HEALTH_WATCH).then_some(Duration::from_secs(1)),
@@ -48,7 +44,7 @@ impl Node {
 
     fn buffers(&self, path: &str) -> Buffers {
         let (call, ticket) = self.admit(path);
-        Buffers::of(&NATIVE, &call, &ticket)
+        Buffers::of(&PROTOCOL, &call, &ticket)
     }
 
     fn answer(&self, path: &str, bytes: usize) -> Outgoing {

@@ -11,7 +11,7 @@ use http_body::Body as _;
 use tonic::{Code, body::Body};
 
 use super::{Open, Requests};
-use crate::{buffers::counted, services::too_large};
+use crate::{buffers::counted, protocol::too_large};
 use quorate_api::{Api, Arrival, Call, Memory, Principal, Refusal};
 use quorate_metrics::traced;
 use quorate_net::{Caller, Permit};

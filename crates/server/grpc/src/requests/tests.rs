@@ -11,19 +11,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, codegen::BoxFuture};
 
 use super::*;
-use crate::protocol::NATIVE;
+use crate::tests::{ACQUIRE, CHECK, KEEP_ALIVE, PROTOCOL, PUT, RANGE, RENEW, WATCH};
 use quorate_api::{Call, Drain, Limits, OverloadControl};
 use quorate_proto::{command::v1::Reason, status::reason};
 
 type Request = http::Request<Body>;
 type Response = http::Response<Body>;
-
-const PUT: &str = "/quorate.kv.v1.KvService/Put";
-const RANGE: &str = "/quorate.kv.v1.KvService/Range";
-const WATCH: &str = "/quorate.kv.v1.KvService/Watch";
-const RENEW: &str = "/quorate.lock.v1.LockService/Renew";
-const KEEP_ALIVE: &str = "/quorate.session.v1.SessionService/KeepAlive";
-const CHECK: &str = "/grpc.health.v1.Health/Check";
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -43,7 +36,7 @@ impl Node {
         let (drain, metrics) = (Drain::default(), Metrics::new());
         let admission = Admission::new(&limits, drain.clone(), Default::default(), &metrics);
         let mut services = Services::default();
-        for name in crate::methods::services().chain(["grpc.health.v1.Health"]) {
+        for (name, _) in PROTOCOL.operations.iter().map(names) {
             let handler = handler.clone();
             services = services.with_handler(name, move |request| {
                 let handler = handler.clone();
@@ -57,7 +50,13 @@ impl Node {
             activity: Arc::default(),
         };
         Self {
-            requests: Arc::new(Requests::new(&NATIVE, admission, None, services, reporters.into())),
+            requests: Arc::new(Requests::with(
+                &PROTOCOL,
+                admission,
+                None,
+                services,
+                reporters.into(),
+            )),
             drain,
             metrics,
         }
@@ -198,7 +197,7 @@ async fn refuse_by_kind(overload_control: OverloadControl) {
         let renewal = call(&server, RENEW, "20m").await;
         assert_eq!(renewal.0, Code::DeadlineExceeded, "nor do changes take one of a held lock");
     }
-    let acquire = call(&server, "/quorate.lock.v1.LockService/Acquire", "20m").await;
+    let acquire = call(&server, ACQUIRE, "20m").await;
     assert_eq!(acquire.0, Code::DeadlineExceeded, "waiting has places of its own");
     assert_eq!(call(&server, CHECK, "20m").await.0, Code::DeadlineExceeded, "health is let in");
 }
@@ -308,7 +307,7 @@ async fn a_drain_ends_an_open_stream_with_a_status_that_says_where_to_go() {
 
 #[tokio::test]
 async fn a_request_that_may_be_proposed_outlives_the_streams_and_ends_as_unknown() {
-    for path in ["/quorate.kv.v1.KvService/Put", "/quorate.lock.v1.LockService/Acquire"] {
+    for path in [PUT, ACQUIRE] {
         let node = Node::new(Limits::default(), hang);
         let mut answer = Box::pin(node.call(path));
         node.drain.streams.cancel();

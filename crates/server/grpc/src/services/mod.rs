@@ -17,4 +17,3 @@ mod transaction;
 mod translate;
 
 pub(crate) use translate::Translator;
-pub use translate::{parts, too_large};

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
 use prost::Message;
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 
-use crate::responses::streamed;
-pub(super) use crate::{protocol::broken, responses::Responses};
-use quorate_api::{Api, COMMAND_BYTES_MAX, Call, Refusal, Updates};
-use quorate_proto::{command::v1::Reason, refusal};
+use crate::streamed;
+pub(super) use crate::{Responses, broken, parts};
+use quorate_api::{Api, Updates};
 
 /// Implements all services.
 #[derive(Clone, Debug)]
@@ -17,21 +16,6 @@ pub(crate) struct Translator(pub(crate) Arc<Api>);
 
 pub(super) fn responses<R: Message + 'static>(updates: Updates<R>) -> Response<Responses<R>> {
     streamed(updates.map_err(Status::from))
-}
-
-/// The admitted call and the message of a request.
-#[must_use]
-pub fn parts<T>(mut request: Request<T>) -> (Call, T) {
-    let call = request.extensions_mut().remove().expect("only admitted calls reach a service");
-    (call, request.into_inner())
-}
-
-/// The refusal of a message that is not decoded because of its size.
-#[must_use]
-pub fn too_large(message_bytes_max: usize) -> Refusal {
-    let limit = COMMAND_BYTES_MAX.min(message_bytes_max);
-    let message = format!("the request is larger than the limit of {limit} bytes");
-    refusal(Reason::TooLarge, message).with("limit", limit)
 }
 
 /// Implements a generated service. Each unary RPC calls a method of [`Api`], and each watch

@@ -58,7 +58,8 @@ pub struct Protos {
     schema: OnceLock<Schema>,
 }
 
-pub(crate) static NATIVE_PROTOS: Protos = Protos::new(quorate_proto::DESCRIPTORS);
+/// Quorate's own protos, for clients and for peers.
+pub static NATIVE_PROTOS: Protos = Protos::new(quorate_proto::DESCRIPTORS);
 
 impl Protos {
     /// The protos in an encoded `FileDescriptorSet`.

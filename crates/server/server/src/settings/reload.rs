@@ -28,7 +28,7 @@ fn setter(name: &str) -> Option<fn(&Server, &Config)> {
         "index_memory" => |server, new| server.handle().set_index_memory(new.index_memory),
         "log_level" => |_, new| telemetry::set_level(&new.log_level),
         "min_free_disk" => |server, new| server.handle().set_min_free_disk(new.min_free_disk),
-        "slow_request" => |server, new| server.grpc.set_slow_request(new.slow_request),
+        "slow_request" => |server, new| server.reporters.set_slow_request(new.slow_request),
         "snapshot_rate" => |server, new| server.transport.set_snapshot_rate(new.snapshot_rate),
         "streams_max" => |server, new| server.api.admission().set_streams_max(new.streams_max),
         "weight" | "zone" => |server, new| server.registration.place(&new.zone, new.weight),
