@@ -1,7 +1,7 @@
 //! The etcd front end. It translates calls of etcd's v3 API for the request layer, and refusals into
 //! etcd's errors.
 //!
-//! `quorate-grpc` admits, bounds and measures each call, by the table in `methods.rs`. `services/` has
+//! `quorate-listener` admits, bounds and measures each call, by the table in `methods.rs`. `services/` has
 //! one file for each service, and `gateway/` turns HTTP requests with JSON into the same calls.
 //! Nothing here decides whether a call is served, or reaches the replica.
 

@@ -21,8 +21,8 @@ use quorate_etcd_proto::{
     v3electionpb::election_server::ElectionServer,
     v3lockpb::lock_server::LockServer,
 };
-use quorate_grpc::{Answer, Handler, Listener, Reporters, Requests, Services};
 use quorate_health::Health;
+use quorate_listener::{Answer, Handler, Listener, Reporters, Requests, Services};
 use quorate_net::Caller;
 use quorate_types::Duration;
 

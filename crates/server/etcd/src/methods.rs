@@ -8,7 +8,7 @@ use quorate_api::{
     Permission::{self, Credential, OfRequest, Public},
     cluster_names,
 };
-use quorate_grpc::rows::{
+use quorate_listener::rows::{
     change, exempt, exempt_stream, finite_stream, read, renewal_stream, stream, wait,
 };
 use quorate_proto::auth::v1::Access;

@@ -11,7 +11,7 @@ use tonic::{Status, body::Body};
 
 use crate::{methods::METHODS, status};
 use quorate_api::{Api, Kind};
-use quorate_grpc::{Answer, Protocol, Protos, Requests};
+use quorate_listener::{Answer, Protocol, Protos, Requests};
 use quorate_net::Caller;
 
 /// The two texts, as they are encoded in the header `grpc-message`.

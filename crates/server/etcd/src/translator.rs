@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_api::Api;
 use quorate_types::Duration;
 
-pub(crate) use quorate_grpc::{Responses, broken, parts, streamed};
+pub(crate) use quorate_listener::{Responses, broken, parts, streamed};
 
 /// The version of etcd that a node reports. Clients choose the features that they use by it.
 pub const VERSION: &str = "3.7.0";

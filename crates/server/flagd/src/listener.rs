@@ -12,11 +12,11 @@ use quorate_api::{
     Permission::{OfRequest, Public},
     Principal,
 };
-use quorate_grpc::{
+use quorate_health::Health;
+use quorate_listener::{
     Answer, Handler, Listener, Protocol, Protos, Reporters, Requests, Services,
     rows::{exempt, exempt_stream, read, stream},
 };
-use quorate_health::Health;
 use quorate_net::Caller;
 use quorate_proto::status::from_refusal;
 

@@ -14,7 +14,7 @@ use crate::{
     texts::Texts,
 };
 use quorate_api::{Api, Call, Refusal, Updates};
-use quorate_grpc::{Responses, parts, streamed};
+use quorate_listener::{Responses, parts, streamed};
 use quorate_proto::{
     command::v1::Reason,
     config::v1::{WatchRequest, WatchResponse},

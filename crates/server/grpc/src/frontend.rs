@@ -7,13 +7,15 @@ use tokio::task::JoinHandle;
 use tonic::{Status, body::Body, service::Routes};
 use tower::ServiceExt as _;
 
-use crate::{Answer, Handler, Listener, NATIVE_PROTOS, Protocol, Reporters, Requests, Services};
 use crate::{
     methods::{self, METHODS},
     services::{Translator, reflection},
 };
 use quorate_api::Api;
 use quorate_health::Health;
+use quorate_listener::{
+    Answer, Handler, Listener, NATIVE_PROTOS, Protocol, Reporters, Requests, Services,
+};
 use quorate_net::Caller;
 use quorate_proto::{
     auth::v1::auth_service_server::AuthServiceServer,

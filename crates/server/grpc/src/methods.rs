@@ -4,14 +4,14 @@
 //! default: a call without a row is answered with UNIMPLEMENTED, and the tests compare the table
 //! with the protos.
 
-use crate::rows::{
-    change, change_stream, exempt, exempt_stream, finite_stream, names, read, renewal_stream,
-    stream, wait,
-};
 use quorate_api::{
     Class, Kind, Operation,
     Permission::{self, Administrator, Credential, OfRequest, Public},
     cluster_names,
+};
+use quorate_listener::rows::{
+    change, change_stream, exempt, exempt_stream, finite_stream, names, read, renewal_stream,
+    stream, wait,
 };
 use quorate_proto::auth::v1::Access;
 

@@ -1,7 +1,7 @@
 //! The HTTP front end, for standards that are not based on gRPC: Spring Cloud Config's read API
 //! under `/config`, and CloudEvents under `/events`.
 //!
-//! `listener.rs` has the routes. `quorate-grpc` admits, bounds and measures each call, and reads its
+//! `listener.rs` has the routes. `quorate-listener` admits, bounds and measures each call, and reads its
 //! body. Nothing here decides whether a call is served, or reaches the replica.
 
 mod access;

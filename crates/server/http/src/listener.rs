@@ -15,11 +15,11 @@ use crate::{
     spring,
 };
 use quorate_api::{Api, Class, Operation, Permission::OfRequest};
-use quorate_grpc::{
+use quorate_health::{Health, Probe};
+use quorate_listener::{
     Answer, Handler, Listener, Protocol, Protos, Reporters, Requests, Serve, Services,
     rows::{change, read},
 };
-use quorate_health::{Health, Probe};
 use quorate_net::Caller;
 use quorate_proto::status::from_refusal;
 

@@ -9,7 +9,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
 use quorate_api::Refusal;
-use quorate_grpc::http_code;
+use quorate_listener::http_code;
 use quorate_proto::{
     command::v1::Reason,
     refusal,

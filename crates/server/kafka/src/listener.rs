@@ -7,7 +7,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::{connection, request::Shared};
 use quorate_api::Api;
-use quorate_grpc::Listener;
+use quorate_listener::Listener;
 
 /// Kafka's protocol on a node.
 #[derive(Debug)]

@@ -20,7 +20,8 @@ use crate::{
 };
 use quorate_api::{Api, ApiOptions, Drain};
 use quorate_api::{joining::once_caught_up, sql::Pool};
-use quorate_grpc::{Frontend, Listener, Reporters, Spans};
+use quorate_grpc::Frontend;
+use quorate_listener::{Listener, Reporters, Spans};
 use quorate_metrics::Metrics;
 use quorate_net::ConnectionLimits;
 use quorate_net::{ListenOptions, Tls};

@@ -8,8 +8,9 @@ use std::sync::{
 };
 
 use quorate_api::joining::is_catching_up;
-use quorate_grpc::{Gate, service_names};
+use quorate_grpc::service_names;
 use quorate_health::{Health, Options, Outcome, Probe, Report, Reporter, Thresholds};
+use quorate_listener::Gate;
 use quorate_net::Tls;
 use quorate_proto::cluster::v1::NodeStatus;
 use quorate_replica::{Handle, LAG_ENTRIES_MAX};

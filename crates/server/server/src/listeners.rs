@@ -25,5 +25,5 @@ pub(crate) fn peer_routes(transport: &PeerTransport) -> PeerRoutes {
     health.service(RAFT_SERVICE, &[]).expect("it needs no check");
     let routes = transport.routes().add_service(health.grpc());
     let routes = quorate_grpc::add_reflection(routes, &[RAFT_SERVICE]).prepare();
-    PeerRoutes { routes, scan: quorate_grpc::scanned }
+    PeerRoutes { routes, scan: quorate_listener::scanned }
 }

@@ -25,11 +25,11 @@ use quorate_api::{
     Permission::{OfRequest, Public},
     Principal,
 };
-use quorate_grpc::{
+use quorate_health::Health;
+use quorate_listener::{
     Answer, Handler, Listener, Protocol, Protos, Reporters, Requests, Responses, Services, parts,
     rows, streamed,
 };
-use quorate_health::Health;
 use quorate_net::{Caller, token_sha256};
 use quorate_proto::status::from_refusal;
 use quorate_types::Duration;

@@ -22,7 +22,7 @@ use crate::{
     resources::{Kind, cluster_names, subject},
 };
 use quorate_api::{Queue, Refusal, Subscriber, traffic::Policy};
-use quorate_grpc::broken;
+use quorate_listener::broken;
 use quorate_proto::{command::v1::Reason, refusal};
 use quorate_types::Duration;
 

@@ -15,7 +15,7 @@ use super::{
     routes::{describe, rpc_at},
 };
 use crate::protocol::{Calls, ETCD};
-use quorate_grpc::Answer;
+use quorate_listener::Answer;
 use quorate_net::Caller;
 use quorate_proto::TRACEPARENT;
 

@@ -16,7 +16,7 @@ use tonic::{Status, body::Body};
 use super::work::convert;
 use crate::protocol::ETCD;
 use quorate_api::{Memory, Refusal};
-use quorate_grpc::{PREFIX_BYTES, too_large};
+use quorate_listener::{PREFIX_BYTES, too_large};
 use quorate_net::Permit;
 use quorate_proto::{command::v1::Reason, refusal};
 

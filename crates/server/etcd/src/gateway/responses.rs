@@ -26,7 +26,7 @@ use tonic::{Code, Status, body::Body};
 use super::work::convert;
 use crate::status::status;
 use quorate_api::{Memory, Refusal};
-use quorate_grpc::{PREFIX_BYTES, counted, http_code};
+use quorate_listener::{PREFIX_BYTES, counted, http_code};
 use quorate_net::Permit;
 use quorate_proto::{command::v1::Reason, refusal};
 

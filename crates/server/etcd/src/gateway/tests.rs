@@ -21,8 +21,8 @@ use super::{
 use crate::{methods::METHODS, status};
 use quorate_api::{Admission, Drain, Limits, Memory};
 use quorate_etcd_proto::{etcdserverpb as pb, mvccpb::KeyValue};
-use quorate_grpc::{PREFIX_BYTES, broken};
 use quorate_health::{Health, Options, Outcome, Thresholds};
+use quorate_listener::{PREFIX_BYTES, broken};
 use quorate_metrics::Metrics;
 use quorate_net::Caller;
 use quorate_proto::command::v1::Reason;

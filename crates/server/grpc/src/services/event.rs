@@ -23,7 +23,7 @@ service! {
     }
     watches {}
 
-    // The bodies are written from stored bytes, so these types are only declared (`responses.rs`).
+    // The bodies are written from stored bytes, so these types are only declared (see `streamed`).
     type ReadStream = Responses<pb::ReadResponse>;
     type SubscribeStream = Responses<pb::SubscribeResponse>;
 

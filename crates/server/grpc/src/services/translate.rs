@@ -6,9 +6,9 @@ use futures_util::TryStreamExt as _;
 use prost::Message;
 use tonic::{Response, Status};
 
-use crate::streamed;
-pub(super) use crate::{Responses, broken, parts};
 use quorate_api::{Api, Updates};
+use quorate_listener::streamed;
+pub(super) use quorate_listener::{Responses, broken, parts};
 
 /// Implements all services.
 #[derive(Clone, Debug)]

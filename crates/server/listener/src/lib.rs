@@ -1,0 +1,32 @@
+//! The listener that the front ends share: connections, and the way of a call over HTTP or gRPC.
+//!
+//! A front end describes itself as a [`Protocol`], and passes each call of its [`Listener`] to
+//! [`Requests`], which has it admitted and authenticated, bounds its memory and measures it.
+//! This crate has no service and names no front end, and never reaches the replica.
+
+mod buffers;
+mod leader;
+mod listener;
+mod protocol;
+mod requests;
+mod responses;
+mod router;
+pub mod rows;
+mod shape;
+mod slow;
+mod spans;
+#[cfg(test)]
+mod tests;
+
+pub use buffers::counted;
+pub use leader::LeaderHint;
+pub use listener::{Gate, Handler, Listener};
+pub use protocol::{Protocol, broken, too_large};
+pub use requests::{
+    Reporters, Requests,
+    plain::{Serve, http_code},
+};
+pub use responses::{Responses, streamed};
+pub use router::{Answer, Services, parts};
+pub use shape::{NATIVE_PROTOS, PREFIX_BYTES, Protos, scanned};
+pub use spans::Spans;
