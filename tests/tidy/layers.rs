@@ -8,15 +8,13 @@ use super::{Source, code_of, words};
 const BANNED: &[(&str, &[&str])] = &[
     ("crates/server/api/", TRANSPORTS),
     ("crates/server/replica/", TRANSPORTS),
-    ("crates/server/grpc/", BELOW_THE_API),
-    ("crates/server/etcd/", BELOW_THE_API),
-    ("crates/server/flagd/", BELOW_THE_API),
-    ("crates/server/http/", BELOW_THE_API),
-    ("crates/server/kafka/", BELOW_THE_API),
-    ("crates/server/xds/", BELOW_THE_API),
+    ("crates/server/listener/", BELOW_THE_API),
 ];
 const BELOW_THE_API: &[&str] = &["quorate_replica", "quorate_raft", "quorate_storage"];
 const TRANSPORTS: &[&str] = &["tonic", "http", "http_body", "hyper", "h2", "axum"];
+
+/// The only crate of the server that may depend on a front end.
+const ASSEMBLY: &str = "crates/server/server/";
 
 /// The request layer, which must not pass on the replica's handle.
 const API: &str = "crates/server/api/src/";
@@ -27,6 +25,7 @@ const MODULES_MAX: usize = 22;
 /// All violations, one per line.
 pub(crate) fn check(sources: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
+    let front_ends = front_ends(sources);
     for Source { path, text } in sources {
         let code = match path.rsplit('.').next() {
             Some("rs") => code_of(text),
@@ -34,8 +33,16 @@ pub(crate) fn check(sources: &[Source]) -> Vec<String> {
             _ => continue,
         };
         let banned = BANNED.iter().filter(|(folder, _)| path.starts_with(folder));
-        for word in banned.flat_map(|(_, banned)| *banned) {
-            if words(&code).any(|used| used == *word) {
+        let mut banned = Vec::from_iter(banned.flat_map(|(_, banned)| *banned).copied());
+        for (folder, name) in &front_ends {
+            if path.starts_with(folder) {
+                banned.extend(BELOW_THE_API);
+            } else if path.starts_with("crates/server/") && !path.starts_with(ASSEMBLY) {
+                banned.push(name);
+            }
+        }
+        for word in banned {
+            if words(&code).any(|used| used == word) {
                 found.push(format!("{path}: must not name {word} (decision 36)"));
             }
         }
@@ -45,6 +52,19 @@ pub(crate) fn check(sources: &[Source]) -> Vec<String> {
     }
     found.extend(wide_folders(sources));
     found
+}
+
+/// The folders and names of the front ends: the crates that use the listener, except the assembly.
+fn front_ends(sources: &[Source]) -> Vec<(&str, String)> {
+    let users = sources.iter().filter(|source| source.text.contains("\nquorate-listener"));
+    let folders = users.filter_map(|source| source.path.strip_suffix("Cargo.toml"));
+    folders
+        .filter(|folder| *folder != ASSEMBLY)
+        .filter_map(|folder| {
+            let name = folder.strip_prefix("crates/server/")?.trim_end_matches('/');
+            Some((folder, format!("quorate_{}", name.replace('-', "_"))))
+        })
+        .collect()
 }
 
 /// Whether a public item exports or returns `Handle`, or a public field holds it. Taking one is fine.
@@ -86,6 +106,17 @@ fn planted(path: &str, text: &str) -> usize {
     check(&[Source { path: path.to_owned(), text: text.to_owned() }]).len()
 }
 
+fn front_end(name: &str, dependency: &str) -> Source {
+    let text = format!("name = \"quorate-{name}\"\nquorate-listener = {{}}\n{dependency} = {{}}");
+    Source { path: format!("crates/server/{name}/Cargo.toml"), text }
+}
+
+#[test]
+fn only_the_assembly_may_depend_on_a_front_end() {
+    let found = |user| check(&[front_end("grpc", "tonic"), front_end(user, "quorate-grpc")]).len();
+    assert_eq!((found("xds"), found("server")), (1, 0));
+}
+
 #[test]
 fn a_transport_below_the_front_ends_is_found() {
     assert_eq!(planted("crates/server/api/src/read.rs", "fn f(_: tonic::Status) {}"), 1);
@@ -95,7 +126,7 @@ fn a_transport_below_the_front_ends_is_found() {
 
 #[test]
 fn a_way_from_a_front_end_to_the_replica_is_found() {
-    assert_eq!(planted("crates/server/grpc/Cargo.toml", "quorate-replica.workspace = true"), 1);
+    assert_eq!(check(&[front_end("grpc", "quorate-replica")]).len(), 1);
     for (text, expected) in [
         ("pub use quorate_replica::{\n    Needs,\n    Handle,\n};", 1),
         ("pub fn node(\n    &self,\n) -> &Handle {", 1),
