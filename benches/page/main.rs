@@ -115,7 +115,8 @@ fn main() {
         browser.open(&format!("http://127.0.0.1:{base_port}/"));
         browser.sees("[data-node][data-role=leader]", "");
         let open = measure("open", &server, || {
-            let report = browser.run(&format!("return ({})({seconds})", include_str!("frames.js")));
+            let count = include_str!("frames.js");
+            let report = browser.run(&format!("const count = {count} return count({seconds})"));
             report.as_str().expect("a text").to_owned()
         });
         for (mean, (open, closed)) in extra.iter_mut().zip(open.iter().zip(closed)) {

@@ -28,10 +28,16 @@ function figures(node, live) {
 }
 
 function showPairs(parent, pairs) {
-  list(parent, pairs, byPosition, () => h('div', {}, h('dt'), h('dd')), (pair, [label, value, title]) => {
-    text(set(pair, { title }).firstChild, label);
-    text(pair.lastChild, value);
-  });
+  list(
+    parent,
+    pairs,
+    byPosition,
+    () => h('div', {}, h('dt'), h('dd')),
+    (pair, [label, value, title]) => {
+      text(set(pair, { title }).firstChild, label);
+      text(pair.lastChild, value);
+    },
+  );
 }
 
 function createCard(node) {

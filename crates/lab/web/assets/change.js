@@ -30,7 +30,11 @@ export const permitFailed = () => permit.failed;
 
 /** A button that begins a change. `subject` distinguishes it, for screen readers and for `refill`. */
 export function changeButton(name, label, subject, action, style = 'small') {
-  return set(button(name, [label, h('span', { class: 'sr-only' }, ` ${subject}`)], action, style), { 'data-change': '', 'data-once': '', 'aria-haspopup': 'dialog' });
+  return set(button(name, [label, h('span', { class: 'sr-only' }, ` ${subject}`)], action, style), {
+    'data-change': '',
+    'data-once': '',
+    'aria-haspopup': 'dialog',
+  });
 }
 
 /** A modal dialog. `show(title, content, buttons)` replaces what it has, and moves the focus to its title. */
@@ -86,7 +90,10 @@ export function confirmChange(change, dialog = modal()) {
         pending = request;
         fill(submit, 'Try again');
         fill(cancel, 'Close');
-        result = [[h('b', {}, 'The outcome is unknown.'), ` The change may or may not have been made. Trying again here cannot make it twice. (${error.message})`], 'warn'];
+        result = [
+          [h('b', {}, 'The outcome is unknown.'), ` The change may or may not have been made. Trying again here cannot make it twice. (${error.message})`],
+          'warn',
+        ];
       } else {
         result = [[h('b', {}, 'Nothing was changed: '), error.message], 'bad'];
       }

@@ -26,7 +26,11 @@ export const hasChart = (columns) => columns.some(isTime) && columns.some(isNume
 
 /** Times in SQL are in UTC. */
 const millis = (cell) => (cell == null ? NaN : Date.parse(cell.includes(' ') ? `${cell.replace(' ', 'T')}Z` : cell));
-const stamp = (ms) => new Date(ms).toISOString().replace('T', ' ').replace(/(\.000)?Z/, '');
+const stamp = (ms) =>
+  new Date(ms)
+    .toISOString()
+    .replace('T', ' ')
+    .replace(/(\.000)?Z/, '');
 const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 6 });
 
 /** The smallest of 1, 2 and 5 times a power of ten that is at least `least`. */
@@ -42,7 +46,10 @@ function path(points) {
   let [d, pen] = ['', 'M'];
   for (let from = 0, to; from < points.length; from = to) {
     for (to = from; to < points.length && Math.round(points[to].x) === Math.round(points[from].x); ) to++;
-    const ys = points.slice(from, to).map(({ y }) => y).filter(Number.isFinite);
+    const ys = points
+      .slice(from, to)
+      .map(({ y }) => y)
+      .filter(Number.isFinite);
     const kept = ys.length > 4 ? [ys[0], Math.min(...ys), Math.max(...ys), ys.at(-1)] : ys;
     for (const y of kept) {
       // `h0` makes a point between two gaps visible.
@@ -59,7 +66,11 @@ export function chart(columns) {
   const names = (test) => columns.filter(test).map(({ name }) => name);
   const [times, numbers, labels] = [isTime, isNumeric, isLabel].map(names);
   const select = (name, options) => {
-    const element = h('select', { name, onchange: () => draw() }, options.map(([label]) => h('option', {}, label)));
+    const element = h(
+      'select',
+      { name, onchange: () => draw() },
+      options.map(([label]) => h('option', {}, label)),
+    );
     return Object.assign(element, { chosen: () => options[element.selectedIndex][1] });
   };
   const each = (all) => all.map((name) => [name, [name]]);
@@ -68,7 +79,13 @@ export function chart(columns) {
   const others = names((column) => !isTime(column) && !isLabel(column));
   const split = select('series', [...(labels.length > 1 ? [['all texts', labels]] : []), ...each(labels), ['nothing', []], ...each(others)]);
   const [axes, lines, cursor] = [svg('g'), svg('g'), svg('line', { class: 'chart-cursor', y1: MARGIN.top, y2: HEIGHT - MARGIN.bottom })];
-  const picture = svg('svg', { height: HEIGHT, role: 'img', tabindex: 0, 'aria-label': 'Chart of the result. The arrow keys move through its times; the table has the same rows.' }, axes, cursor, lines);
+  const picture = svg(
+    'svg',
+    { height: HEIGHT, role: 'img', tabindex: 0, 'aria-label': 'Chart of the result. The arrow keys move through its times; the table has the same rows.' },
+    axes,
+    cursor,
+    lines,
+  );
   const legend = h('div', { class: 'chart-legend' });
   const note = h('small', { class: 'muted' });
   let [rows, shown, moments] = [[], [], []];
@@ -78,11 +95,15 @@ export function chart(columns) {
   function read(at) {
     pointed = at;
     set(cursor, at == null ? { visibility: 'hidden' } : { visibility: null, x1: x(at), x2: x(at) });
-    refill(legend, h('span', { class: 'muted' }, at == null ? 'Newest' : `${stamp(at)} UTC`), shown.map(({ name, points, slot }) => {
-      const point = at == null ? points.at(-1) : points.findLast(({ t }) => t <= at);
-      const key = svg('svg', { width: 22, height: 8, 'aria-hidden': true }, svg('path', { d: 'M1 4H21', 'data-series': slot }));
-      return h('span', {}, key, name, ' ', h('b', {}, point ? (point.cell ?? 'NULL') : '–'), point?.t < at && h('span', { class: 'muted' }, ' (earlier)'));
-    }));
+    refill(
+      legend,
+      h('span', { class: 'muted' }, at == null ? 'Newest' : `${stamp(at)} UTC`),
+      shown.map(({ name, points, slot }) => {
+        const point = at == null ? points.at(-1) : points.findLast(({ t }) => t <= at);
+        const key = svg('svg', { width: 22, height: 8, 'aria-hidden': true }, svg('path', { d: 'M1 4H21', 'data-series': slot }));
+        return h('span', {}, key, name, ' ', h('b', {}, point ? (point.cell ?? 'NULL') : '–'), point?.t < at && h('span', { class: 'muted' }, ' (earlier)'));
+      }),
+    );
   }
 
   function collect() {
@@ -93,11 +114,12 @@ export function chart(columns) {
     for (const row of rows) {
       const t = millis(row[when]);
       if (Number.isNaN(t)) timeless++;
-      else for (const measure of measures) {
-        const name = [...by.map((one) => row[one] ?? 'NULL'), ...(measures.length > 1 || !by.length ? [measure] : [])].join(' · ');
-        if (!all.has(name)) all.set(name, []);
-        all.get(name).push({ t, cell: row[measure], value: Number(row[measure] ?? NaN) });
-      }
+      else
+        for (const measure of measures) {
+          const name = [...by.map((one) => row[one] ?? 'NULL'), ...(measures.length > 1 || !by.length ? [measure] : [])].join(' · ');
+          if (!all.has(name)) all.set(name, []);
+          all.get(name).push({ t, cell: row[measure], value: Number(row[measure] ?? NaN) });
+        }
     }
     // A series keeps its place and its colour as long as it has rows.
     const slots = new Map(shown.filter(({ name }) => all.has(name)).map(({ name, slot }) => [slot, name]));
@@ -106,11 +128,16 @@ export function chart(columns) {
     shown = Array.from({ length: SERIES_MAX }, (_, slot) => ({ slot, name: slots.get(slot) ?? waiting.shift() }))
       .filter(({ name }) => name != null)
       .map((one) => ({ ...one, points: all.get(one.name).sort((a, b) => a.t - b.t) }));
-    text(note, [
-      'Times are in UTC.',
-      all.size > shown.length && `Only ${shown.length} of ${number(all.size)} series are drawn; choose others with WHERE.`,
-      timeless && `Not drawn: ${count(timeless, 'row')} without a time.`,
-    ].filter(Boolean).join(' '));
+    text(
+      note,
+      [
+        'Times are in UTC.',
+        all.size > shown.length && `Only ${shown.length} of ${number(all.size)} series are drawn; choose others with WHERE.`,
+        timeless && `Not drawn: ${count(timeless, 'row')} without a time.`,
+      ]
+        .filter(Boolean)
+        .join(' '),
+    );
   }
 
   function draw(fresh = rows) {
@@ -130,16 +157,26 @@ export function chart(columns) {
     const seconds = (to - from) / 1000 / Math.max(2, width / 130);
     const step = 1000 * (STEPS.find((one) => one >= seconds) ?? 86_400 * round(seconds / 86_400));
     const label = (t) => (t % 86_400_000 ? stamp(t).slice(11, step < 60_000 ? undefined : 16) : stamp(t).slice(0, 10));
-    fill(axes,
+    fill(
+      axes,
       ticks(low, high, rise).map((value) => [
         svg('line', { x1: MARGIN.left, x2: width - MARGIN.right, y1: y(value), y2: y(value) }),
-        svg('text', { x: MARGIN.left - 8, y: y(value) + 4, 'text-anchor': 'end' }, compact.format(value))]),
-      moments.length > 0 && ticks(from, to, step).map((t) => svg('text', { x: x(t), y: HEIGHT - 6, 'text-anchor': x(t) > width - 40 ? 'end' : 'middle' }, label(t))));
-    list(lines, shown, ({ slot }) => slot, ({ slot }) => svg('g', { 'data-series': slot }, svg('path'), svg('path', { class: 'chart-dots' })), (line, one) => {
-      const placed = one.points.map(({ t, value }) => ({ x: x(t), y: y(value) }));
-      set(line.firstChild, { d: path(placed) });
-      set(line.lastChild, { d: placed.length <= DOTS_MAX ? placed.map((point) => path([point])).join('') : null });
-    });
+        svg('text', { x: MARGIN.left - 8, y: y(value) + 4, 'text-anchor': 'end' }, compact.format(value)),
+      ]),
+      moments.length > 0 &&
+        ticks(from, to, step).map((t) => svg('text', { x: x(t), y: HEIGHT - 6, 'text-anchor': x(t) > width - 40 ? 'end' : 'middle' }, label(t))),
+    );
+    list(
+      lines,
+      shown,
+      ({ slot }) => slot,
+      ({ slot }) => svg('g', { 'data-series': slot }, svg('path'), svg('path', { class: 'chart-dots' })),
+      (line, one) => {
+        const placed = one.points.map(({ t, value }) => ({ x: x(t), y: y(value) }));
+        set(line.firstChild, { d: path(placed) });
+        set(line.lastChild, { d: placed.length <= DOTS_MAX ? placed.map((point) => path([point])).join('') : null });
+      },
+    );
     read(moments.includes(pointed) ? pointed : null);
   }
 

@@ -25,7 +25,10 @@ const RANGE = 'kv.v1.KvService/Range';
 const ELECTION = 'election/';
 const RESOLVE = 'discovery.v1.DiscoveryService/Resolve';
 
-const pairs = (map = {}) => Object.entries(map).map((pair) => pair.join('=')).sort();
+const pairs = (map = {}) =>
+  Object.entries(map)
+    .map((pair) => pair.join('='))
+    .sort();
 
 /** The first key after all keys with this prefix; a zero byte means that there is none. */
 function prefixEnd(prefix) {
@@ -61,7 +64,10 @@ const keys = {
         if (!answer) return { rows, note: 'Older versions were compacted' };
         const [kv] = answer.kvs ?? [];
         if (!kv) return { rows };
-        const content = [value(kv.value, `revision-${kv.modRevision}`), aside(kv.sessionId > 0 && `session ${kv.sessionId}`, kv.leaseId && `lease ${BigInt(kv.leaseId).toString(16)}`)];
+        const content = [
+          value(kv.value, `revision-${kv.modRevision}`),
+          aside(kv.sessionId > 0 && `session ${kv.sessionId}`, kv.leaseId && `lease ${BigInt(kv.leaseId).toString(16)}`),
+        ];
         rows.push({ id: kv.modRevision, cells: [kv.version, kv.modRevision, content] });
         if (kv.modRevision === kv.createRevision) return { rows, note: `Created at revision ${kv.createRevision}` };
         revision = String(BigInt(kv.modRevision) - 1n);
@@ -115,7 +121,8 @@ const elections = {
   async read(call, prefix, pageToken) {
     const { locks = [], nextPageToken } = await call('lock.v1.LockService/List', { prefix: ELECTION + prefix, pageToken, pageSize: PAGE });
     const rows = locks.map(({ name, holder, waiterCount = 0 }) =>
-      named(name.slice(ELECTION.length), holder ? owner(holder) : badge('no leader', 'warn'), holder?.value, holder?.fencingToken, waiterCount));
+      named(name.slice(ELECTION.length), holder ? owner(holder) : badge('no leader', 'warn'), holder?.value, holder?.fencingToken, waiterCount),
+    );
     return { rows, next: nextPageToken };
   },
   detail: {
@@ -143,17 +150,20 @@ async function health(call, service) {
 function maintenanceButton({ service, instanceId, address }, ends) {
   if (service === 'quorate') return null;
   const verb = ends ? 'End maintenance' : 'Set maintenance';
-  const effect = ends ? 'gets calls again while it is healthy.' : 'gets no calls until the maintenance ends, even if it registers again or no other instance is left.';
-  const ask = () => confirmChange({
-    title: `${verb} of ${address}?`,
-    content: h('p', {}, 'The instance ', h('b', {}, instanceId), ' of ', h('b', {}, service), ` ${effect}`),
-    verb,
-    kind: 'service',
-    name: service,
-    method: 'discovery.v1.DiscoveryService/SetInstanceState',
-    request: () => ({ service, instanceId, state: `INSTANCE_STATE_${ends ? 'SERVING' : 'MAINTENANCE'}` }),
-    done: () => (ends ? 'The maintenance has ended.' : 'The instance is in maintenance.'),
-  });
+  const effect = ends
+    ? 'gets calls again while it is healthy.'
+    : 'gets no calls until the maintenance ends, even if it registers again or no other instance is left.';
+  const ask = () =>
+    confirmChange({
+      title: `${verb} of ${address}?`,
+      content: h('p', {}, 'The instance ', h('b', {}, instanceId), ' of ', h('b', {}, service), ` ${effect}`),
+      verb,
+      kind: 'service',
+      name: service,
+      method: 'discovery.v1.DiscoveryService/SetInstanceState',
+      request: () => ({ service, instanceId, state: `INSTANCE_STATE_${ends ? 'SERVING' : 'MAINTENANCE'}` }),
+      done: () => (ends ? 'The maintenance has ended.' : 'The instance is in maintenance.'),
+    });
   return h('div', { class: 'actions' }, changeButton(ends ? 'resume' : 'maintain', `${verb}…`, `of ${address}`, ask));
 }
 
@@ -181,7 +191,16 @@ const services = {
         const facts = aside(`id ${id}`, zone && `zone ${zone}`, version && `version ${version}`, parseFloat(ttl) && `TTL ${ttl}`, pairs(one.metadata));
         const checks = aside(one.healthDetail, probe && `${word(probe.kind)} probe every ${probe.interval}`);
         const state = word(one.health);
-        return { id, cells: [[h('span', { class: 'mono' }, one.address), facts], [badge(state, TONES[state]), checks], one.weight, time(one.registerTime), maintenanceButton({ instanceId: id, ...one }, word(one.state) === 'maintenance')] };
+        return {
+          id,
+          cells: [
+            [h('span', { class: 'mono' }, one.address), facts],
+            [badge(state, TONES[state]), checks],
+            one.weight,
+            time(one.registerTime),
+            maintenanceButton({ instanceId: id, ...one }, word(one.state) === 'maintenance'),
+          ],
+        };
       });
       return { rows, next: nextPageToken };
     },
@@ -215,7 +234,8 @@ function eventRow({ version, position, type, data, key, tags = [], headers = [],
     key && `key ${printable(atob(key))}`,
     tags.map((tag) => `#${tag}`),
     pairs(event.metadata),
-    headers.map((header) => `${header.name}: ${printable(atob(header.value ?? ''))}`));
+    headers.map((header) => `${header.name}: ${printable(atob(header.value ?? ''))}`),
+  );
   const content = [h('div', {}, h('strong', { title: `id ${event.id}` }, type)), data != null && value(data, `event-${position}`), labels];
   return { id: version, cells: [version, content, [time(event.recordTime), aside(`position ${position}`)]] };
 }
@@ -227,7 +247,8 @@ const streams = {
   async read(call, prefix, pageToken) {
     const { streams = [], nextPageToken, lastPosition = 0 } = await call('event.v1.EventService/ListStreams', { prefix, pageToken, pageSize: PAGE });
     const rows = streams.map(({ name, version = 0, firstVersion = 1, bytes }) =>
-      named(name, String(BigInt(version) + 1n - BigInt(firstVersion)), version, size(bytes)));
+      named(name, String(BigInt(version) + 1n - BigInt(firstVersion)), version, size(bytes)),
+    );
     return { rows, next: nextPageToken, note: `At position ${lastPosition}` };
   },
   detail: {

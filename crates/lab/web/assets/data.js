@@ -25,7 +25,10 @@ function listView(name) {
     timer = setTimeout(() => items.filter(target.value), TYPING_MS);
   };
   if (source.action) items.heading.after(source.action());
-  if (source.filter !== false) items.heading.after(h('input', { type: 'search', placeholder: 'Filter by prefix', 'aria-label': `Filter ${name} by prefix`, spellcheck: 'false', oninput }));
+  if (source.filter !== false)
+    items.heading.after(
+      h('input', { type: 'search', placeholder: 'Filter by prefix', 'aria-label': `Filter ${name} by prefix`, spellcheck: 'false', oninput }),
+    );
   if (!source.detail) return { element: set(items.element, { 'data-part': 'list' }), open: () => [items] };
   const side = h('div', { 'data-part': 'detail' });
   const close = () => {
@@ -50,56 +53,64 @@ function listView(name) {
   };
 }
 
-customElements.define('q-data', class extends Pane {
-  #views = new Map();
-  #visible = [];
-  #current;
-  #timer;
+customElements.define(
+  'q-data',
+  class extends Pane {
+    #views = new Map();
+    #visible = [];
+    #current;
+    #timer;
 
-  build() {
-    const titles = Object.entries({ ...VIEWS, sql: { title: 'SQL' } });
-    this.permit = h('p', { class: 'permit muted' });
-    this.links = titles.map(([name, { title }]) => h('a', { href: `#data/${name}` }, title));
-    this.automatic = h('input', { type: 'checkbox', name: 'automatic', checked: true });
-    this.body = h('div');
-    fill(this,
-      h('h2', { class: 'sr-only' }, 'Data'),
-      h('nav', { class: 'data-kinds', 'aria-label': 'Kinds of data' }, this.links),
-      h('div', { class: 'row data-tools' },
-        this.permit,
-        h('label', { class: 'row muted' }, this.automatic, 'Refresh automatically'),
-        button('refresh', 'Refresh', () => this.#refresh(), 'small')),
-      this.body);
-    addEventListener('data-changed', () => this.#refresh());
-    document.addEventListener('visibilitychange', () => this.#current?.follow?.(!document.hidden));
-    setInterval(() => this.#current && !document.hidden && permitFailed() && readPermit(this.permit), PERMIT_MS);
-  }
+    build() {
+      const titles = Object.entries({ ...VIEWS, sql: { title: 'SQL' } });
+      this.permit = h('p', { class: 'permit muted' });
+      this.links = titles.map(([name, { title }]) => h('a', { href: `#data/${name}` }, title));
+      this.automatic = h('input', { type: 'checkbox', name: 'automatic', checked: true });
+      this.body = h('div');
+      fill(
+        this,
+        h('h2', { class: 'sr-only' }, 'Data'),
+        h('nav', { class: 'data-kinds', 'aria-label': 'Kinds of data' }, this.links),
+        h(
+          'div',
+          { class: 'row data-tools' },
+          this.permit,
+          h('label', { class: 'row muted' }, this.automatic, 'Refresh automatically'),
+          button('refresh', 'Refresh', () => this.#refresh(), 'small'),
+        ),
+        this.body,
+      );
+      addEventListener('data-changed', () => this.#refresh());
+      document.addEventListener('visibilitychange', () => this.#current?.follow?.(!document.hidden));
+      setInterval(() => this.#current && !document.hidden && permitFailed() && readPermit(this.permit), PERMIT_MS);
+    }
 
-  show(name, ...item) {
-    this.hide();
-    if (name !== 'sql' && !Object.hasOwn(VIEWS, name)) name = 'keys';
-    for (const link of this.links) set(link, { 'aria-current': link.hash === `#data/${name}` ? 'page' : null });
-    if (!this.#views.has(name)) this.#views.set(name, name === 'sql' ? sqlView() : listView(name));
-    const view = (this.#current = this.#views.get(name));
-    if (!view.element.isConnected) fill(this.body, view.element);
-    this.#visible = view.open(fromAddress(item.join('/')));
-    view.follow?.(true);
-    this.#refresh();
-    this.#timer = setInterval(() => {
-      if (this.automatic.checked && !document.hidden) this.#visible.forEach((listing) => listing.tick());
-    }, 500);
-  }
+    show(name, ...item) {
+      this.hide();
+      if (name !== 'sql' && !Object.hasOwn(VIEWS, name)) name = 'keys';
+      for (const link of this.links) set(link, { 'aria-current': link.hash === `#data/${name}` ? 'page' : null });
+      if (!this.#views.has(name)) this.#views.set(name, name === 'sql' ? sqlView() : listView(name));
+      const view = (this.#current = this.#views.get(name));
+      if (!view.element.isConnected) fill(this.body, view.element);
+      this.#visible = view.open(fromAddress(item.join('/')));
+      view.follow?.(true);
+      this.#refresh();
+      this.#timer = setInterval(() => {
+        if (this.automatic.checked && !document.hidden) this.#visible.forEach((listing) => listing.tick());
+      }, 500);
+    }
 
-  hide() {
-    clearInterval(this.#timer);
-    this.#current?.follow?.(false);
-    this.#current = null;
-    this.#visible.forEach((listing) => listing.stop());
-  }
+    hide() {
+      clearInterval(this.#timer);
+      this.#current?.follow?.(false);
+      this.#current = null;
+      this.#visible.forEach((listing) => listing.stop());
+    }
 
-  #refresh() {
-    if (!this.#current) return;
-    readPermit(this.permit);
-    this.#visible.forEach((listing) => listing.refresh());
-  }
-});
+    #refresh() {
+      if (!this.#current) return;
+      readPermit(this.permit);
+      this.#visible.forEach((listing) => listing.refresh());
+    }
+  },
+);

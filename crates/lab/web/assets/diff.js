@@ -64,5 +64,10 @@ export function diff(label, before, after) {
   });
   const kept = signs.length - signs.replaceAll(' ', '').length;
   const remark = shortest ? '' : ' The texts differ too much to match their lines, so both are shown in full.';
-  return h('div', { class: 'diff' }, element, h('small', { class: 'muted' }, `${count(b.length - kept, 'line')} added, ${count(a.length - kept, 'line')} removed.${remark}`));
+  return h(
+    'div',
+    { class: 'diff' },
+    element,
+    h('small', { class: 'muted' }, `${count(b.length - kept, 'line')} added, ${count(a.length - kept, 'line')} removed.${remark}`),
+  );
 }

@@ -24,7 +24,9 @@ async function load(name, version) {
 
 function difference(before, after) {
   return [
-    before.format && before.format !== after.format && h('p', { class: 'notice warn' }, `The format changes from ${word(before.format)} to ${word(after.format)}.`),
+    before.format &&
+      before.format !== after.format &&
+      h('p', { class: 'notice warn' }, `The format changes from ${word(before.format)} to ${word(after.format)}.`),
     diff('Content', before.content ?? '', after.content ?? ''),
     (before.schema ?? '') !== (after.schema ?? '') && diff('Schema', before.schema ?? '', after.schema ?? ''),
   ];
@@ -34,14 +36,21 @@ function difference(before, after) {
 function compare(name, versions, chosen) {
   const dialog = modal('wide');
   const select = (label, numbers, value) =>
-    h('select', { name: label, onchange: draw }, numbers.map((one) => h('option', { value: one, selected: one === value }, one === '0' ? 'nothing' : `version ${one}`)));
+    h(
+      'select',
+      { name: label, onchange: draw },
+      numbers.map((one) => h('option', { value: one, selected: one === value }, one === '0' ? 'nothing' : `version ${one}`)),
+    );
   const from = select('from', [...versions, '0'], versions[versions.indexOf(chosen) + 1] ?? '0');
   const to = select('to', versions, chosen);
   const body = h('div', { class: 'stack' });
   let latest;
   async function draw() {
     const loading = (latest = Promise.all([from, to].map(({ value }) => (value === '0' ? NOTHING : load(name, value)))));
-    const content = await loading.then((both) => difference(...both), (error) => h('p', { class: 'notice bad' }, error.message));
+    const content = await loading.then(
+      (both) => difference(...both),
+      (error) => h('p', { class: 'notice bad' }, error.message),
+    );
     if (loading === latest) fill(body, content);
   }
   dialog.show(`Changes of ${name}`, [h('div', { class: 'row' }, field('From', from), field('To', to)), body], button('cancel', 'Close', dialog.close));
@@ -50,7 +59,10 @@ function compare(name, versions, chosen) {
 
 /** The parts of a confirmation that publishing and rolling back share. */
 function review(name, current, next, request, comment = h('input', { name: 'comment', maxlength: 1024 })) {
-  const intro = current.version === '0' ? 'This creates the document.' : `This replaces version ${current.version} for all readers. It is refused if another version was published meanwhile.`;
+  const intro =
+    current.version === '0'
+      ? 'This creates the document.'
+      : `This replaces version ${current.version} for all readers. It is refused if another version was published meanwhile.`;
   return {
     kind: 'document',
     name,
@@ -70,7 +82,11 @@ async function rollBack(name, version) {
 function edit(current = NOTHING) {
   const dialog = modal('wide');
   const name = h('input', { name: 'name', value: current.name, readonly: Boolean(current.name), required: true, spellcheck: 'false' });
-  const format = h('select', { name: 'format' }, FORMATS.map((one) => h('option', { selected: one === word(current.format) }, one)));
+  const format = h(
+    'select',
+    { name: 'format' },
+    FORMATS.map((one) => h('option', { selected: one === word(current.format) }, one)),
+  );
   const source = sourceField({ rows: 16, name: 'content' }, proceed);
   const comment = h('input', { name: 'comment', maxlength: 1024 });
   // A text area turns every line break into \n.
@@ -137,15 +153,22 @@ export const documents = {
       const numbers = versions.map((one) => one.version);
       const rows = versions.map(({ version, comment, restoredVersion, ...one }) => {
         const isCurrent = version === current.version;
-        const actions = h('div', { class: 'actions', 'data-newest': current.version },
+        const actions = h(
+          'div',
+          { class: 'actions', 'data-newest': current.version },
           button('compare', ['Changes', h('span', { class: 'sr-only' }, ` of version ${version}`)], () => compare(name, numbers, version), 'small'),
-          !isCurrent && changeButton('roll-back', 'Roll back…', `to version ${version}`, () => rollBack(name, version).catch(toast)));
+          !isCurrent && changeButton('roll-back', 'Roll back…', `to version ${version}`, () => rollBack(name, version).catch(toast)),
+        );
         const about = [isCurrent && [badge('current', 'good'), ' '], comment, aside(restoredVersion && `restores version ${restoredVersion}`)];
         return { id: version, cells: [version, about, published(one), actions] };
       });
       const summary = [
-        h('div', { class: 'row' }, h('span', { class: 'muted grow' }, `Version ${current.version} · ${word(current.format)}`),
-          changeButton('edit', 'Edit…', name, () => edit(current))),
+        h(
+          'div',
+          { class: 'row' },
+          h('span', { class: 'muted grow' }, `Version ${current.version} · ${word(current.format)}`),
+          changeButton('edit', 'Edit…', name, () => edit(current)),
+        ),
         source('Content', current.content),
         current.schema && h('details', {}, h('summary', {}, 'Schema'), source('Schema', current.schema)),
       ];

@@ -44,10 +44,12 @@ function arrange(nodes) {
   const angles = nodes.map((_, index) => (2 * Math.PI * index) / count - (count === 2 ? Math.PI / 2 : 0));
   const lowest = Math.max(...angles.map((angle) => 1 - Math.cos(angle)));
   const margin = radius + 18;
-  return new Map(nodes.map(({ id }, index) => {
-    const y = count < 3 ? HEIGHT / 2 : margin + ((HEIGHT - 2 * margin) * (1 - Math.cos(angles[index]))) / lowest;
-    return [id, { x: WIDTH / 2 + (count > 6 && !named ? 126 : 114) * Math.sin(angles[index]), y, radius }];
-  }));
+  return new Map(
+    nodes.map(({ id }, index) => {
+      const y = count < 3 ? HEIGHT / 2 : margin + ((HEIGHT - 2 * margin) * (1 - Math.cos(angles[index]))) / lowest;
+      return [id, { x: WIDTH / 2 + (count > 6 && !named ? 126 : 114) * Math.sin(angles[index]), y, radius }];
+    }),
+  );
 }
 
 /** Maps 0 to 1 onto a link. Each direction keeps to its right; `aside` moves further right. */
@@ -108,10 +110,16 @@ export class Flow {
     this.#showResting(moving ? [] : symbolsOf(recent, places));
     const name = (id) => nameOf(nodes.find((node) => node.id === id));
     set(this.#transcript, { hidden: running });
-    list(this.#transcript, running ? [] : recent.slice(-4), byPosition, () => h('li'), (item, { from, to, kind, count, lost, text: says }) => {
-      const what = says || kind.replace('request_', '').replace('_', ' ');
-      text(item, `${name(from)} → ${name(to)}${lost ? ' (lost)' : ''}: ${what}${count > 1 ? ` × ${number(count)}` : ''}`);
-    });
+    list(
+      this.#transcript,
+      running ? [] : recent.slice(-4),
+      byPosition,
+      () => h('li'),
+      (item, { from, to, kind, count, lost, text: says }) => {
+        const what = says || kind.replace('request_', '').replace('_', ' ');
+        text(item, `${name(from)} → ${name(to)}${lost ? ' (lost)' : ''}: ${what}${count > 1 ? ` × ${number(count)}` : ''}`);
+      },
+    );
   }
 
   #showNodes(nodes, places) {
@@ -120,7 +128,16 @@ export class Flow {
       const { x, y, radius } = places.get(node.id);
       const [circle, name, caption] = set(group, { transform: `translate(${x} ${y})`, 'data-as': node.role }).children;
       set(circle, { r: radius });
-      text(name, node.name ? node.name.split(/[\s-]+/, 2).map((word) => word[0]).join('').toUpperCase() : nameOf(node));
+      text(
+        name,
+        node.name
+          ? node.name
+              .split(/[\s-]+/, 2)
+              .map((word) => word[0])
+              .join('')
+              .toUpperCase()
+          : nameOf(node),
+      );
       const role = nodes.length > 5 && node.role === 'follower' ? '' : node.role;
       text(set(caption, { y: y < HEIGHT / 2 - 1 ? -radius - 6 : radius + 14 }), shorten(node.name || role, 16));
     });
@@ -140,13 +157,25 @@ export class Flow {
         if (state === 'cut') paths.cross += `M${at(0.4, -4, -4)}L${at(0.4, 4, 4)}M${at(0.4, 4, -4)}L${at(0.4, -4, 4)}`;
       }
     }
-    list(this.#wires, Object.entries(paths), byPosition, () => svg('path'), (path, [state, d]) => set(path, { class: `wire link-${state}`, d }));
+    list(
+      this.#wires,
+      Object.entries(paths),
+      byPosition,
+      () => svg('path'),
+      (path, [state, d]) => set(path, { class: `wire link-${state}`, d }),
+    );
   }
 
   #showResting(symbols) {
-    list(this.#resting, symbols, byPosition, () => svg('path'), (path, { at, rank, shape, hollow }) => {
-      set(path, { d: SHAPES[shape], 'data-shape': shape, 'data-hollow': hollow, transform: `translate(${at([0.6, 0.75, 0.3, 0.15, 0.45][rank % 5])})` });
-    });
+    list(
+      this.#resting,
+      symbols,
+      byPosition,
+      () => svg('path'),
+      (path, { at, rank, shape, hollow }) => {
+        set(path, { d: SHAPES[shape], 'data-shape': shape, 'data-hollow': hollow, transform: `translate(${at([0.6, 0.75, 0.3, 0.15, 0.45][rank % 5])})` });
+      },
+    );
   }
 
   #launch(symbols) {

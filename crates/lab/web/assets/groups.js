@@ -15,8 +15,14 @@ const REPLAY_MAX = 1000;
 function replay(group, what, positions) {
   confirmChange({
     title: `Replay ${what}?`,
-    content: h('p', {}, 'The consumers of ', h('b', {}, group), positions ? ' get it' : ` get the events that are parked when you confirm, at most ${count(REPLAY_MAX, 'event')},`,
-      ' again with all attempts. Later events may have been processed already.'),
+    content: h(
+      'p',
+      {},
+      'The consumers of ',
+      h('b', {}, group),
+      positions ? ' get it' : ` get the events that are parked when you confirm, at most ${count(REPLAY_MAX, 'event')},`,
+      ' again with all attempts. Later events may have been processed already.',
+    ),
     verb: 'Replay',
     kind: 'group',
     name: group,
@@ -30,7 +36,11 @@ const input = ({ stream }) => (stream ? link('streams', stream) : h('span', { cl
 const estimate = ({ provisional }, number = 0) => `${provisional ? '≤\u00a0' : ''}${number}`;
 
 function parkedRow(group, { event: { position, stream, version, type, data, key }, attempt = 0, reason, parkTime }) {
-  const content = [h('div', {}, h('strong', {}, type)), data != null && value(data, `event-${position}`), aside(`${stream} version ${version}`, key && `key ${printable(atob(key))}`)];
+  const content = [
+    h('div', {}, h('strong', {}, type)),
+    data != null && value(data, `event-${position}`),
+    aside(`${stream} version ${version}`, key && `key ${printable(atob(key))}`),
+  ];
   const why = [reason || h('span', { class: 'muted' }, 'none given'), h('small', {}, count(attempt, 'attempt'), parkTime && [' · parked ', time(parkTime)])];
   const action = changeButton('replay', 'Replay…', `position ${position}`, () => replay(group, `the event at position ${position}`, [position]));
   return { id: position, cells: [position, content, why, h('div', { class: 'actions' }, action)] };
@@ -44,7 +54,13 @@ export const groups = {
     const { groups = [], nextPageToken } = await call(`${SERVICE}/List`, { prefix, pageToken, pageSize: PAGE });
     const rows = groups.map((one) => {
       const stream = [input(one.group), one.full && [' ', badge('full', 'bad')], one.missedCount && [' ', badge(`${one.missedCount} missed`, 'warn')]];
-      return named(one.group.name, stream, estimate(one, one.lag), estimate(one, one.openCount), one.parkedCount ? badge(estimate(one, one.parkedCount), 'warn') : 0);
+      return named(
+        one.group.name,
+        stream,
+        estimate(one, one.lag),
+        estimate(one, one.openCount),
+        one.parkedCount ? badge(estimate(one, one.parkedCount), 'warn') : 0,
+      );
     });
     return { rows, next: nextPageToken };
   },
@@ -71,7 +87,12 @@ export const groups = {
           Lag: estimate(progress, progress.lag),
           Missed: progress.missedCount ?? 0,
         }),
-        parkedCount > 0 && h('div', {}, changeButton('replay-all', `Replay ${all}…`, `of ${name}`, () => replay(name, all))),
+        parkedCount > 0 &&
+          h(
+            'div',
+            {},
+            changeButton('replay-all', `Replay ${all}…`, `of ${name}`, () => replay(name, all)),
+          ),
       ];
       return { rows: parked.map((one) => parkedRow(name, one)), next: nextAfter, summary, note: count(parkedCount, 'parked event') };
     },

@@ -175,15 +175,17 @@ export class Drawing {
     let limit = this.#right;
     const culprit = boxes.find(({ guilty }) => guilty);
     const covers = (box) => culprit && !box.guilty && box.left >= culprit.left && box.left < culprit.left + 80 * CHARACTER;
-    boxes.filter((box) => !covers(box)).forEach(({ left, y, op, guilty }, index) => {
-      if (left > limit) return;
-      const x = index && !guilty ? left : Math.max(this.#left, Math.min(left, limit - (Math.min(op.text.length, 40) + 1) * CHARACTER));
-      const before = this.labels.length;
-      const kind = guilty ? 'culprit' : 'op';
-      if (x < left) this.#label(`${kind} label-end`, limit - 4, y - 15, op.text, limit - x);
-      else this.#label(kind, x, y - 15, op.text, limit - x);
-      if (this.labels.length > before) limit = x - 6;
-    });
+    boxes
+      .filter((box) => !covers(box))
+      .forEach(({ left, y, op, guilty }, index) => {
+        if (left > limit) return;
+        const x = index && !guilty ? left : Math.max(this.#left, Math.min(left, limit - (Math.min(op.text.length, 40) + 1) * CHARACTER));
+        const before = this.labels.length;
+        const kind = guilty ? 'culprit' : 'op';
+        if (x < left) this.#label(`${kind} label-end`, limit - 4, y - 15, op.text, limit - x);
+        else this.#label(kind, x, y - 15, op.text, limit - x);
+        if (this.labels.length > before) limit = x - 6;
+      });
   }
 
   #drawChart(track) {

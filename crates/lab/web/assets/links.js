@@ -40,27 +40,43 @@ export class Links {
     const shape = `${members.map(nameOf)} ${!lab}`;
     if (shape !== this.#shape) this.#build(members, lab);
     this.#shape = shape;
-    members.forEach(({ id: from }, row) => members.forEach(({ id: to }, column) => {
-      if (from === to) return;
-      const { state, faults } = link(from, to);
-      const [symbol, name] = STATES[state];
-      const action = lab ? [faults.length ? 'Press to restore' : `Press to ${this.#kind}`] : [];
-      const label = [`n${from} to n${to}: ${name}`, ...faults.slice(0, 3).map(describe), ...action].join('. ');
-      const onclick = lab && (() => (faults.length ? lab.end(faults) : lab.inject(this.#kind, { from, to })));
-      set(text(this.#cells[row][column], symbol), { 'data-state': state, 'aria-label': label, title: label, onclick });
-    }));
+    members.forEach(({ id: from }, row) =>
+      members.forEach(({ id: to }, column) => {
+        if (from === to) return;
+        const { state, faults } = link(from, to);
+        const [symbol, name] = STATES[state];
+        const action = lab ? [faults.length ? 'Press to restore' : `Press to ${this.#kind}`] : [];
+        const label = [`n${from} to n${to}: ${name}`, ...faults.slice(0, 3).map(describe), ...action].join('. ');
+        const onclick = lab && (() => (faults.length ? lab.end(faults) : lab.inject(this.#kind, { from, to })));
+        set(text(this.#cells[row][column], symbol), { 'data-state': state, 'aria-label': label, title: label, onclick });
+      }),
+    );
   }
 
   #build(members, lab) {
-    this.#cells = members.map((from, row) => members.map((to, column) => {
-      if (from === to) return null;
-      const name = { 'data-link': `${from.id}-${to.id}` };
-      if (!lab) return h('span', { ...name, role: 'img' });
-      return h('button', { ...name, onfocus: ({ target }) => this.#makeTabStop(target), onkeydown: (event) => this.#move(event, row, column) });
-    }));
+    this.#cells = members.map((from, row) =>
+      members.map((to, column) => {
+        if (from === to) return null;
+        const name = { 'data-link': `${from.id}-${to.id}` };
+        if (!lab) return h('span', { ...name, role: 'img' });
+        return h('button', { ...name, onfocus: ({ target }) => this.#makeTabStop(target), onkeydown: (event) => this.#move(event, row, column) });
+      }),
+    );
     const heading = (scope, word, node) => h('th', { scope }, members.length < 6 && word, nameOf(node));
-    const rows = members.map((node, row) => h('tr', {}, heading('row', 'from ', node), this.#cells[row].map((cell) => h('td', {}, cell))));
-    const head = h('tr', {}, h('td', {}, members.length >= 6 && 'to'), members.map((node) => heading('col', 'to ', node)));
+    const rows = members.map((node, row) =>
+      h(
+        'tr',
+        {},
+        heading('row', 'from ', node),
+        this.#cells[row].map((cell) => h('td', {}, cell)),
+      ),
+    );
+    const head = h(
+      'tr',
+      {},
+      h('td', {}, members.length >= 6 && 'to'),
+      members.map((node) => heading('col', 'to ', node)),
+    );
     fill(set(this.#table, { role: lab ? 'grid' : null }), h('thead', {}, head), h('tbody', {}, rows));
     if (lab) this.#makeTabStop(this.#cells[0]?.[1]);
   }

@@ -18,7 +18,13 @@ const BYTES_PER_MS = 100;
 /** Changes only the parts of a summary that differ, so that the others keep the focus. */
 function redraw(element, summary) {
   const parts = [summary].flat().filter(Boolean);
-  list(element, parts, (_, at) => at, () => h('div'), (place, part) => refill(place, part));
+  list(
+    element,
+    parts,
+    (_, at) => at,
+    () => h('div'),
+    (place, part) => refill(place, part),
+  );
 }
 
 const STALE = 'No quorum has confirmed this. It is the state of one node and may be out of date.';
@@ -40,7 +46,11 @@ export const link = (view, name, bytes = encode(name)) => h('a', { class: 'mono'
 /** Values with their labels. Those that are absent are left out. */
 export function facts(values) {
   const present = Object.entries(values).filter(([, value]) => value != null);
-  return h('dl', { class: 'facts' }, present.map(([label, value]) => h('div', {}, h('dt', {}, label), h('dd', {}, value))));
+  return h(
+    'dl',
+    { class: 'facts' },
+    present.map(([label, value]) => h('div', {}, h('dt', {}, label), h('dd', {}, value))),
+  );
 }
 
 /** A page of a list that the node returns as a whole. */
@@ -66,8 +76,16 @@ export class Listing {
     this.number = h('span', { class: 'muted', 'aria-live': 'polite' });
     this.pager = h('span', { class: 'row', hidden: true }, this.back, this.number, this.forth);
     this.heading = h('h3', { tabindex: -1 }, heading);
-    this.element = h('section', { class: 'panel listing', 'aria-label': heading },
-      h('header', {}, this.heading), this.status, this.summary, this.table, this.empty, h('footer', { class: 'row' }, this.note, this.pager));
+    this.element = h(
+      'section',
+      { class: 'panel listing', 'aria-label': heading },
+      h('header', {}, this.heading),
+      this.status,
+      this.summary,
+      this.table,
+      this.empty,
+      h('footer', { class: 'row' }, this.note, this.pager),
+    );
   }
 
   /** Shows the first page of the names with this prefix. */
@@ -135,7 +153,10 @@ export class Listing {
   #draw({ rows, next, summary, note = '' }) {
     redraw(this.summary, summary);
     const anchor = (name) => h('a', { class: 'mono', href: this.link + toAddress(name) }, printable(name));
-    this.table.draw(this.source.columns, rows.map((row) => (row.name ? { id: row.name, cells: [anchor(row.name), ...row.cells] } : row)));
+    this.table.draw(
+      this.source.columns,
+      rows.map((row) => (row.name ? { id: row.name, cells: [anchor(row.name), ...row.cells] } : row)),
+    );
     this.mark();
     const earlier = this.#cursors.length;
     let { empty } = this.source;

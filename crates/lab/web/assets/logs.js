@@ -49,12 +49,24 @@ export class Logs {
     const count = Math.max(1, Math.min(24, Math.floor(this.#width / (wide ? WIDE : NARROW))));
     const indexes = chooseIndexes(members, count);
     const columns = Array.from({ length: count }, (_, at) => ({ index: indexes[at], gap: indexes[at] > indexes[at - 1] + 1 }));
-    list(this.#head, columns, byPosition, () => h('span', { role: 'columnheader' }), (cell, { index, gap }) => {
-      text(set(cell, { 'data-gap': gap }), index === undefined ? '' : wide || index < 10_000 ? index : `…${String(index).slice(-3)}`);
-    });
+    list(
+      this.#head,
+      columns,
+      byPosition,
+      () => h('span', { role: 'columnheader' }),
+      (cell, { index, gap }) => {
+        text(set(cell, { 'data-gap': gap }), index === undefined ? '' : wide || index < 10_000 ? index : `…${String(index).slice(-3)}`);
+      },
+    );
     const createRow = (node) => h('div', { class: 'log-row', role: 'row' }, h('b', { role: 'rowheader' }, nameOf(node)), h('div', { class: 'log-cells' }));
     list(this.#rows, members, byId, createRow, (row, node) => {
-      list(row.lastChild, columns, byPosition, () => h('span', { role: 'cell' }), (cell, column) => showEntry(cell, scene, node, column, wide));
+      list(
+        row.lastChild,
+        columns,
+        byPosition,
+        () => h('span', { role: 'cell' }),
+        (cell, column) => showEntry(cell, scene, node, column, wide),
+      );
     });
   }
 }

@@ -49,7 +49,17 @@ export const queries = {
   title: 'Queries',
   filter: false,
   empty: ['There are no persistent queries. Create one:', `quorate sql -e "CREATE QUERY copy AS INSERT INTO STREAM 'copy' SELECT * FROM visits"`],
-  columns: ['Persistent query', 'State', 'Results', numeric('Position'), numeric('Events'), numeric('Late'), numeric('Skipped'), numeric('Memory'), 'Committed'],
+  columns: [
+    'Persistent query',
+    'State',
+    'Results',
+    numeric('Position'),
+    numeric('Events'),
+    numeric('Late'),
+    numeric('Skipped'),
+    numeric('Memory'),
+    'Committed',
+  ],
   async read(call, _, pageToken) {
     const { queries = [], nextPageToken, lastPosition = 0 } = await call('sql.v1.SqlService/ListQueries', { pageToken, pageSize: PAGE });
     const rows = queries.map(({ name, state, reason, nodeId, stream = '', lateStream, progress = {}, commitTime }) => {
@@ -71,12 +81,13 @@ const ALARMS = {
 };
 
 /** What needs an operator's attention on a node, as `[name, explanation]`. */
-const troubles = (node) => [
-  !node.reachable && ['no answer', node.error],
-  node.problem && ['problem', node.problem],
-  node.catchUpNeedsBytes && ['waits for disk space', `It needs ${size(node.catchUpNeedsBytes)} to catch up.`],
-  ...(node.alarms ?? []).map((alarm) => [words(alarm, 1), ALARMS[alarm]?.(node)]),
-].filter(Boolean);
+const troubles = (node) =>
+  [
+    !node.reachable && ['no answer', node.error],
+    node.problem && ['problem', node.problem],
+    node.catchUpNeedsBytes && ['waits for disk space', `It needs ${size(node.catchUpNeedsBytes)} to catch up.`],
+    ...(node.alarms ?? []).map((alarm) => [words(alarm, 1), ALARMS[alarm]?.(node)]),
+  ].filter(Boolean);
 
 export const members = {
   title: 'Members',
@@ -90,21 +101,26 @@ export const members = {
     const rows = members.map(({ nodeId, state, priority, replaces, clientAddress, peerAddress }) => {
       const node = nodes.find((one) => one.nodeId === nodeId);
       const up = node?.reachable;
-      return { id: nodeId, cells: [
-        h('strong', {}, `n${nodeId}`),
-        [words(state, 2), aside(priority && `priority ${priority}`, replaces && `replaces n${replaces}`)],
-        up && [badge(words(node.role, 1), node.role === 'ROLE_LEADER' ? 'good' : ''), aside(node.draining && 'draining')],
-        [h('span', { class: 'mono' }, clientAddress), aside(peerAddress && `peers ${peerAddress}`)],
-        node && troubles(node).map(([name]) => [badge(name, 'bad'), ' ']),
-        up && (node.appliedIndex ?? 0),
-        up && size(node.stateBytes),
-        node?.diskFreeBytes && size(node.diskFreeBytes),
-        up && [node.version, aside(`feature level ${node.featureLevel ?? 0}`)],
-      ] };
+      return {
+        id: nodeId,
+        cells: [
+          h('strong', {}, `n${nodeId}`),
+          [words(state, 2), aside(priority && `priority ${priority}`, replaces && `replaces n${replaces}`)],
+          up && [badge(words(node.role, 1), node.role === 'ROLE_LEADER' ? 'good' : ''), aside(node.draining && 'draining')],
+          [h('span', { class: 'mono' }, clientAddress), aside(peerAddress && `peers ${peerAddress}`)],
+          node && troubles(node).map(([name]) => [badge(name, 'bad'), ' ']),
+          up && (node.appliedIndex ?? 0),
+          up && size(node.stateBytes),
+          node?.diskFreeBytes && size(node.diskFreeBytes),
+          up && [node.version, aside(`feature level ${node.featureLevel ?? 0}`)],
+        ],
+      };
     });
     const alarms = nodes.flatMap((node) => troubles(node).map(([name, why]) => [h('b', {}, `n${node.nodeId}: ${name}. `), why]));
     if (!leaderId) alarms.unshift(h('b', {}, 'The node that answers knows no leader.'));
-    const summary = alarms.length ? alarms.map((one) => h('p', { class: 'notice bad' }, one)) : h('p', { class: 'notice good' }, 'All nodes answer, and none has an alarm.');
+    const summary = alarms.length
+      ? alarms.map((one) => h('p', { class: 'notice bad' }, one))
+      : h('p', { class: 'notice good' }, 'All nodes answer, and none has an alarm.');
     return { rows, summary, note: `Cluster ${clusterId ?? 'without an id'}, term ${term}` };
   },
 };

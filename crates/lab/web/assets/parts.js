@@ -32,11 +32,20 @@ export function panel(title, aside, ...children) {
 }
 
 /** Explains symbols, given as pairs of an element and a text. */
-export const legend = (pairs) => h('div', { class: 'legend' }, pairs.map((pair) => h('span', {}, pair)));
+export const legend = (pairs) =>
+  h(
+    'div',
+    { class: 'legend' },
+    pairs.map((pair) => h('span', {}, pair)),
+  );
 
 /** A menu of `values`, which `label(value)` names. */
 export function select(attributes, values, chosen, label) {
-  return h('select', attributes, values.map((value) => h('option', { value, selected: value === chosen }, label(value))));
+  return h(
+    'select',
+    attributes,
+    values.map((value) => h('option', { value, selected: value === chosen }, label(value))),
+  );
 }
 
 /** Shortens a text to at most `length` characters. */

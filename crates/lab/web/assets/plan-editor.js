@@ -11,7 +11,12 @@ const FAULTS_MAX = 200;
 const UNDO_MAX = 50;
 
 const NODES_MAX = 9;
-const DISK_FAULTS = [['write', 'a write'], ['sync', 'a sync'], ['sync_directory', 'a directory sync'], ['full', 'a full disk']];
+const DISK_FAULTS = [
+  ['write', 'a write'],
+  ['sync', 'a sync'],
+  ['sync_directory', 'a directory sync'],
+  ['full', 'a full disk'],
+];
 
 /** The words before and after a number. */
 const NUMBERS = {
@@ -30,7 +35,11 @@ const NODES = { node: 'node', from: 'from', to: 'to', a: 'between', b: 'and' };
 function select(name, options, value, change) {
   const onchange = ({ target }) => change(options[target.selectedIndex][0]);
   if (!options.some(([option]) => option === value)) options = [...options, [value, String(value)]];
-  return h('select', { name, onchange }, options.map(([option, title]) => h('option', { value: option, selected: option === value }, title)));
+  return h(
+    'select',
+    { name, onchange },
+    options.map(([option, title]) => h('option', { value: option, selected: option === value }, title)),
+  );
 }
 
 function checkbox(label, checked, change) {
@@ -48,10 +57,12 @@ function control(name, value, nodes, change) {
     return h('label', {}, NUMBERS[name][0], h('input', { type: 'number', name, value, required: true, ...bounds, onchange }), NUMBERS[name][1]);
   }
   const chosen = new Set([value ?? []].flat());
-  const boxes = nodes.map(([id, title]) => checkbox(title, chosen.has(id), (on) => {
-    chosen[on ? 'add' : 'delete'](id);
-    change([...chosen].sort());
-  }));
+  const boxes = nodes.map(([id, title]) =>
+    checkbox(title, chosen.has(id), (on) => {
+      chosen[on ? 'add' : 'delete'](id);
+      change([...chosen].sort());
+    }),
+  );
   return h('span', { class: 'plan-nodes', role: 'group', 'aria-label': name }, boxes);
 }
 
@@ -81,9 +92,12 @@ export class PlanEditor {
     this.add = button('add', 'Add a fault', () => this.#add());
     this.undo = button('undo', 'Undo', () => this.load(this.#earlier.pop(), false));
     this.modes = [button('as-form', 'Faults', () => this.#showText(false)), button('as-text', 'Text', () => this.#showText(true))];
-    this.element = h('details', { class: 'panel plan', hidden: true },
+    this.element = h(
+      'details',
+      { class: 'panel plan', hidden: true },
       h('summary', {}, h('strong', {}, 'Change the plan'), ' ', this.summary),
-      h('div', { class: 'stack' }, h('div', { class: 'row' }, this.modes, this.settings, this.undo, this.add), this.faults, this.source));
+      h('div', { class: 'stack' }, h('div', { class: 'row' }, this.modes, this.settings, this.undo, this.add), this.faults, this.source),
+    );
     this.#showText(false);
   }
 
@@ -128,18 +142,27 @@ export class PlanEditor {
       this.#drawFaults();
     };
     const sizes = Array.from({ length: NODES_MAX }, (_, at) => [at + 1, at + 1]);
-    fill(this.settings,
-      h('label', {}, 'Nodes', select('nodes', sizes, nodes, (size) => configure({ nodes: size }))),
-      control('faults_until_ms', until, [], (ms) => configure({ faults_until_ms: ms })));
+    fill(
+      this.settings,
+      h(
+        'label',
+        {},
+        'Nodes',
+        select('nodes', sizes, nodes, (size) => configure({ nodes: size })),
+      ),
+      control('faults_until_ms', until, [], (ms) => configure({ faults_until_ms: ms })),
+    );
     this.#drawFaults();
   }
 
   #drawFaults() {
     const { faults } = this.plan;
-    fill(this.faults,
+    fill(
+      this.faults,
       faults.slice(0, FAULTS_MAX).map((line, position) => this.#row(line, position)),
       faults.length > FAULTS_MAX && nothing(`The text has ${count(faults.length - FAULTS_MAX, 'more fault')}.`),
-      !faults.length && nothing('This plan has no faults.'));
+      !faults.length && nothing('This plan has no faults.'),
+    );
   }
 
   #row({ index, entry }, position) {
@@ -159,22 +182,33 @@ export class PlanEditor {
     const input = (field) => control(field, entry[field], nodes, (value) => save({ ...entry, [field]: value }));
     const inputs = () => Object.keys(FAULTS[entry.fault]?.[1] ?? {}).map(input);
     const fields = h('span', { class: 'row plan-values' }, inputs());
-    const kind = select('fault', Object.entries(FAULTS).map(([fault, [title]]) => [fault, title]), entry.fault, (fault) => {
-      if (Object.hasOwn(FAULTS, fault)) save(withKind(entry, fault));
-      fill(fields, inputs());
-    });
+    const kind = select(
+      'fault',
+      Object.entries(FAULTS).map(([fault, [title]]) => [fault, title]),
+      entry.fault,
+      (fault) => {
+        if (Object.hasOwn(FAULTS, fault)) save(withKind(entry, fault));
+        fill(fields, inputs());
+      },
+    );
     const remove = () => {
       this.load(splice(this.text, index, 1));
       (this.faults.children[position]?.querySelector('[data-action=remove]') ?? this.add).focus();
       announce(`Removed ${name}.`);
     };
     place();
-    return h('div', { class: 'row plan-fields', role: 'group', 'aria-label': name },
+    return h(
+      'div',
+      { class: 'row plan-fields', role: 'group', 'aria-label': name },
       input('at_ms'),
       set(kind, { 'aria-label': 'Kind' }),
       fields,
-      set(button('seek', bar, () => this.seek(entry.at_ms), 'small plan-span'), { 'aria-label': `Show the time of ${name}`, title: 'Show this time' }),
-      set(button('remove', 'Remove', remove, 'small quiet danger'), { 'aria-label': `Remove ${name}` }));
+      set(
+        button('seek', bar, () => this.seek(entry.at_ms), 'small plan-span'),
+        { 'aria-label': `Show the time of ${name}`, title: 'Show this time' },
+      ),
+      set(button('remove', 'Remove', remove, 'small quiet danger'), { 'aria-label': `Remove ${name}` }),
+    );
   }
 
   #add() {

@@ -51,7 +51,10 @@ export function parse(text) {
 
 /** Removes `removed` lines at `index`, and inserts entries there. */
 export function splice(text, index, removed, ...entries) {
-  return text.split('\n').toSpliced(index, removed, ...entries.map(encode)).join('\n');
+  return text
+    .split('\n')
+    .toSpliced(index, removed, ...entries.map(encode))
+    .join('\n');
 }
 
 /** Changes settings; undefined removes one. */

@@ -71,13 +71,16 @@ export class Faults {
     const hint = lab ? invitation : player.live ? 'This page only observes. For a cluster that you can break, run “quorate lab”.' : 'No active fault';
     text(set(this.#hint, { hidden: faults.length > 0 }), hint);
     const create = (fault) => {
-      const end = lab && h('button', { class: 'small', 'data-heal': fault.id, 'aria-label': `End: ${describe(fault)}`, onclick: () => lab.end([fault]) }, 'End');
+      const end =
+        lab && h('button', { class: 'small', 'data-heal': fault.id, 'aria-label': `End: ${describe(fault)}`, onclick: () => lab.end([fault]) }, 'End');
       return h('li', {}, icon('fault'), h('b'), h('span'), end);
     };
-    keepingFocus(this.#stage, () => list(this.#chips, faults.slice(-MAX_LINES), byId, create, (chip, fault) => {
-      text(chip.children[1], describe(fault));
-      text(chip.children[2], player.live ? `${duration(Math.ceil((fault.until - moment.t) / 1000) * 1000)} left` : '');
-    }));
+    keepingFocus(this.#stage, () =>
+      list(this.#chips, faults.slice(-MAX_LINES), byId, create, (chip, fault) => {
+        text(chip.children[1], describe(fault));
+        text(chip.children[2], player.live ? `${duration(Math.ceil((fault.until - moment.t) / 1000) * 1000)} left` : '');
+      }),
+    );
     set(this.#chips, { hidden: !faults.length });
   }
 }
@@ -92,18 +95,26 @@ export class Verdicts {
 
   update({ scene, verdicts }) {
     const create = () => h('article', { class: 'panel stage-verdict' }, icon(), h('h3'), h('p'), h('ul'));
-    keepingFocus(this.#stage, () => list(this.element, worstFirst(verdicts), ({ rule }) => rule, create, (item, verdict) => {
-      const { word, symbol } = VERDICTS.get(verdict.held);
-      const [mark, title, reason, evidence] = set(item, { 'data-held': verdict.held ?? 'unknown' }).children;
-      set(mark.firstChild, { d: outline(symbol) });
-      text(title, `${word[0].toUpperCase()}${word.slice(1)}: ${verdict.rule}`);
-      text(reason, verdict.text);
-      const ops = verdict.ops.map((id) => scene.ops.get(id)).filter(Boolean);
-      list(evidence, ops, itself, (op) => {
-        const button = h('button', { class: 'small', title: 'Go to this operation', onclick: () => this.#stage.showEvidence(op) });
-        return h('li', {}, fill(button, `${op.id === verdict.ops[0] ? 'Broken by' : 'See also'} ${op.client}: ${op.text}`));
-      });
-    }));
+    keepingFocus(this.#stage, () =>
+      list(
+        this.element,
+        worstFirst(verdicts),
+        ({ rule }) => rule,
+        create,
+        (item, verdict) => {
+          const { word, symbol } = VERDICTS.get(verdict.held);
+          const [mark, title, reason, evidence] = set(item, { 'data-held': verdict.held ?? 'unknown' }).children;
+          set(mark.firstChild, { d: outline(symbol) });
+          text(title, `${word[0].toUpperCase()}${word.slice(1)}: ${verdict.rule}`);
+          text(reason, verdict.text);
+          const ops = verdict.ops.map((id) => scene.ops.get(id)).filter(Boolean);
+          list(evidence, ops, itself, (op) => {
+            const button = h('button', { class: 'small', title: 'Go to this operation', onclick: () => this.#stage.showEvidence(op) });
+            return h('li', {}, fill(button, `${op.id === verdict.ops[0] ? 'Broken by' : 'See also'} ${op.client}: ${op.text}`));
+          });
+        },
+      ),
+    );
     const appears = this.element.hidden && verdicts.length > 0 && !this.#stage.player.live;
     set(this.element, { hidden: !verdicts.length });
     // The player stays in view, so the reader may have scrolled past the place of the verdict.
@@ -114,19 +125,29 @@ export class Verdicts {
 /** The last operation of each client. A live workload is too fast to read, unless it is paused. */
 export class Clients {
   #rows = h('tbody');
-  #head = h('tr', {}, ['Client', 'Last operation', 'Outcome', 'Took'].map((title) => h('th', { scope: 'col' }, title)));
+  #head = h(
+    'tr',
+    {},
+    ['Client', 'Last operation', 'Outcome', 'Took'].map((title) => h('th', { scope: 'col' }, title)),
+  );
   element = panel('Clients', null, h('table', {}, h('thead', {}, this.#head), this.#rows));
 
   update({ scene, moment, following }) {
     const ops = following ? [] : eachAt(scene.clients, moment).sort((a, b) => byName(a.client, b.client));
     set(this.element, { hidden: !ops.length });
-    list(this.#rows, ops, byPosition, () => h('tr', {}, h('td'), h('td'), h('td', {}, h('span')), h('td')), (row, op) => {
-      const [client, request, outcome, took] = row.children;
-      text(client, op.client);
-      text(request, op.text);
-      text(set(outcome.firstChild, { class: `badge ${{ ok: 'good', failed: 'bad', unknown: 'warn', open: '' }[op.outcome]}` }), op.outcome);
-      text(took, duration((op.outcome === 'open' ? moment.t : op.t) - op.since));
-    });
+    list(
+      this.#rows,
+      ops,
+      byPosition,
+      () => h('tr', {}, h('td'), h('td'), h('td', {}, h('span')), h('td')),
+      (row, op) => {
+        const [client, request, outcome, took] = row.children;
+        text(client, op.client);
+        text(request, op.text);
+        text(set(outcome.firstChild, { class: `badge ${{ ok: 'good', failed: 'bad', unknown: 'warn', open: '' }[op.outcome]}` }), op.outcome);
+        text(took, duration((op.outcome === 'open' ? moment.t : op.t) - op.since));
+      },
+    );
   }
 }
 
@@ -145,11 +166,17 @@ export class Journal {
     const lines = between(scene.journal, momentAt(-Infinity), moment, MAX_LINES).reverse();
     if (lines[0] === this.#newest) return;
     this.#newest = lines[0];
-    list(this.#lines, lines, byPosition, () => h('li', {}, icon(), h('span'), h('span', { class: 'muted' })), (item, line) => {
-      const [mark, sentence, time] = set(item, { 'data-line': line.kind, onclick: () => this.#stage.player.jump(line) }).children;
-      set(mark.firstChild, { d: outline(line.kind) });
-      text(sentence, line.text.replaceAll('`', ''));
-      text(time, scene.clock(line.t));
-    });
+    list(
+      this.#lines,
+      lines,
+      byPosition,
+      () => h('li', {}, icon(), h('span'), h('span', { class: 'muted' })),
+      (item, line) => {
+        const [mark, sentence, time] = set(item, { 'data-line': line.kind, onclick: () => this.#stage.player.jump(line) }).children;
+        set(mark.firstChild, { d: outline(line.kind) });
+        text(sentence, line.text.replaceAll('`', ''));
+        text(time, scene.clock(line.t));
+      },
+    );
   }
 }

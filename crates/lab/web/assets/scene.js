@@ -82,7 +82,10 @@ export class Scene {
   /** Reads a recording. Throws if it is none, or too long. */
   static of(events) {
     if (events.length > MAX.events) throw new Error(`it has more than ${MAX.events} events`);
-    const first = Math.max(0, events.findLastIndex((event) => event?.type === 'start'));
+    const first = Math.max(
+      0,
+      events.findLastIndex((event) => event?.type === 'start'),
+    );
     const scene = new Scene(events[first] ?? null);
     scene.#listsOps = scene.start.source !== 'live' && events.filter((event) => event?.type === 'op').length <= FEW_OPS;
     scene.append(events.slice(first + 1));
@@ -91,7 +94,10 @@ export class Scene {
 
   /** Adds events. One that is older than the scene's end counts as happening then. */
   append(events) {
-    for (const event of events.map(readEvent).filter(Boolean).sort((a, b) => a.t - b.t)) {
+    for (const event of events
+      .map(readEvent)
+      .filter(Boolean)
+      .sort((a, b) => a.t - b.t)) {
       if (this.seq === 0) this.begin = this.end = event.t;
       this.advance(event.t);
       event.t = this.end;
@@ -210,7 +216,11 @@ export class Scene {
     const links = new Map();
     const link = (from, to) => links.get(`${from}-${to}`) ?? { state: 'ok', faults: [] };
     for (const fault of faults) {
-      const around = (id) => nodes.flatMap((other) => [[id, other.id], [other.id, id]]);
+      const around = (id) =>
+        nodes.flatMap((other) => [
+          [id, other.id],
+          [other.id, id],
+        ]);
       const effect = effectOf(fault);
       for (const [from, to] of fault.kind === 'isolate' && !fault.links.length ? fault.nodes.flatMap(around) : fault.links) {
         const found = link(from, to);

@@ -31,7 +31,10 @@ function assignColours(ids) {
 /** Steps of the golden angle keep the first colours far apart, however many follow. */
 const colour = (id) => `oklch(${[62, 78, 70][slots.get(id) % 3]}% 0.14 ${Math.round(255 + slots.get(id) * 137.5) % 360})`;
 
-const member = (id) => [svg('svg', { class: 'swatch', viewBox: '0 0 1 1', 'aria-hidden': true }, svg('rect', { width: 1, height: 1, fill: colour(id) })), h('span', { class: 'mono' }, id)];
+const member = (id) => [
+  svg('svg', { class: 'swatch', viewBox: '0 0 1 1', 'aria-hidden': true }, svg('rect', { width: 1, height: 1, fill: colour(id) })),
+  h('span', { class: 'mono' }, id),
+];
 
 const isMoving = ({ state }) => word(state) in STEPS;
 
@@ -41,25 +44,38 @@ function grid(shards) {
   const cells = shards.map((shard) => {
     const { number, owner, next, pin, fencingToken } = shard;
     const about = [owner ? `${owner}, token ${fencingToken}` : 'no owner', next && `${owner ? 'moves to' : 'waits for'} ${next}`, pin && `pinned to ${pin}`];
-    return svg('g', { transform: `translate(${(number % columns) * 10} ${Math.floor(number / columns) * 10})`, 'data-shard': number },
+    return svg(
+      'g',
+      { transform: `translate(${(number % columns) * 10} ${Math.floor(number / columns) * 10})`, 'data-shard': number },
       svg('title', {}, `Shard ${number}: ${about.filter(Boolean).join('; ')}`),
       svg('rect', { width: 9, height: 9, rx: 1, ...(owner ? { fill: colour(owner) } : { class: 'unowned' }) }),
       next && svg('path', { class: 'next', d: 'M9 0V9H0Z', fill: colour(next) }),
-      pin && svg('circle', { class: 'pin', cx: 4.5, cy: 4.5, r: 2 }));
+      pin && svg('circle', { class: 'pin', cx: 4.5, cy: 4.5, r: 2 }),
+    );
   });
   const viewBox = `0 0 ${columns * 10} ${Math.ceil(shards.length / columns) * 10}`;
-  return h('div', {},
+  return h(
+    'div',
+    {},
     svg('svg', { class: 'shard-grid', viewBox, role: 'img', 'aria-label': 'The owner of each shard; the tables below have the numbers' }, cells),
-    h('small', { class: 'muted' }, `${columns} shards in a row, in the colours of their owners. A corner shows the next owner, a dot a pin. Point at a shard for details.`));
+    h(
+      'small',
+      { class: 'muted' },
+      `${columns} shards in a row, in the colours of their owners. A corner shows the next owner, a dot a pin. Point at a shard for details.`,
+    ),
+  );
 }
 
 function movesTable(moves) {
   const element = table('Moves in flight');
   element.classList.add('shard-moves');
-  element.draw([numeric('Shard'), 'From', 'To', 'Step', 'Since'], moves.map(({ number, owner, next, state, stateTime }) => {
-    const step = [badge(word(state), 'warn'), aside(STEPS[word(state)])];
-    return { id: number, cells: [number, member(owner), next && member(next), step, stateTime && time(stateTime)] };
-  }));
+  element.draw(
+    [numeric('Shard'), 'From', 'To', 'Step', 'Since'],
+    moves.map(({ number, owner, next, state, stateTime }) => {
+      const step = [badge(word(state), 'warn'), aside(STEPS[word(state)])];
+      return { id: number, cells: [number, member(owner), next && member(next), step, stateTime && time(stateTime)] };
+    }),
+  );
   return element;
 }
 
@@ -67,7 +83,10 @@ function memberRow({ instanceId: id, address, zone, weight = 0, state }, shards)
   const pins = shards.filter(({ pin }) => pin === id).map(({ number }) => number);
   const more = pins.length > PINS_SHOWN && ` and ${pins.length - PINS_SHOWN} more`;
   const owned = shards.filter(({ owner }) => owner === id).length;
-  return { id, cells: [[member(id), aside(address, zone)], badge(word(state), TONES[word(state)]), weight, owned, [pins.slice(0, PINS_SHOWN).join(', '), more]] };
+  return {
+    id,
+    cells: [[member(id), aside(address, zone)], badge(word(state), TONES[word(state)]), weight, owned, [pins.slice(0, PINS_SHOWN).join(', '), more]],
+  };
 }
 
 /** A set with all its shards. Only ids of hundreds of bytes need a second call. */

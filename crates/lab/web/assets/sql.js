@@ -110,7 +110,10 @@ export function sqlView() {
   const status = statusLine();
   const notes = h('div', { class: 'sql-notes', role: 'status' });
   const result = h('div', { class: 'sql-result stack' });
-  const stopButton = enable(button('stop', 'Stop', () => running.abort('The query was stopped, so the result is incomplete.')), false);
+  const stopButton = enable(
+    button('stop', 'Stop', () => running.abort('The query was stopped, so the result is incomplete.')),
+    false,
+  );
   let running;
   /** The continuous statement that runs, or that runs again when the view is visible. */
   let live;
@@ -170,16 +173,35 @@ export function sqlView() {
   }
 
   const listing = new Listing(definitions(run), 'Definitions');
-  const element = h('div', { class: 'data-split sql' },
-    h('section', { class: 'panel stack', 'aria-label': 'SQL', 'data-part': 'sql' },
+  const element = h(
+    'div',
+    { class: 'data-split sql' },
+    h(
+      'section',
+      { class: 'panel stack', 'aria-label': 'SQL', 'data-part': 'sql' },
       h('h3', {}, 'SQL'),
       input,
-      h('div', { class: 'row' }, button('execute', 'Run', run, 'primary'), stopButton,
-        h('span', { class: 'muted grow' }, h('kbd', {}, 'Ctrl'), ' ', h('kbd', {}, 'Enter'), ' runs one statement that only reads. A time and a number make a chart; ',
-          h('code', {}, 'EMIT CHANGES'), ' keeps it live.')),
+      h(
+        'div',
+        { class: 'row' },
+        button('execute', 'Run', run, 'primary'),
+        stopButton,
+        h(
+          'span',
+          { class: 'muted grow' },
+          h('kbd', {}, 'Ctrl'),
+          ' ',
+          h('kbd', {}, 'Enter'),
+          ' runs one statement that only reads. A time and a number make a chart; ',
+          h('code', {}, 'EMIT CHANGES'),
+          ' keeps it live.',
+        ),
+      ),
       status,
       notes,
-      result),
-    listing.element);
+      result,
+    ),
+    listing.element,
+  );
   return { element, open: () => [listing], follow };
 }

@@ -180,7 +180,13 @@ class Stage extends HTMLElement {
     const now = momentAt(this.scene.end);
     if (now.t - this.#announced.t < ANNOUNCE_MS) return;
     const lines = between(this.scene.journal, this.#announced, now).filter((line) => line.kind !== 'role');
-    if (lines.length && this.#visible && this.player.following) announce(lines.slice(-4).map((line) => line.text).join('. '));
+    if (lines.length && this.#visible && this.player.following)
+      announce(
+        lines
+          .slice(-4)
+          .map((line) => line.text)
+          .join('. '),
+      );
     this.#announced = now;
   }
 

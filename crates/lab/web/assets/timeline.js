@@ -91,10 +91,22 @@ export class Timeline {
     this.#drawing = drawing;
     text(this.#spanLabel, duration(this.#span));
     set(this.#image, { height: drawing.height });
-    list(this.#paths, Object.entries(drawing.paths), byPosition, () => svg('path'), (path, [kind, d]) => set(path, { class: `mark-${kind}`, d }));
-    list(this.#labels, drawing.labels, byPosition, () => svg('text'), (label, { kind, x, y, content }) => {
-      text(set(label, { class: `label-${kind}`, x, y }), content);
-    });
+    list(
+      this.#paths,
+      Object.entries(drawing.paths),
+      byPosition,
+      () => svg('path'),
+      (path, [kind, d]) => set(path, { class: `mark-${kind}`, d }),
+    );
+    list(
+      this.#labels,
+      drawing.labels,
+      byPosition,
+      () => svg('text'),
+      (label, { kind, x, y, content }) => {
+        text(set(label, { class: `label-${kind}`, x, y }), content);
+      },
+    );
   }
 
   /** The title of each chart, and the values of its lines at the moment. */

@@ -27,15 +27,34 @@ function replace(value) {
 const problem = h('p', { class: 'notice bad', hidden: true });
 const input = h('input', { type: 'password', required: true, pattern: '\\s*qt_[\\w\\-]+\\s*', title: 'A token begins with qt_', autocomplete: 'off' });
 const signOut = h('button', { type: 'button', hidden: !token(), onclick: () => replace() }, 'Sign out');
-const dialog = h('dialog', { id: 'sign-in', 'aria-label': 'Sign in' },
-  h('form', { method: 'dialog', class: 'stack', onsubmit: (event) => { event.preventDefault(); replace(input.value.trim()); } },
+const dialog = h(
+  'dialog',
+  { id: 'sign-in', 'aria-label': 'Sign in' },
+  h(
+    'form',
+    {
+      method: 'dialog',
+      class: 'stack',
+      onsubmit: (event) => {
+        event.preventDefault();
+        replace(input.value.trim());
+      },
+    },
     h('h2', {}, 'Sign in'),
     problem,
-    h('p', {}, 'This cluster has permissions, and the page shows what your token allows. ', h('code', {}, 'quorate token create'),
-      ' makes a token; ', h('code', {}, 'quorate up --auth'), ' writes one to admin.token in its data directory.'),
+    h(
+      'p',
+      {},
+      'This cluster has permissions, and the page shows what your token allows. ',
+      h('code', {}, 'quorate token create'),
+      ' makes a token; ',
+      h('code', {}, 'quorate up --auth'),
+      ' writes one to admin.token in its data directory.',
+    ),
     h('label', { class: 'stack' }, 'Token', input),
-    h('div', { class: 'row' }, h('button', { class: 'primary' }, 'Sign in'), signOut,
-      h('button', { type: 'button', onclick: () => dialog.close() }, 'Close'))));
+    h('div', { class: 'row' }, h('button', { class: 'primary' }, 'Sign in'), signOut, h('button', { type: 'button', onclick: () => dialog.close() }, 'Close')),
+  ),
+);
 
 function open() {
   document.body.append(dialog);

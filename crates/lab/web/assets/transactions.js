@@ -33,7 +33,8 @@ function abort(resource, transactionId) {
     method: `${SERVICE}/Abort`,
     idempotent: true,
     request: () => ({ transactionId, resource, reason: 'aborted on the web page' }),
-    done: ({ transaction: { state } }) => (state === 'STATE_ABORTED' ? 'The transaction is aborted.' : `Nothing was changed: the transaction is ${word(state)}.`),
+    done: ({ transaction: { state } }) =>
+      state === 'STATE_ABORTED' ? 'The transaction is aborted.' : `Nothing was changed: the transaction is ${word(state)}.`,
   });
 }
 
@@ -62,7 +63,8 @@ export const transactions = {
   async read(call, prefix, pageToken) {
     const { resources = [], nextPageToken, readTime } = await call(`${SERVICE}/ListResources`, { prefix, pageToken, pageSize: PAGE });
     const rows = resources.map(({ resource, unfinishedCount = 0, reportedCount = 0, oldestTime, scanTime }) =>
-      named(resource.name, unfinishedCount, reportedCount, oldestTime && duration(age(oldestTime, readTime)), lastScan(scanTime, readTime)));
+      named(resource.name, unfinishedCount, reportedCount, oldestTime && duration(age(oldestTime, readTime)), lastScan(scanTime, readTime)),
+    );
     return { rows, next: nextPageToken };
   },
   detail: {

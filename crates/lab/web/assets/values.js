@@ -61,7 +61,12 @@ export function time(stamp) {
 export const word = (name = 'unknown') => String(name).split('_').pop().toLowerCase();
 
 /** The same for several words, after `skipped` words of the prefix: `catching up` for `MEMBER_STATE_CATCHING_UP`. */
-export const words = (name, skipped) => String(name ?? '').split('_').slice(skipped).join(' ').toLowerCase() || 'unknown';
+export const words = (name, skipped) =>
+  String(name ?? '')
+    .split('_')
+    .slice(skipped)
+    .join(' ')
+    .toLowerCase() || 'unknown';
 
 /** The beginning of a value that is given in base64. */
 export function preview(base64 = '') {
@@ -80,19 +85,21 @@ export function value(base64 = '', file) {
   const text = readable(bytes);
   if (text?.length <= LINE && !text.includes('\n')) return text ? h('span', { class: 'mono' }, text) : preview();
   const body = h('div');
-  const ontoggle = () => fill(body,
-    h('pre', { tabindex: 0, class: text ? 'wrapped' : null }, text?.slice(0, OPENED_BYTES) ?? dump(bytes.slice(0, OPENED_BYTES))),
-    (text ?? bytes).length > OPENED_BYTES && h('p', { class: 'muted' }, 'This is only the beginning.'),
-    button('save-value', `Save ${count(bytes.length, 'byte')}`, () => download(file, array(bytes)), 'small'));
+  const ontoggle = () =>
+    fill(
+      body,
+      h('pre', { tabindex: 0, class: text ? 'wrapped' : null }, text?.slice(0, OPENED_BYTES) ?? dump(bytes.slice(0, OPENED_BYTES))),
+      (text ?? bytes).length > OPENED_BYTES && h('p', { class: 'muted' }, 'This is only the beginning.'),
+      button('save-value', `Save ${count(bytes.length, 'byte')}`, () => download(file, array(bytes)), 'small'),
+    );
   return h('details', { ontoggle }, h('summary', {}, preview(base64)), body);
 }
 
 /** Lines of an offset, eight bytes in hexadecimal, and the same as ASCII. */
 function dump(bytes) {
-  const line = (part, index) => [
-    (index * 8).toString(16).padStart(4, '0'),
-    [...part].map(hex).join(' ').padEnd(23),
-    part.replace(/[^ -~]/g, '.'),
-  ].join('  ');
-  return bytes.match(/.{1,8}/gs).map(line).join('\n');
+  const line = (part, index) => [(index * 8).toString(16).padStart(4, '0'), [...part].map(hex).join(' ').padEnd(23), part.replace(/[^ -~]/g, '.')].join('  ');
+  return bytes
+    .match(/.{1,8}/gs)
+    .map(line)
+    .join('\n');
 }

@@ -92,9 +92,23 @@ export function table(label) {
   const style = (column) => (column.numeric ? 'num' : column.change ? 'changes' : null);
   element.draw = (columns, rows) => {
     element.hidden = rows.length === 0;
-    refill(head, columns.map((column) => h('th', { scope: 'col', class: style(column) }, column.title ?? column)));
-    const create = () => h('tr', {}, columns.map((column) => h('td', { class: style(column) })));
-    list(body, rows, (row) => row.id, create, (tr, row) => row.cells.forEach((cell, at) => refill(tr.cells[at], cell)));
+    refill(
+      head,
+      columns.map((column) => h('th', { scope: 'col', class: style(column) }, column.title ?? column)),
+    );
+    const create = () =>
+      h(
+        'tr',
+        {},
+        columns.map((column) => h('td', { class: style(column) })),
+      );
+    list(
+      body,
+      rows,
+      (row) => row.id,
+      create,
+      (tr, row) => row.cells.forEach((cell, at) => refill(tr.cells[at], cell)),
+    );
   };
   return element;
 }
@@ -115,7 +129,10 @@ export function pagedTable(label, length) {
     last = [columns, items, cells];
     const pages = Math.max(1, Math.ceil(items.length / length));
     page = Math.min(page, pages - 1);
-    rows.draw(columns, items.slice(page * length, (page + 1) * length).map((item, id) => ({ id, cells: cells(item) })));
+    rows.draw(
+      columns,
+      items.slice(page * length, (page + 1) * length).map((item, id) => ({ id, cells: cells(item) })),
+    );
     pager.hidden = pages === 1;
     enable(back, page > 0);
     enable(forth, page < pages - 1);
