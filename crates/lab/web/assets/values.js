@@ -28,6 +28,7 @@ export function decode(bytes) {
 }
 
 /** Like `decode`, but control characters other than white space also make bytes binary. */
+// biome-ignore lint/suspicious/noControlCharactersInRegex: it searches for them
 const readable = (bytes) => (/[\0-\x08\x0e-\x1f\x7f]/.test(bytes) ? null : decode(bytes));
 
 /** A name as text; a binary one with escapes such as `\xff`. */

@@ -35,7 +35,7 @@ pub fn picture(history: &History, report: &Report, title: &str) -> String {
     // No data may close the element that contains it.
     let data =
         data.replace('<', "\\u003c").replace('\u{2028}', "\\u2028").replace('\u{2029}', "\\u2029");
-    PAGE.replace("@DATA@", &data)
+    PAGE.replace("\"@DATA@\"", &data)
 }
 
 #[derive(Serialize)]
