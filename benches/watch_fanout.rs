@@ -11,10 +11,7 @@ use std::sync::{
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use prost::Message as _;
-use quorate::pb::{
-    command::v1::Refusal,
-    kv::v1::{KeyValue, KvEvent, WatchResponse, kv_event::Kind},
-};
+use quorate::pb::kv::v1::{KeyValue, KvEvent, WatchResponse, kv_event::Kind};
 use quorate_metrics::{Metrics, ReaderKind};
 use quorate_replica::{
     Feed, FeedHead, Needs, Outages, Published,
@@ -51,8 +48,9 @@ impl Source for Live {
         place.revision.value()
     }
 
-    fn history(&self, _: ChangePlace) -> Result<Result<Piece<Self>, Refusal>, StoreError> {
-        Err(StoreError::Failed("a watcher fell behind, which this measures nothing of".to_owned()))
+    fn history(&self, _: ChangePlace) -> Result<Piece<Self>, quorate_state_machine::Error> {
+        Err(StoreError::Failed("a watcher fell behind, which this measures nothing of".to_owned())
+            .into())
     }
 
     fn live(&self, after: ChangePlace) -> Option<Piece<Self>> {

@@ -108,7 +108,7 @@ impl Checker {
         }
         let Some(id) = self.erasure else { return Ok(()) };
         let view = self.leader.view();
-        let erasure = view.erasure(id)?.map_err(|refusal| refusal.message)?;
+        let erasure = view.erasure(id)?;
         if erasure.state() == ErasureState::Removing {
             return Ok(());
         }

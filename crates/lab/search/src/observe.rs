@@ -10,7 +10,7 @@ use crate::{
     requests::{Generator, NAMES, pick},
 };
 use quorate_proto::shard::v1::DescribeRequest;
-use quorate_state_machine::View;
+use quorate_state_machine::{View, catch_refusal};
 use quorate_types::{NodeId, Rng, SessionId};
 
 /// Learns what the owners of queries read before a commit.
@@ -50,7 +50,12 @@ pub(crate) fn observe(view: &View, generator: &mut Generator, rng: &mut Rng) -> 
         }
         1 | 2 => {
             let request = DescribeRequest { name: name.to_owned(), ..Default::default() };
-            for shard in view.describe_shards(&request)?.unwrap_or_default().shards.iter().take(6) {
+            for shard in catch_refusal(view.describe_shards(&request))?
+                .unwrap_or_default()
+                .shards
+                .iter()
+                .take(6)
+            {
                 generator.note([
                     ("name", name.into()),
                     ("shard", u64::from(shard.number).into()),
@@ -60,7 +65,8 @@ pub(crate) fn observe(view: &View, generator: &mut Generator, rng: &mut Rng) -> 
             }
         }
         3 => {
-            let definitions = view.definitions(&Default::default())?.unwrap_or_default();
+            let definitions =
+                catch_refusal(view.definitions(&Default::default()))?.unwrap_or_default();
             learn("quorate.sql.v1.ListDefinitionsResponse", definitions.encode_to_vec());
             let users = view.users(&Default::default())?;
             learn("quorate.auth.v1.ListUsersResponse", users.encode_to_vec());

@@ -27,8 +27,10 @@ use quorate_proto::{
     discovery::v1::Probe,
     refusal,
 };
-use quorate_replica::{Directory, Handle, Needs, from_store_error, streaming::StreamScope};
-use quorate_state_machine::{self as machine, Decision, Keyspace, Requires, Rights, Verdict, View};
+use quorate_replica::{
+    Directory, Handle, Needs, from_store_error, streaming::StreamScope, to_refusal,
+};
+use quorate_state_machine::{self as machine, Error, Keyspace, Requires, Rights, Verdict, View};
 use quorate_store::StoreError;
 use quorate_types::{Duration, NodeId, Revision, SessionId};
 
@@ -310,8 +312,8 @@ fn refused(directory: &Directory, mut refusal: Refusal) -> Refusal {
 }
 
 /// The response of a read, or its refusal.
-pub(crate) fn answer<T>(read: Decision<T>) -> Result<T, Refusal> {
-    read.map_err(|error| from_store_error(&error))?
+pub(crate) fn answer<T>(read: Result<T, impl Into<Error>>) -> Result<T, Refusal> {
+    read.map_err(to_refusal)
 }
 
 /// The newest revision of a part of the keyspace.

@@ -16,7 +16,7 @@ use quorate_proto::{
     sql::v1::{Definition, ListDefinitionsRequest, ObjectKind},
 };
 use quorate_sql::{Catalog, Column, Object, Pace, Query, SqlError, Statement, defined_by};
-use quorate_state_machine::{MEMBERS_MAX, SQL_BYTES_MAX, View, kind_name, validate};
+use quorate_state_machine::{MEMBERS_MAX, SQL_BYTES_MAX, View, catch_refusal, kind_name, validate};
 use quorate_store::StoreError;
 
 /// The sources, views and persistent queries of one state.
@@ -36,8 +36,8 @@ impl Definitions {
         let mut read = Self::default();
         let mut request = ListDefinitionsRequest::default();
         loop {
-            let page =
-                view.definitions(&request)?.map_err(|wrong| StoreError::Failed(wrong.message))?;
+            let page = catch_refusal(view.definitions(&request))?
+                .map_err(|wrong| StoreError::Failed(wrong.message))?;
             read.all.extend(page.definitions);
             request.page_token = page.next_page_token;
             if request.page_token.is_empty() {

@@ -134,7 +134,7 @@ impl Node {
     }
 
     fn status(&self) -> QueryStatus {
-        self.h.view().queries(&ListQueriesRequest::default()).unwrap().unwrap().queries.remove(0)
+        self.h.view().queries(&ListQueriesRequest::default()).unwrap().queries.remove(0)
     }
 
     /// Runs the statement that the reason of the pause advises.

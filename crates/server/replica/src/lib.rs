@@ -36,7 +36,7 @@ pub use members::directory::{Directory, Peer};
 pub use members::founding::MembersError;
 pub use members::levels::Support;
 pub use members::program::{machine_config, supported_level};
-pub use read_error::from_store_error;
+pub use read_error::{from_store_error, to_refusal};
 pub use scrub::ScrubPeers;
 pub use start::tuning::Tuning;
 pub use start::{NodeOptions, Running, start};

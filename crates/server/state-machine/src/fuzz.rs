@@ -13,7 +13,7 @@ use crate::{
     Applied, ChangeFilter, ChangePlace, Keyspace, Limits, Machine, MachineConfig, RequestId,
     SnapshotLoader, SnapshotWriter, View,
     apply::level,
-    restore,
+    catch_refusal, restore,
     testing::{Harness, MapStore},
     validate, validate_range, validate_streamed_put,
 };
@@ -191,40 +191,55 @@ fn state() -> Harness {
 /// Every read of the state, with arbitrary values.
 fn read_everything(view: &View, rng: &mut Rng) -> Result<(), StoreError> {
     let range = fuzz::message("quorate.kv.v1.RangeRequest", rng);
-    let _ = view.range(&RangeRequest::decode(range.as_slice()).expect("well formed"))?;
     let _ =
-        view.range(&RangeRequest { range_end: Bytes::from_static(b"\0"), ..Default::default() })?;
+        catch_refusal(view.range(&RangeRequest::decode(range.as_slice()).expect("well formed")))?;
+    let _ = catch_refusal(
+        view.range(&RangeRequest { range_end: Bytes::from_static(b"\0"), ..Default::default() }),
+    )?;
     let list = fuzz::message("quorate.lock.v1.ListRequest", rng);
-    let _ = view.locks(&ListRequest::decode(list.as_slice()).expect("well formed"))?;
+    let _ = catch_refusal(view.locks(&ListRequest::decode(list.as_slice()).expect("well formed")))?;
     let streams = fuzz::message("quorate.event.v1.ListStreamsRequest", rng);
-    let _ = view.streams(&ListStreamsRequest::decode(streams.as_slice()).expect("well formed"))?;
+    let _ = catch_refusal(
+        view.streams(&ListStreamsRequest::decode(streams.as_slice()).expect("well formed")),
+    )?;
     let resolve = fuzz::message("quorate.discovery.v1.ResolveRequest", rng);
     let _ = view.resolve(&ResolveRequest::decode(resolve.as_slice()).expect("well formed"))?;
     let documents = fuzz::message("quorate.config.v1.ListRequest", rng);
     view.documents(&prost::Message::decode(documents.as_slice()).expect("well formed"))?;
     let definitions = fuzz::message("quorate.sql.v1.ListDefinitionsRequest", rng);
-    let _ =
-        view.definitions(&prost::Message::decode(definitions.as_slice()).expect("well formed"))?;
+    let _ = catch_refusal(
+        view.definitions(&prost::Message::decode(definitions.as_slice()).expect("well formed")),
+    )?;
     let queries = fuzz::message("quorate.sql.v1.ListQueriesRequest", rng);
-    let _ = view.queries(&prost::Message::decode(queries.as_slice()).expect("well formed"))?;
+    let _ = catch_refusal(
+        view.queries(&prost::Message::decode(queries.as_slice()).expect("well formed")),
+    )?;
     let branches = fuzz::message("quorate.transaction.v1.ListRequest", rng);
-    let _ =
-        view.transaction_list(&prost::Message::decode(branches.as_slice()).expect("well formed"))?;
+    let _ = catch_refusal(
+        view.transaction_list(&prost::Message::decode(branches.as_slice()).expect("well formed")),
+    )?;
     let resources = fuzz::message("quorate.transaction.v1.ListResourcesRequest", rng);
-    let _ =
-        view.resource_list(&prost::Message::decode(resources.as_slice()).expect("well formed"))?;
+    let _ = catch_refusal(
+        view.resource_list(&prost::Message::decode(resources.as_slice()).expect("well formed")),
+    )?;
     let verdicts = fuzz::message("quorate.transaction.v1.ResolveRequest", rng);
-    let _ = view
-        .transaction_verdicts(&prost::Message::decode(verdicts.as_slice()).expect("well formed"))?;
+    let _ =
+        catch_refusal(view.transaction_verdicts(
+            &prost::Message::decode(verdicts.as_slice()).expect("well formed"),
+        ))?;
     view.transaction_counts()?;
     let sets = fuzz::message("quorate.shard.v1.ListRequest", rng);
     view.shard_sets(&prost::Message::decode(sets.as_slice()).expect("well formed"))?;
     let set = fuzz::message("quorate.shard.v1.DescribeRequest", rng);
-    let _ = view.describe_shards(&prost::Message::decode(set.as_slice()).expect("well formed"))?;
+    let _ = catch_refusal(
+        view.describe_shards(&prost::Message::decode(set.as_slice()).expect("well formed")),
+    )?;
     view.shard_counts()?;
     view.query_share(NodeId::new(1), SessionId::new(rng.below(9)))?;
     let stream = fuzz::text(rng);
-    let _ = view.describe_stream(&DescribeStreamRequest { stream, ..Default::default() })?;
+    let _ = catch_refusal(
+        view.describe_stream(&DescribeStreamRequest { stream, ..Default::default() }),
+    )?;
     let edge = |rng: &mut Rng| [0, 1, 3, u64::MAX - 1, u64::MAX][rng.below(5) as usize];
     for keyspace in [
         Keyspace::User,
@@ -238,7 +253,7 @@ fn read_everything(view: &View, rng: &mut Rng) -> Result<(), StoreError> {
         let all = ChangeFilter::new(keyspace, KeyRange::prefix(b""));
         let filter = ChangeFilter { with_prev: rng.below(2) == 0, ..all };
         let after = ChangePlace { revision: from, changes: rng.below(3) as u32 };
-        let list = view.changes(&filter, after, rng.below(2_000) as usize)?;
+        let list = catch_refusal(view.changes(&filter, after, rng.below(2_000) as usize))?;
         for change in list.unwrap_or_default().changes {
             let _ = view.replaced(&change)?;
         }
@@ -247,7 +262,10 @@ fn read_everything(view: &View, rng: &mut Rng) -> Result<(), StoreError> {
         let _ = view.lock(name)?;
         let _ = view.lock_session(name, edge(rng))?;
         let _ = view.events(name, edge(rng), 1 + rng.below(9) as usize, 1_000)?;
-        let _ = (view.document(name, edge(rng))?, view.document_history(name)?);
+        let _ = (
+            catch_refusal(view.document(name, edge(rng)))?,
+            catch_refusal(view.document_history(name))?,
+        );
         let _ = view.stream_bounds(name)?.start(name, edge(rng));
         let _ = view.instance(name, "a")?;
     }
@@ -260,7 +278,7 @@ fn read_everything(view: &View, rng: &mut Rng) -> Result<(), StoreError> {
         view.restored_from()?,
     );
     let _ = (view.services()?, view.instances()?, view.census()?);
-    let _ = view.state_hash(Revision::new(edge(rng)))?;
+    let _ = catch_refusal(view.state_hash(Revision::new(edge(rng))))?;
     Ok(())
 }
 

@@ -33,7 +33,7 @@ pub use apply::command::{
 };
 pub use apply::effect::{Change, ChangeKind, Keyspace, SessionEffect};
 pub use apply::level::{FEATURE_LEVEL, FIRST_LEVEL, LEVEL_DRAFT, Need, TEST_LEVEL, draft_of, need};
-pub use apply::outcome::{Decision, session_not_found};
+pub use apply::outcome::{Error, catch_refusal, session_not_found};
 pub use apply::request_id::RequestId;
 pub use apply::settings::{Limits, MachineConfig, PlantedPanic};
 pub use apply::{ApplyError, ApplyFailure, Machine};

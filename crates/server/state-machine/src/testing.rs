@@ -271,11 +271,26 @@ pub fn range(key: &str, end: &str, revision: u64) -> RangeRequest {
 pub fn changes(view: &View, from: u64, bytes_max: usize) -> Result<ChangeList, Refusal> {
     let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
     let after = ChangePlace::after(Revision::new(from).previous());
-    view.changes(&ChangeFilter { with_prev: true, ..all }, after, bytes_max).expect("it is read")
+    view.changes(&ChangeFilter { with_prev: true, ..all }, after, bytes_max).decided()
 }
 
 /// Bytes as lines of hexadecimal, for golden files.
 pub fn hex_lines(bytes: &[u8]) -> String {
     let line = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     bytes.chunks(32).map(|bytes| line(bytes) + "\n").collect()
+}
+
+/// For tests, in which the store does not fail.
+pub trait Decided<T> {
+    /// The response or the refusal.
+    ///
+    /// # Errors
+    /// The refusal.
+    fn decided(self) -> Result<T, Refusal>;
+}
+
+impl<T> Decided<T> for Result<T, crate::Error> {
+    fn decided(self) -> Result<T, Refusal> {
+        crate::catch_refusal(self).expect("the store works")
+    }
 }

@@ -14,7 +14,7 @@ use quorate_proto::{
         Branch, CommitRequest, DescribeRequest, RegisterResourceRequest, Resource, State,
     },
 };
-use quorate_state_machine::FEATURE_LEVEL;
+use quorate_state_machine::{FEATURE_LEVEL, catch_refusal};
 use quorate_timeline::Event;
 use quorate_types::Duration;
 
@@ -156,7 +156,8 @@ impl<'a> Run<'a> {
             return None;
         }
         let request = DescribeRequest { transaction_id: self.transaction_id.clone(), stale: false };
-        let found = view(&self.service.machine).transaction_description(&request).expect(IN_MEMORY);
+        let found = catch_refusal(view(&self.service.machine).transaction_description(&request))
+            .expect(IN_MEMORY);
         Some(found.ok()?.transaction?.state())
     }
 

@@ -100,14 +100,14 @@ pub(super) fn view(machine: &Machine) -> View {
 /// All keys with their values.
 pub(super) fn keys(machine: &Machine) -> BTreeMap<String, String> {
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-    let found = view(machine).range(&all).expect(IN_MEMORY).expect("the newest revision exists");
+    let found = view(machine).range(&all).expect("the newest revision exists");
     found.kvs.iter().map(|kv| (text(&kv.key), text(&kv.value))).collect()
 }
 
 /// The first digits of the hash of the whole state.
 pub(super) fn hash(machine: &Machine) -> String {
     match view(machine).state_hash(machine.head().kv_revision()) {
-        Ok(Ok(found)) => found.full_hash.chars().take(8).collect(),
+        Ok(found) => found.full_hash.chars().take(8).collect(),
         _ => "unreadable".into(),
     }
 }

@@ -130,7 +130,9 @@ impl Watch {
     fn follow(&self, scene: &mut Recorder, machine: &Machine, cache: &mut Cache) {
         let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
         let after = ChangePlace::after(cache.revision);
-        match view(machine).changes(&all, after, 1 << 20).expect(IN_MEMORY) {
+        match quorate_state_machine::catch_refusal(view(machine).changes(&all, after, 1 << 20))
+            .expect(IN_MEMORY)
+        {
             Ok(found) => {
                 for change in found.changes {
                     let key = text(&change.kv.key);

@@ -8,7 +8,9 @@ use quorate_proto::{
     kv::v1::{TxnResponse, response_op::Response},
 };
 use quorate_raft::{Entry, Payload};
-use quorate_state_machine::{Applied, ChangeFilter, ChangeKind, ChangePlace, Keyspace, View};
+use quorate_state_machine::{
+    Applied, ChangeFilter, ChangeKind, ChangePlace, Keyspace, View, catch_refusal,
+};
 use quorate_types::KeyRange;
 
 /// The least disk space of a deletion, in bytes.
@@ -39,7 +41,8 @@ pub(crate) fn check_deletions(
     }
     let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
     let compacted = ChangePlace::after(applied.head.kv.compact_revision);
-    let kept = view.changes(&all, compacted, usize::MAX).expect("memory is readable");
+    let kept =
+        catch_refusal(view.changes(&all, compacted, usize::MAX)).expect("the store is in memory");
     let kept = kept.expect("history is kept after the compact revision").changes;
     let count = kept.iter().filter(|change| change.kind == ChangeKind::Delete).count() as u64;
     if count * DELETION_BYTES_MIN <= limited.bytes_max {

@@ -7,7 +7,7 @@ use prost::Message as _;
 
 use crate::invariants::Broken;
 use quorate_proto::config::v1::Document;
-use quorate_state_machine::{Applied, ChangeKind, Keyspace, View};
+use quorate_state_machine::{Applied, ChangeKind, Keyspace, View, catch_refusal};
 
 /// Checks the documents that a run of entries has changed.
 pub(crate) fn check_documents(applied: &Applied, view: &View) -> Result<(), Broken> {
@@ -18,8 +18,11 @@ pub(crate) fn check_documents(applied: &Applied, view: &View) -> Result<(), Brok
         if !new.content.starts_with(&new.schema) {
             return Err(Broken::new("config-valid", format!("{new:?} violates its schema")));
         }
-        let get = |version| view.document(&name, version).expect(readable).unwrap_or_default();
-        let history = view.document_history(&name).expect(readable).unwrap_or_default();
+        let get = |version| {
+            catch_refusal(view.document(&name, version)).expect(readable).unwrap_or_default()
+        };
+        let history =
+            catch_refusal(view.document_history(&name)).expect(readable).unwrap_or_default();
         let (newest, oldest) = (get(0), history.last().map_or(0, |kept| kept.revision));
         let versions = (1..=newest.version).rev().take(history.len().max(1));
         let mut whole = history.iter().map(|kept| kept.version).eq(versions);

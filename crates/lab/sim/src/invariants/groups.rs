@@ -19,7 +19,7 @@ use quorate_proto::{
     },
 };
 use quorate_raft::{Entry, Payload};
-use quorate_state_machine::{Applied, Head, View, properties, selects};
+use quorate_state_machine::{Applied, Head, View, catch_refusal, properties, selects};
 use quorate_types::LogIndex;
 
 /// The time for a consumer of the workload to settle an event, in milliseconds.
@@ -269,7 +269,7 @@ impl Groups {
         for progress in view.groups(&ListRequest::default()).expect(READABLE).groups {
             let name = progress.group.as_ref().map(|group| group.name.clone()).unwrap_or_default();
             let request = ListParkedRequest { group: name.clone(), ..Default::default() };
-            let page = view.parked(&request).expect(READABLE).unwrap_or_default();
+            let page = catch_refusal(view.parked(&request)).expect(READABLE).unwrap_or_default();
             let position = |it: &Delivery| it.event.as_ref().map(|event| event.position);
             let listed = page.parked.iter().filter_map(position).collect();
             let model = &self.groups[&name];

@@ -11,7 +11,7 @@ use quorate_proto::{
     event::v1::RecordedEvent,
     sql::v1::{ListQueriesRequest, ObjectKind, QueryState, QueryStatus},
 };
-use quorate_state_machine::View;
+use quorate_state_machine::{View, catch_refusal};
 
 const READABLE: &str = "memory is readable";
 
@@ -55,7 +55,10 @@ fn read(view: &View, stream: &str) -> Vec<(RecordedEvent, Sale)> {
 
 /// The status of all queries.
 pub(crate) fn statuses(view: &View) -> Vec<QueryStatus> {
-    view.queries(&ListQueriesRequest::default()).expect(READABLE).unwrap_or_default().queries
+    catch_refusal(view.queries(&ListQueriesRequest::default()))
+        .expect(READABLE)
+        .unwrap_or_default()
+        .queries
 }
 
 /// Checks the output of the queries. Returns whether they have processed all their input.

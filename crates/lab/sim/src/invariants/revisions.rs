@@ -3,7 +3,7 @@
 
 use crate::invariants::Broken;
 use quorate_proto::kv::v1::{KeyValue, RangeRequest};
-use quorate_state_machine::{Applied, Head, Keyspace, View};
+use quorate_state_machine::{Applied, Head, Keyspace, View, catch_refusal};
 
 /// Checks a run of entries. Automatic compaction keeps `retained` revisions.
 pub(crate) fn check_revisions(
@@ -48,7 +48,7 @@ pub(crate) fn check_revisions(
     }
     let read = |keys_only| {
         let request = RangeRequest { key: key.clone(), revision, keys_only, ..Default::default() };
-        view.range(&request).expect("memory is readable")
+        catch_refusal(view.range(&request)).expect("the store is in memory")
     };
     let is_slice =
         |kv: KeyValue| !kv.key.try_into_mut().is_ok_and(|key| key.capacity() == key.len());

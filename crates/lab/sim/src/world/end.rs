@@ -9,7 +9,7 @@ use crate::{
     workload::{Intent, Planned},
 };
 use quorate_raft::RoleKind;
-use quorate_state_machine::View;
+use quorate_state_machine::{View, catch_refusal};
 use quorate_store::Store as _;
 use quorate_types::{Duration, SessionId};
 
@@ -231,7 +231,8 @@ impl World {
             let process = node.process.as_ref()?;
             let view = View::new(process.store.snapshot());
             let head = view.head().expect("memory is readable");
-            let hash = view.state_hash(head.kv_revision()).expect("memory is readable");
+            let hash =
+                catch_refusal(view.state_hash(head.kv_revision())).expect("the store is in memory");
             Some((process.store.hash(), hash.expect("the head is never compacted")))
         });
         let first = hashes.next();

@@ -139,9 +139,8 @@ impl Api {
         _call: Call,
     ) -> Result<StateHashResponse, Refusal> {
         let revision = Revision::new(request.revision);
-        let hash = self.reads.run_hash(self.node.view(), move |view| {
-            view.state_hash(revision).map_err(|error| from_store_error(&error))?
-        });
+        let hash =
+            self.reads.run_hash(self.node.view(), move |view| answer(view.state_hash(revision)));
         let node_id = self.node.directory().node_id.value();
         Ok(StateHashResponse { node_id, ..hash.await? })
     }

@@ -31,8 +31,9 @@ use quorate_proto::{
 use quorate_replica::{
     from_store_error,
     streaming::{Changes, Update, Updates, follow_rows},
+    to_refusal,
 };
-use quorate_state_machine::{self as machine, ChangeKind, Keyspace, Rights, View};
+use quorate_state_machine::{self as machine, ChangeKind, Keyspace, Rights, View, catch_refusal};
 use quorate_types::KeyRange;
 
 /// How often a version is validated if the schema keeps changing meanwhile.
@@ -62,7 +63,7 @@ impl Api {
             answer(&|name: &str| {
                 let request = GetRequest { name: name.to_owned(), ..GetRequest::default() };
                 api.judged(whole.clone(), &call, &request)?;
-                match view.document(name, 0).map_err(|error| from_store_error(&error))? {
+                match view.document(name, 0).map_err(to_refusal) {
                     Err(missing) if missing.reason() == Reason::ConfigNotFound => Ok(None),
                     found => found.map(Some),
                 }
@@ -116,7 +117,7 @@ impl Api {
 /// Adds the check against the stored schema. Faults that do not depend on the state are errors.
 fn with_check(mut op: Op, view: &View) -> Result<Op, Refusal> {
     // The state machine refuses a rollback to a version that is missing.
-    let stored = |name: &str, version| match view.document(name, version) {
+    let stored = |name: &str, version| match catch_refusal(view.document(name, version)) {
         Ok(found) => Ok(found.unwrap_or_default()),
         Err(error) => Err(from_store_error(&error)),
     };

@@ -115,7 +115,7 @@ impl Watch for ReadRequest {
         match self.from_time {
             Some(time) if self.backwards => {
                 let stream = self.stream.clone();
-                let search = move |view: &View| answer(view.last_until(&stream, time).map(Ok));
+                let search = move |view: &View| answer(view.last_until(&stream, time));
                 last = api.reads.run(view, search).await?;
             }
             Some(time) => self.from = first_since(api, view, self.stream.clone(), time).await?,
@@ -249,7 +249,7 @@ async fn first_since(
     stream: String,
     time: prost_types::Timestamp,
 ) -> Result<u64, Refusal> {
-    api.reads.run(view, move |view: &View| answer(view.first_since(&stream, time).map(Ok))).await
+    api.reads.run(view, move |view: &View| answer(view.first_since(&stream, time))).await
 }
 
 /// The id of this cluster, unless a resumed subscription began at another one.

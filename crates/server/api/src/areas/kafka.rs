@@ -222,7 +222,7 @@ impl Api {
         let _ = self.try_catch_up(call).await;
         let view = self.judged(self.node.view(), call, &Permission::Credential)?;
         let prefix = self.kafka_namespace(call);
-        let read = move |view: &View| answer(view.all_topics(&prefix).map(Ok));
+        let read = move |view: &View| answer(view.all_topics(&prefix));
         let (topics, is_cut) = self.reads.run(view, read).await?;
         if is_cut {
             tracing::warn!(listed = topics.len(), "list of topics cut, clients must name the rest");
@@ -411,7 +411,7 @@ impl Api {
     /// `NO_QUORUM` or `DEADLINE_EXCEEDED`.
     pub async fn kafka_load_group(&self, name: &str) -> Result<Option<(Group, u64)>, Refusal> {
         self.barrier(Some(Instant::now() + OWN_PATIENCE)).await?;
-        answer(self.node.view().kafka_group(name).map(Ok))
+        answer(self.node.view().kafka_group(name))
     }
 
     /// The names of at most `limit` groups that have members, for the node itself as the coordinator.
@@ -420,7 +420,7 @@ impl Api {
     /// As [`Api::kafka_load_group`].
     pub async fn kafka_occupied_groups(&self, limit: usize) -> Result<Vec<String>, Refusal> {
         self.barrier(Some(Instant::now() + OWN_PATIENCE)).await?;
-        let read = move |view: &View| answer(view.occupied_kafka_groups(limit).map(Ok));
+        let read = move |view: &View| answer(view.occupied_kafka_groups(limit));
         self.reads.run(self.node.view(), read).await
     }
 
@@ -433,7 +433,7 @@ impl Api {
         name: &str,
         call: &Call,
     ) -> Result<Option<(Group, u64)>, Refusal> {
-        answer(self.view_of_group(name, call).await?.kafka_group(name).map(Ok))
+        answer(self.view_of_group(name, call).await?.kafka_group(name))
     }
 
     /// The committed offsets of a group, at most 2 MiB, ordered by topic and partition. It omits
@@ -443,7 +443,7 @@ impl Api {
     /// As [`Api::kafka_group`].
     pub async fn kafka_committed(&self, group: &str, call: &Call) -> Result<Vec<Offset>, Refusal> {
         let (view, group) = (self.view_of_group(group, call).await?, group.to_owned());
-        self.reads.run(view, move |view| answer(view.committed_offsets(&group).map(Ok))).await
+        self.reads.run(view, move |view| answer(view.committed_offsets(&group))).await
     }
 
     /// The groups of the caller's namespace that it may read, ordered by name.
@@ -559,7 +559,7 @@ fn find_offset(
     Ok(match *at {
         OffsetAt::Start => Some(FoundOffset { offset: partition.start, time_ms: None }),
         OffsetAt::End => Some(FoundOffset { offset: partition.end, time_ms: None }),
-        OffsetAt::Time(time_ms) => answer(view.offset_since(&partition, time_ms).map(Ok))?
+        OffsetAt::Time(time_ms) => answer(view.offset_since(&partition, time_ms))?
             .map(|(offset, time_ms)| FoundOffset { offset, time_ms: Some(time_ms) }),
     })
 }

@@ -42,7 +42,7 @@ impl Read for GetRetentionRequest {
     }
 
     fn run(&self, view: &View) -> Result<GetRetentionResponse, Refusal> {
-        answer(view.retention().map(Ok))
+        answer(view.retention())
     }
 }
 

@@ -23,7 +23,9 @@ use quorate_replica::{
     from_store_error,
     streaming::{Changes, Guard as _, Queue, Updates, updates},
 };
-use quorate_state_machine::{Keyspace, Require, Requirement, Requires, View, Wanted};
+use quorate_state_machine::{
+    Keyspace, Require, Requirement, Requires, View, Wanted, catch_refusal,
+};
 use quorate_store::StoreError;
 use quorate_types::{KeyRange, Revision};
 
@@ -184,7 +186,8 @@ fn read(
     service: String,
     known: (u64, Arc<Policy>),
 ) -> Result<(u64, ServiceState), StoreError> {
-    let document = view.document(&traffic::document_of(&service), 0)?.unwrap_or_default();
+    let document =
+        catch_refusal(view.document(&traffic::document_of(&service), 0))?.unwrap_or_default();
     let policy = if document.revision == known.0 { known.1 } else { policy_in(&document) };
     let mut state = ServiceState { revision: 0, instances: Vec::new(), has_more: true, policy };
     let mut request = ResolveRequest { service, ..ResolveRequest::default() };

@@ -15,7 +15,7 @@ use quorate_proto::{
 };
 use quorate_replica::{Handle, from_store_error, streaming::catch_up};
 use quorate_sql::Selection;
-use quorate_state_machine::{Block, Decision, EventPage, View};
+use quorate_state_machine::{Block, Error, EventPage, View};
 use quorate_store::StoreError;
 use quorate_types::{LogIndex, Position};
 
@@ -198,11 +198,11 @@ impl Input {
         let (after, mut versions) = (self.position, self.versions.clone());
         let query = self.query;
         let mut ends = self.ends.clone();
-        let read = move || -> Decision<_> {
+        let read = move || -> Result<_, Error> {
             let view = node.view();
             let page = read_page(&view, &selections, after)?;
             if let Some(query) = query {
-                return Ok(Ok((page, versions, ends, view.query_trimmed(query)?)));
+                return Ok((page, versions, ends, view.query_trimmed(query)?));
             }
             for name in names(&selections, false) {
                 let bounds = view.stream_bounds(name)?;
@@ -218,15 +218,15 @@ impl Input {
                          read them: keep them longer, and start the query again",
                         bounds.first
                     );
-                    return Ok(Err(refusal));
+                    return Err(refusal.into());
                 }
                 if !page.more {
                     versions.insert(name.to_owned(), bounds.last);
                 }
             }
-            Ok(Ok((page, versions, ends, 0)))
+            Ok((page, versions, ends, 0))
         };
-        let (page, versions, ends, trimmed) = catch_up(read).await??;
+        let (page, versions, ends, trimmed) = catch_up(read).await?;
         (self.versions, self.ends) = (versions, ends);
         Ok((page, trimmed))
     }

@@ -9,7 +9,7 @@ use quorate_proto::{
     event::v1::{ListStreamsRequest, RecordedEvent},
 };
 use quorate_sql::{Inspector, Query, Sample, Selection, suggest};
-use quorate_state_machine::View;
+use quorate_state_machine::{View, catch_refusal};
 use quorate_store::StoreError;
 
 /// A sample has at most so many events, and about so many bytes, from each end of its stream.
@@ -74,7 +74,8 @@ impl Streams<'_> {
     /// The first names with a prefix.
     fn names(&self, prefix: &str, page_size: u32) -> Result<Vec<String>, StoreError> {
         let request = ListStreamsRequest { prefix: prefix.into(), page_size, ..Default::default() };
-        let streams = self.view.streams(&request)?.unwrap_or_default().streams.into_iter();
+        let streams =
+            catch_refusal(self.view.streams(&request))?.unwrap_or_default().streams.into_iter();
         Ok(streams.filter(|it| it.version > 0 && !it.deleted).map(|it| it.name).collect())
     }
 

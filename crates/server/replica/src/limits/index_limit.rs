@@ -39,7 +39,7 @@ impl Shared {
         let is_new = |key: &&Bytes| {
             let request =
                 RangeRequest { key: (*key).clone(), count_only: true, ..Default::default() };
-            !matches!(view.range(&request), Ok(Ok(found)) if found.count > 0)
+            !matches!(view.range(&request), Ok(found) if found.count > 0)
         };
         if !written_keys(op).iter().any(is_new) {
             return Ok(());

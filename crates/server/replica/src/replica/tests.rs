@@ -93,7 +93,7 @@ fn a_write_lost_with_its_leader_is_proposed_anew_and_applied_once() {
     world.until("the old leader has it too", |world| world.value(leader, "a").is_some());
     let view = View::new(world.nodes[&leader].machine.store().snapshot());
     let request = RangeRequest { key: "a".into(), ..RangeRequest::default() };
-    let range = view.range(&request).expect("the store works").expect("a plain range");
+    let range = view.range(&request).expect("a plain range");
     assert_eq!(range.kvs[0].version, 1);
 }
 
@@ -324,7 +324,7 @@ fn a_late_refusal_of_an_earlier_attempt_does_not_repeat_a_call() {
     world.pass_for(Duration::from_secs(1));
     let view = View::new(world.nodes[&leader].machine.store().snapshot());
     let request = RangeRequest { key: "a".into(), ..RangeRequest::default() };
-    let range = view.range(&request).expect("the store works").expect("a plain range");
+    let range = view.range(&request).expect("a plain range");
     assert_eq!(range.kvs[0].version, 1, "written once");
 }
 

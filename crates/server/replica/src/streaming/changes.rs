@@ -17,7 +17,7 @@ use crate::{
 use quorate_metrics::ReaderKind;
 use quorate_proto::kv::v1::KeyValue;
 use quorate_state_machine::{
-    Change, ChangeFilter, ChangeGatherer, ChangeList, ChangePlace, Decision, Keyspace, RowList,
+    Change, ChangeFilter, ChangeGatherer, ChangeList, ChangePlace, Error, Keyspace, RowList,
 };
 use quorate_store::StoreError;
 use quorate_types::{KeyRange, Planted, Revision, planted};
@@ -112,7 +112,7 @@ impl<N: Local> Source for Changes<N> {
         place.splits_revision()
     }
 
-    fn history(&self, mut after: ChangePlace) -> Decision<Piece<Self>> {
+    fn history(&self, mut after: ChangePlace) -> Result<Piece<Self>, Error> {
         let head = self.node.feed().head();
         if planted(Planted::WatchSkipsRevision)
             && !after.revision.is_zero()
@@ -121,7 +121,7 @@ impl<N: Local> Source for Changes<N> {
             after = ChangePlace::after(after.revision.next());
         }
         let read = self.node.view().changes(&self.filter, after, self.piece_bytes_max)?;
-        Ok(read.map(Piece::from))
+        Ok(read.into())
     }
 
     fn live_reads_state(&self) -> bool {

@@ -13,11 +13,12 @@ use tokio::{
 };
 
 use crate::{
-    FeedHead, Handle, from_store_error,
+    FeedHead, Handle,
     streaming::{
         queue::READ_BYTES,
         steps::{CursorCore, Piece, Source, Step, Update},
     },
+    to_refusal,
 };
 use quorate_metrics::{Metrics, Reader};
 use quorate_net::{Permit, Share};
@@ -25,7 +26,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
-use quorate_store::StoreError;
+use quorate_state_machine::Error;
 
 /// The most readers of history in this process at the same time. Each uses a thread.
 static CATCH_UPS: Semaphore = Semaphore::const_new(16);
@@ -269,16 +270,16 @@ async fn read_history<S>(source: S, after: S::Place) -> Result<Piece<S>, Refusal
 where
     S: Source + Send + Sync + 'static,
 {
-    catch_up(move || source.history(after)).await?
+    catch_up(move || source.history(after)).await
 }
 
 /// Reads the state on a blocking thread, for a reader that catches up. The number of threads is
 /// limited.
 ///
 /// # Errors
-/// If the state cannot be read.
+/// If the state cannot be read, or the refusal of the read.
 pub async fn catch_up<T: Send + 'static>(
-    read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+    read: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Refusal> {
     let permit = CATCH_UPS.acquire().await.expect("the semaphore is never closed");
     let read = move || {
@@ -290,7 +291,7 @@ pub async fn catch_up<T: Send + 'static>(
     quorate_runtime::blocking(read)
         .await
         .map_err(|error| refusal(Reason::Internal, format!("reading history failed: {error}")))?
-        .map_err(|error| from_store_error(&error))
+        .map_err(to_refusal)
 }
 
 /// The feed's writer no longer exists: the node has stopped.

@@ -14,7 +14,7 @@ use crate::{
 };
 use quorate_metrics::ReaderKind;
 use quorate_proto::{command::v1::Reason, event::v1::EventFilter, refusal};
-use quorate_state_machine::{Block, Decision, Selection, StoredEvent, View};
+use quorate_state_machine::{Block, Error, Selection, StoredEvent, View};
 use quorate_store::StoreError;
 use quorate_types::{KeyRange, Position};
 
@@ -102,26 +102,25 @@ impl<N: Local> Events<N> {
     }
 
     /// The next piece of one stream.
-    fn read_stream(&self, view: &View, mut after: EventPlace) -> Decision<Piece<Self>> {
+    fn read_stream(&self, view: &View, mut after: EventPlace) -> Result<Piece<Self>, Error> {
         let bounds = view.stream_bounds(&self.stream)?;
         if after.is_reached && (bounds.last < after.version || self.has_restarted(view, after)?) {
             let message = format!(
                 "stream {:?} was erased: delete its copies, and subscribe again from its first event",
                 self.stream
             );
-            return Ok(Err(refusal(Reason::StreamNotFound, message).with("stream", &self.stream)));
+            return Err(refusal(Reason::StreamNotFound, message)
+                .with("stream", &self.stream)
+                .into());
         }
         let from = if core::mem::take(&mut after.at_first) { 0 } else { after.version + 1 };
-        let from = match bounds.start(&self.stream, from) {
-            Ok(from) => from,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let from = bounds.start(&self.stream, from)?;
         after.version = from - 1;
         let page = view.stored_page(&self.selection(), from, HISTORY_EVENTS_MAX, HISTORY_BYTES)?;
         let position = page.position.max(after.position);
         let is_reached = page.through <= bounds.last && (!page.more || !page.events.is_empty());
         let place = EventPlace { position, version: page.through, is_reached, ..after };
-        Ok(Ok(self.piece(view, page.events, place, page.more)?))
+        Ok(self.piece(view, page.events, place, page.more)?)
     }
 
     /// Whether the stream's first event has a version that the reader had passed before its append.
@@ -166,10 +165,10 @@ impl<N: Local> Source for Events<N> {
         place.position.value()
     }
 
-    fn history(&self, after: EventPlace) -> Decision<Piece<Self>> {
+    fn history(&self, after: EventPlace) -> Result<Piece<Self>, Error> {
         let view = self.node.view();
         if self.stream.is_empty() {
-            return self.read_all(&view, after).map(Ok);
+            return Ok(self.read_all(&view, after)?);
         }
         self.read_stream(&view, after)
     }

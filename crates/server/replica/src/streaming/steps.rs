@@ -8,7 +8,7 @@ use core::{fmt, mem};
 
 use crate::{Feed, FeedHead, Handle, Sleeper};
 use quorate_metrics::ReaderKind;
-use quorate_state_machine::{Decision, View};
+use quorate_state_machine::{Error, View};
 use quorate_types::{Planted, planted};
 
 /// After how many positions without items a source reports its progress.
@@ -63,9 +63,9 @@ pub trait Source: Clone {
     /// position of the piece is never before `after`.
     ///
     /// # Errors
-    /// If the state cannot be read. The inner error is the refusal for history that is no longer
+    /// If the state cannot be read, or the refusal for history that is no longer
     /// kept.
-    fn history(&self, after: Self::Place) -> Decision<Piece<Self>>;
+    fn history(&self, after: Self::Place) -> Result<Piece<Self>, Error>;
 
     /// Whether to report the position now and then while nothing is delivered, so that a reader
     /// that reconnects does not pass over the same history again.
@@ -268,19 +268,17 @@ impl<S: Source> CursorCore<S> {
     ///
     /// # Errors
     /// Like [`Source::history`].
-    pub fn poll(&mut self, head: &FeedHead) -> Decision<Option<Update<S>>> {
+    pub fn poll(&mut self, head: &FeedHead) -> Result<Option<Update<S>>, Error> {
         loop {
             match self.step(head) {
-                Step::Deliver(update) => return Ok(Ok(Some(update))),
-                Step::Wait => return Ok(Ok(None)),
-                Step::ReadHistory(after) => match self.source.history(after)? {
-                    Ok(piece) => {
-                        if let Some(update) = self.take_history(piece) {
-                            return Ok(Ok(Some(update)));
-                        }
+                Step::Deliver(update) => return Ok(Some(update)),
+                Step::Wait => return Ok(None),
+                Step::ReadHistory(after) => {
+                    let piece = self.source.history(after)?;
+                    if let Some(update) = self.take_history(piece) {
+                        return Ok(Some(update));
                     }
-                    Err(refusal) => return Ok(Err(refusal)),
-                },
+                }
             }
         }
     }

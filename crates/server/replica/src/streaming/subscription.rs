@@ -13,7 +13,7 @@ use crate::{
 };
 use quorate_metrics::ReaderKind;
 use quorate_proto::event::v1::Deletion;
-use quorate_state_machine::{Decision, Selection, StoredEvent};
+use quorate_state_machine::{Error, Selection, StoredEvent};
 use quorate_types::Position;
 
 /// The most notices that one step reads.
@@ -53,8 +53,8 @@ impl Subscription {
 
 impl<N: Local> Subscription<N> {
     /// The notices from a number on. A reader that wants none does not touch the state.
-    fn notices(&self, next: u64) -> Decision<Vec<Deletion>> {
-        if next == 0 { Ok(Ok(Vec::new())) } else { self.0.node().view().notices(next, NOTICES_MAX) }
+    fn notices(&self, next: u64) -> Result<Vec<Deletion>, Error> {
+        if next == 0 { Ok(Vec::new()) } else { self.0.node().view().notices(next, NOTICES_MAX) }
     }
 
     /// Joins a piece of events with the notices that were read after it.
@@ -127,18 +127,15 @@ impl<N: Local> Source for Subscription<N> {
         place.events.position.value()
     }
 
-    fn history(&self, after: SubscriptionPlace) -> Decision<Piece<Self>> {
-        let piece = match self.0.history(after.events)? {
-            Ok(piece) => piece,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
-        Ok(self.notices(after.next_notice)?.map(|read| self.join(after, piece, read)))
+    fn history(&self, after: SubscriptionPlace) -> Result<Piece<Self>, Error> {
+        let piece = self.0.history(after.events)?;
+        Ok(self.join(after, piece, self.notices(after.next_notice)?))
     }
 
     fn live(&self, after: SubscriptionPlace) -> Option<Piece<Self>> {
         let piece = self.0.live(after.events)?;
         // History reports a failure, and whether an erased name was that of this reader's stream.
-        let read = self.notices(after.next_notice).ok()?.ok()?;
+        let read = self.notices(after.next_notice).ok()?;
         let has_erased = read.iter().any(|notice| notice.stream.is_empty());
         (!has_erased || self.0.selection().stream.is_empty()).then(|| self.join(after, piece, read))
     }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::{
-    apply::outcome::Decision,
+    apply::outcome::Error,
     auth::{
         cache::RightsCache,
         judge::{self, Verdict},
@@ -43,8 +43,8 @@ impl Callers {
 }
 
 /// Judges the current command. A node's own command needs nothing.
-pub(super) fn judge(buffer: &WriteBuffer<'_>, op: &Op) -> Decision<()> {
-    buffer.rights.as_ref().map_or(Ok(Ok(())), |rights| enforce(buffer, rights, op))
+pub(super) fn judge(buffer: &WriteBuffer<'_>, op: &Op) -> Result<(), Error> {
+    buffer.rights.as_ref().map_or(Ok(()), |rights| enforce(buffer, rights, op))
 }
 
 /// Judges the commit of a persistent query as a call of the query's user.
@@ -52,27 +52,27 @@ pub(super) fn judge_query(
     buffer: &WriteBuffer<'_>,
     callers: &mut Callers,
     commit: &CommitQuery,
-) -> Decision<()> {
+) -> Result<(), Error> {
     if buffer.rights.is_some() {
         return judge(buffer, &Op::CommitQuery(CommitQuery::default()));
     }
     if buffer.head.auth.mode != Mode::Enforce {
-        return Ok(Ok(()));
+        return Ok(());
     }
     let Some(query) = roster::find(buffer, |query| query.id == commit.query_id)? else {
-        return Ok(Ok(()));
+        return Ok(());
     };
     let rights = callers.rights(buffer, Actor { user_id: query.user, credential_id: 0 })?;
     if !rights.is_known() {
         let message = "the query has no user: resume it as the user that is to run it";
-        return Ok(Err(refusal(Reason::PermissionDenied, message)));
+        return Err(refusal(Reason::PermissionDenied, message).into());
     }
     enforce(buffer, &rights, &query.streams)
 }
 
-fn enforce(buffer: &WriteBuffer<'_>, rights: &Rights, request: &dyn Requires) -> Decision<()> {
-    Ok(match judge::judge(buffer, rights, request, buffer.now)? {
+fn enforce(buffer: &WriteBuffer<'_>, rights: &Rights, request: &dyn Requires) -> Result<(), Error> {
+    match judge::judge(buffer, rights, request, buffer.now)? {
         Verdict::Allowed | Verdict::Observed(_) => Ok(()),
-        Verdict::Denied(denial) => Err(denial),
-    })
+        Verdict::Denied(denial) => Err(denial.into()),
+    }
 }

@@ -8,7 +8,7 @@ use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    apply::{outcome::Decision, request_id::RequestId},
+    apply::{outcome::Error, request_id::RequestId},
     limits::{COMMAND_BYTES_MAX, too_large},
     rows::write_buffer::WriteBuffer,
 };
@@ -61,11 +61,16 @@ pub(crate) trait Command {
 
     /// Changes the state; [`Command::check`] has passed. Returns no outcome if the caller has to
     /// wait: a later command completes the call.
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>>;
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error>;
 
     /// Confirms a remembered answer to a retry. Refuses it if what was granted has ended since.
-    fn confirm(&self, _: &mut WriteBuffer<'_>, _call: &Origin, _answer: &Outcome) -> Decision<()> {
-        Ok(Ok(()))
+    fn confirm(
+        &self,
+        _: &mut WriteBuffer<'_>,
+        _call: &Origin,
+        _answer: &Outcome,
+    ) -> Result<(), Error> {
+        Ok(())
     }
 
     /// Whether the state shows that the command was applied, even if its request id is forgotten.
@@ -217,8 +222,8 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
 }
 
 /// The outcome of a command that has succeeded.
-pub(crate) fn done(response: impl Into<Outcome>) -> Decision<Option<Outcome>> {
-    Ok(Ok(Some(response.into())))
+pub(crate) fn done(response: impl Into<Outcome>) -> Result<Option<Outcome>, Error> {
+    Ok(Some(response.into()))
 }
 
 /// Checks a command against the limits in the proto files, before it is proposed and again when it

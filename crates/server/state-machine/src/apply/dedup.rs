@@ -26,6 +26,7 @@ use self::windows::Window;
 use crate::{
     apply::{
         command::Command,
+        outcome::Error,
         request_id::{RequestId, RequestKey, Requester, Requests, reused},
     },
     rows::{
@@ -152,35 +153,34 @@ pub(crate) fn recall(
     buffer: &WriteBuffer<'_>,
     request_id: &str,
     fingerprint: Fingerprint,
-) -> Result<Result<Option<Outcome>, Refusal>, StoreError> {
-    let id = match RequestId::parse(request_id) {
-        Ok(id) => id,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
+) -> Result<Option<Outcome>, Error> {
+    let id = RequestId::parse(request_id)?;
     if let RequestId::Sequence { session, sequence, .. } = id {
         if session::load_own(buffer, session)?.is_none() {
             let message = format!(
                 "session {session} expired or never existed: read the state to see whether an \
                  earlier attempt took effect, then retry with another session"
             );
-            return Ok(Err(refusal(Reason::SessionExpired, message).with("session_id", session)));
+            return Err(refusal(Reason::SessionExpired, message)
+                .with("session_id", session)
+                .into());
         }
         let low_water = low_water(buffer, session)?;
         if sequence < low_water {
             let message = format!(
                 "sequence {sequence} of session {session} is below its low-water mark {low_water}"
             );
-            return Ok(Err(
-                refusal(Reason::SequenceForgotten, message).with("low_water_mark", low_water)
-            ));
+            return Err(refusal(Reason::SequenceForgotten, message)
+                .with("low_water_mark", low_water)
+                .into());
         }
     }
-    let Some(key) = row_key(buffer, id) else { return Ok(Ok(None)) };
-    let Some(row) = buffer.load::<RequestRow>(&key)? else { return Ok(Ok(None)) };
+    let Some(key) = row_key(buffer, id) else { return Ok(None) };
+    let Some(row) = buffer.load::<RequestRow>(&key)? else { return Ok(None) };
     if row.fingerprint != fingerprint {
-        return Ok(Err(reused(request_id)));
+        return Err(reused(request_id).into());
     }
-    Ok(Ok(row.outcome))
+    Ok(row.outcome)
 }
 
 /// Remembers the outcome of a request, including that of a parked acquire when it is granted. An

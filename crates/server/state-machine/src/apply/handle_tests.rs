@@ -343,10 +343,7 @@ fn the_end_of_a_session_leaves_what_has_replaced_its_key_and_instance() {
             register(&mut h, discovery::RegisterRequest { session_id, ..instance(0) });
         }
         end(&mut h, old);
-        assert_eq!(
-            h.view().range(&crate::testing::range("k", "", 0)).unwrap().unwrap().kvs.len(),
-            1
-        );
+        assert_eq!(h.view().range(&crate::testing::range("k", "", 0)).unwrap().kvs.len(), 1);
         assert!(h.view().instance("web", "x").unwrap().is_some());
     }
 }
@@ -467,7 +464,7 @@ fn publish(content: &str, expected_version: Option<u64>) -> Op {
 fn publish_twice(h: &mut Harness) -> Handle {
     run(h, publish("first", None));
     run(h, publish("second", None));
-    Handle { id: h.view().document("d", 0).unwrap().unwrap().version, session: 0 }
+    Handle { id: h.view().document("d", 0).unwrap().version, session: 0 }
 }
 
 fn roll_back(version: u64, expected_version: Option<u64>) -> Op {

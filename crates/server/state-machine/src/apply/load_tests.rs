@@ -6,7 +6,7 @@ use prost::Message as _;
 
 use crate::{
     COMMAND_VERSION, ChangeFilter, ChangePlace, Keyspace, Selection, View,
-    testing::{Harness, range},
+    testing::{Decided as _, Harness, range},
 };
 use quorate_proto::{
     command::v1::{Command, Reason, command::Op},
@@ -58,7 +58,7 @@ fn is_within(part: &[u8], whole: &[u8]) -> bool {
 fn keys_without_values_do_not_keep_their_rows_in_memory() {
     let (h, past) = overwritten(3, "small");
     let request = RangeRequest { keys_only: true, ..range("k", "l", past) };
-    let kvs = h.view().range(&request).unwrap().unwrap().kvs;
+    let kvs = h.view().range(&request).unwrap().kvs;
     assert_eq!(kvs.len(), 3);
     for (kv, row) in kvs.iter().flat_map(|kv| h.state().into_values().map(move |row| (kv, row))) {
         assert!(!is_within(&kv.key, &row) && !is_within(&kv.value, &row), "{:?}", kv.key);
@@ -120,7 +120,7 @@ fn pages_at_a_past_revision_read_a_bounded_part_of_history_and_omit_no_key() {
     let check = |h: &mut Harness, mut request: RangeRequest, expected| {
         let mut found = 0;
         while !request.key.is_empty() {
-            let (page, bytes) = reading(h, |_, view| view.range(&request).unwrap().unwrap());
+            let (page, bytes) = reading(h, |_, view| view.range(&request).unwrap());
             assert!(bytes < 34 * MIB, "{bytes} bytes for {request:?}");
             found += page.count;
             request.key = page.next_key;
@@ -137,7 +137,7 @@ fn reads_that_skip_large_rows_end_early() {
     let (mut h, _) = overwritten(16, "small");
     let none = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b"none"));
     let start = ChangePlace::after(Revision::ZERO);
-    let (list, bytes) = reading(&mut h, |_, view| view.changes(&none, start, MIB).unwrap());
+    let (list, bytes) = reading(&mut h, |_, view| view.changes(&none, start, MIB).decided());
     assert!(list.unwrap().more && bytes < 3 * MIB, "changes: {bytes} bytes");
 
     append_large(&mut h, 16);

@@ -17,7 +17,7 @@ use crate::{
         dedup,
         failure::{self, ApplyFailure, Panic, Work},
         level::{self, FIRST_LEVEL},
-        outcome::{Decision, invalid},
+        outcome::{Error, catch_refusal, invalid},
         request_id::Requests,
         settings::{MachineConfig, PlantedPanic},
         timers,
@@ -376,7 +376,7 @@ fn apply_command(
         None => Err(invalid("unknown command")),
         Some(op) => {
             buffer.rights = command.actor.map(|actor| callers.rights(buffer, actor)).transpose()?;
-            let decision = decide(buffer, callers, &origin, &op)?;
+            let decision = catch_refusal(decide(buffer, callers, &origin, &op))?;
             buffer.rights = None;
             decision
         }
@@ -410,22 +410,16 @@ fn decide(
     callers: &mut Callers,
     call: &Origin,
     op: &Op,
-) -> Decision<Option<Outcome>> {
-    if let Err(refusal) = validate(op) {
-        return Ok(Err(refusal));
-    }
+) -> Result<Option<Outcome>, Error> {
+    validate(op)?;
     if let Op::CommitQuery(commit) = op {
         // No client waits for a commit, so a query that may not continue is paused instead.
-        let decision = match caller::judge_query(buffer, callers, commit)? {
-            Ok(()) => execute(buffer, call, op)?,
-            Err(denial) => Err(denial),
-        };
-        return sql::pause_if_refused(buffer, commit, decision);
+        let decision =
+            caller::judge_query(buffer, callers, commit).and_then(|()| execute(buffer, call, op));
+        return sql::pause_if_refused(buffer, commit, catch_refusal(decision)?);
     }
     // Before the request id, so that a stored outcome goes only to a caller that is still allowed.
-    if let Err(denial) = caller::judge(buffer, op)? {
-        return Ok(Err(denial));
-    }
+    caller::judge(buffer, op)?;
     let command = command::of(op);
     let request_id = command.properties().request_id;
     if request_id.is_empty() {
@@ -433,28 +427,27 @@ fn decide(
     }
     let fingerprint = dedup::fingerprint(command);
     match dedup::recall(buffer, request_id, fingerprint)? {
-        Err(refusal) => return Ok(Err(refusal)),
-        Ok(Some(_)) if planted(Planted::RetryAppliedTwice) => {}
-        Ok(Some(answer)) => return repeat(buffer, call, command, answer),
-        Ok(None) if command.recognizes_itself() => {}
-        Ok(None) => {
+        Some(_) if planted(Planted::RetryAppliedTwice) => {}
+        Some(answer) => return repeat(buffer, call, command, answer),
+        None if command.recognizes_itself() => {}
+        None => {
             if let Some(refusal) = dedup::refuse_forgotten(buffer, request_id)? {
-                return Ok(Err(refusal));
+                return Err(refusal.into());
             }
         }
     }
-    let decision = execute(buffer, call, op)?;
-    if let Ok(Some(outcome)) = &decision {
+    let outcome = execute(buffer, call, op)?;
+    if let Some(outcome) = &outcome {
         dedup::remember(buffer, (buffer.requester(), request_id), fingerprint, outcome)?;
     }
-    Ok(decision)
+    Ok(outcome)
 }
 
 /// Executes a command within its budget and the quotas, and audits it.
-fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Decision<Option<Outcome>> {
+fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Option<Outcome>, Error> {
     let (command, intervention) = (command::of(op), audit::intervention(buffer, op)?);
     let adds_member = shard::adds_member(buffer, op)?;
-    let decision = command.apply(buffer, call)?;
+    let decision = catch_refusal(command.apply(buffer, call))?;
     let bytes = match &decision {
         Ok(Some(outcome)) => outcome.encoded_len(),
         Ok(None) => {
@@ -463,24 +456,21 @@ fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Decision<Opt
         }
         Err(_) => 0,
     };
-    let outcome = match buffer.budget.check(bytes).and(decision) {
-        Ok(outcome) => outcome,
-        refused => return Ok(refused),
-    };
+    let outcome = buffer.budget.check(bytes).and(decision)?;
     // A deletion may pass a lock to a waiter, but is never refused for that.
     if let Some(exceeded) = usage::settle(buffer)?
         && (command.properties().needs_space
             || adds_member
             || matches!(op, Op::SetStreamLimits(_) | Op::AlterTopic(_)))
     {
-        return Ok(Err(exceeded));
+        return Err(exceeded.into());
     }
     if let Some(outcome) = outcome.as_ref().filter(|_| buffer.head.auth.version != 0) {
         for record in audit::records(buffer, op, outcome).into_iter().chain(intervention) {
             audit::append(buffer, record)?;
         }
     }
-    Ok(Ok(outcome))
+    Ok(outcome)
 }
 
 /// Answers a retry like the first attempt, unless what that was granted has ended since. A session
@@ -490,11 +480,12 @@ fn repeat(
     call: &Origin,
     command: &dyn Command,
     answer: Outcome,
-) -> Decision<Option<Outcome>> {
+) -> Result<Option<Outcome>, Error> {
     if planted(Planted::EndedGrantRepeated) {
-        return Ok(Ok(Some(answer)));
+        return Ok(Some(answer));
     }
-    Ok(command.confirm(buffer, call, &answer)?.map(|()| Some(answer)))
+    command.confirm(buffer, call, &answer)?;
+    Ok(Some(answer))
 }
 
 #[cfg(test)]

@@ -7,19 +7,34 @@ use quorate_proto::{
 use quorate_store::StoreError;
 use quorate_types::SessionId;
 
-/// The result of a command or read: a response or a refusal, unless the store fails.
-pub type Decision<T> = Result<Result<T, Refusal>, StoreError>;
-
-/// Returns the refusal of a step, or continues with its value.
-macro_rules! or_refuse {
-    ($step:expr) => {
-        match $step {
-            Ok(value) => value,
-            Err(refusal) => return Ok(Err(refusal)),
-        }
-    };
+/// Why a command or a read has no response.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum Error {
+    /// The request is refused. A refused command changes nothing, equally on every node.
+    #[error("{}", .0.message)]
+    Refused(Refusal),
+    /// This node's store failed, so it cannot tell what the other nodes decide.
+    #[error(transparent)]
+    Store(#[from] StoreError),
 }
-pub(crate) use or_refuse;
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+/// Separates a refusal from a failure of the store, for code that continues after a refusal.
+///
+/// # Errors
+/// The failure of the store, which must never become the outcome of a command.
+pub fn catch_refusal<T>(result: Result<T, Error>) -> Result<Result<T, Refusal>, StoreError> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(Error::Refused(refusal)) => Ok(Err(refusal)),
+        Err(Error::Store(error)) => Err(error),
+    }
+}
 
 /// The refusal for a malformed request.
 pub(crate) fn invalid(message: impl Into<String>) -> Refusal {

@@ -1,7 +1,7 @@
 //! What all changes of permissions share: the rules for names, refusals, and the new version.
 
 use crate::{
-    apply::outcome::{Decision, invalid},
+    apply::outcome::{Error, invalid},
     auth::{names::NAMESPACE_BYTES_MAX, rows::NamespaceRow, usage::quota_exceeded},
     limits::too_many,
     rows::{tables::Key, write_buffer::WriteBuffer},
@@ -18,9 +18,9 @@ const NAME_BYTES_MAX: usize = 128;
 pub(super) fn changed(
     buffer: &mut WriteBuffer<'_>,
     response: impl Into<Outcome>,
-) -> Decision<Option<Outcome>> {
+) -> Result<Option<Outcome>, Error> {
     buffer.head.auth.version = buffer.entry_number();
-    Ok(Ok(Some(response.into())))
+    Ok(Some(response.into()))
 }
 
 pub(super) fn check_namespace(name: &str) -> Result<(), Refusal> {
@@ -66,16 +66,16 @@ pub(super) fn admit_to_namespace(
     name: &str,
     (what, limit): (&str, usize),
     key: fn(&str) -> Key,
-) -> Decision<()> {
-    let Some((namespace, _)) = name.split_once('/') else { return Ok(Ok(())) };
+) -> Result<(), Error> {
+    let Some((namespace, _)) = name.split_once('/') else { return Ok(()) };
     if NamespaceRow::load(buffer, namespace.as_bytes())?.is_none() {
-        return Ok(Err(not_found("namespace", namespace)));
+        return Err(not_found("namespace", namespace).into());
     }
     if buffer.scan_prefix(key(&name[..=namespace.len()])).nth(limit - 1).transpose()?.is_none() {
-        return Ok(Ok(()));
+        return Ok(());
     }
     let message = format!("namespace {namespace:?} has {limit} {what}, the limit: delete one");
-    Ok(Err(quota_exceeded(namespace, what, limit as u64, message)))
+    Err(quota_exceeded(namespace, what, limit as u64, message).into())
 }
 
 pub(super) fn not_found(what: &str, name: &str) -> Refusal {

@@ -9,7 +9,7 @@ use core::fmt::Display;
 use crate::{
     apply::{
         command::{Command, Properties, done},
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
     },
     event, lock,
     rows::write_buffer::WriteBuffer,
@@ -475,7 +475,7 @@ impl Command for RecordCall {
         self.call.map(drop).ok_or_else(|| invalid("`call` is missing"))
     }
 
-    fn apply(&self, _: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, _: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         done(Done {})
     }
 }

@@ -6,6 +6,7 @@
 //! whether a forbidden object exists.
 
 use crate::{
+    apply::outcome::{Error, catch_refusal},
     auth::{
         names::Names,
         requirement::{Requirement, Requires, Wanted},
@@ -46,28 +47,30 @@ pub(crate) fn judge(
 ) -> Result<Verdict, StoreError> {
     let mut mode = rights.head.mode;
     let applies = |mode| matches!(mode, Mode::Observe | Mode::Enforce);
-    let mut found = Ok(if applies(mode) { rights.authenticate(now) } else { Ok(()) });
+    let mut found =
+        if applies(mode) { rights.authenticate(now).map_err(Error::from) } else { Ok(()) };
     request.requires(&mut |requirement| match requirement {
         Requirement::AnyMode if rights.head.version == 0 => {
             let message = "this cluster has no users: run `quorate auth init` first";
-            (mode, found) = (Mode::Enforce, Ok(Err(refusal(Reason::AuthNotInitialized, message))));
+            (mode, found) =
+                (Mode::Enforce, Err(refusal(Reason::AuthNotInitialized, message).into()));
         }
-        Requirement::AnyMode => (mode, found) = (Mode::Enforce, Ok(rights.authenticate(now))),
+        Requirement::AnyMode => {
+            (mode, found) = (Mode::Enforce, rights.authenticate(now).map_err(Error::from))
+        }
         Requirement::Node => {
             let message = "only a node may propose this command";
-            (mode, found) = (Mode::Enforce, Ok(Err(refusal(Reason::PermissionDenied, message))));
+            (mode, found) = (Mode::Enforce, Err(refusal(Reason::PermissionDenied, message).into()));
         }
-        _ if !applies(mode) || rights.is_administrator() || !matches!(found, Ok(Ok(()))) => {}
+        _ if !applies(mode) || rights.is_administrator() || found.is_err() => {}
         requirement => found = Judge { reader, rights }.check(&requirement),
     });
-    Ok(match found? {
+    Ok(match catch_refusal(found)? {
         Ok(()) => Verdict::Allowed,
         Err(refusal) if mode == Mode::Enforce => Verdict::Denied(refusal),
         Err(refusal) => Verdict::Observed(refusal),
     })
 }
-
-type Checked = Result<Result<(), Refusal>, StoreError>;
 
 struct Judge<'a> {
     reader: &'a dyn Reader,
@@ -75,22 +78,21 @@ struct Judge<'a> {
 }
 
 impl Judge<'_> {
-    fn check(&self, requirement: &Requirement<'_>) -> Checked {
+    fn check(&self, requirement: &Requirement<'_>) -> Result<(), Error> {
         let Self { reader, rights } = *self;
         match requirement {
-            Requirement::Grant(wanted) => Ok(rights.require(wanted)),
-            Requirement::AnyWrite if rights.may_write_anything() => Ok(Ok(())),
-            Requirement::AnyWrite => {
-                Ok(Err(self
-                    .denial("has no grant to write, which sessions and producers need: add one")))
-            }
+            Requirement::Grant(wanted) => Ok(rights.require(wanted)?),
+            Requirement::AnyWrite if rights.may_write_anything() => Ok(()),
+            Requirement::AnyWrite => Err(self
+                .denial("has no grant to write, which sessions and producers need: add one")
+                .into()),
             Requirement::Session(id) if rights.head.mode == Mode::Observe => {
                 self.owner(SessionId::new(*id), || format!("did not open session {id}"))
             }
-            Requirement::Session(_) => Ok(Ok(())),
+            Requirement::Session(_) => Ok(()),
             Requirement::LockHolder { name, fencing_token } => {
                 let Some(session) = lock::holder(reader, name, *fencing_token)? else {
-                    return Ok(Ok(()));
+                    return Ok(());
                 };
                 self.owner(session, || {
                     format!("is not the holder of lock {name:?}: only that user can use its token")
@@ -98,47 +100,45 @@ impl Judge<'_> {
             }
             Requirement::GroupInput(name) => match group::settings(reader, name)? {
                 Some(settings) => self.check_all(&settings),
-                None => Ok(Ok(())),
+                None => Ok(()),
             },
             Requirement::QueryStreams(name) => match roster::find(reader, |it| it.name == *name)? {
                 Some(query) => self.check_all(&query.streams),
-                None => Ok(Ok(())),
+                None => Ok(()),
             },
-            Requirement::ShardService(name) => match shard::load_set(reader, name)? {
-                Ok(set) => {
+            Requirement::ShardService(name) => match shard::find_set(reader, name)? {
+                Some(set) => {
                     let service = Names::exact(&set.service);
-                    Ok(rights.require(&Wanted::new(Access::Write, Kind::Service, service)))
+                    Ok(rights.require(&Wanted::new(Access::Write, Kind::Service, service))?)
                 }
-                Err(_) => Ok(Ok(())),
+                None => Ok(()),
             },
             Requirement::Partitions { access, topic, partition, writes: _ } => {
                 kafka::require_partitions(reader, rights, *access, (topic, *partition))
             }
             Requirement::Role(name) => self.role(name),
             Requirement::User(name) => self.user(name),
-            Requirement::SelfOrManager(name) if name.is_empty() || *name == rights.user => {
-                Ok(Ok(()))
-            }
+            Requirement::SelfOrManager(name) if name.is_empty() || *name == rights.user => Ok(()),
             Requirement::SelfOrManager(name) => self.user(name),
             Requirement::AnyMode | Requirement::Node => unreachable!("`judge` has handled it"),
         }
     }
 
-    fn check_all(&self, object: &dyn Requires) -> Checked {
-        let mut found = Ok(Ok(()));
+    fn check_all(&self, object: &dyn Requires) -> Result<(), Error> {
+        let mut found = Ok(());
         object.requires(&mut |requirement| {
-            if matches!(found, Ok(Ok(()))) {
+            if found.is_ok() {
                 found = self.check(&requirement);
             }
         });
         found
     }
 
-    fn owner(&self, session: SessionId, fault: impl FnOnce() -> String) -> Checked {
-        Ok(match session::user_of(self.reader, session)? {
-            Some(user) if !self.rights.owns(user) => Err(self.denial(&fault())),
+    fn owner(&self, session: SessionId, fault: impl FnOnce() -> String) -> Result<(), Error> {
+        match session::user_of(self.reader, session)? {
+            Some(user) if !self.rights.owns(user) => Err(self.denial(&fault()).into()),
             _ => Ok(()),
-        })
+        }
     }
 
     fn manages(&self, name: &str) -> Result<(), Refusal> {
@@ -146,24 +146,18 @@ impl Judge<'_> {
         self.rights.require(&Wanted::new(Access::Admin, Kind::Cluster, Names::prefix(namespace)))
     }
 
-    fn role(&self, name: &str) -> Checked {
-        if let Err(denial) = self.manages(name) {
-            return Ok(Err(denial));
-        }
+    fn role(&self, name: &str) -> Result<(), Error> {
+        self.manages(name)?;
         let grants = load_role(self.reader, name)?.unwrap_or_default().grants;
-        Ok(grants.iter().try_for_each(|grant| self.rights.require(&Wanted::of(grant))))
+        Ok(grants.iter().try_for_each(|grant| self.rights.require(&Wanted::of(grant)))?)
     }
 
-    fn user(&self, name: &str) -> Checked {
-        if let Err(denial) = self.manages(name) {
-            return Ok(Err(denial));
-        }
+    fn user(&self, name: &str) -> Result<(), Error> {
+        self.manages(name)?;
         for role in UserRow::named(self.reader, name)?.unwrap_or_default().roles {
-            if let Err(denial) = self.role(&role)? {
-                return Ok(Err(denial));
-            }
+            self.role(&role)?;
         }
-        Ok(Ok(()))
+        Ok(())
     }
 
     fn denial(&self, fault: &str) -> Refusal {

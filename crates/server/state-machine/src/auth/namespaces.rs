@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::{
     apply::{
         command::{Command, client_request},
-        outcome::{Decision, or_refuse},
+        outcome::Error,
     },
     auth::{
         admin::{changed, check_count, check_namespace, exists, not_found},
@@ -48,8 +48,8 @@ fn merge(old: Quotas, new: Option<Quotas>) -> Quotas {
     }
 }
 
-fn find(buffer: &WriteBuffer<'_>, name: &str) -> Decision<NamespaceRow> {
-    Ok(NamespaceRow::load(buffer, name.as_bytes())?.ok_or_else(|| not_found("namespace", name)))
+fn find(buffer: &WriteBuffer<'_>, name: &str) -> Result<NamespaceRow, Error> {
+    Ok(NamespaceRow::load(buffer, name.as_bytes())?.ok_or_else(|| not_found("namespace", name))?)
 }
 
 impl Command for CreateNamespaceRequest {
@@ -59,15 +59,15 @@ impl Command for CreateNamespaceRequest {
         check_namespace(&self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
-        if find(buffer, name)?.is_ok() {
-            return Ok(Err(exists("namespace", name)));
+        if NamespaceRow::load(buffer, name.as_bytes())?.is_some() {
+            return Err(exists("namespace", name).into());
         }
         let numbers = buffer.scan_prefix(namespace_key(b""));
         let numbers = numbers.map(|row| decode::<NamespaceRow>(row?.1).map(|row| row.number));
         let numbers: BTreeSet<u32> = numbers.collect::<Result<_, _>>()?;
-        or_refuse!(check_count("the list of namespaces", numbers.len() + 1, NAMESPACES_MAX));
+        check_count("the list of namespaces", numbers.len() + 1, NAMESPACES_MAX)?;
         let mut row = NamespaceRow {
             number: (1..).find(|number| !numbers.contains(number)).expect("they are few"),
             quotas: merge(DEFAULT_QUOTAS, self.quotas),
@@ -87,7 +87,7 @@ impl Command for CreateNamespaceRequest {
                 .filter(|&(access, kind)| kind != Kind::Cluster || access == Access::Admin)
                 .map(|(access, kind)| Grant::on_prefix(access, kind, &prefix))
                 .collect();
-            or_refuse!(roles::create(buffer, &format!("{prefix}{role}"), &grants)?);
+            roles::create(buffer, &format!("{prefix}{role}"), &grants)?;
         }
         changed(buffer, CreateNamespaceResponse { namespace: Some(row.describe(name)) })
     }
@@ -100,8 +100,8 @@ impl Command for UpdateNamespaceRequest {
         check_namespace(&self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let mut row = or_refuse!(find(buffer, &self.name)?);
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let mut row = find(buffer, &self.name)?;
         row.quotas = merge(row.quotas, self.quotas);
         buffer.save(namespace_key(self.name.as_bytes()), &row);
         changed(buffer, UpdateNamespaceResponse { namespace: Some(row.describe(&self.name)) })
@@ -115,9 +115,9 @@ impl Command for DeleteNamespaceRequest {
         check_namespace(&self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (name, prefix) = (&self.name, format!("{}/", self.name));
-        let row = or_refuse!(find(buffer, name)?);
+        let row = find(buffer, name)?;
         let has = |table| {
             let first = buffer.scan_prefix(Key::of(table).raw(prefix.as_bytes())).next();
             first.transpose().map(|row| row.is_some())
@@ -141,12 +141,12 @@ impl Command for DeleteNamespaceRequest {
         ];
         if let Some((_, what)) = left.into_iter().find(|(is_left, _)| *is_left) {
             let message = format!("namespace {name:?} has {what}");
-            return Ok(Err(refusal(Reason::AuthObjectInUse, message).with("namespace", name)));
+            return Err(refusal(Reason::AuthObjectInUse, message).with("namespace", name).into());
         }
         let names = buffer.scan_prefix(role_key(&prefix));
         let names = names.map(|row| text(Fields::of_key(&row?.0).rest()));
         for role in names.collect::<Result<Vec<_>, _>>()? {
-            or_refuse!(roles::delete(buffer, &role)?);
+            roles::delete(buffer, &role)?;
         }
         buffer.delete(namespace_key(name.as_bytes()));
         buffer.counters.namespaces -= 1;

@@ -3,7 +3,7 @@
 use prost::Message;
 
 use crate::{
-    apply::outcome::{Decision, invalid},
+    apply::outcome::{Error, invalid},
     auth::{
         admin::not_found,
         names::Names,
@@ -51,17 +51,17 @@ impl View {
     /// `auth.v1.AuthService/Can`.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal of a malformed request or an
+    /// If the store cannot be read, or the refusal of a malformed request or an
     /// unknown user.
-    pub fn can(&self, request: &CanRequest) -> Decision<CanResponse> {
-        let Some(grant) = &request.wanted else { return Ok(Err(invalid("`wanted` is missing"))) };
-        if let Err(refusal) = check_wanted(grant) {
-            return Ok(Err(refusal));
-        }
+    pub fn can(&self, request: &CanRequest) -> Result<CanResponse, Error> {
+        let Some(grant) = &request.wanted else {
+            return Err(invalid("`wanted` is missing").into());
+        };
+        check_wanted(grant)?;
         let own = self.viewer().filter(|_| request.user.is_empty());
         let name = own.map_or(&*request.user, |rights| rights.user());
         let Some(user) = UserRow::named(self.reader().as_ref(), name)? else {
-            return Ok(Err(not_found("user", name)));
+            return Err(not_found("user", name).into());
         };
         let wanted = Wanted::of(grant);
         let allowed = self.rights_of_user(name)?.allows(&wanted);
@@ -73,10 +73,10 @@ impl View {
         for role in user.roles {
             let grants = load_role(self.reader().as_ref(), &role)?.unwrap_or_default().grants;
             if let Some(grant) = grants.into_iter().find(gives) {
-                return Ok(Ok(CanResponse { allowed, role, grant: Some(grant) }));
+                return Ok(CanResponse { allowed, role, grant: Some(grant) });
             }
         }
-        Ok(Ok(CanResponse { allowed, ..CanResponse::default() }))
+        Ok(CanResponse { allowed, ..CanResponse::default() })
     }
 
     /// `auth.v1.AuthService/ListUsers`.

@@ -5,7 +5,7 @@ use prost::Message as _;
 use crate::{
     apply::{
         command::{Command, client_request},
-        outcome::{Decision, invalid, or_refuse},
+        outcome::{Error, invalid},
     },
     auth::{
         admin::{
@@ -107,19 +107,24 @@ fn save(buffer: &mut WriteBuffer<'_>, role: &mut Role, grants: &[Grant]) -> Resu
     Ok(())
 }
 
-pub(super) fn create(buffer: &mut WriteBuffer<'_>, name: &str, grants: &[Grant]) -> Decision<Role> {
+pub(super) fn create(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    grants: &[Grant],
+) -> Result<Role, Error> {
     if load_role(buffer, name)?.is_some() {
-        return Ok(Err(exists("role", name)));
+        return Err(exists("role", name).into());
     }
-    or_refuse!(admit_to_namespace(buffer, name, ("roles", NAMESPACE_ROLES_MAX), role_key)?);
+    admit_to_namespace(buffer, name, ("roles", NAMESPACE_ROLES_MAX), role_key)?;
     buffer.counters.roles += 1;
-    or_refuse!(check_count("the list of roles", buffer.counters.roles as usize, ROLES_MAX));
+    check_count("the list of roles", buffer.counters.roles as usize, ROLES_MAX)?;
     let mut role = Role { name: name.to_owned(), grants: Vec::new() };
-    Ok(save(buffer, &mut role, grants).map(|()| role))
+    save(buffer, &mut role, grants)?;
+    Ok(role)
 }
 
 /// Deletes a role that exists.
-pub(super) fn delete(buffer: &mut WriteBuffer<'_>, name: &str) -> Decision<()> {
+pub(super) fn delete(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), Error> {
     let member = buffer.scan_prefix(members_key(name)).next().transpose()?;
     if let Some((key, _)) = member {
         let user = UserRow::load(buffer, last_number(&key)?)?.ok_or_else(|| miscounted("users"))?;
@@ -128,11 +133,11 @@ pub(super) fn delete(buffer: &mut WriteBuffer<'_>, name: &str) -> Decision<()> {
             || buffer.rights.as_ref().is_none_or(|rights| rights.is_administrator());
         let user = if is_visible { format!("user {:?}", user.name) } else { "a user".to_owned() };
         let message = format!("{user} has role {name:?}: remove it from all users first");
-        return Ok(Err(refusal(Reason::AuthObjectInUse, message).with("role", name)));
+        return Err(refusal(Reason::AuthObjectInUse, message).with("role", name).into());
     }
     buffer.delete(role_key(name));
     buffer.counters.roles -= 1;
-    Ok(Ok(()))
+    Ok(())
 }
 
 impl Command for CreateRoleRequest {
@@ -143,8 +148,8 @@ impl Command for CreateRoleRequest {
         check_grants("`grants`", &self.grants)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let role = or_refuse!(create(buffer, &self.name, &self.grants)?);
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let role = create(buffer, &self.name, &self.grants)?;
         changed(buffer, CreateRoleResponse { role: Some(role) })
     }
 }
@@ -162,16 +167,16 @@ impl Command for UpdateRoleRequest {
         check_grants("`remove_grants`", &self.remove_grants)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
-        let mut role = or_refuse!(load_role(buffer, name)?.ok_or_else(|| not_found("role", name)));
+        let mut role = load_role(buffer, name)?.ok_or_else(|| not_found("role", name))?;
         if let Some(grant) = self.remove_grants.iter().find(|it| !role.grants.contains(it)) {
             let message =
                 format!("role {name:?} has no grant {grant}: a removal must match exactly");
-            return Ok(Err(refusal(Reason::AuthObjectNotFound, message).with("role", name)));
+            return Err(refusal(Reason::AuthObjectNotFound, message).with("role", name).into());
         }
         role.grants.retain(|grant| !self.remove_grants.contains(grant));
-        or_refuse!(save(buffer, &mut role, &self.add_grants));
+        save(buffer, &mut role, &self.add_grants)?;
         changed(buffer, UpdateRoleResponse { role: Some(role) })
     }
 }
@@ -183,11 +188,11 @@ impl Command for DeleteRoleRequest {
         check_changeable(&self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         if load_role(buffer, &self.name)?.is_none() {
-            return Ok(Err(not_found("role", &self.name)));
+            return Err(not_found("role", &self.name).into());
         }
-        or_refuse!(delete(buffer, &self.name)?);
+        delete(buffer, &self.name)?;
         changed(buffer, DeleteRoleResponse {})
     }
 }

@@ -8,7 +8,10 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 
 use crate::{
-    apply::{command, effect::Keyspace, request_id::Requests, settings::MachineConfig},
+    apply::{
+        command, effect::Keyspace, outcome::catch_refusal, request_id::Requests,
+        settings::MachineConfig,
+    },
     event::block::Block,
     rows::{
         head,
@@ -102,7 +105,7 @@ impl View {
         let mut buffer = WriteBuffer::new(&reader, config, head, counters, Requests::default());
         buffer.enter(entry);
         buffer.begin();
-        if command::of(op).apply(&mut buffer, call)?.is_err() {
+        if catch_refusal(command::of(op).apply(&mut buffer, call))?.is_err() {
             buffer.rollback();
         }
         buffer.growth.clear();

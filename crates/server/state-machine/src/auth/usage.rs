@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use crate::{
-    apply::effect::Keyspace,
+    apply::{effect::Keyspace, outcome::Error},
     auth::{
         history,
         names::namespace_of,
@@ -128,22 +128,22 @@ pub(crate) fn check_share<'a>(
     name: &str,
     (what, limit): (&str, usize),
     sizes: impl Iterator<Item = (&'a str, usize)>,
-) -> Result<Result<(), Refusal>, StoreError> {
+) -> Result<(), Error> {
     let of = |name: &'_ str| namespace_of(Kind::Cluster, name.as_bytes()).map(<[u8]>::to_vec);
-    let Some(namespace) = of(name) else { return Ok(Ok(())) };
+    let Some(namespace) = of(name) else { return Ok(()) };
     let (mut own, mut all) = (0, 0);
     for (other, size) in sizes {
         all += size;
         own += if of(other).as_ref() == Some(&namespace) { size } else { 0 };
     }
     if own + all <= limit || NamespaceRow::load(reader, &namespace)?.is_none() {
-        return Ok(Ok(()));
+        return Ok(());
     }
     let namespace = text(&namespace)?;
     let message = format!(
         "namespace {namespace:?} has used its share of the cluster's {limit} {what}: delete some"
     );
-    Ok(Err(quota_exceeded(&namespace, what, limit as u64, message)))
+    Err(quota_exceeded(&namespace, what, limit as u64, message).into())
 }
 
 /// The row that lists a namespace while its older data is counted.

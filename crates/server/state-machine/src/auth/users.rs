@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::{
     apply::{
         command::{CHECKED, Command, Properties, client_request, done},
-        outcome::{Decision, invalid, or_refuse},
+        outcome::{Error, invalid},
     },
     auth::{
         admin::{admit_to_namespace, changed, check_count, check_name, exists, not_found},
@@ -102,8 +102,8 @@ fn next_id(buffer: &mut WriteBuffer<'_>) -> u64 {
     buffer.counters.auth_id
 }
 
-fn find(buffer: &WriteBuffer<'_>, name: &str) -> Decision<UserRow> {
-    Ok(UserRow::named(buffer, name)?.ok_or_else(|| not_found("user", name)))
+fn find(buffer: &WriteBuffer<'_>, name: &str) -> Result<UserRow, Error> {
+    Ok(UserRow::named(buffer, name)?.ok_or_else(|| not_found("user", name))?)
 }
 
 fn new_user(buffer: &mut WriteBuffer<'_>, name: &str) -> UserRow {
@@ -146,7 +146,7 @@ fn store(
     buffer: &mut WriteBuffer<'_>,
     old: Option<&UserRow>,
     new: Option<&UserRow>,
-) -> Decision<()> {
+) -> Result<(), Error> {
     let can_administer = |user: &UserRow| is_administrator(buffer, user);
     let loses_administrator = old.is_some_and(can_administer) && !new.is_some_and(can_administer);
     if let Some(old) = old {
@@ -157,7 +157,7 @@ fn store(
         buffer.counters.users -= 1;
     }
     if let Some(new) = new {
-        or_refuse!(insert(buffer, new)?);
+        insert(buffer, new)?;
     }
     if loses_administrator
         && !has_administrator(buffer)?
@@ -165,20 +165,20 @@ fn store(
     {
         let message = "no user with the role \"admin\" and a valid credential would remain: give \
                        one a token first";
-        return Ok(Err(refusal(Reason::LastAdministrator, message)));
+        return Err(refusal(Reason::LastAdministrator, message).into());
     }
-    Ok(Ok(()))
+    Ok(())
 }
 
-fn insert(buffer: &mut WriteBuffer<'_>, user: &UserRow) -> Decision<()> {
+fn insert(buffer: &mut WriteBuffer<'_>, user: &UserRow) -> Result<(), Error> {
     let tokens = user.credentials.iter().filter(|it| it.secret.is_some()).count();
-    or_refuse!(check_count("the user's list of roles", user.roles.len(), USER_ROLES_MAX));
-    or_refuse!(check_count("the user's list of tokens", tokens, TOKENS_MAX));
+    check_count("the user's list of roles", user.roles.len(), USER_ROLES_MAX)?;
+    check_count("the user's list of tokens", tokens, TOKENS_MAX)?;
     let identities = user.credentials.len() - tokens;
-    or_refuse!(check_count("the user's list of identities", identities, IDENTITIES_MAX));
+    check_count("the user's list of identities", identities, IDENTITIES_MAX)?;
     for role in &user.roles {
         if load_role(buffer, role)?.is_none() {
-            return Ok(Err(not_found("role", role)));
+            return Err(not_found("role", role).into());
         }
         buffer.put(members_key(role).u64(user.id), Bytes::new());
     }
@@ -191,14 +191,14 @@ fn insert(buffer: &mut WriteBuffer<'_>, user: &UserRow) -> Decision<()> {
                     credential.text
                 ),
             };
-            return Ok(Err(refusal(Reason::AuthObjectExists, message)));
+            return Err(refusal(Reason::AuthObjectExists, message).into());
         }
         buffer.save(credential.key(), &Actor { user_id: user.id, credential_id: credential.id });
     }
     buffer.put_copy(user_name_key(&user.name), &user.id.to_be_bytes());
     buffer.save(user_key(user.id), user);
     buffer.counters.users += 1;
-    Ok(Ok(()))
+    Ok(())
 }
 
 fn is_administrator(buffer: &WriteBuffer<'_>, user: &UserRow) -> bool {
@@ -230,10 +230,10 @@ fn admit_administrator(
     buffer: &mut WriteBuffer<'_>,
     secret: Option<&Secret>,
     terms: (Duration, &str),
-) -> Decision<Option<Token>> {
+) -> Result<Option<Token>, Error> {
     if load_role(buffer, ADMIN)?.is_none() {
         let everything = Grant::on_prefix(Access::Admin, Kind::Cluster, "");
-        or_refuse!(roles::create(buffer, ADMIN, &[everything])?);
+        roles::create(buffer, ADMIN, &[everything])?;
         buffer.head.auth.mode = Mode::Off;
     }
     let old = UserRow::named(buffer, ADMIN)?;
@@ -246,7 +246,8 @@ fn admit_administrator(
         user.credentials.remove(oldest);
     }
     let token = add_token(buffer, &mut user, secret, terms);
-    Ok(store(buffer, old.as_ref(), Some(&user))?.map(|()| token))
+    store(buffer, old.as_ref(), Some(&user))?;
+    Ok(token)
 }
 
 /// The token of the user `admin` with this secret, which shows that a command is a retry.
@@ -270,17 +271,17 @@ impl Command for InitRequest {
         read_ttl(self.ttl.as_ref()).map(drop)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         if let Some(token) = known_token(buffer, self.secret.as_ref())? {
             return done(InitResponse { token: Some(token) });
         }
         if buffer.head.auth.version != 0 {
             let message = "this cluster has an administrator; if its token is lost, run `quorate \
                            auth recover` on a node";
-            return Ok(Err(refusal(Reason::AuthObjectExists, message)));
+            return Err(refusal(Reason::AuthObjectExists, message).into());
         }
         let terms = (read_ttl(self.ttl.as_ref()).expect(CHECKED), "init");
-        let token = or_refuse!(admit_administrator(buffer, self.secret.as_ref(), terms)?);
+        let token = admit_administrator(buffer, self.secret.as_ref(), terms)?;
         buffer.head.auth.mode = self.mode().max(Mode::Off);
         changed(buffer, InitResponse { token })
     }
@@ -295,14 +296,14 @@ impl Command for RecoverAdmin {
         check_secret(self.secret.as_ref())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         // A node that crashes before it deletes its file proposes it again, maybe after a revocation.
         let used = recovered_key(&self.secret.as_ref().expect(CHECKED).sha256);
         if buffer.get(&used)?.is_some() {
             return done(Done {});
         }
         buffer.put(used, Bytes::new());
-        or_refuse!(admit_administrator(buffer, self.secret.as_ref(), (RECOVERY_TTL, "recovery"))?);
+        admit_administrator(buffer, self.secret.as_ref(), (RECOVERY_TTL, "recovery"))?;
         changed(buffer, Done {})
     }
 }
@@ -317,7 +318,7 @@ impl Command for SetModeRequest {
         }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let previous = core::mem::replace(&mut buffer.head.auth.mode, self.mode());
         changed(buffer, SetModeResponse { previous: previous.into() })
     }
@@ -334,17 +335,17 @@ impl Command for CreateUserRequest {
         check_parts(&self.roles, &self.identities)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         if UserRow::named(buffer, &self.name)?.is_some() {
-            return Ok(Err(exists("user", &self.name)));
+            return Err(exists("user", &self.name).into());
         }
         let limit = ("users", NAMESPACE_USERS_MAX);
-        or_refuse!(admit_to_namespace(buffer, &self.name, limit, user_name_key)?);
+        admit_to_namespace(buffer, &self.name, limit, user_name_key)?;
         let mut user = new_user(buffer, &self.name);
         add_parts(buffer, &mut user, &self.roles, &self.identities);
-        or_refuse!(store(buffer, None, Some(&user))?);
-        or_refuse!(check_count("the list of users", buffer.counters.users as usize, USERS_MAX));
-        or_refuse!(admit_roles(buffer, &self.roles));
+        store(buffer, None, Some(&user))?;
+        check_count("the list of users", buffer.counters.users as usize, USERS_MAX)?;
+        admit_roles(buffer, &self.roles)?;
         let user = Some(user.describe(buffer.head.time_offset));
         changed(buffer, CreateUserResponse { user })
     }
@@ -363,8 +364,8 @@ impl Command for UpdateUserRequest {
         check_parts(&self.remove_roles, &self.remove_identities)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let old = or_refuse!(find(buffer, &self.name)?);
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let old = find(buffer, &self.name)?;
         let has = old.describe(Duration::ZERO);
         let role = self.remove_roles.iter().find(|it| !has.roles.contains(it));
         let identity = self.remove_identities.iter().find(|it| !has.identities.contains(it));
@@ -372,15 +373,17 @@ impl Command for UpdateUserRequest {
             role.map(|it| ("role", it)).or(identity.map(|it| ("identity", it)))
         {
             let message = format!("user {:?} has no {what} {name:?}", self.name);
-            return Ok(Err(refusal(Reason::AuthObjectNotFound, message).with("user", &self.name)));
+            return Err(refusal(Reason::AuthObjectNotFound, message)
+                .with("user", &self.name)
+                .into());
         }
         let mut user = old.clone();
         user.roles.retain(|role| !self.remove_roles.contains(role));
         user.credentials
             .retain(|it| it.secret.is_some() || !self.remove_identities.contains(&it.text));
         add_parts(buffer, &mut user, &self.add_roles, &self.add_identities);
-        or_refuse!(store(buffer, Some(&old), Some(&user))?);
-        or_refuse!(admit_roles(buffer, &self.add_roles));
+        store(buffer, Some(&old), Some(&user))?;
+        admit_roles(buffer, &self.add_roles)?;
         let user = Some(user.describe(buffer.head.time_offset));
         changed(buffer, UpdateUserResponse { user })
     }
@@ -393,9 +396,9 @@ impl Command for DeleteUserRequest {
         check_name("user", &self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let user = or_refuse!(find(buffer, &self.name)?);
-        or_refuse!(store(buffer, Some(&user), None)?);
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let user = find(buffer, &self.name)?;
+        store(buffer, Some(&user), None)?;
         changed(buffer, DeleteUserResponse {})
     }
 }
@@ -415,11 +418,11 @@ impl Command for CreateTokenRequest {
         read_ttl(self.ttl.as_ref()).map(drop)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let old = or_refuse!(find(buffer, &self.user)?);
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let old = find(buffer, &self.user)?;
         let (mut user, ttl) = (old.clone(), read_ttl(self.ttl.as_ref()).expect(CHECKED));
         let token = add_token(buffer, &mut user, self.secret.as_ref(), (ttl, &self.label));
-        or_refuse!(store(buffer, Some(&old), Some(&user))?);
+        store(buffer, Some(&old), Some(&user))?;
         changed(buffer, CreateTokenResponse { token })
     }
 }
@@ -431,17 +434,17 @@ impl Command for RevokeTokenRequest {
         check_name("user", &self.user)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (name, id) = (&self.user, self.token_id);
-        let old = or_refuse!(find(buffer, name)?);
+        let old = find(buffer, name)?;
         let mut user = old.clone();
         user.credentials.retain(|it| it.secret.is_none() || it.id != id);
         if user == old {
             let message =
                 format!("user {name:?} has no token {id}: `quorate token list` shows them");
-            return Ok(Err(refusal(Reason::AuthObjectNotFound, message).with("user", name)));
+            return Err(refusal(Reason::AuthObjectNotFound, message).with("user", name).into());
         }
-        or_refuse!(store(buffer, Some(&old), Some(&user))?);
+        store(buffer, Some(&old), Some(&user))?;
         changed(buffer, RevokeTokenResponse {})
     }
 }

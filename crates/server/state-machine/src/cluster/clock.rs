@@ -6,10 +6,10 @@
 //! quorum. So timers, ages and windows stay as they are.
 
 use crate::{
-    apply::dedup::windows::lower_forgotten,
     apply::{
         command::{Command, Properties, done},
-        outcome::Decision,
+        dedup::windows::lower_forgotten,
+        outcome::Error,
     },
     duration,
     rows::{head::Head, write_buffer::WriteBuffer},
@@ -77,7 +77,7 @@ impl Command for SetTimeOffset {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let offset = Duration::from_millis(self.offset_ms);
         let expected = duration::millis(buffer.head.time_offset) == self.expected_ms;
         if expected && buffer.now.before(offset) != LogTime::ZERO {
@@ -105,7 +105,7 @@ impl Command for AdvanceTime {
         Ok(())
     }
 
-    fn apply(&self, _: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, _: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         done(Done {})
     }
 }

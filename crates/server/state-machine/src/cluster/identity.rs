@@ -11,7 +11,7 @@ use crate::{
     apply::{
         command::{CHECKED, Command, Properties, done},
         effect::Keyspace,
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
     },
     cluster::roster::{Roster, roster_key},
     rows::{
@@ -72,7 +72,7 @@ impl Command for FoundCluster {
         self.members.iter().try_for_each(|member| check_member(member, registers(member)))
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let id = ClusterId::parse(&self.cluster_id).expect(CHECKED);
         if let Some(known) = buffer.get(&id_key())? {
             let known = write_buffer::text(&known)?;
@@ -80,7 +80,7 @@ impl Command for FoundCluster {
                 return done(Done {});
             }
             let message = format!("this cluster is {known}; it cannot be founded again as {id}");
-            return Ok(Err(refusal(Reason::WrongIdentity, message).with("cluster_id", known)));
+            return Err(refusal(Reason::WrongIdentity, message).with("cluster_id", known).into());
         }
         buffer.put(id_key(), id.to_string().into_bytes());
         for member in &self.members {
@@ -103,7 +103,7 @@ impl Command for RaiseStateFormat {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         raise_format(buffer, self.state_format);
         done(Done {})
     }
@@ -119,7 +119,7 @@ impl Command for TestCommand {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         buffer.put_copy(Key::of(Table::Cluster).raw(b"test"), &buffer.index.value().to_be_bytes());
         done(Done {})
     }
@@ -135,7 +135,7 @@ impl Command for RegisterMember {
         check_member(self, true)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         if Roster::of(buffer)?.is_removed(NodeId::new(self.node_id)) {
             return done(Done {});
         }
@@ -155,7 +155,7 @@ impl Command for RegisterMember {
                 let refusal = refusal(Reason::WrongIdentity, message)
                     .with("node_id", self.node_id)
                     .with("incarnation", known.incarnation);
-                return Ok(Err(refusal));
+                return Err(refusal.into());
             }
             if known == *self {
                 return done(Done {});

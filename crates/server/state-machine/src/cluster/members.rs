@@ -6,7 +6,7 @@ use crate::{
     apply::{
         command::{Command, Properties, client_request, done},
         effect::Keyspace,
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
     },
     cluster::{id_key, roster::Roster},
     discovery::check_address,
@@ -36,17 +36,14 @@ fn change<R: Into<Outcome>>(
     buffer: &mut WriteBuffer<'_>,
     edit: impl FnOnce(&mut Roster) -> Result<u64, Refusal>,
     respond: impl FnOnce(Member, &Roster) -> R,
-) -> Decision<Option<Outcome>> {
+) -> Result<Option<Outcome>, Error> {
     let mut roster = Roster::of(buffer)?;
     let voters_before = roster.wanted_voters();
-    let node_id = match edit(&mut roster) {
-        Ok(node_id) => node_id,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
+    let node_id = edit(&mut roster)?;
     if roster.wanted_voters() > VOTERS_MAX.max(voters_before) {
         let message =
             format!("a cluster has at most {VOTERS_MAX} voters: remove one, or add a learner");
-        return Ok(Err(conflict(node_id, message)));
+        return Err(conflict(node_id, message).into());
     }
     roster.derive_states();
     roster.save(buffer);
@@ -257,7 +254,7 @@ impl Command for AddMemberRequest {
         check_peer_address(&self.peer_address)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Self { node_id, peer_address, learner, priority, .. } = self.clone();
         let member = Member { node_id, peer_address, learner, priority, ..Member::default() };
         change(
@@ -275,7 +272,7 @@ impl Command for RemoveMemberRequest {
         check_id(self.node_id)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let remove = |roster: &mut Roster| roster.remove(self.node_id);
         change(buffer, remove, |it, _| RemoveMemberResponse { member: Some(it) })
     }
@@ -292,7 +289,7 @@ impl Command for ReplaceMemberRequest {
         check_new_id("new_node_id", self.new_node_id)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let replace = |roster: &mut Roster| roster.replace(self);
         change(buffer, replace, |it, _| ReplaceMemberResponse { member: Some(it) })
     }
@@ -305,7 +302,7 @@ impl Command for PromoteMemberRequest {
         check_id(self.node_id)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let promote = |roster: &mut Roster| {
             roster.find_staying(self.node_id)?.learner = false;
             Ok(self.node_id)
@@ -325,7 +322,7 @@ impl Command for SetPriorityRequest {
         check_id(self.node_id)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let set = |roster: &mut Roster| {
             roster.find_staying(self.node_id)?.priority = self.priority;
             Ok(self.node_id)
@@ -348,9 +345,11 @@ impl Command for JoinRequest {
         check_address("client_address", &self.client_address)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(cluster_id) = buffer.get(&id_key())? else {
-            return Ok(Err(refusal(Reason::NoQuorum, "the cluster is not founded yet: try again")));
+            return Err(
+                refusal(Reason::NoQuorum, "the cluster is not founded yet: try again").into()
+            );
         };
         let cluster_id = write_buffer::text(&cluster_id)?;
         let (level, supported) = (buffer.counters.format, self.feature_level);
@@ -359,7 +358,7 @@ impl Command for JoinRequest {
                 "the cluster has feature level {level}, and this program supports {supported}: \
                  join with a newer version"
             );
-            return Ok(Err(conflict(self.node_id, message)));
+            return Err(conflict(self.node_id, message).into());
         }
         let respond = |Member { node_id, .. }, roster: &Roster| JoinResponse {
             cluster_id,
@@ -382,7 +381,7 @@ impl Command for RetireMembers {
         }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let mut roster = Roster::of(buffer)?;
         for node in self.node_ids.iter().copied().map(NodeId::new) {
             if roster.may_retire(node) {

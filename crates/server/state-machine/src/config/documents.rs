@@ -12,7 +12,7 @@ use crate::{
     apply::{
         command::{CHECKED, Command, Properties, client_request, done},
         effect::Keyspace,
-        outcome::{Decision, invalid},
+        outcome::{Error, catch_refusal, invalid},
     },
     event::stream::read_number,
     limits::{check_size, check_text},
@@ -84,7 +84,7 @@ impl Command for PublishConfig {
         check_size("`schema`", request.schema().len(), SCHEMA_BYTES_MAX)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let request = self.request.clone().expect(CHECKED);
         let draft = Draft {
             document: Document {
@@ -99,7 +99,7 @@ impl Command for PublishConfig {
             expected_version: request.expected_version,
             check: self.check.clone().unwrap_or_default(),
         };
-        Ok(draft.publish(buffer)?.map(|response| Some(response.into())))
+        done(draft.publish(buffer)?)
     }
 }
 
@@ -114,14 +114,11 @@ impl Command for RollbackConfig {
         check_labels(&request.name, &request.author, &request.comment)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let request = self.request.clone().expect(CHECKED);
-        let mut old = match find(buffer, &request.name, request.version)? {
-            Ok(old) => old,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let mut old = find(buffer, &request.name, request.version)?;
         if planted(Planted::RollbackKeepsContent) {
-            old.content = find(buffer, &request.name, 0)?.unwrap_or_default().content + " ";
+            old.content = find(buffer, &request.name, 0)?.content + " ";
         }
         let draft = Draft {
             schema: request.with_schema.then(|| old.schema.clone()),
@@ -134,9 +131,8 @@ impl Command for RollbackConfig {
             expected_version: request.expected_version,
             check: self.check.clone().unwrap_or_default(),
         };
-        Ok(draft.publish(buffer)?.map(|PublishResponse { version, revision, unchanged }| {
-            Some(RollbackResponse { version, revision, unchanged }.into())
-        }))
+        let PublishResponse { version, revision, unchanged } = draft.publish(buffer)?;
+        done(RollbackResponse { version, revision, unchanged })
     }
 }
 
@@ -147,14 +143,12 @@ impl Command for DeleteRequest {
         check_document_name(&self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let newest = newest(buffer, &self.name)?;
         if newest == 0 {
-            return Ok(Err(not_found(&self.name)));
+            return Err(not_found(&self.name).into());
         }
-        if let Err(refusal) = check_version(&self.name, self.expected_version, newest) {
-            return Ok(Err(refusal));
-        }
+        check_version(&self.name, self.expected_version, newest)?;
         if !planted(Planted::DeletionKeepsHistory) {
             for version in oldest(buffer, &self.name, newest)?..=newest {
                 forget(buffer, &self.name, version)?;
@@ -178,17 +172,15 @@ struct Draft {
 }
 
 impl Draft {
-    fn publish(self, buffer: &mut WriteBuffer<'_>) -> Decision<PublishResponse> {
-        let current = find(buffer, &self.document.name, 0)?.unwrap_or_default();
-        if let Err(refusal) = self.admit(&current) {
-            return Ok(Err(refusal));
-        }
+    fn publish(self, buffer: &mut WriteBuffer<'_>) -> Result<PublishResponse, Error> {
+        let current = catch_refusal(find(buffer, &self.document.name, 0))?.unwrap_or_default();
+        self.admit(&current)?;
         let mut next = self.document;
         next.schema = self.schema.unwrap_or_else(|| current.schema.clone());
         let same_schema = next.schema == current.schema;
         if same_schema && next.format == current.format && next.content == current.content {
             let Document { version, revision, .. } = current;
-            return Ok(Ok(PublishResponse { version, revision, unchanged: true }));
+            return Ok(PublishResponse { version, revision, unchanged: true });
         }
         let version = current.version.max(deleted_at(buffer, next.name.as_bytes())?) + 1;
         let revision = buffer.next_revision(Keyspace::Configs).value();
@@ -211,7 +203,7 @@ impl Draft {
         if version > VERSIONS_MAX {
             forget(buffer, &summary.name, version - VERSIONS_MAX)?;
         }
-        Ok(Ok(PublishResponse { version, revision, unchanged: false }))
+        Ok(PublishResponse { version, revision, unchanged: false })
     }
 
     fn admit(&self, current: &Document) -> Result<(), Refusal> {
@@ -291,18 +283,19 @@ fn oldest(reader: &dyn Reader, name: &str, newest: u64) -> Result<u64, StoreErro
     Ok(newest.saturating_sub(VERSIONS_MAX).max(deleted_at(reader, name.as_bytes())?) + 1)
 }
 
-fn find(reader: &dyn Reader, name: &str, version: u64) -> Decision<Document> {
+fn find(reader: &dyn Reader, name: &str, version: u64) -> Result<Document, Error> {
     let newest = newest(reader, name)?;
     if newest == 0 {
-        return Ok(check_document_name(name).and_then(|()| Err(not_found(name))));
+        check_document_name(name)?;
+        return Err(not_found(name).into());
     }
     let version = if version == 0 { newest } else { version };
     if let Some(document) = load(reader, &key(Table::Document, name.as_bytes(), version))? {
-        return Ok(Ok(document));
+        return Ok(document);
     }
     let oldest = oldest(reader, name, newest)?;
     let message = format!("document {name:?} has the versions {oldest} to {newest}, not {version}");
-    Ok(Err(refusal(Reason::ConfigNotFound, message).with("name", name)))
+    Err(refusal(Reason::ConfigNotFound, message).with("name", name).into())
 }
 
 impl View {
@@ -310,7 +303,7 @@ impl View {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn document(&self, name: &str, version: u64) -> Decision<Document> {
+    pub fn document(&self, name: &str, version: u64) -> Result<Document, Error> {
         find(self.reader().as_ref(), name, version)
     }
 
@@ -318,14 +311,15 @@ impl View {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn document_history(&self, name: &str) -> Decision<Vec<Document>> {
+    pub fn document_history(&self, name: &str) -> Result<Vec<Document>, Error> {
         let range = Key::of(Table::DocumentSummary).name(name.as_bytes()).prefix();
         let rows = self.reader().scan_back(&range.start, range.end.as_deref());
         let versions: Vec<_> = rows.map(|row| decode(row?.1)).collect::<Result<_, _>>()?;
         if versions.is_empty() {
-            return Ok(check_document_name(name).and_then(|()| Err(not_found(name))));
+            check_document_name(name)?;
+            return Err(not_found(name).into());
         }
-        Ok(Ok(versions))
+        Ok(versions)
     }
 
     /// A page of the documents, without content and schema.

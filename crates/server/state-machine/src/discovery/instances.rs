@@ -18,7 +18,7 @@ use crate::{
     apply::{
         command::{CHECKED, Command, Properties, client_request, done},
         effect::Keyspace,
-        outcome::{Decision, grant_ended, invalid, session_not_found},
+        outcome::{Error, grant_ended, invalid, session_not_found},
     },
     discovery::{
         maintenance::{self, CHOSEN_ID_PREFIX},
@@ -100,7 +100,7 @@ impl Command for RegisterRequest {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let given = SessionId::new(self.session_id);
         let (session, ttl) = if let Some(ttl) = own_ttl(self).expect(CHECKED) {
             (session::start(buffer, Kind::Instance, ttl, &self.service), Some(ttl))
@@ -109,7 +109,7 @@ impl Command for RegisterRequest {
         } else {
             match session::load_own(buffer, given)? {
                 Some(row) => (given, Some(row.ttl())),
-                None => return Ok(Err(session_not_found(given))),
+                None => return Err(session_not_found(given).into()),
             }
         };
         let id = match self.instance_id.as_str() {
@@ -121,12 +121,12 @@ impl Command for RegisterRequest {
         if let Some(Err(refusal)) =
             before.as_ref().map(|old| check_registration(old, self.registration_id))
         {
-            return Ok(Err(refusal));
+            return Err(refusal.into());
         }
         let revision = buffer.revision_for(Keyspace::Instances, &key).value();
         if self.registration_id >= revision {
             let message = format!("there never was a registration {}", self.registration_id);
-            return Ok(Err(invalid(message + ": omit `registration_id`")));
+            return Err(invalid(message + ": omit `registration_id`").into());
         }
         let registration_id =
             if self.registration_id == 0 { revision } else { self.registration_id };
@@ -180,8 +180,13 @@ impl Command for RegisterRequest {
     }
 
     /// It has ended if the instance was removed or replaced.
-    fn confirm(&self, buffer: &mut WriteBuffer<'_>, _: &Origin, answer: &Outcome) -> Decision<()> {
-        let Some(Answer::Register(registered)) = &answer.result else { return Ok(Ok(())) };
+    fn confirm(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        _: &Origin,
+        answer: &Outcome,
+    ) -> Result<(), Error> {
+        let Some(Answer::Register(registered)) = &answer.result else { return Ok(()) };
         let (service, id) = (&self.service, &registered.instance_id);
         let session = SessionId::new(registered.session_id);
         let kind = session::load(buffer, session)?.map(|row| row.kind());
@@ -192,12 +197,12 @@ impl Command for RegisterRequest {
         if !is_there || !session.is_zero() && kind.is_none() {
             let what = format!("registered instance \"{id}\" of service \"{service}\"");
             let refused = grant_ended(&what).with("service", service).with("instance_id", id);
-            return Ok(Err(refused.with("session_id", registered.session_id)));
+            return Err(refused.with("session_id", registered.session_id).into());
         }
         if kind == Some(Kind::Instance) {
             session::restart(buffer, session)?;
         }
-        Ok(Ok(()))
+        Ok(())
     }
 }
 
@@ -240,7 +245,7 @@ impl Command for SetInstanceStateRequest {
         check_state(self.state)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (service, id) = (&self.service, &self.instance_id);
         let is_operator = self.operator || self.registration_id == 0;
         let mut was_held = maintenance::holds(buffer, service, id)?;
@@ -255,18 +260,14 @@ impl Command for SetInstanceStateRequest {
         if was_held && !in_maintenance {
             maintenance::end(buffer, service, id)?;
         }
-        let mut instance = match find(buffer, service, id, self.registration_id)? {
-            Ok(instance) => instance,
-            Err(_) if was_held && self.registration_id == 0 => {
+        let mut instance = match find(buffer, service, id, self.registration_id) {
+            Err(Error::Refused(_)) if was_held && self.registration_id == 0 => {
                 return done(SetInstanceStateResponse { revision: 0, in_maintenance });
             }
-            Err(refusal) => return Ok(Err(refusal)),
+            found => found?,
         };
-        if in_maintenance
-            && !was_held
-            && let Err(refusal) = maintenance::begin(buffer, &instance)?
-        {
-            return Ok(Err(refusal));
+        if in_maintenance && !was_held {
+            maintenance::begin(buffer, &instance)?;
         }
         let state =
             if in_maintenance { InstanceState::Maintenance } else { kept_state(self.state()) };
@@ -292,20 +293,18 @@ impl Command for SetInstanceHealthRequest {
         check_health(self.health, &self.detail)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let id = &self.instance_id;
-        let mut instance = match find(buffer, &self.service, id, self.registration_id)? {
-            Ok(instance) => instance,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let mut instance = find(buffer, &self.service, id, self.registration_id)?;
         if planted(Planted::OwnReportOverridesProbe) {
             instance.probe = None;
         }
         if instance.probe.is_some() {
-            return Ok(Err(invalid(format!(
+            return Err(invalid(format!(
                 "`health` of instance \"{id}\" is set by its probe; use the state MAINTENANCE to \
                  take it out of service"
-            ))));
+            ))
+            .into());
         }
         let health = kept_health(self.health());
         if instance.checked_health() != health {
@@ -335,7 +334,7 @@ impl Command for ReportProbe {
         check_health(self.health, &self.detail)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(mut instance) = load(buffer, &self.service, &self.instance_id)? else {
             return done(Done {});
         };
@@ -375,9 +374,10 @@ fn find(
     service: &str,
     id: &str,
     registration: u64,
-) -> Decision<Instance> {
-    let instance = load(buffer, service, id)?.ok_or_else(|| not_found(service, id));
-    Ok(instance.and_then(|it| check_registration(&it, registration).map(|()| it)))
+) -> Result<Instance, Error> {
+    let instance = load(buffer, service, id)?.ok_or_else(|| not_found(service, id))?;
+    check_registration(&instance, registration)?;
+    Ok(instance)
 }
 
 /// Checks that an instance is the registration that a call names; 0 names any.
@@ -437,12 +437,9 @@ impl Command for DeregisterRequest {
         check_text("instance_id", &self.instance_id, 1, NAME_BYTES_MAX)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (service, id) = (&self.service, &self.instance_id);
-        let instance = match find(buffer, service, id, self.registration_id)? {
-            Ok(instance) => instance,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let instance = find(buffer, service, id, self.registration_id)?;
         remove(buffer, &instance)?;
         done(DeregisterResponse { revision: buffer.head.revision.value() })
     }

@@ -7,7 +7,7 @@
 use prost::Message as _;
 
 use crate::{
-    apply::outcome::Decision,
+    apply::outcome::Error,
     rows::{
         tables::{Key, Table},
         write_buffer::{WriteBuffer, decode},
@@ -36,7 +36,7 @@ pub(super) fn holds(buffer: &WriteBuffer<'_>, service: &str, id: &str) -> Result
 }
 
 /// Begins the maintenance of an instance whose id has none.
-pub(super) fn begin(buffer: &mut WriteBuffer<'_>, instance: &Instance) -> Decision<()> {
+pub(super) fn begin(buffer: &mut WriteBuffer<'_>, instance: &Instance) -> Result<(), Error> {
     let Instance { service, instance_id, address, .. } = instance;
     let count =
         buffer.scan_prefix(key(service, "")).try_fold(0_usize, |n, row| row.map(|_| n + 1))?;
@@ -45,7 +45,7 @@ pub(super) fn begin(buffer: &mut WriteBuffer<'_>, instance: &Instance) -> Decisi
             "service \"{service}\" has {IDS_MAX} instance ids in maintenance, which is the limit: \
              resume some of `quorate service list --maintenance`"
         );
-        return Ok(Err(refusal(Reason::TooLarge, message).with("limit", IDS_MAX)));
+        return Err(refusal(Reason::TooLarge, message).with("limit", IDS_MAX).into());
     }
     let row = Maintenance {
         service: service.clone(),
@@ -58,7 +58,7 @@ pub(super) fn begin(buffer: &mut WriteBuffer<'_>, instance: &Instance) -> Decisi
     let bytes = row.encoded_len() as u64;
     buffer.account((Kind::Service, service.as_bytes()), &key, None, Some(bytes))?;
     buffer.save(key, &row);
-    Ok(Ok(()))
+    Ok(())
 }
 
 pub(super) fn end(buffer: &mut WriteBuffer<'_>, service: &str, id: &str) -> Result<(), StoreError> {

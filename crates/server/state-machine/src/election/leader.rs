@@ -7,7 +7,7 @@ use crate::{
     apply::{
         command::{Command, client_request, done},
         effect::Keyspace,
-        outcome::Decision,
+        outcome::Error,
     },
     limits::{HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_size, check_text},
     lock,
@@ -36,7 +36,7 @@ impl Command for ProclaimRequest {
         check_size("`value`", self.value.len(), HOLDER_VALUE_BYTES_MAX)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (name, token) = (election_lock(&self.name), self.fencing_token);
         let mut leads = lock::is_held(buffer, &name, token)?;
         if planted(Planted::FormerLeaderProclaims) {
@@ -48,7 +48,7 @@ impl Command for ProclaimRequest {
                 self.name
             );
             let refused = refusal(Reason::WrongFencingToken, message);
-            return Ok(Err(refused.with("lock", name).with("fencing_token", token)));
+            return Err(refused.with("lock", name).with("fencing_token", token).into());
         };
         let mut lock: Lock = decode(row.value)?;
         lock.holder.get_or_insert_default().value.clone_from(&self.value);

@@ -13,8 +13,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     apply::{
-        command::{Command, client_request},
-        outcome::{Decision, invalid},
+        command::{Command, client_request, done},
+        outcome::{Error, invalid},
     },
     event::{
         conditions::{self, check_expectation},
@@ -125,8 +125,8 @@ impl Command for AppendRequest {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        Ok(append(buffer, self)?.map(|response| Some(response.into())))
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        done(append(buffer, self)?)
     }
 }
 
@@ -134,28 +134,20 @@ impl Command for AppendRequest {
 pub(crate) fn append(
     buffer: &mut WriteBuffer<'_>,
     request: &AppendRequest,
-) -> Decision<AppendResponse> {
+) -> Result<AppendResponse, Error> {
     let mut targets = Vec::with_capacity(1);
     for name in streams(request) {
         let row = load_stream(buffer, name)?;
-        if let Err(refusal) = row.check_not_erasing(name) {
-            return Ok(Err(refusal));
-        }
+        row.check_not_erasing(name)?;
         targets.push(Target { name, first: row.version + 1, row });
     }
-    match answer_known(buffer, request, &targets)? {
-        Ok(None) => {}
-        Ok(Some(answer)) => return Ok(Ok(answer)),
-        Err(refusal) => return Ok(Err(refusal)),
+    if let Some(answer) = answer_known(buffer, request, &targets)? {
+        return Ok(answer);
     }
-    if let Err(refusal) = check_lock(buffer, request.require_lock.as_ref())? {
-        return Ok(Err(refusal));
-    }
+    check_lock(buffer, request.require_lock.as_ref())?;
     let known = |name: &str| targets.iter().find(|target| target.name == name);
     let known = |name: &str| known(name).map(|target| &target.row);
-    if let Err(refusal) = conditions::hold(buffer, request, known)? {
-        return Ok(Err(refusal));
-    }
+    conditions::hold(buffer, request, known)?;
     let first_position = buffer.head.position.next().value();
     for events in request.events.chunk_by(|a, b| a.stream == b.stream) {
         if planted(Planted::SecondStreamLost) && !events[0].stream.is_empty() {
@@ -174,7 +166,7 @@ pub(crate) fn append(
         let count = row.version + 1 - first;
         retention::appended(buffer, name, &mut row, count, streams)?;
     }
-    Ok(Ok(response))
+    Ok(response)
 }
 
 /// Appends an event of the state machine itself, which no command has.
@@ -304,9 +296,9 @@ fn answer_known(
     buffer: &WriteBuffer<'_>,
     request: &AppendRequest,
     targets: &[Target<'_>],
-) -> Decision<Option<AppendResponse>> {
+) -> Result<Option<AppendResponse>, Error> {
     if request.events.iter().all(|event| event.id.is_empty()) {
-        return Ok(Ok(None));
+        return Ok(None);
     }
     let (mut runs, mut known) = (Vec::new(), None);
     for Target { name, row, .. } in targets {
@@ -323,9 +315,9 @@ fn answer_known(
         let last = |first| first + versions.len() as u64 - 1;
         runs.extend(versions[0].filter(follows).map(|first| (*name, first, last(first))));
     }
-    let Some((stream, id, version)) = known else { return Ok(Ok(None)) };
+    let Some((stream, id, version)) = known else { return Ok(None) };
     if runs.len() < targets.len() {
-        return Ok(Err(id_exists(stream, id, version, "but not as part of these events")));
+        return Err(id_exists(stream, id, version, "but not as part of these events").into());
     }
     let (mut first_position, mut last_position) = (u64::MAX, 0);
     let mut lookup = Lookup::default();
@@ -344,10 +336,10 @@ fn answer_known(
             } else {
                 continue;
             };
-            return Ok(Err(id_exists(name, &event.id, version, &why)));
+            return Err(id_exists(name, &event.id, version, &why).into());
         }
     }
-    Ok(Ok(Some(respond(runs.into_iter(), first_position, last_position, true))))
+    Ok(Some(respond(runs.into_iter(), first_position, last_position, true)))
 }
 
 fn id_exists(stream: &str, id: &str, version: u64, why: &str) -> Refusal {

@@ -6,7 +6,7 @@
 use crate::{
     apply::{
         budget::Budget,
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
     },
     event::{
         block::{Block, StoredEvent},
@@ -66,7 +66,7 @@ pub(crate) fn hold<'a>(
     buffer: &WriteBuffer<'_>,
     request: &AppendRequest,
     known: impl Fn(&str) -> Option<&'a StreamRow>,
-) -> Decision<()> {
+) -> Result<(), Error> {
     let own = request.expected.map(|expected| (&request.stream, expected));
     let others =
         request.checks.iter().filter_map(|check| Some((&check.stream, expected(check.expected?))));
@@ -82,25 +82,26 @@ pub(crate) fn hold<'a>(
         failed.extend(mismatch(name, expected, row));
     }
     if !failed.is_empty() {
-        return Ok(Err(wrong_versions(&failed)));
+        return Err(wrong_versions(&failed).into());
     }
-    let Some(condition) = &request.condition else { return Ok(Ok(())) };
+    let Some(condition) = &request.condition else { return Ok(()) };
     let mut budget = buffer.budget;
     if condition.after > buffer.head.position.value() {
         let message = format!(
             "`condition.after` is {}, but the last position is {}: pass a position that you have read",
             condition.after, buffer.head.position
         );
-        return Ok(Err(refusal(Reason::FutureRevision, message)
-            .with("last_position", buffer.head.position.value())));
+        return Err(refusal(Reason::FutureRevision, message)
+            .with("last_position", buffer.head.position.value())
+            .into());
     }
     let found = first_match(buffer, condition, &mut budget)?;
     if budget.is_exceeded() {
         let message = "the condition has to read too many events: pass the last position that you \
                        have read as `condition.after`, or add a type or tag that fewer events have";
-        return Ok(Err(refusal(Reason::TooLarge, message).with("exceeded", "condition")));
+        return Err(refusal(Reason::TooLarge, message).with("exceeded", "condition").into());
     }
-    let Some(event) = found else { return Ok(Ok(())) };
+    let Some(event) = found else { return Ok(()) };
     let StoredEvent { version, position, .. } = event;
     let (stream, r#type) = (event.stream(), event.kind());
     let message = format!(
@@ -108,11 +109,12 @@ pub(crate) fn hold<'a>(
          the events after position {} and decide again",
         condition.after
     );
-    Ok(Err(refusal(Reason::EventMatches, message)
+    Err(refusal(Reason::EventMatches, message)
         .with("stream", stream)
         .with("version", version)
         .with("position", position)
-        .with("type", r#type)))
+        .with("type", r#type)
+        .into())
 }
 
 /// The first event that matches a condition; `None` also if the budget is exceeded.

@@ -4,7 +4,7 @@
 //! gets a refusal. A notice takes no position, so it never appears in a read of events.
 
 use crate::{
-    apply::outcome::Decision,
+    apply::outcome::Error,
     rows::{
         tables::{Key, Table, miscounted},
         view::View,
@@ -87,21 +87,21 @@ impl View {
     /// At most `count_max` notices, from the one with the number `from` on.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal if that notice is no longer kept.
-    pub fn notices(&self, from: u64, count_max: u64) -> Decision<Vec<Deletion>> {
+    /// If the store cannot be read, or the refusal if that notice is no longer kept.
+    pub fn notices(&self, from: u64, count_max: u64) -> Result<Vec<Deletion>, Error> {
         let last = self.head()?.notices;
         if from < first_kept(last) {
-            return Ok(Err(missed(first_kept(last))));
+            return Err(missed(first_kept(last)).into());
         }
-        Ok(Ok(if from > last { Vec::new() } else { load(&**self.reader(), from, count_max)? }))
+        Ok(if from > last { Vec::new() } else { load(&**self.reader(), from, count_max)? })
     }
 
     /// The number of the first notice that was recorded after the event at a position; that of the next
     /// notice if there is none.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal if it may no longer be kept.
-    pub fn first_notice_after(&self, position: u64) -> Decision<u64> {
+    /// If the store cannot be read, or the refusal if it may no longer be kept.
+    pub fn first_notice_after(&self, position: u64) -> Result<u64, Error> {
         let last = self.head()?.notices;
         let first = first_kept(last);
         let (mut low, mut high) = (first, last + 1);
@@ -114,12 +114,13 @@ impl View {
                 high = middle;
             }
         }
-        Ok(if low == first && first > 1 { Err(missed(first)) } else { Ok(low) })
+        if low == first && first > 1 { Err(missed(first).into()) } else { Ok(low) }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::testing::Decided as _;
     use crate::testing::Harness;
     use quorate_proto::{
         command::v1::command::Op,
@@ -137,11 +138,11 @@ mod tests {
             assert_eq!((applied.head.notices, applied.noticed), (round, vec!["s".to_owned()]));
         }
         let view = h.view();
-        let kept = view.notices(3, 100).unwrap().unwrap();
+        let kept = view.notices(3, 100).unwrap();
         assert_eq!(Vec::from_iter(kept.iter().map(|it| it.version)), [3, 4, 5, 6, 7]);
         assert_eq!(super::load(&**view.reader(), 0, 100).unwrap(), kept);
-        assert_eq!(view.notices(2, 100).unwrap().unwrap_err().metadata["first_deletion"], "3");
-        let after = |position| view.first_notice_after(position).unwrap().ok();
+        assert_eq!(view.notices(2, 100).decided().unwrap_err().metadata["first_deletion"], "3");
+        let after = |position| view.first_notice_after(position).decided().ok();
         let first = kept[0].position;
         assert_eq!([first, first + 1, first + 5].map(after), [None, Some(4), Some(8)]);
     }

@@ -6,6 +6,7 @@ use core::ops::ControlFlow;
 use uuid::Uuid;
 
 use crate::{
+    apply::outcome::Error,
     event::{
         block::StoredEvent,
         cursor::{Cursor, Selection, Step},
@@ -22,7 +23,6 @@ use crate::{
 };
 use quorate_proto::{
     auth::v1::Kind,
-    command::v1::Refusal,
     event::v1::{ListStreamsRequest, ListStreamsResponse, RecordedEvent},
 };
 use quorate_store::{Reader, StoreError};
@@ -126,10 +126,7 @@ impl View {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn streams(
-        &self,
-        request: &ListStreamsRequest,
-    ) -> Result<Result<ListStreamsResponse, Refusal>, StoreError> {
+    pub fn streams(&self, request: &ListStreamsRequest) -> Result<ListStreamsResponse, Error> {
         let range = stream_key(&request.prefix).prefix();
         let start = page_start(range.start, &stream_key(&request.page_token));
         let size = page_size(request.page_size);
@@ -156,7 +153,7 @@ impl View {
             let name = write_buffer::text(Fields::of_key(&key).rest())?;
             response.streams.push(describe(self.reader().as_ref(), &name, &row)?);
         }
-        Ok(Ok(response))
+        Ok(response)
     }
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::{
     apply::{
         command::{Command, client_request, done},
-        outcome::{Decision, invalid, or_refuse},
+        outcome::{Error, invalid},
         timers::PREFIX_PASS,
     },
     auth::usage::check_share,
@@ -68,19 +68,17 @@ impl Command for SetPrefixLimitsRequest {
         check_change(self.limits)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (prefix, key) = (&self.prefix, rule_key(self.prefix.as_bytes()));
         let before = buffer.load::<LimitsRow>(&key)?;
         let limits = before.unwrap_or_default().changed(self.limits);
-        or_refuse!(limits.check(prefix));
+        limits.check(prefix)?;
         if limits == LimitsRow::default() {
             buffer.delete(key);
             buffer.counters.prefix_rules -= u64::from(before.is_some());
         } else {
             if before.is_none() {
-                if let Err(refusal) = check_space(buffer, prefix)? {
-                    return Ok(Err(refusal));
-                }
+                check_space(buffer, prefix)?;
                 buffer.counters.prefix_rules += 1;
             }
             buffer.save(key, &limits);
@@ -101,12 +99,12 @@ impl Command for SetPrefixLimitsRequest {
 }
 
 /// Checks that the cluster and the prefix's namespace may have one more rule.
-fn check_space(buffer: &WriteBuffer<'_>, prefix: &str) -> Decision<()> {
+fn check_space(buffer: &WriteBuffer<'_>, prefix: &str) -> Result<(), Error> {
     let rules = buffer.scan_prefix(rule_key(b"")).map(|row| text(Fields::of_key(&row?.0).rest()));
     let mut prefixes = rules.collect::<Result<Vec<_>, _>>()?;
     prefixes.push(prefix.to_owned());
     if prefixes.len() > RULES_MAX {
-        return Ok(Err(too_many("the list of rules for prefixes", prefixes.len(), RULES_MAX)));
+        return Err(too_many("the list of rules for prefixes", prefixes.len(), RULES_MAX).into());
     }
     let sizes = prefixes.iter().map(|prefix| (prefix.as_str(), 1));
     check_share(buffer, prefix, ("rules for prefixes", RULES_MAX), sizes)

@@ -8,7 +8,7 @@
 use crate::{
     apply::{
         command::{CHECKED, Command, client_request, done},
-        outcome::{Decision, invalid, or_refuse},
+        outcome::{Error, invalid},
         timers::{AGE, SWEEP},
     },
     event::{
@@ -69,12 +69,12 @@ impl Command for SetStreamLimitsRequest {
         check_change(self.limits)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.stream;
         let mut row = buffer.load::<StreamRow>(&stream_key(name))?.unwrap_or_default();
         let owed = row.owes();
         let own = LimitsRow::own(&row).changed(self.limits);
-        or_refuse!(own.check(name).and(row.check_not_erasing(name)));
+        own.check(name).and(row.check_not_erasing(name))?;
         own.assign(&mut row);
         enforce(buffer, name, &mut row)?;
         let stream = Some(describe(buffer, name, &row)?);
@@ -103,9 +103,9 @@ impl Command for TrimStreamRequest {
         }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.stream;
-        let Some(mut row) = existing(buffer, name)? else { return Ok(Err(not_found(name))) };
+        let Some(mut row) = existing(buffer, name)? else { return Err(not_found(name).into()) };
         let owed = row.owes();
         let (what, before, end) = match self.before {
             Some(Before::BeforeVersion(version)) => ("version", version, row.version),
@@ -119,7 +119,7 @@ impl Command for TrimStreamRequest {
                 "{what} {before} is after the next event of stream \"{name}\": the last {what} is {end}"
             );
             let refusal = refusal(Reason::FutureRevision, message).with("stream", name);
-            return Ok(Err(refusal.with(&format!("last_{what}"), end)));
+            return Err(refusal.with(&format!("last_{what}"), end).into());
         }
         let to = match self.before {
             Some(Before::BeforePosition(_)) => version_until(buffer, &row, before - 1)?,
@@ -145,12 +145,10 @@ impl Command for DeleteStreamRequest {
         check_expectation(expected(self))
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.stream;
-        let Some(mut row) = existing(buffer, name)? else { return Ok(Err(not_found(name))) };
-        if let Err(refusal) = check_expected(name, expected(self), &row) {
-            return Ok(Err(refusal));
-        }
+        let Some(mut row) = existing(buffer, name)? else { return Err(not_found(name).into()) };
+        check_expected(name, expected(self), &row)?;
         let (owed, deleted_count) = (row.owes(), row.count());
         let last = row.version;
         trim_to(buffer, name, &mut row, last)?;
@@ -454,19 +452,13 @@ impl View {
     pub fn describe_stream(
         &self,
         request: &DescribeStreamRequest,
-    ) -> Result<Result<DescribeStreamResponse, Refusal>, StoreError> {
-        if let Err(refusal) = check_stream(&request.stream) {
-            return Ok(Err(refusal));
-        }
+    ) -> Result<DescribeStreamResponse, Error> {
+        check_stream(&request.stream)?;
         let row =
             write_buffer::load::<StreamRow>(self.reader().as_ref(), &stream_key(&request.stream))?;
-        Ok(match row {
-            Some(row) => {
-                let stream = describe(self.reader().as_ref(), &request.stream, &row)?;
-                Ok(DescribeStreamResponse { stream: Some(stream) })
-            }
-            None => Err(not_found(&request.stream)),
-        })
+        let row = row.ok_or_else(|| not_found(&request.stream))?;
+        let stream = describe(self.reader().as_ref(), &request.stream, &row)?;
+        Ok(DescribeStreamResponse { stream: Some(stream) })
     }
 }
 

@@ -7,7 +7,7 @@
 use crate::{
     apply::{
         command::{CHECKED, Command, client_request, done},
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
     },
     duration,
     event::{start::check_from, stream::first_owing},
@@ -44,9 +44,9 @@ impl Command for UpdateRequest {
         }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(Group { mut row }) = Group::load(buffer, &self.group)? else {
-            return Ok(Err(not_found(&self.group)));
+            return Err(not_found(&self.group).into());
         };
         if let Some(timeout) = &self.ack_timeout {
             row.settings.ack_timeout =
@@ -74,15 +74,11 @@ impl Command for SeekRequest {
         check_from(self.from, self.from_end, self.from_time)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(Group { row: old }) = Group::load(buffer, &self.group)? else {
-            return Ok(Err(not_found(&self.group)));
+            return Err(not_found(&self.group).into());
         };
-        let through = match start(buffer, &old.settings, self.from, self.from_end, self.from_time)?
-        {
-            Ok(first) => first - 1,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let through = start(buffer, &old.settings, self.from, self.from_end, self.from_time)? - 1;
         discard_rows(buffer, &old);
         let dropped_parked_count = old.parked_count;
         // A single consumer stays the only one, because it may still be working.

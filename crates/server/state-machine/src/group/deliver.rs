@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::{
     apply::{
         command::{Command, Properties, done},
-        outcome::Decision,
+        outcome::Error,
         timers::GROUP,
     },
     duration,
@@ -59,9 +59,9 @@ impl Command for FetchRequest {
         self.wait.as_ref().map_or(Ok(()), |wait| duration::read(wait, "wait").map(|_| ()))
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(mut group) = Group::load(buffer, &self.group)? else {
-            return Ok(Err(not_found(&self.group)));
+            return Err(not_found(&self.group).into());
         };
         if group.row.is_taken(&self.consumer, buffer.now) {
             return done(Deliveries::default());

@@ -1,7 +1,7 @@
 //! Reads of consumer groups.
 
 use crate::{
-    apply::outcome::Decision,
+    apply::outcome::Error,
     event::stream::{Lookup, first_owing, load_stream},
     rows::{
         page::{page_size, page_start},
@@ -94,39 +94,39 @@ impl View {
     /// `group.v1.GroupService/Describe`.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal if there is no such group.
-    pub fn describe_group(&self, request: &DescribeRequest) -> Decision<DescribeResponse> {
+    /// If the store cannot be read, or the refusal if there is no such group.
+    pub fn describe_group(&self, request: &DescribeRequest) -> Result<DescribeResponse, Error> {
         let reader = self.reader().as_ref();
         let Some(row) = write_buffer::load::<GroupRow>(reader, &group_key(&request.group))? else {
-            return Ok(Err(not_found(&request.group)));
+            return Err(not_found(&request.group).into());
         };
         let is_sweeping = first_owing(reader)?.is_some();
         let (progress, _) =
             row.progress(reader, self.head()?.position, is_sweeping, LIST_WORK_MAX)?;
-        Ok(Ok(DescribeResponse { progress: Some(progress) }))
+        Ok(DescribeResponse { progress: Some(progress) })
     }
 
     /// What a fetch of this consumer would find. `seen` keeps how far the callers have looked, so that they read each event once.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal if there is no such group.
-    pub fn supply(&self, name: &str, consumer: &str, seen: &mut Seen) -> Decision<Supply> {
+    /// If the store cannot be read, or the refusal if there is no such group.
+    pub fn supply(&self, name: &str, consumer: &str, seen: &mut Seen) -> Result<Supply, Error> {
         let reader = self.reader().as_ref();
         let Some(row) = write_buffer::load::<GroupRow>(reader, &group_key(name))? else {
-            return Ok(Err(not_found(name)));
+            return Err(not_found(name).into());
         };
         let head = self.head()?;
         if row.is_taken(consumer, head.time) {
-            return Ok(Ok(Supply::Taken));
+            return Ok(Supply::Taken);
         }
         if !row.first(reader, List::Ready, 1)?.is_empty() {
-            return Ok(Ok(Supply::Events));
+            return Ok(Supply::Events);
         }
         if row.space() == 0 {
-            return Ok(Ok(Supply::Nothing));
+            return Ok(Supply::Nothing);
         }
         if row.backlog > 0 {
-            return Ok(Ok(Supply::Events));
+            return Ok(Supply::Events);
         }
         let stream = load_stream(reader, &row.settings.stream)?.id;
         if (seen.group, seen.stream) != (row.id, stream) {
@@ -136,10 +136,10 @@ impl View {
         let walk = Walk { after, count_max: 1, work_max: LOOK_WORK_MAX };
         let walked = walk.over(reader, &row.settings, head.position)?;
         if !walked.found.is_empty() || walked.through < walked.last {
-            return Ok(Ok(Supply::Events));
+            return Ok(Supply::Events);
         }
         seen.through = walked.through;
-        Ok(Ok(Supply::Nothing))
+        Ok(Supply::Nothing)
     }
 
     /// The contents of events that were given to a consumer. One that was removed since is omitted.
@@ -167,11 +167,11 @@ impl View {
     /// `group.v1.GroupService/ListParked`.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal if there is no such group.
-    pub fn parked(&self, request: &ListParkedRequest) -> Decision<ListParkedResponse> {
+    /// If the store cannot be read, or the refusal if there is no such group.
+    pub fn parked(&self, request: &ListParkedRequest) -> Result<ListParkedResponse, Error> {
         let reader = self.reader().as_ref();
         let Some(row) = write_buffer::load::<GroupRow>(reader, &group_key(&request.group))? else {
-            return Ok(Err(not_found(&request.group)));
+            return Err(not_found(&request.group).into());
         };
         let parked = row.list(List::Parked);
         let start = parked.clone().u64(request.after.saturating_add(1));
@@ -195,6 +195,6 @@ impl View {
             let event = Some(event.decode()?);
             response.parked.push(Delivery { event, attempt, delivery_id, reason, park_time });
         }
-        Ok(Ok(response))
+        Ok(response)
     }
 }

@@ -9,7 +9,7 @@ use prost_types::Timestamp;
 use crate::{
     apply::{
         command::{Command, client_request, done},
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
         timers::GROUP,
     },
     auth::usage::check_share,
@@ -75,11 +75,8 @@ impl Command for CreateRequest {
         effective(group).map(|_| ())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let mut settings = match effective(self.group.as_ref().expect("it was checked")) {
-            Ok(settings) => settings,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let mut settings = effective(self.group.as_ref().expect("it was checked"))?;
         if let Some(group) = Group::load(buffer, &settings.name)? {
             // A worker that creates its group at each start must survive an operator's update.
             let (given, old) = (self.group.as_ref().expect("it was checked"), &group.row.settings);
@@ -92,10 +89,10 @@ impl Command for CreateRequest {
             if *old == settings {
                 return done(CreateResponse { group: Some(settings), created: false });
             }
-            return Ok(Err(exists(old, &settings)));
+            return Err(exists(old, &settings).into());
         }
         if buffer.counters.groups >= GROUPS_MAX as u64 {
-            return Ok(Err(too_many("the list of groups", GROUPS_MAX, GROUPS_MAX)));
+            return Err(too_many("the list of groups", GROUPS_MAX, GROUPS_MAX).into());
         }
         let mut sizes = vec![(settings.name.clone(), settings.encoded_len())];
         for row in buffer.scan_prefix(Key::of(Table::Group)) {
@@ -105,16 +102,10 @@ impl Command for CreateRequest {
         let (name, sizes) = (&settings.name, sizes.iter().map(|(name, size)| (&**name, *size)));
         let bytes = sizes.clone().map(|(_, size)| size).sum();
         let counts = sizes.clone().map(|(name, _)| (name, 1));
-        let fits = check_size("the list of groups", bytes, ALL_SETTINGS_BYTES_MAX)
-            .and(check_share(buffer, name, ("groups", GROUPS_MAX), counts)?)
-            .and(check_share(buffer, name, ("bytes of groups", ALL_SETTINGS_BYTES_MAX), sizes)?);
-        if let Err(refusal) = fits {
-            return Ok(Err(refusal));
-        }
-        let through = match start(buffer, &settings, self.from, self.from_end, self.from_time)? {
-            Ok(first) => first - 1,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        check_size("the list of groups", bytes, ALL_SETTINGS_BYTES_MAX)?;
+        check_share(buffer, name, ("groups", GROUPS_MAX), counts)?;
+        check_share(buffer, name, ("bytes of groups", ALL_SETTINGS_BYTES_MAX), sizes)?;
+        let through = start(buffer, &settings, self.from, self.from_end, self.from_time)? - 1;
         let id = buffer.entry_number();
         let row = GroupRow { id, settings, through, counted: through, ..GroupRow::default() };
         buffer.save(group_key(&row.settings.name), &row);
@@ -158,24 +149,20 @@ pub(super) fn start(
     from: u64,
     from_end: bool,
     from_time: Option<Timestamp>,
-) -> Decision<u64> {
+) -> Result<u64, Error> {
     let (stream, head) = (&settings.stream, buffer.head.position);
     if let Some(time) = from_time {
-        return Ok(match check_past(time, buffer.time_of_day()) {
-            Ok(()) => Ok(first_since(buffer, stream, head, time)?),
-            Err(refusal) => Err(refusal),
-        });
+        check_past(time, buffer.time_of_day())?;
+        return Ok(first_since(buffer, stream, head, time)?);
     }
     let last = last_place(buffer, settings, head)?;
     if from_end {
-        return Ok(Ok(last + 1));
+        return Ok(last + 1);
     }
-    if let Err(refusal) = check_start(stream, from, last) {
-        return Ok(Err(refusal));
-    }
+    check_start(stream, from, last)?;
     let row = buffer.load::<StreamRow>(&stream_key(stream))?.unwrap_or_default();
     let bounds = StreamBounds { first: row.first_version()?, last, exists: row.exists() };
-    Ok(bounds.start(stream, from))
+    Ok(bounds.start(stream, from)?)
 }
 
 /// The settings with their defaults.
@@ -210,9 +197,9 @@ impl Command for DeleteRequest {
         check_text("group", &self.group, 1, NAME_BYTES_MAX)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(Group { row }) = Group::load(buffer, &self.group)? else {
-            return Ok(Err(not_found(&self.group)));
+            return Err(not_found(&self.group).into());
         };
         if row.due_ms > 0 {
             buffer.clear_timer(LogTime::from_millis(row.due_ms), GROUP, self.group.as_bytes());

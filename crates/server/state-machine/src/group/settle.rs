@@ -5,7 +5,7 @@
 use crate::{
     apply::{
         command::{CHECKED, Command, Properties, client_request, done},
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
     },
     duration,
     limits::{check_size, check_text, too_many},
@@ -58,9 +58,9 @@ impl Command for ExtendRequest {
         }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(mut group) = Group::load(buffer, &self.group)? else {
-            return Ok(Err(not_found(&self.group)));
+            return Err(not_found(&self.group).into());
         };
         let due = buffer.now.after(group.row.ack_timeout());
         let mut expired = Vec::new();
@@ -121,9 +121,9 @@ impl Command for SettleRequest {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(mut group) = Group::load(buffer, &self.group)? else {
-            return Ok(Err(not_found(&self.group)));
+            return Err(not_found(&self.group).into());
         };
         let mut expired = Vec::new();
         for settlement in &self.settlements {
@@ -171,9 +171,9 @@ impl Command for SettleParkedRequest {
         }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(mut group) = Group::load(buffer, &self.group)? else {
-            return Ok(Err(not_found(&self.group)));
+            return Err(not_found(&self.group).into());
         };
         let positions = if self.positions.is_empty() {
             group.row.first(buffer, List::Parked, EVENTS_MAX)?

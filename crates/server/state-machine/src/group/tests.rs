@@ -124,7 +124,7 @@ fn progress(h: &Harness) -> Progress {
 
 fn parked(h: &Harness) -> Vec<(u64, u32)> {
     let request = ListParkedRequest { group: "g".into(), ..ListParkedRequest::default() };
-    let page = h.view().parked(&request).unwrap().unwrap();
+    let page = h.view().parked(&request).unwrap();
     let event = |parked: &quorate_proto::group::v1::Delivery| {
         (parked.event.as_ref().expect("it is stored").position, parked.attempt)
     };
@@ -209,8 +209,7 @@ fn removed_events_do_not_fill_a_group_whether_they_are_parked_or_in_flight() {
             settle(&mut h, &all, Action::Park);
         }
         append(&mut h, "new", "");
-        let supply =
-            |h: &Harness| h.view().supply("g", "a", &mut Seen::default()).unwrap().unwrap();
+        let supply = |h: &Harness| h.view().supply("g", "a", &mut Seen::default()).unwrap();
         assert_eq!((supply(&h), progress(&h).full), (Supply::Nothing, true));
         trim(&mut h, "gone", 11);
         assert_eq!((supply(&h), progress(&h).full), (Supply::Events, false));
@@ -452,7 +451,7 @@ fn a_page_of_parked_events_reads_a_bounded_number_of_removed_ones() {
     let mut request = ListParkedRequest { group: "g".into(), page_size: 10, ..Default::default() };
     let mut pages = Vec::new();
     loop {
-        let page = h.view().parked(&request).unwrap().unwrap();
+        let page = h.view().parked(&request).unwrap();
         pages.push(page.parked.len());
         request.after = page.next_after;
         if request.after == 0 {

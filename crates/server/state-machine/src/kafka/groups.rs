@@ -10,13 +10,13 @@ use prost::Message;
 use crate::{
     apply::{
         command::{CHECKED, Command, client_request, done},
-        outcome::{Decision, invalid, or_refuse},
+        outcome::{Error, invalid},
         timers::{KAFKA_GROUP, WORK_INTERVAL},
     },
     auth::usage,
     kafka::{
         offsets,
-        rows::{check_group, check_topic, group_key, load_topic, store},
+        rows::{check_group, check_topic, find_topic, group_key, store},
     },
     limits::{TAG_BYTES_MAX, check_size, too_many},
     rows::write_buffer::WriteBuffer,
@@ -74,7 +74,7 @@ impl Command for SaveGroupRequest {
         check_size("the group", group.encoded_len(), GROUP_BYTES_MAX)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let group = self.group.as_ref().expect(CHECKED);
         let old: GroupRow = buffer.load(&group_key(&group.name))?.unwrap_or_default();
         let is_stale =
@@ -84,12 +84,12 @@ impl Command for SaveGroupRequest {
                 "group {:?} has revision {} and generation {}: read it again",
                 group.name, old.revision, old.group.generation
             );
-            return Ok(Err(refusal(Reason::WrongGeneration, message)));
+            return Err(refusal(Reason::WrongGeneration, message).into());
         }
         let (is_new, revision) = (old.revision == 0, buffer.entry_number());
         save_used(buffer, GroupRow { group: group.clone(), revision, ..old })?;
         if is_new || group.encoded_len() > GROUP_BYTES_FREE {
-            or_refuse!(check_quota(buffer)?);
+            check_quota(buffer)?;
         }
         done(SaveGroupResponse { revision })
     }
@@ -102,15 +102,15 @@ impl Command for DeleteGroupRequest {
         check_group(&self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
         let Some(row) = buffer.load::<GroupRow>(&group_key(name))? else {
             let message = format!("there is no group {name:?}: list the groups to see their names");
-            return Ok(Err(refusal(Reason::GroupNotFound, message).with("group", name)));
+            return Err(refusal(Reason::GroupNotFound, message).with("group", name).into());
         };
         if !row.group.members.is_empty() {
             let message = format!("group {name:?} has members: stop them first");
-            return Ok(Err(refusal(Reason::GroupNotEmpty, message).with("group", name)));
+            return Err(refusal(Reason::GroupNotEmpty, message).with("group", name).into());
         }
         buffer.clear_timer(LogTime::from_millis(row.due_ms), KAFKA_GROUP, name.as_bytes());
         delete(buffer, name)?;
@@ -135,17 +135,17 @@ impl Command for CommitOffsetsRequest {
         })
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let mut row: GroupRow = buffer.load(&group_key(&self.group))?.unwrap_or_default();
         if !planted(Planted::OffsetCommitNotFenced) {
-            or_refuse!(fence(self, &row.group));
+            fence(self, &row.group)?;
         }
         let mut by_topic: BTreeMap<&str, (usize, Vec<&Offset>)> = BTreeMap::new();
         let mut unknown = Vec::new();
         for (index, offset) in (0_u32..).zip(&self.offsets) {
             let topic = offset.topic.as_str();
             if !by_topic.contains_key(topic) {
-                let found = load_topic(buffer, topic)?.ok().filter(|_| check_topic(topic).is_ok());
+                let found = find_topic(buffer, topic)?.filter(|_| check_topic(topic).is_ok());
                 by_topic.insert(topic, (found.map_or(0, |it| it.bases.len()), Vec::new()));
             }
             match by_topic.get_mut(topic) {
@@ -155,7 +155,7 @@ impl Command for CommitOffsetsRequest {
         }
         let mut has_grown = false;
         for (topic, (_, known)) in by_topic.iter().filter(|(_, (_, known))| !known.is_empty()) {
-            has_grown |= or_refuse!(offsets::commit(buffer, (&self.group, topic), known)?);
+            has_grown |= offsets::commit(buffer, (&self.group, topic), known)?;
         }
         if row.group.members.is_empty() && unknown.len() < self.offsets.len() {
             if row.revision == 0 {
@@ -164,8 +164,8 @@ impl Command for CommitOffsetsRequest {
             save_used(buffer, row)?;
         }
         if has_grown {
-            or_refuse!(offsets::check_group(buffer, &self.group)?);
-            or_refuse!(check_quota(buffer)?);
+            offsets::check_group(buffer, &self.group)?;
+            check_quota(buffer)?;
         }
         done(CommitOffsetsResponse { unknown })
     }
@@ -192,8 +192,8 @@ fn fence(request: &CommitOffsetsRequest, group: &Group) -> Result<(), Refusal> {
 }
 
 /// Refuses what the command has added so far, if a namespace exceeds its quota by that.
-fn check_quota(buffer: &mut WriteBuffer<'_>) -> Decision<()> {
-    Ok(usage::settle(buffer)?.map_or(Ok(()), Err))
+fn check_quota(buffer: &mut WriteBuffer<'_>) -> Result<(), Error> {
+    usage::settle(buffer)?.map_or(Ok(()), |exceeded| Err(exceeded.into()))
 }
 
 fn save_used(buffer: &mut WriteBuffer<'_>, row: GroupRow) -> Result<(), StoreError> {

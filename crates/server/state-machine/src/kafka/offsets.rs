@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use crate::{
-    apply::outcome::{Decision, or_refuse},
+    apply::outcome::Error,
     kafka::rows::store,
     limits::{check_size, too_many},
     rows::{
@@ -92,12 +92,12 @@ pub(super) fn commit(
     buffer: &mut WriteBuffer<'_>,
     (group, topic): (&str, &str),
     offsets: &[&Offset],
-) -> Decision<bool> {
+) -> Result<bool, Error> {
     let mut row: OffsetsRow = buffer.load(&offsets_key(topic, group))?.unwrap_or_default();
     if row.partitions.is_empty() {
         let count = buffer.scan_prefix(offsets_key(topic, "")).count() + 1;
         if count > TOPIC_GROUPS_MAX {
-            return Ok(Err(too_many("the topic's list of groups", count, TOPIC_GROUPS_MAX)));
+            return Err(too_many("the topic's list of groups", count, TOPIC_GROUPS_MAX).into());
         }
     }
     for Offset { partition, offset, metadata, .. } in offsets {
@@ -105,20 +105,20 @@ pub(super) fn commit(
             .insert(*partition, Committed { offset: *offset, metadata: metadata.clone() });
     }
     let row = row.encode_to_vec();
-    or_refuse!(check_size("the metadata of the topic's offsets", row.len(), TOPIC_BYTES_MAX));
+    check_size("the metadata of the topic's offsets", row.len(), TOPIC_BYTES_MAX)?;
     let (key, bytes) = (subscription_key(group, topic), row.len().next_multiple_of(STEP_BYTES));
     store(buffer, topic, offsets_key(topic, group), Some(row))?;
     let before = buffer.get(&key)?.as_deref().map_or(Ok(0), size_in)?;
     if bytes != before {
         buffer.put_copy(key, &u32::try_from(bytes).expect("it was checked").to_be_bytes());
     }
-    Ok(Ok(bytes > before))
+    Ok(bytes > before)
 }
 
 /// Checks the size of all offsets of a group.
-pub(super) fn check_group(buffer: &WriteBuffer<'_>, group: &str) -> Decision<()> {
+pub(super) fn check_group(buffer: &WriteBuffer<'_>, group: &str) -> Result<(), Error> {
     let what = "the list of the group's offsets, with at least 1 KiB for each topic,";
-    Ok(check_size(what, bytes_of(buffer, group)?, ALL_BYTES_MAX))
+    Ok(check_size(what, bytes_of(buffer, group)?, ALL_BYTES_MAX)?)
 }
 
 fn delete(buffer: &mut WriteBuffer<'_>, group: &str, topic: &str) -> Result<(), StoreError> {

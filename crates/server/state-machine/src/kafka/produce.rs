@@ -3,7 +3,7 @@
 use crate::{
     apply::{
         command::{Command, Properties, done},
-        outcome::{Decision, invalid, or_refuse},
+        outcome::{Error, invalid},
     },
     event::append::{append_batch, check_content},
     kafka::{
@@ -50,14 +50,14 @@ impl Command for ProduceRequest {
         })
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let (partition, row) = or_refuse!(load_partition(buffer, &self.topic, self.partition)?);
-        or_refuse!(row.check_not_erasing(&partition.stream));
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let (partition, row) = load_partition(buffer, &self.topic, self.partition)?;
+        row.check_not_erasing(&partition.stream)?;
         let count = u32::try_from(self.events.len()).expect("at most `RECORDS_MAX`");
         let mut producer = None;
         if let Some(batch) = &self.sequence {
             let place = (row.id, partition.base);
-            match or_refuse!(producers::judge(buffer, &partition.stream, place, batch, count)?) {
+            match producers::judge(buffer, &partition.stream, place, batch, count)? {
                 Verdict::Next(state) => producer = Some((batch, state)),
                 Verdict::Repeated { base_offset } => {
                     let start_offset = partition.start;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::{
     apply::{
         command::{Command, Properties, done},
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
         timers::{PRODUCERS, WORK_INTERVAL},
     },
     kafka::rows::load_stream,
@@ -108,7 +108,7 @@ impl Command for InitProducerRequest {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         done(InitProducerResponse { producer_id: buffer.entry_number() })
     }
 }
@@ -145,12 +145,12 @@ pub(super) fn judge(
     place: Place,
     batch: &ProducerSequence,
     count: u32,
-) -> Decision<Verdict> {
+) -> Result<Verdict, Error> {
     let ProducerSequence { producer_id: id, epoch, first_sequence: first } = *batch;
     let mut row: ProducerRow = buffer.load(&producer_key(place, id))?.unwrap_or_default();
     if epoch < row.epoch {
         let message = format!("producer {id} has epoch {}, not {epoch}: restart it", row.epoch);
-        return Ok(Err(refusal(Reason::ProducerFenced, message)));
+        return Err(refusal(Reason::ProducerFenced, message).into());
     }
     if epoch > row.epoch {
         (row.epoch, row.batches) = (epoch, Vec::new());
@@ -158,27 +158,27 @@ pub(super) fn judge(
     let is_same = |it: &&BatchRow| (it.first_sequence, it.count) == (first, count);
     if let Some(&BatchRow { base_offset, .. }) = row.batches.iter().find(is_same) {
         if planted(Planted::ProducerRetryAppended) {
-            return Ok(Ok(Verdict::Next(row)));
+            return Ok(Verdict::Next(row));
         }
-        return Ok(Ok(Verdict::Repeated { base_offset }));
+        return Ok(Verdict::Repeated { base_offset });
     }
     let next = row.next_sequence();
     if first == next || (first > next && planted(Planted::ProducerGapAccepted)) {
-        return Ok(Ok(Verdict::Next(row)));
+        return Ok(Verdict::Next(row));
     }
     // A client may not notice that its topic was created again, and librdkafka stops permanently if
     // it is unknown after any other error.
     if row.queued_ms.is_none() && continues(buffer, stream, place, batch)? {
-        return Ok(Ok(Verdict::Next(row)));
+        return Ok(Verdict::Next(row));
     }
     // A client sends the missing batch again if there is a gap, and starts anew if it is unknown.
     let (_, base) = place;
     if row.queued_ms.is_none() && (base > 0 || id <= totals(buffer)?.forgotten) {
         let message = format!("the partition does not know producer {id}: start with sequence 0");
-        return Ok(Err(refusal(Reason::UnknownProducer, message)));
+        return Err(refusal(Reason::UnknownProducer, message).into());
     }
     let message = format!("producer {id} has sent sequence {first}: send {next} first");
-    Ok(Err(refusal(Reason::OutOfSequence, message).with("next_sequence", next)))
+    Err(refusal(Reason::OutOfSequence, message).with("next_sequence", next).into())
 }
 
 /// Whether a batch follows the last one of its producer in this partition of a deleted topic.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    apply::outcome::{Decision, or_refuse},
+    apply::outcome::{Error, catch_refusal},
     auth::{names::Names, requirement::Wanted, rights::Rights},
     event::{
         cursor::Selection,
@@ -15,8 +15,8 @@ use crate::{
         groups::GroupRow,
         offsets,
         rows::{
-            Partition, check_topic, denial, group_key, implicit_topic, load_partition, load_stream,
-            load_topic, require_partitions, streams, topic_key,
+            Partition, check_topic, denial, find_topic, group_key, implicit_topic, load_partition,
+            load_stream, not_found, require_partitions, streams, topic_key,
         },
     },
     limits::too_many,
@@ -72,36 +72,36 @@ impl View {
     ///
     /// # Errors
     /// If the store cannot be read. The request is refused if the answer would be too large.
-    pub fn topics(&self, names: &[String]) -> Decision<Vec<Result<TopicInfo, Refusal>>> {
+    pub fn topics(&self, names: &[String]) -> Result<Vec<Result<TopicInfo, Refusal>>, Error> {
         let (mut found, mut size) = (Vec::with_capacity(names.len()), 0);
         for name in names {
-            let topic = self.topic(name)?;
+            let topic = catch_refusal(self.topic(name))?;
             // A setting counts like a partition.
             size += topic.as_ref().map_or(0, |it| it.topic.bases.len() + it.topic.configs.len());
             if size > 10 * LISTED_MAX {
-                return Ok(Err(too_many("the list of partitions", size, 10 * LISTED_MAX)));
+                return Err(too_many("the list of partitions", size, 10 * LISTED_MAX).into());
             }
             found.push(topic);
         }
-        Ok(Ok(found))
+        Ok(found)
     }
 
-    fn topic(&self, name: &str) -> Decision<TopicInfo> {
-        or_refuse!(check_topic(name));
-        let found = load_topic(self.reader().as_ref(), name)?;
+    fn topic(&self, name: &str) -> Result<TopicInfo, Error> {
+        check_topic(name)?;
+        let found = find_topic(self.reader().as_ref(), name)?;
         let is_visible = match &found {
-            Ok(topic) => self.may_see(name, topic.bases.len()),
-            Err(_) => self.may_see(name, 1) || self.may_see(name, 2),
+            Some(topic) => self.may_see(name, topic.bases.len()),
+            None => self.may_see(name, 1) || self.may_see(name, 2),
         };
         if let Some(rights) = self.restricted().filter(|_| !is_visible) {
-            return Ok(Err(denial(rights, Access::Read, name)));
+            return Err(denial(rights, Access::Read, name).into());
         }
-        let topic = or_refuse!(found);
+        let topic = found.ok_or_else(|| not_found(name))?;
         let stream = streams(name, topic.bases.len()).next().unwrap_or_default();
         let reader = self.reader().as_ref();
         let first = describe(reader, &stream, &load_stream(reader, &stream)?)?;
         let is_inherited = first.limits_prefix.is_some();
-        Ok(Ok(TopicInfo { topic, limits: first.limits.unwrap_or_default(), is_inherited }))
+        Ok(TopicInfo { topic, limits: first.limits.unwrap_or_default(), is_inherited })
     }
 
     /// The topics whose names are a prefix and a legal name, ordered by name and without their
@@ -146,13 +146,13 @@ impl View {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn partition(&self, topic: &str, index: u32) -> Decision<Partition> {
+    pub fn partition(&self, topic: &str, index: u32) -> Result<Partition, Error> {
         let reader = self.reader().as_ref();
-        or_refuse!(check_topic(topic));
+        check_topic(topic)?;
         if let Some(rights) = self.restricted() {
-            or_refuse!(require_partitions(reader, rights, Access::Read, (topic, Some(index)))?);
+            require_partitions(reader, rights, Access::Read, (topic, Some(index)))?;
         }
-        Ok(load_partition(reader, topic, index)?.map(|(partition, _)| partition))
+        Ok(load_partition(reader, topic, index)?.0)
     }
 
     /// The offset and timestamp of the first retained record whose timestamp is not before `time_ms`.
@@ -207,18 +207,18 @@ impl View {
     ///
     /// # Errors
     /// If the store cannot be read. The request is refused if there are too many.
-    pub fn kafka_groups(&self, prefix: &str) -> Decision<Vec<GroupSummary>> {
+    pub fn kafka_groups(&self, prefix: &str) -> Result<Vec<GroupSummary>, Error> {
         let mut found = Vec::new();
         for row in self.scan_visible(Kind::Group, group_key(""), group_key(prefix).prefix()) {
             if found.len() == LISTED_MAX {
-                return Ok(Err(too_many("the list of groups", LISTED_MAX + 1, LISTED_MAX)));
+                return Err(too_many("the list of groups", LISTED_MAX + 1, LISTED_MAX).into());
             }
             let Group { name, protocol_type, members, assigned, .. } =
                 decode::<GroupRow>(row?.1)?.group;
             let has_members = !members.is_empty();
             found.push(GroupSummary { name, protocol_type, has_members, assigned });
         }
-        Ok(Ok(found))
+        Ok(found)
     }
 
     /// The names of the first `limit` groups that have members, whatever the viewer may read.
@@ -247,7 +247,8 @@ impl View {
         for topic in offsets::topics_of(reader, group)? {
             for offset in offsets::committed(reader, group, &topic)? {
                 let at = (&*topic, Some(offset.partition));
-                let allowed = |rights| require_partitions(reader, rights, Access::Read, at);
+                let allowed =
+                    |rights| catch_refusal(require_partitions(reader, rights, Access::Read, at));
                 if self.restricted().map(allowed).transpose()?.is_none_or(|it| it.is_ok()) {
                     found.push(offset);
                 }

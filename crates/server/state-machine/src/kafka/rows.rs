@@ -3,7 +3,7 @@
 use prost::Message;
 
 use crate::{
-    apply::outcome::{Decision, invalid},
+    apply::outcome::{Error, invalid},
     auth::{
         names::{NAMESPACE_BYTES_MAX, Names},
         requirement::Wanted,
@@ -92,11 +92,15 @@ pub(super) fn load_stream(reader: &dyn Reader, name: &str) -> Result<StreamRow, 
 }
 
 /// The topic that was created under a name, or else the stream of that name.
-pub(super) fn load_topic(reader: &dyn Reader, name: &str) -> Decision<Topic> {
+pub(super) fn load_topic(reader: &dyn Reader, name: &str) -> Result<Topic, Error> {
+    Ok(find_topic(reader, name)?.ok_or_else(|| not_found(name))?)
+}
+
+/// The same, but `None` if there is no such topic.
+pub(super) fn find_topic(reader: &dyn Reader, name: &str) -> Result<Option<Topic>, StoreError> {
     Ok(match load(reader, &topic_key(name))? {
-        Some(topic) => Ok(topic),
-        None if load_stream(reader, name)?.exists() => Ok(implicit_topic(name)),
-        None => Err(not_found(name)),
+        None if load_stream(reader, name)?.exists() => Some(implicit_topic(name)),
+        found => found,
     })
 }
 
@@ -114,21 +118,21 @@ pub(super) fn load_partition(
     reader: &dyn Reader,
     topic: &str,
     index: u32,
-) -> Decision<(Partition, StreamRow)> {
+) -> Result<(Partition, StreamRow), Error> {
     let created = load::<Bases>(reader, &topic_key(topic))?;
     let bases = created.as_ref().map_or(&[0][..], |it| &it.bases[..]);
     let stream = partition_stream(topic, index, bases.len());
     let row = load_stream(reader, &stream)?;
     if created.is_none() && !row.exists() {
-        return Ok(Err(not_found(topic)));
+        return Err(not_found(topic).into());
     }
     let Some(&base) = bases.get(index as usize) else {
         let last = bases.len().saturating_sub(1);
         let message = format!("topic {topic:?} has no partition {index}: use 0 to {last}");
-        return Ok(Err(refusal(Reason::TopicNotFound, message).with("topic", topic)));
+        return Err(refusal(Reason::TopicNotFound, message).with("topic", topic).into());
     };
     let (start, end) = (row.trimmed.saturating_sub(base), row.version.saturating_sub(base));
-    Ok(Ok((Partition { stream, base, start, end }, row)))
+    Ok((Partition { stream, base, start, end }, row))
 }
 
 /// Checks an access to the stream of one partition, or of all, whatever the mode is. The denial is
@@ -138,7 +142,7 @@ pub(crate) fn require_partitions(
     rights: &Rights,
     access: Access,
     (topic, partition): (&str, Option<u32>),
-) -> Decision<()> {
+) -> Result<(), Error> {
     let allows =
         |stream: &str| rights.allows(&Wanted::new(access, Kind::Stream, Names::exact(stream)));
     let is_allowed = match (load::<Bases>(reader, &topic_key(topic))?, partition) {
@@ -151,7 +155,7 @@ pub(crate) fn require_partitions(
                 && !load_stream(reader, topic)?.exists()
         }
     };
-    Ok(if is_allowed { Ok(()) } else { Err(denial(rights, access, topic)) })
+    if is_allowed { Ok(()) } else { Err(denial(rights, access, topic).into()) }
 }
 
 /// It names the prefix that covers the streams of any number of partitions.

@@ -3,7 +3,7 @@
 use crate::{
     RECORDS_MAX,
     rows::tables::Table,
-    testing::{Harness, Map},
+    testing::{Decided as _, Harness, Map},
 };
 use quorate_proto::{
     auth::v1::{self as auth, Access, Grant, Kind},
@@ -73,7 +73,7 @@ fn append(stream: &str) -> Op {
 }
 
 fn bounds(h: &Harness, topic: &str, index: u32) -> (u64, u64) {
-    let partition = h.view().partition(topic, index).expect("it is read").expect("it exists");
+    let partition = h.view().partition(topic, index).expect("it exists");
     (partition.start, partition.end)
 }
 
@@ -162,7 +162,7 @@ fn limits_and_deletions_move_the_start_of_a_partition() {
     }
     ok(&mut h, delete("t"));
     ok(&mut h, create("t", 2));
-    let topics = h.view().topics(&["t".into()]).unwrap().unwrap();
+    let topics = h.view().topics(&["t".into()]).unwrap();
     assert_eq!(topics[0].as_ref().unwrap().limits, StreamLimits::default());
 }
 
@@ -192,7 +192,7 @@ fn a_time_finds_the_first_retained_record_that_is_not_earlier() {
         produce(&mut h, ProduceRequest { events, ..batch("t", 0, 0) }).unwrap();
     }
     let find = |h: &Harness, seconds: i64| {
-        let partition = h.view().partition("t", 0).unwrap().unwrap();
+        let partition = h.view().partition("t", 0).unwrap();
         let found = h.view().offset_since(&partition, seconds * 1_000).unwrap();
         found.map(|(offset, ms)| (offset, ms / 1_000))
     };
@@ -360,9 +360,9 @@ fn a_partition_needs_the_grant_on_its_stream_and_a_denial_hides_whether_it_exist
         ok(&mut h, op);
     }
     let view = h.view().seen_by(rights);
-    assert_eq!([0, 1].map(|index| view.partition("t", index).unwrap().is_ok()), [false, true]);
+    assert_eq!([0, 1].map(|index| view.partition("t", index).decided().is_ok()), [false, true]);
     assert!(view.all_topics("").unwrap().0.iter().map(|it| &*it.topic.name).eq(["own", "t"]));
-    let hidden = view.topics(&["secret".into(), "missing".into()]).unwrap().unwrap();
+    let hidden = view.topics(&["secret".into(), "missing".into()]).unwrap();
     assert!(hidden.into_iter().all(|it| it.unwrap_err().reason() == Reason::PermissionDenied));
 }
 

@@ -7,11 +7,14 @@ use prost::Message as _;
 use crate::{
     apply::{
         command::{Command, Properties, client_request, done},
-        outcome::{Decision, invalid, or_refuse},
+        outcome::{Error, invalid},
     },
     kafka::{
         offsets, producers,
-        rows::{check_topic, load_partition, load_stream, load_topic, store, streams, topic_key},
+        rows::{
+            check_topic, find_topic, load_partition, load_stream, load_topic, store, streams,
+            topic_key,
+        },
     },
     limits::check_metadata,
     rows::write_buffer::WriteBuffer,
@@ -45,10 +48,11 @@ impl Command for CreateTopicRequest {
         check_settings(&self.name, self.limits, &self.configs)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
-        let exists = |message| Ok(Err(refusal(Reason::TopicExists, message).with("topic", name)));
-        if load_topic(buffer, name)?.is_ok() {
+        let exists =
+            |message| Err(refusal(Reason::TopicExists, message).with("topic", name).into());
+        if find_topic(buffer, name)?.is_some() {
             return exists(format!("topic {name:?} exists: use it, or delete it first"));
         }
         let mut topic = Topic { name: name.clone(), ..Topic::default() };
@@ -58,12 +62,12 @@ impl Command for CreateTopicRequest {
                 return exists(format!("stream {stream:?} exists: choose another name"));
             }
             // The end of the erasure would delete the topic.
-            or_refuse!(row.check_not_erasing(&stream));
+            row.check_not_erasing(&stream)?;
             topic.bases.push(row.version);
         }
         // The stream of this name may have been deleted with the call for streams.
         forget(buffer, name)?;
-        or_refuse!(configure(buffer, call, topic, self.limits, &self.configs)?);
+        configure(buffer, call, topic, self.limits, &self.configs)?;
         done(Done {})
     }
 }
@@ -79,9 +83,9 @@ impl Command for AlterTopicRequest {
         check_settings(&self.name, self.limits, &self.configs)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>> {
-        let topic = or_refuse!(load_topic(buffer, &self.name)?);
-        or_refuse!(configure(buffer, call, topic, self.limits, &self.configs)?);
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
+        let topic = load_topic(buffer, &self.name)?;
+        configure(buffer, call, topic, self.limits, &self.configs)?;
         done(Done {})
     }
 }
@@ -93,15 +97,15 @@ impl Command for DeleteTopicRequest {
         check_topic(&self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>> {
-        let topic = or_refuse!(load_topic(buffer, &self.name)?);
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
+        let topic = load_topic(buffer, &self.name)?;
         for stream in streams(&self.name, topic.bases.len()) {
             let row = load_stream(buffer, &stream)?;
             if row.exists() {
                 let deletion = DeleteStreamRequest { stream, ..Default::default() };
-                or_refuse!(deletion.apply(buffer, call)?);
+                deletion.apply(buffer, call)?;
             } else if row.is_limited() {
-                or_refuse!(set_limits(stream, Some(no_limits())).apply(buffer, call)?);
+                set_limits(stream, Some(no_limits())).apply(buffer, call)?;
             }
         }
         store(buffer, &self.name, topic_key(&self.name), None)?;
@@ -119,12 +123,12 @@ impl Command for DeleteRecordsRequest {
         check_topic(&self.topic)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>> {
-        let (partition, _) = or_refuse!(load_partition(buffer, &self.topic, self.partition)?);
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
+        let (partition, _) = load_partition(buffer, &self.topic, self.partition)?;
         let (before, end) = (self.before_offset.unwrap_or(partition.end), partition.end);
         if before > end {
             let message = format!("offset {before} is after the end of the partition: use {end}");
-            return Ok(Err(refusal(Reason::FutureRevision, message).with("end_offset", end)));
+            return Err(refusal(Reason::FutureRevision, message).with("end_offset", end).into());
         }
         if before > partition.start {
             let trim = TrimStreamRequest {
@@ -132,7 +136,7 @@ impl Command for DeleteRecordsRequest {
                 before: Some(Before::BeforeVersion(partition.base + before + 1)),
                 ..Default::default()
             };
-            or_refuse!(trim.apply(buffer, call)?);
+            trim.apply(buffer, call)?;
         }
         done(DeleteRecordsResponse { start_offset: before.max(partition.start) })
     }
@@ -175,16 +179,16 @@ fn configure(
     mut topic: Topic,
     limits: Option<StreamLimits>,
     configs: &BTreeMap<String, String>,
-) -> Decision<()> {
+) -> Result<(), Error> {
     topic.configs.extend(configs.clone());
     topic.configs.retain(|_, value| !value.is_empty());
-    or_refuse!(check_metadata(&topic.configs));
+    check_metadata(&topic.configs)?;
     if given(limits).is_some() {
         for stream in streams(&topic.name, topic.bases.len()) {
-            or_refuse!(set_limits(stream, limits).apply(buffer, call)?);
+            set_limits(stream, limits).apply(buffer, call)?;
         }
     }
-    store(buffer, &topic.name, topic_key(&topic.name), Some(topic.encode_to_vec())).map(Ok)
+    Ok(store(buffer, &topic.name, topic_key(&topic.name), Some(topic.encode_to_vec()))?)
 }
 
 /// Drops the offsets of a former topic, which mean nothing in a new one.

@@ -8,7 +8,7 @@ use crate::{
     apply::{
         command::{CHECKED, Command, Properties},
         effect::Keyspace,
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
     },
     rows::{compaction, write_buffer::WriteBuffer},
 };
@@ -60,16 +60,16 @@ impl Command for LimitedDeletion {
         inner(self).ok_or_else(|| invalid("`request` is missing"))?.check()
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
         let (before, revision) = (buffer.counters.deletion_bytes, buffer.head.kv.revision);
-        let decision = inner(self).expect(CHECKED).apply(buffer, call)?;
+        let outcome = inner(self).expect(CHECKED).apply(buffer, call)?;
         let after = buffer.counters.deletion_bytes;
         let fits = after == before || after <= self.bytes_max;
-        if fits || decision.is_err() || planted(Planted::DeletionLimitIgnored) {
-            return Ok(decision);
+        if fits || planted(Planted::DeletionLimitIgnored) {
+            return Ok(outcome);
         }
         let bytes = after - before;
-        Ok(Err(if bytes > self.bytes_max {
+        let refused = if bytes > self.bytes_max {
             let limit = self.bytes_max;
             let message = format!(
                 "a disk is nearly full, and this deletion needs {bytes} bytes until it is \
@@ -85,7 +85,8 @@ impl Command for LimitedDeletion {
                  `quorate kv compact {revision}`, then delete more"
             );
             refusal(Reason::NoSpace, message).with("compact_revision", revision)
-        }))
+        };
+        Err(refused.into())
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
     apply::{
         command::{Command, Properties, done},
         effect::Keyspace,
-        outcome::{Decision, invalid, session_not_found},
+        outcome::{Error, invalid, session_not_found},
         request_id::Requester,
     },
     limits::{check_key, check_value},
@@ -108,7 +108,7 @@ impl Command for PutBatch {
     }
 
     /// Executes the puts that were not applied before.
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         // Each user has ids of its own.
         let Requester { user, window } = buffer.requester();
         let id = Bytes::from([&user.to_be_bytes(), &self.stream_id[..]].concat());
@@ -117,7 +117,7 @@ impl Command for PutBatch {
         let known = row.last_sequence > 0;
         let expected = row.last_sequence + 1;
         if self.first_sequence > expected {
-            return Ok(Err(gap(self, expected)));
+            return Err(gap(self, expected).into());
         }
         let repeated = usize::try_from(expected - self.first_sequence).unwrap_or(usize::MAX);
         let puts = self.puts.get(repeated..).unwrap_or_default();
@@ -131,7 +131,7 @@ impl Command for PutBatch {
             let session = SessionId::new(put.session_id);
             if !session.is_zero() && session::load_own(buffer, session)?.is_none() {
                 let sequence = batch.last_sequence + 1;
-                return Ok(Err(session_not_found(session).with("sequence", sequence)));
+                return Err(session_not_found(session).with("sequence", sequence).into());
             }
             buffer.end_revision(Keyspace::User);
             let revision =

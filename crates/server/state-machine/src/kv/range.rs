@@ -8,7 +8,11 @@ use core::{cmp::Ordering, ops::ControlFlow};
 use bytes::Bytes;
 
 use crate::{
-    apply::{budget::Budget, outcome::Decision, settings::Limits},
+    apply::{
+        budget::Budget,
+        outcome::{Error, catch_refusal},
+        settings::Limits,
+    },
     rows::{
         head::Head,
         read::{self, Collector, Found, validate_range},
@@ -32,7 +36,7 @@ pub(crate) fn range(
     head: &Head,
     request: &RangeRequest,
     budget: &mut Budget,
-) -> Decision<RangeResponse> {
+) -> Result<RangeResponse, Error> {
     match request.whole {
         None => read::page(reader, head, request, budget),
         Some(_) => whole(reader, head, request, (budget, &mut |_| Ok(()))),
@@ -45,16 +49,15 @@ impl View {
     /// there is more. A whole range has the limits of a transaction.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal of a malformed request, of a
+    /// If the store cannot be read, or the refusal of a malformed request, of a
     /// revision that was compacted or does not exist yet, or of a whole range that is too large.
-    pub fn range(&self, request: &RangeRequest) -> Decision<RangeResponse> {
-        if let Err(refusal) = validate_range(request) {
-            return Ok(Err(refusal));
-        }
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        validate_range(request)?;
         let limits = if request.whole.is_some() { Limits::default() } else { Limits::NONE };
         let mut budget = Budget::new(limits);
-        let decision = range(self.reader().as_ref(), &self.head()?, request, &mut budget)?;
-        Ok(budget.check(0).and(decision))
+        let response =
+            catch_refusal(range(self.reader().as_ref(), &self.head()?, request, &mut budget))?;
+        Ok(budget.check(0).and(response)?)
     }
 
     /// Reads a whole range of any size, as long as `reserve` grants the memory. The work is linear
@@ -66,10 +69,8 @@ impl View {
         &self,
         request: &RangeRequest,
         reserve: Reserve<'_>,
-    ) -> Decision<RangeResponse> {
-        if let Err(refusal) = validate_range(request) {
-            return Ok(Err(refusal));
-        }
+    ) -> Result<RangeResponse, Error> {
+        validate_range(request)?;
         let budget = &mut Budget::new(Limits::NONE);
         whole(self.reader().as_ref(), &self.head()?, request, (budget, reserve))
     }
@@ -80,7 +81,7 @@ fn whole<'a>(
     head: &Head,
     request: &'a RangeRequest,
     (budget, reserve): (&'a mut Budget, Reserve<'a>),
-) -> Decision<RangeResponse> {
+) -> Result<RangeResponse, Error> {
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
     let mut whole = Whole {
         request,
@@ -94,14 +95,14 @@ fn whole<'a>(
         count: 0,
         more: false,
     };
-    if let Err(refusal) = read::scan(reader, head, request, &mut whole)? {
-        return Ok(Err(refusal));
-    }
+    read::scan(reader, head, request, &mut whole)?;
     let kvs = whole.finish(reader)?;
     let Whole { refusal, count, more, .. } = whole;
     let revision = head.kv_revision().value();
-    Ok(refusal
-        .map_or(Ok(RangeResponse { kvs, count, more, revision, next_key: Bytes::new() }), Err))
+    match refusal {
+        Some(refusal) => Err(refusal.into()),
+        None => Ok(RangeResponse { kvs, count, more, revision, next_key: Bytes::new() }),
+    }
 }
 
 /// A key that may be in the response. Its value is read only if the order depends on it.

@@ -9,7 +9,7 @@ use core::ops::RangeInclusive;
 use crate::{
     apply::{
         command::{CHECKED, Command, client_request, done},
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
         settings::MachineConfig,
         timers::RETENTION,
     },
@@ -57,7 +57,7 @@ impl Command for SetRetentionRequest {
         limits(self).map(drop)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (revisions, age_ms) = limits(self).expect(CHECKED);
         let before = buffer.counters.retained;
         // A tool that sets the same age again and again must not delay the compactions.
@@ -86,7 +86,7 @@ impl Command for SkipRevisionsRequest {
         }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (kv, revision) = (&mut buffer.head.kv, Revision::new(self.revision));
         if revision > kv.revision {
             kv.revision = revision;

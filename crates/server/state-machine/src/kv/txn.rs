@@ -13,9 +13,9 @@ use crate::{
     View,
     apply::{
         budget::Budget,
-        command::{Command, Properties},
+        command::{Command, Properties, done},
         effect::Keyspace,
-        outcome::{Decision, invalid},
+        outcome::{Error, catch_refusal, invalid},
         request_id::Requests,
         settings::MachineConfig,
     },
@@ -64,8 +64,8 @@ impl Command for TxnRequest {
         check_txn(self, (OPS_MAX, 1), &mut 0).map(drop)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        Ok(txn(buffer, self)?.map(|response| Some(response.into())))
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        done(txn(buffer, self)?)
     }
 }
 
@@ -180,7 +180,10 @@ impl Writes<'_> {
 }
 
 /// Executes a transaction. Stops when the budget is exceeded; the command is then rejected.
-pub(crate) fn txn(buffer: &mut WriteBuffer<'_>, request: &TxnRequest) -> Decision<TxnResponse> {
+pub(crate) fn txn(
+    buffer: &mut WriteBuffer<'_>,
+    request: &TxnRequest,
+) -> Result<TxnResponse, Error> {
     let mut results = Vec::new();
     choose(buffer, request, &mut results)?;
     let before = buffer.head.kv_revision();
@@ -218,7 +221,7 @@ fn execute(
     buffer: &mut WriteBuffer<'_>,
     request: &TxnRequest,
     path: &mut Path,
-) -> Decision<TxnResponse> {
+) -> Result<TxnResponse, Error> {
     let succeeded = path.results.next().expect("each transaction on the path was evaluated");
     let ops = if succeeded { &request.success } else { &request.failure };
     let mut responses = Vec::with_capacity(ops.len());
@@ -226,14 +229,11 @@ fn execute(
         if buffer.budget.is_exceeded() {
             break;
         }
-        match run(buffer, op, path)? {
-            Ok(response) => responses.push(ResponseOp { response: Some(response) }),
-            Err(refusal) => return Ok(Err(refusal)),
-        }
+        responses.push(ResponseOp { response: Some(run(buffer, op, path)?) });
     }
     let is_complete = responses.len() == ops.len();
     assert!(is_complete || buffer.budget.is_exceeded(), "a partial transaction is rejected");
-    Ok(Ok(TxnResponse { succeeded, responses, revision: buffer.head.kv_revision().value() }))
+    Ok(TxnResponse { succeeded, responses, revision: buffer.head.kv_revision().value() })
 }
 
 /// Whether a transaction changes nothing, whatever the result of its comparisons.
@@ -246,44 +246,40 @@ impl View {
     /// `kv.v1.KvService/Txn` for a request that [`only_reads`], with the same limits as in the log.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal of the request.
+    /// If the store cannot be read, or the refusal of the request.
     ///
     /// # Panics
     /// If the request writes.
-    pub fn txn(&self, request: &TxnRequest) -> Decision<TxnResponse> {
+    pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         assert!(only_reads(request), "a view does not change");
-        if let Err(refusal) = request.check() {
-            return Ok(Err(refusal));
-        }
+        request.check()?;
         let (config, reader) = (MachineConfig::default(), self.reader().as_ref());
         let (head, counters) = head::load(reader)?;
         let mut buffer = WriteBuffer::new(reader, &config, head, counters, Requests::default());
-        let decision = txn(&mut buffer, request)?;
+        let decision = catch_refusal(txn(&mut buffer, request))?;
         assert_eq!(buffer.weight, 0, "a transaction that only reads writes no row");
         let bytes = decision.as_ref().map_or(0, TxnResponse::encoded_len);
-        Ok(buffer.budget.check(bytes).and(decision))
+        Ok(buffer.budget.check(bytes).and(decision)?)
     }
 }
 
-fn run(buffer: &mut WriteBuffer<'_>, op: &RequestOp, path: &mut Path) -> Decision<Response> {
+fn run(buffer: &mut WriteBuffer<'_>, op: &RequestOp, path: &mut Path) -> Result<Response, Error> {
     Ok(match op.request.as_ref().expect("validation requires an operation") {
         Request::Range(request) if request.revision > path.before.value() => {
-            Err(read::future(Revision::new(request.revision), path.before))
+            return Err(read::future(Revision::new(request.revision), path.before).into());
         }
         Request::Range(request) => {
             let mut budget = buffer.budget;
-            let response = kv::range::range(buffer, &buffer.head, request, &mut budget)?;
+            let response = kv::range::range(buffer, &buffer.head, request, &mut budget);
             buffer.budget = budget;
-            response.map(Response::Range)
+            Response::Range(response?)
         }
-        Request::Put(request) => kv::put(buffer, request)?.map(Response::Put),
-        Request::DeleteRange(request) => {
-            kv::delete_range(buffer, request)?.map(Response::DeleteRange)
-        }
+        Request::Put(request) => Response::Put(kv::put(buffer, request)?),
+        Request::DeleteRange(request) => Response::DeleteRange(kv::delete_range(buffer, request)?),
         Request::Txn(request) if planted(Planted::NestedCompareSeesWrites) => {
-            txn(buffer, request)?.map(Response::Txn)
+            Response::Txn(txn(buffer, request)?)
         }
-        Request::Txn(request) => execute(buffer, request, path)?.map(Response::Txn),
+        Request::Txn(request) => Response::Txn(execute(buffer, request, path)?),
     })
 }
 

@@ -4,9 +4,9 @@ use bytes::Bytes;
 
 use crate::{
     apply::{
-        command::{Command, client_request},
+        command::{Command, client_request, done},
         effect::Keyspace,
-        outcome::{Decision, invalid, session_not_found},
+        outcome::{Error, invalid, session_not_found},
         settings::PlantedPanic,
     },
     limits::{LOCK_NAME_BYTES_MAX, check_key, check_range, check_value},
@@ -41,30 +41,31 @@ impl Command for PutRequest {
         check_held_lock(self.require_lock.as_ref())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        Ok(put(buffer, self)?.map(|response| Some(response.into())))
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        done(put(buffer, self)?)
     }
 }
 
 /// Writes a key, for a command or an operation of a transaction.
-pub(crate) fn put(buffer: &mut WriteBuffer<'_>, request: &PutRequest) -> Decision<PutResponse> {
-    if let Err(refusal) = check_lock(buffer, request.require_lock.as_ref())? {
-        return Ok(Err(refusal));
-    }
+pub(crate) fn put(
+    buffer: &mut WriteBuffer<'_>,
+    request: &PutRequest,
+) -> Result<PutResponse, Error> {
+    check_lock(buffer, request.require_lock.as_ref())?;
     let PutRequest { key, lease_id, keep_value, keep_session, .. } = request;
     let mut binding = Binding { session: SessionId::new(request.session_id), lease_id: *lease_id };
     if *lease_id != 0 {
         let Some(session) = lease::find(buffer, buffer.rights.as_deref(), *lease_id)? else {
-            return Ok(Err(lease::not_found(*lease_id)));
+            return Err(lease::not_found(*lease_id).into());
         };
         binding.session = session;
     } else if !binding.session.is_zero() && session::load_own(buffer, binding.session)?.is_none() {
-        return Ok(Err(session_not_found(binding.session)));
+        return Err(session_not_found(binding.session).into());
     }
     if *keep_value || *keep_session {
         let Some(current) = keyspace::current(buffer, Keyspace::User, key)? else {
             let message = "the key does not exist, so it has no value or session to keep";
-            return Ok(Err(refusal(Reason::KeyNotFound, message)));
+            return Err(refusal(Reason::KeyNotFound, message).into());
         };
         if *keep_session {
             binding = current.binding();
@@ -72,7 +73,7 @@ pub(crate) fn put(buffer: &mut WriteBuffer<'_>, request: &PutRequest) -> Decisio
     }
     let prev = if request.prev_kv || *keep_value { buffer.row(Keyspace::User, key)? } else { None };
     if !buffer.budget.spend(1, prev.as_ref().map_or(0, |prev| prev.value.len())) {
-        return Ok(Ok(PutResponse::default()));
+        return Ok(PutResponse::default());
     }
     let kept = prev.as_ref().filter(|_| *keep_value && !planted(Planted::KeptValueLost));
     // A kept value is copied, or the feed would keep the store's block with it.
@@ -81,8 +82,8 @@ pub(crate) fn put(buffer: &mut WriteBuffer<'_>, request: &PutRequest) -> Decisio
     if let Some(PlantedPanic::Put(fatal)) = &buffer.config.planted_panic {
         assert!(key != fatal.as_bytes(), "{} in the put of {fatal}", PlantedPanic::MESSAGE);
     }
-    let response = PutResponse { revision, prev_kv: prev.filter(|_| request.prev_kv) };
-    Ok(lease::check_size(buffer, binding)?.map(|()| response))
+    lease::check_size(buffer, binding)?;
+    Ok(PutResponse { revision, prev_kv: prev.filter(|_| request.prev_kv) })
 }
 
 impl Command for DeleteRangeRequest {
@@ -93,8 +94,8 @@ impl Command for DeleteRangeRequest {
         check_held_lock(self.require_lock.as_ref())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        Ok(delete_range(buffer, self)?.map(|response| Some(response.into())))
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        done(delete_range(buffer, self)?)
     }
 }
 
@@ -102,10 +103,8 @@ impl Command for DeleteRangeRequest {
 pub(crate) fn delete_range(
     buffer: &mut WriteBuffer<'_>,
     request: &DeleteRangeRequest,
-) -> Decision<DeleteRangeResponse> {
-    if let Err(refusal) = check_lock(buffer, request.require_lock.as_ref())? {
-        return Ok(Err(refusal));
-    }
+) -> Result<DeleteRangeResponse, Error> {
+    check_lock(buffer, request.require_lock.as_ref())?;
     let keys = deletable(buffer, &KeyRange::from_wire(&request.key, &request.range_end))?;
     let mut response = DeleteRangeResponse { deleted: keys.len() as u64, ..Default::default() };
     for key in keys {
@@ -120,7 +119,7 @@ pub(crate) fn delete_range(
         buffer.delete_row(Keyspace::User, &key)?;
     }
     response.revision = buffer.head.kv_revision().value();
-    Ok(Ok(response))
+    Ok(response)
 }
 
 /// The keys in a range, counted as read and deleted; none if that exceeds the budget.
@@ -153,10 +152,13 @@ pub(crate) fn check_held_lock(lock: Option<&HeldLock>) -> Result<(), Refusal> {
 }
 
 /// Checks that a lock is held with its token, if the request requires one.
-pub(crate) fn check_lock(buffer: &WriteBuffer<'_>, required: Option<&HeldLock>) -> Decision<()> {
-    let Some(HeldLock { name, fencing_token }) = required else { return Ok(Ok(())) };
+pub(crate) fn check_lock(
+    buffer: &WriteBuffer<'_>,
+    required: Option<&HeldLock>,
+) -> Result<(), Error> {
+    let Some(HeldLock { name, fencing_token }) = required else { return Ok(()) };
     if lock::is_held(buffer, name, *fencing_token)? {
-        return Ok(Ok(()));
+        return Ok(());
     }
     let message = format!(
         "lock {name:?} is not held with fencing token {fencing_token}: acquire it again before writing"
@@ -164,5 +166,5 @@ pub(crate) fn check_lock(buffer: &WriteBuffer<'_>, required: Option<&HeldLock>) 
     let refusal = refusal(Reason::WrongFencingToken, message)
         .with("lock", name)
         .with("fencing_token", fencing_token);
-    Ok(Err(refusal))
+    Err(refusal.into())
 }

@@ -13,7 +13,7 @@ use crate::{
     apply::{
         command::{CHECKED, Command, Properties},
         dedup,
-        outcome::{Decision, grant_ended, invalid, session_not_found},
+        outcome::{Error, grant_ended, invalid, session_not_found},
         request_id::reused,
     },
     duration,
@@ -59,8 +59,8 @@ impl Command for AcquireRequest {
         AcquireOptions::read(self).map(|_| ())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>> {
-        Ok(acquire(buffer, call, self)?.map(|granted| granted.map(Outcome::from)))
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
+        Ok(acquire(buffer, call, self)?.map(Outcome::from))
     }
 
     /// The new call is added to the earlier ones, because it is unknown which answers the holder
@@ -70,18 +70,18 @@ impl Command for AcquireRequest {
         buffer: &mut WriteBuffer<'_>,
         call: &Origin,
         answer: &Outcome,
-    ) -> Decision<()> {
-        let Some(Answer::Acquire(granted)) = &answer.result else { return Ok(Ok(())) };
+    ) -> Result<(), Error> {
+        let Some(Answer::Acquire(granted)) = &answer.result else { return Ok(()) };
         let (name, token) = (&granted.name, granted.fencing_token);
         match holds::in_force(buffer, holds::find(buffer, name, token)?)? {
             Some(hold) => {
                 confirm_hold(buffer, name, hold, call)?;
-                Ok(Ok(()))
+                Ok(())
             }
             None => {
                 let what = format!("was granted lock \"{name}\" with token {token}");
                 let refused = grant_ended(&what).with("lock", name).with("fencing_token", token);
-                Ok(Err(refused.with("session_id", granted.session_id)))
+                Err(refused.with("session_id", granted.session_id).into())
             }
         }
     }
@@ -153,7 +153,7 @@ fn acquire(
     buffer: &mut WriteBuffer<'_>,
     call: &Origin,
     request: &AcquireRequest,
-) -> Decision<Option<AcquireResponse>> {
+) -> Result<Option<AcquireResponse>, Error> {
     let options = AcquireOptions::read(request).expect(CHECKED);
     let caller = Caller {
         attachment: Some(*call),
@@ -166,7 +166,7 @@ fn acquire(
     }
     let given = SessionId::new(request.session_id);
     if !given.is_zero() && session::load_own(buffer, given)?.is_none() {
-        return Ok(Err(session_not_found(given)));
+        return Err(session_not_found(given).into());
     }
     let name = &request.name;
     let exclusive = holds::exclusive(buffer, name)?;
@@ -185,21 +185,21 @@ fn acquire(
             return grant_again(buffer, name, hold, &caller);
         }
         if let Some(refusal) = refuse_conflict(buffer, request, options.mode, &sharing)? {
-            return Ok(Err(refusal));
+            return Err(refusal.into());
         }
         if !joins {
             if let Some(refusal) = refuse_wait(buffer, request, &options)? {
-                return Ok(Err(refusal));
+                return Err(refusal.into());
             }
             let waiter = claim(buffer, request, &options, caller, Kind::Waiting);
             queue::push(buffer, name, &waiter)?;
             park(buffer, call, waiter.session());
-            return Ok(Ok(None));
+            return Ok(None);
         }
     }
     let ttl = if given.is_zero() { options.ttl } else { session_ttl(buffer, given)? };
     let claim = claim(buffer, request, &options, caller, Kind::Holding);
-    Ok(Ok(Some(grant(buffer, name, claim, ttl)?)))
+    Ok(Some(grant(buffer, name, claim, ttl)?))
 }
 
 /// The reason why a request can neither join the holders of a lock nor wait for them.
@@ -299,11 +299,11 @@ fn attach_again(
     slot: &QueueSlot,
     caller: Caller,
     wait: Option<Duration>,
-) -> Decision<Option<AcquireResponse>> {
+) -> Result<Option<AcquireResponse>, Error> {
     let mut waiter =
         queue::load(buffer, slot)?.expect("the way by request id is deleted with the slot");
     if waiter.caller.fingerprint != caller.fingerprint {
-        return Ok(Err(reused(&caller.request_id)));
+        return Err(reused(&caller.request_id).into());
     }
     let call = caller.attachment.expect("an acquire comes with its call");
     let before = waiter.caller.attachment;
@@ -317,7 +317,7 @@ fn attach_again(
         let message = "replaced by a retry of the same request";
         buffer.complete(&before, refusal(Reason::WaitCancelled, message).with("lock", &slot.name));
     }
-    Ok(Ok(None))
+    Ok(None)
 }
 
 /// Makes the call's node renew the session while it waits.
@@ -349,9 +349,9 @@ fn grant_again(
     name: &str,
     hold: Hold,
     caller: &Caller,
-) -> Decision<Option<AcquireResponse>> {
+) -> Result<Option<AcquireResponse>, Error> {
     if hold.caller.fingerprint != caller.fingerprint {
-        return Ok(Err(reused(&caller.request_id)));
+        return Err(reused(&caller.request_id).into());
     }
     let call = caller.attachment.expect("an acquire comes with its call");
     let response = AcquireResponse {
@@ -362,7 +362,7 @@ fn grant_again(
         revision: hold.fencing_token,
     };
     confirm_hold(buffer, name, hold, &call)?;
-    Ok(Ok(Some(response)))
+    Ok(Some(response))
 }
 
 fn session_ttl(buffer: &WriteBuffer<'_>, session: SessionId) -> Result<Duration, StoreError> {

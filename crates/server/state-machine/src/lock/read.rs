@@ -6,13 +6,15 @@ use super::{
     queue::{self, Queue, QueueSlot, Waiter},
 };
 use crate::{
-    apply::effect::{Change, ChangeKind, Keyspace},
+    apply::{
+        effect::{Change, ChangeKind, Keyspace},
+        outcome::Error,
+    },
     duration,
     rows::{keyspace, page::page_size, tables::Fields, view::View, write_buffer},
 };
 use quorate_proto::{
     auth::v1 as auth,
-    command::v1::Refusal,
     lock::v1::{
         self, DelayedGrant, DescribeRequest, DescribeResponse, Holder, ListRequest, ListResponse,
         Lock, LockEvent, lock_event::Kind,
@@ -97,10 +99,7 @@ impl View {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn locks(
-        &self,
-        request: &ListRequest,
-    ) -> Result<Result<ListResponse, Refusal>, StoreError> {
+    pub fn locks(&self, request: &ListRequest) -> Result<ListResponse, Error> {
         let after = |name: &str| holds::key(name.as_bytes()).u8(1).bytes();
         let range = holds::key(request.prefix.as_bytes()).prefix();
         let mut start = range.start.clone().max(after(&request.page_token));
@@ -126,7 +125,7 @@ impl View {
             }
             start = after(&name);
         }
-        Ok(Ok(response))
+        Ok(response)
     }
 
     /// The session that holds a lock with this token; `None` if no session does.

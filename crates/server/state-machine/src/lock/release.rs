@@ -16,7 +16,7 @@ use crate::{
         command::{Command, Properties, client_request, done},
         dedup,
         effect::Keyspace,
-        outcome::Decision,
+        outcome::Error,
         timers::LOCK_DELAY,
     },
     limits::{OWNER_BYTES_MAX, check_text},
@@ -43,13 +43,13 @@ impl Command for ReleaseRequest {
         check_name(&self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let mut hold = holds::find(buffer, &self.name, self.fencing_token)?;
         if planted(Planted::WrongTokenReleases) {
             hold = holds::exclusive(buffer, &self.name)?;
         }
         let Some(hold) = holds::in_force(buffer, hold)? else {
-            return Ok(Err(wrong_token(buffer, &self.name, self.fencing_token)?));
+            return Err(wrong_token(buffer, &self.name, self.fencing_token)?.into());
         };
         give_up(buffer, &self.name, &hold)?;
         done(ReleaseResponse { revision: buffer.head.revision.value() })
@@ -67,7 +67,7 @@ impl Command for CancelAcquire {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(call) = &self.attachment else { return done(Done {}) };
         if let Some(slot) = queue::find_by_call(buffer, call)? {
             let message = "the waiting call was cancelled";
@@ -114,7 +114,7 @@ impl Command for BreakRequest {
         check_text("operator", &self.operator, 0, OWNER_BYTES_MAX)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
         let mut broken: Vec<Hold> = match self.fencing_token {
             _ if planted(Planted::BreakIgnoresToken) => {
@@ -125,7 +125,7 @@ impl Command for BreakRequest {
         };
         broken.retain(|hold| self.skip_delay || hold.delay_end().is_none());
         let Some(oldest) = broken.first() else {
-            return Ok(Err(wrong_token(buffer, name, self.fencing_token)?));
+            return Err(wrong_token(buffer, name, self.fencing_token)?.into());
         };
         let fencing_tokens: Vec<_> = broken.iter().map(|hold| hold.fencing_token).collect();
         // Logged here, so that it is on record on every node, even if the call's node fails.

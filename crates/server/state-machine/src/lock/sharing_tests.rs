@@ -168,7 +168,7 @@ fn a_session_holds_a_shared_lock_once_and_a_cancel_takes_back_only_its_grant() {
         assert!(refusal.message.contains("already holds"), "{refusal:?}");
     }
     let session = h.view().session_description(SessionId::new(session_id));
-    assert_eq!(session.unwrap().unwrap().locks, ["a"]);
+    assert_eq!(session.unwrap().locks, ["a"]);
     let call = h.next_origin();
     granted(&mut h, reader());
     cancel(&mut h, "a", call);
@@ -229,7 +229,7 @@ fn a_waiter_finds_its_position_and_a_list_has_each_lock_once() {
     assert_eq!(waiters.iter().map(|waiter| waiter.position).collect::<Vec<_>>(), [2]);
     let mut request = ListRequest { page_size: 1, ..ListRequest::default() };
     for expected in [("a", 2), ("a\u{1}", 1), ("ab", 1)] {
-        let page = h.view().locks(&request).unwrap().unwrap();
+        let page = h.view().locks(&request).unwrap();
         assert_eq!((&*page.locks[0].name, page.locks[0].grant_count), expected);
         request.page_token = page.next_page_token;
     }

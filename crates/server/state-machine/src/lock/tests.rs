@@ -512,7 +512,7 @@ fn held_locks_are_listed_in_pages() {
             page_token: page_token.into(),
             stale: false,
         };
-        let page = h.view().locks(&request).unwrap().unwrap();
+        let page = h.view().locks(&request).unwrap();
         let names: Vec<_> =
             page.locks.iter().map(|lock| (lock.name.clone(), lock.waiter_count)).collect();
         (names, page.next_page_token)

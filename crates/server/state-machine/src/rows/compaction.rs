@@ -11,7 +11,7 @@ use crate::{
     apply::{
         command::{Command, client_request, done},
         effect::{ChangeKind, Keyspace},
-        outcome::Decision,
+        outcome::Error,
     },
     rows::{
         head::{HISTORIES, Swept},
@@ -45,7 +45,7 @@ impl Command for CompactRequest {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let head = &mut buffer.head;
         let keyspace = if self.coordination { Keyspace::Locks } else { Keyspace::User };
         let newest = head.revision_of(keyspace);
@@ -53,11 +53,9 @@ impl Command for CompactRequest {
         if self.coordination && revision.is_zero() {
             revision = newest;
         } else if revision <= head.compact_revision_of(keyspace) {
-            return Ok(Err(compacted(head, keyspace, revision)));
+            return Err(compacted(head, keyspace, revision).into());
         }
-        if let Err(refusal) = check_revision(head, keyspace, revision) {
-            return Ok(Err(refusal));
-        }
+        check_revision(head, keyspace, revision)?;
         head.compact(keyspace, revision);
         if planted(Planted::KvCompactionTakesLocks) {
             head.compact_revision = revision.clamp(head.compact_revision, head.revision);

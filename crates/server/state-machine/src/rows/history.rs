@@ -10,7 +10,7 @@ use prost::Message as _;
 use crate::{
     apply::{
         effect::{Change, ChangeKind, Keyspace},
-        outcome::Decision,
+        outcome::Error,
     },
     rows::{
         head::Head,
@@ -187,13 +187,13 @@ pub(crate) fn changes(
     filter: &ChangeFilter,
     after: ChangePlace,
     bytes_max: usize,
-) -> Decision<ChangeList> {
+) -> Result<ChangeList, Error> {
     let from = after.revision.next();
     let compact = head.compact_revision_of(filter.keyspace);
     // As in etcd, a watch of keys may start at the compact revision itself.
     let oldest = if filter.keyspace == Keyspace::User { compact } else { compact.next() };
     if from < oldest {
-        return Ok(Err(compacted(head, filter.keyspace, from)));
+        return Err(compacted(head, filter.keyspace, from).into());
     }
     let newest = head.revision_of(filter.keyspace);
     let mut gatherer = ChangeGatherer::new(bytes_max);
@@ -202,7 +202,7 @@ pub(crate) fn changes(
         let ChangeRow { id, keyspace, kind, replaced, .. } = row;
         let kv = row.kv()?;
         if gatherer.is_spent(id.revision) {
-            return Ok(Ok(gatherer.cut(id.revision, id.sub)));
+            return Ok(gatherer.cut(id.revision, id.sub));
         }
         if !filter.matches(keyspace, &kv.key) {
             // It still counts, so that no call scans history without a bound.
@@ -217,10 +217,10 @@ pub(crate) fn changes(
         let sub = id.sub;
         let change = Change { keyspace, kind, kv, sub, replaced: replaced.revision, prev };
         if !gatherer.take(change) {
-            return Ok(Ok(gatherer.cut(id.revision, sub)));
+            return Ok(gatherer.cut(id.revision, sub));
         }
     }
-    Ok(Ok(gatherer.finish(after, newest)))
+    Ok(gatherer.finish(after, newest))
 }
 
 /// Rows in the order of their keys.

@@ -9,7 +9,7 @@ use crate::{
     apply::{
         budget::Budget,
         effect::Keyspace,
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
     },
     limits::check_range,
     rows::{
@@ -91,13 +91,12 @@ pub(crate) fn page(
     head: &Head,
     request: &RangeRequest,
     budget: &mut Budget,
-) -> Decision<RangeResponse> {
+) -> Result<RangeResponse, Error> {
     let mut page = Page::new(request, budget);
-    Ok(scan(reader, head, request, &mut page)?.map(|()| {
-        let Page { kvs, count, next_key, .. } = page;
-        let (more, revision) = (!next_key.is_empty(), head.kv_revision().value());
-        RangeResponse { kvs, count, more, revision, next_key }
-    }))
+    scan(reader, head, request, &mut page)?;
+    let Page { kvs, count, next_key, .. } = page;
+    let (more, revision) = (!next_key.is_empty(), head.kv_revision().value());
+    Ok(RangeResponse { kvs, count, more, revision, next_key })
 }
 
 /// Receives the keys of a range in ascending order.
@@ -118,13 +117,11 @@ pub(crate) fn scan(
     head: &Head,
     request: &RangeRequest,
     page: &mut impl Collector,
-) -> Decision<()> {
+) -> Result<(), Error> {
     let revision = Revision::new(request.revision);
     let newest = head.kv_revision();
     let at = if revision.is_zero() { newest } else { revision };
-    if let Err(refusal) = check_revision(head, Keyspace::User, at) {
-        return Ok(Err(refusal));
-    }
+    check_revision(head, Keyspace::User, at)?;
     let range = KeyRange::from_wire(&request.key, &request.range_end);
     if range.is_empty() {
     } else if request.range_end.is_empty() && at == newest {
@@ -141,7 +138,7 @@ pub(crate) fn scan(
     } else {
         add_keys_at(reader, &range, at, page)?;
     }
-    Ok(Ok(()))
+    Ok(())
 }
 
 /// Adds the version of each key that was current at a revision, until the page is full.

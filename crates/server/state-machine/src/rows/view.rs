@@ -14,7 +14,7 @@ use crate::{
     apply::{
         budget::Budget,
         effect::{Change, Keyspace},
-        outcome::Decision,
+        outcome::{Error, catch_refusal},
         settings::Limits,
     },
     auth::{
@@ -184,7 +184,7 @@ impl View {
         filter: &ChangeFilter,
         after: ChangePlace,
         bytes_max: usize,
-    ) -> Decision<ChangeList> {
+    ) -> Result<ChangeList, Error> {
         history::changes(self.reader.as_ref(), &self.head()?, filter, after, bytes_max)
     }
 
@@ -217,23 +217,21 @@ impl View {
     /// or not the sweep has deleted the others. The full hash covers every row.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal of a revision that was compacted
+    /// If the store cannot be read, or the refusal of a revision that was compacted
     /// or is not applied yet.
-    pub fn state_hash(&self, revision: Revision) -> Decision<StateHashResponse> {
+    pub fn state_hash(&self, revision: Revision) -> Result<StateHashResponse, Error> {
         let head = self.head()?;
         let compact = head.kv.compact_revision;
         let revision = if revision.is_zero() { head.kv_revision() } else { revision };
-        if let Err(refusal) = read::check_revision(&head, Keyspace::User, revision) {
-            return Ok(Err(refusal));
-        }
-        Ok(Ok(StateHashResponse {
+        read::check_revision(&head, Keyspace::User, revision)?;
+        Ok(StateHashResponse {
             node_id: 0,
             revision: revision.value(),
             compact_revision: compact.value(),
             hash: hex(&self.hash_keys(revision, compact)?),
             applied_index: head.index.value(),
             full_hash: self.hash_rows()?,
-        }))
+        })
     }
 
     /// Hashes the keys at a revision, so that no compaction changes the result; zero is the newest.
@@ -241,13 +239,11 @@ impl View {
     ///
     /// # Errors
     /// As [`View::state_hash`].
-    pub fn hash_of_keys(&self, at: Revision) -> Decision<(u128, Revision, Revision)> {
+    pub fn hash_of_keys(&self, at: Revision) -> Result<(u128, Revision, Revision), Error> {
         let head = self.head()?;
         let at = if at.is_zero() { head.kv_revision() } else { at };
-        if let Err(refusal) = read::check_revision(&head, Keyspace::User, at) {
-            return Ok(Err(refusal));
-        }
-        Ok(Ok((self.hash_keys(at, at)?.digest128(), at, head.kv.compact_revision)))
+        read::check_revision(&head, Keyspace::User, at)?;
+        Ok((self.hash_keys(at, at)?.digest128(), at, head.kv.compact_revision))
     }
 
     /// Hashes the keys at the revision `base`, and the changes after it.
@@ -261,8 +257,9 @@ impl View {
             ..Default::default()
         };
         while !base.is_zero() && !request.key.is_empty() {
-            let page = read::page(reader, &head, &request, &mut Budget::new(Limits::NONE))?;
-            let page = page.map_err(|refusal| StoreError::Failed(refusal.message))?;
+            let page = read::page(reader, &head, &request, &mut Budget::new(Limits::NONE));
+            let page =
+                catch_refusal(page)?.map_err(|refusal| StoreError::Failed(refusal.message))?;
             page.kvs.iter().for_each(|kv| update(&mut hash, &[], &kv.encode_to_vec()));
             request.key = page.next_key;
         }

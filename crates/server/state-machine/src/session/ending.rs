@@ -21,7 +21,7 @@ use crate::{
         command::{Command, Properties, client_request, done},
         dedup,
         effect::{Keyspace, SessionEffect},
-        outcome::{Decision, invalid, session_not_found},
+        outcome::{Error, invalid, session_not_found},
         request_id::check_is_uuid,
     },
     lock,
@@ -68,14 +68,14 @@ impl Command for CloseSessionRequest {
         }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(session) = closed_by(buffer, self)? else {
-            return Ok(Err(lease::not_found(self.lease_id)));
+            return Err(lease::not_found(self.lease_id).into());
         };
         if session::load(buffer, session)?
             .is_none_or(|row| session::is_hidden(&row, buffer.rights.as_deref()))
         {
-            return Ok(Err(session_not_found(session)));
+            return Err(session_not_found(session).into());
         }
         if buffer.has_level(2) {
             // The response promises a release, whatever the timers of this entry have used.
@@ -108,7 +108,7 @@ impl Command for ExpireSessions {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         if self.term != buffer.term.value() {
             return done(Done {});
         }

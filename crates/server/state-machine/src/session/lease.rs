@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use crate::{
-    apply::outcome::Decision,
+    apply::outcome::Error,
     auth::rights::Rights,
     rows::{
         keyspace::{Binding, LeaseSize},
@@ -58,19 +58,19 @@ pub(crate) fn find(
 }
 
 /// Refuses a put after which a lease has too many keys.
-pub(crate) fn check_size(buffer: &WriteBuffer<'_>, binding: Binding) -> Decision<()> {
+pub(crate) fn check_size(buffer: &WriteBuffer<'_>, binding: Binding) -> Result<(), Error> {
     let Binding { session, lease_id } = binding;
     if lease_id == 0 {
-        return Ok(Ok(()));
+        return Ok(());
     }
     let (what, limit) = match LeaseSize::of(buffer, session)? {
         size if size.keys > KEYS_MAX => ("keys", KEYS_MAX),
         size if size.bytes > KEY_BYTES_MAX => ("bytes of keys", KEY_BYTES_MAX),
-        _ => return Ok(Ok(())),
+        _ => return Ok(()),
     };
     let message =
         format!("lease {lease_id:x} would have more than {limit} {what}: use another one");
-    Ok(Err(refusal(Reason::TooLarge, message).with("lease_id", lease_id).with("limit", limit)))
+    Err(refusal(Reason::TooLarge, message).with("lease_id", lease_id).with("limit", limit).into())
 }
 
 /// The refusal for a lease that does not exist. Like etcd's tools, it shows the id in hexadecimal.

@@ -11,7 +11,7 @@ use crate::{
     apply::{
         command::{CHECKED, Command, Properties, client_request, done},
         effect::{Keyspace, SessionEffect},
-        outcome::{Decision, grant_ended, invalid, session_not_found},
+        outcome::{Error, grant_ended, invalid, session_not_found},
         request_id::check_is_uuid,
     },
     auth::{rights::Rights, rows::UserRow},
@@ -130,10 +130,10 @@ impl Command for OpenSessionRequest {
         check_owner(&self.owner)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (ttl, lease_id) = (requested_ttl(self).expect(CHECKED), self.lease_id);
         if lease_id != 0 && lease::find(buffer, buffer.rights.as_deref(), lease_id)?.is_some() {
-            return Ok(Err(lease::exists(lease_id)));
+            return Err(lease::exists(lease_id).into());
         }
         let kind = if lease_id == 0 { Kind::Explicit } else { Kind::Lease };
         let session = start_with(buffer, (kind, lease_id), ttl, &self.owner);
@@ -144,14 +144,19 @@ impl Command for OpenSessionRequest {
         })
     }
 
-    fn confirm(&self, buffer: &mut WriteBuffer<'_>, _: &Origin, answer: &Outcome) -> Decision<()> {
-        let Some(Answer::OpenSession(opened)) = &answer.result else { return Ok(Ok(())) };
+    fn confirm(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        _: &Origin,
+        answer: &Outcome,
+    ) -> Result<(), Error> {
+        let Some(Answer::OpenSession(opened)) = &answer.result else { return Ok(()) };
         let session = SessionId::new(opened.session_id);
         if restart(buffer, session)? {
-            return Ok(Ok(()));
+            return Ok(());
         }
         let what = format!("opened session {session}");
-        Ok(Err(grant_ended(&what).with("session_id", session)))
+        Err(grant_ended(&what).with("session_id", session).into())
     }
 }
 
@@ -166,7 +171,7 @@ impl Command for CheckpointSessions {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         for left in &self.sessions {
             let session = SessionId::new(left.session_id);
             if let Some(mut row) = load(buffer, session)? {
@@ -379,14 +384,14 @@ impl View {
     /// `session.v1.SessionService/List`. The page token is the last id of the previous page.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal of a malformed page token.
-    pub fn session_list(&self, request: &ListRequest) -> Decision<ListResponse> {
+    /// If the store cannot be read, or the refusal of a malformed page token.
+    pub fn session_list(&self, request: &ListRequest) -> Result<ListResponse, Error> {
         let user = self.viewer().filter(|it| it.is_restricted()).map(|it| it.actor().user_id);
         let table = user.map_or_else(|| Key::of(Table::Session), user_sessions);
         let mut range = table.clone().prefix();
         if !request.page_token.is_empty() {
             let Ok(last) = request.page_token.parse() else {
-                return Ok(Err(invalid("`page_token` is not from an earlier response")));
+                return Err(invalid("`page_token` is not from an earlier response").into());
             };
             range.start = page_start(range.start, &table.u64(last));
         }
@@ -413,17 +418,17 @@ impl View {
             counted += lock_count + instance_count + key_count + wait_count;
             response.sessions.push(session);
         }
-        Ok(Ok(response))
+        Ok(response)
     }
 
     /// `session.v1.SessionService/Describe`.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal if there is no such session.
-    pub fn session_description(&self, session: SessionId) -> Decision<DescribeResponse> {
+    /// If the store cannot be read, or the refusal if there is no such session.
+    pub fn session_description(&self, session: SessionId) -> Result<DescribeResponse, Error> {
         let row: Option<SessionRow> = write_buffer::load(self.reader().as_ref(), &key(session))?;
         let Some(row) = row.filter(|row| !is_hidden(row, self.viewer())) else {
-            return Ok(Err(session_not_found(session)));
+            return Err(session_not_found(session).into());
         };
         let text = |name: Bytes| write_buffer::text(&name);
         // The row of a shared grant has its token after the name.
@@ -434,7 +439,7 @@ impl View {
             let (service, id) = key.split_once('\0').unwrap_or((&key, ""));
             Ok(BoundInstance { service: service.to_owned(), instance_id: id.to_owned() })
         };
-        Ok(Ok(DescribeResponse {
+        Ok(DescribeResponse {
             session: Some(self.read_session(session, &row)?),
             locks: self.names_below(bound(session, Keyspace::Locks), lock)?,
             instances: self.names_below(bound(session, Keyspace::Instances), instance)?,
@@ -442,7 +447,7 @@ impl View {
             waits: self.names_below(waits(session), text)?,
             time_left: None,
             revision: self.head()?.kv_revision().value(),
-        }))
+        })
     }
 
     fn read_session(&self, session: SessionId, row: &SessionRow) -> Result<Session, StoreError> {

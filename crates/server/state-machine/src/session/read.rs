@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    apply::{effect::Keyspace, outcome::Decision},
+    apply::{effect::Keyspace, outcome::Error},
     limits::too_many,
     rows::{
         tables::{Fields, Key, Table},
@@ -31,19 +31,19 @@ impl View {
     /// `session.v1.SessionService/Describe` for a lease id.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal if the viewer has no such lease.
-    pub fn lease_description(&self, lease_id: i64) -> Decision<DescribeResponse> {
+    /// If the store cannot be read, or the refusal if the viewer has no such lease.
+    pub fn lease_description(&self, lease_id: i64) -> Result<DescribeResponse, Error> {
         match lease::find(self.reader().as_ref(), self.viewer(), lease_id)? {
             Some(session) => self.session_description(session),
-            None => Ok(Err(lease::not_found(lease_id))),
+            None => Err(lease::not_found(lease_id).into()),
         }
     }
 
     /// The ids of the viewer's leases, oldest first.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal for more than 400,000.
-    pub fn lease_ids(&self) -> Decision<Vec<i64>> {
+    /// If the store cannot be read, or the refusal for more than 400,000.
+    pub fn lease_ids(&self) -> Result<Vec<i64>, Error> {
         let user = self.viewer().filter(|it| it.is_restricted()).map(|it| it.actor().user_id);
         let (range, mut ids) = (Key::of(Table::Lease).prefix(), Vec::new());
         for row in self.reader().scan(&range.start, range.end.as_deref()) {
@@ -56,11 +56,11 @@ impl View {
                 ids.push((Fields::of_value(&session).u64()?, id));
             }
             if ids.len() > LISTED_MAX {
-                return Ok(Err(too_many("the list of leases", ids.len(), LISTED_MAX)));
+                return Err(too_many("the list of leases", ids.len(), LISTED_MAX).into());
             }
         }
         ids.sort_unstable();
-        Ok(Ok(ids.into_iter().map(|(_, id)| id).collect()))
+        Ok(ids.into_iter().map(|(_, id)| id).collect())
     }
 
     /// The keys of a lease that the viewer may read, ascending: at most 10,000 and 4 MiB.

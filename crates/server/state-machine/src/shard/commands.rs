@@ -12,7 +12,7 @@ use crate::{
     apply::{
         command::{CHECKED, Command, Properties, client_request, done},
         effect::Keyspace,
-        outcome::{Decision, invalid, or_refuse, session_not_found},
+        outcome::{Error, invalid, session_not_found},
     },
     auth::usage::check_share,
     discovery::instance_key,
@@ -57,19 +57,21 @@ impl Command for DefineRequest {
         complete(self.set.as_ref()).map(drop)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let set = complete(self.set.as_ref()).expect(CHECKED);
-        let before = load_set(buffer, &set.name)?.ok();
+        let before = rows::find_set(buffer, &set.name)?;
         let created = before.is_none();
         match before {
-            None => or_refuse!(create(buffer, &set)?),
+            None => create(buffer, &set)?,
             Some(old) if old.service != set.service || old.shard_count != set.shard_count => {
                 let ShardSet { name, service, shard_count, .. } = old;
                 let message = format!(
                     "shard set {name:?} has {shard_count} shards on service {service:?}, which \
                      cannot change: use these, or another name"
                 );
-                return Ok(Err(refusal(Reason::ShardSetExists, message).with("shard_set", name)));
+                return Err(refusal(Reason::ShardSetExists, message)
+                    .with("shard_set", name)
+                    .into());
             }
             Some(old) if self.if_not_exists || old == set => {
                 return done(DefineResponse { set: Some(old), created });
@@ -82,24 +84,24 @@ impl Command for DefineRequest {
 }
 
 /// Writes the internal rows of a new set.
-fn create(buffer: &mut WriteBuffer<'_>, set: &ShardSet) -> Decision<()> {
+fn create(buffer: &mut WriteBuffer<'_>, set: &ShardSet) -> Result<(), Error> {
     let ShardSet { name, service, .. } = set;
     let names = rows::names(buffer)?;
     if names.len() >= SETS_MAX {
-        return Ok(Err(limit("the cluster", SETS_MAX, "shard sets", "delete one")));
+        return Err(limit("the cluster", SETS_MAX, "shard sets", "delete one").into());
     }
     let sizes = names.iter().chain([name]).map(|name| (name.as_str(), 1));
-    or_refuse!(check_share(buffer, name, ("shard sets", SETS_MAX), sizes)?);
+    check_share(buffer, name, ("shard sets", SETS_MAX), sizes)?;
     let mut sets = ServiceSets::load(buffer, service.as_bytes())?;
     if sets.names.len() >= SERVICE_SETS_MAX {
         let whose = format!("service {service:?}");
-        return Ok(Err(limit(&whose, SERVICE_SETS_MAX, "shard sets", "delete one")));
+        return Err(limit(&whose, SERVICE_SETS_MAX, "shard sets", "delete one").into());
     }
     sets.names.push(name.clone());
     sets.save(buffer, service.as_bytes());
     let shards = set.shard_count;
     Control { shards, unowned: shards.into(), ..Control::default() }.save(buffer, name);
-    Ok(Ok(()))
+    Ok(())
 }
 
 fn limit(whose: &str, limit: usize, what: &str, advice: &str) -> Refusal {
@@ -115,12 +117,12 @@ impl Command for DeleteRequest {
         check_name(&self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
-        let set = or_refuse!(load_set(buffer, name)?);
+        let set = load_set(buffer, name)?;
         if let Some(how) = find_use(buffer, &set)? {
             let message = format!("shard set {name:?} {how}");
-            return Ok(Err(refusal(Reason::ShardSetInUse, message).with("shard_set", name)));
+            return Err(refusal(Reason::ShardSetInUse, message).with("shard_set", name).into());
         }
         let rows = keyspace::currents(buffer, Keyspace::Shards, &rows::shard_rows(name));
         let keys: Vec<_> = rows.map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?;
@@ -169,17 +171,17 @@ impl Command for JoinRequest {
         check_session(self.session_id)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (name, id) = (&self.name, &self.instance_id);
-        let set = or_refuse!(load_set(buffer, name)?);
-        or_refuse!(own_session(buffer, self.session_id)?);
-        or_refuse!(check_instance(buffer, &set.service, id, self.session_id)?);
+        let set = load_set(buffer, name)?;
+        own_session(buffer, self.session_id)?;
+        check_instance(buffer, &set.service, id, self.session_id)?;
         let stored = MemberRow::load(buffer, name, id)?;
         if stored.is_none() {
             let mut control = Control::load(buffer, name)?;
             if control.members as usize >= MEMBERS_MAX {
                 let whose = format!("shard set {name:?}");
-                return Ok(Err(limit(&whose, MEMBERS_MAX, "members", "stop one first")));
+                return Err(limit(&whose, MEMBERS_MAX, "members", "stop one first").into());
             }
             control.members += 1;
             control.save(buffer, name);
@@ -210,9 +212,9 @@ fn check_session(session_id: u64) -> Result<(), Refusal> {
     if session_id == 0 { Err(invalid("`session_id` is missing")) } else { Ok(()) }
 }
 
-fn own_session(buffer: &WriteBuffer<'_>, session_id: u64) -> Decision<()> {
+fn own_session(buffer: &WriteBuffer<'_>, session_id: u64) -> Result<(), Error> {
     let session = SessionId::new(session_id);
-    Ok(session::load_own(buffer, session)?.map(drop).ok_or_else(|| session_not_found(session)))
+    Ok(session::load_own(buffer, session)?.map(drop).ok_or_else(|| session_not_found(session))?)
 }
 
 /// Checks that an instance is registered with a session.
@@ -221,17 +223,17 @@ fn check_instance(
     service: &str,
     id: &str,
     session_id: u64,
-) -> Decision<()> {
+) -> Result<(), Error> {
     let (reason, fault) =
         match keyspace::current(buffer, Keyspace::Instances, &instance_key(service, id))? {
-            Some(instance) if instance.session.value() == session_id => return Ok(Ok(())),
+            Some(instance) if instance.session.value() == session_id => return Ok(()),
             Some(_) => (Reason::InstanceReplaced, "is not bound to this session"),
             None => (Reason::InstanceNotFound, "does not exist"),
         };
     let message = format!(
         "instance {id:?} of service {service:?} {fault}: register it with session {session_id} first"
     );
-    Ok(Err(refusal(reason, message).with("service", service).with("instance_id", id)))
+    Err(refusal(reason, message).with("service", service).with("instance_id", id).into())
 }
 
 /// Carries out the steps of moves that still apply (rule S3).
@@ -251,9 +253,9 @@ impl Command for ReportRequest {
         check_session(self.session_id)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let set = or_refuse!(load_set(buffer, &self.name)?);
-        or_refuse!(own_session(buffer, self.session_id)?);
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let set = load_set(buffer, &self.name)?;
+        own_session(buffer, self.session_id)?;
         let mut ignored = Vec::new();
         for grant in &self.ready {
             if !ready(buffer, &set, self.session_id, grant)? {
@@ -330,19 +332,19 @@ impl Command for PinRequest {
         check_text("instance_id", &self.instance_id, 0, NAME_BYTES_MAX)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Self { name, shard, instance_id: id, .. } = self;
-        let set = or_refuse!(load_set(buffer, name)?);
+        let set = load_set(buffer, name)?;
         if *shard >= set.shard_count {
             let last = set.shard_count - 1;
             let message = format!("`shard` is {shard}; shard set {name:?} has shards 0 to {last}");
-            return Ok(Err(invalid(message)));
+            return Err(invalid(message).into());
         }
         if !id.is_empty() && MemberRow::load(buffer, name, id)?.is_none() {
             let message =
                 format!("shard set {name:?} has no member {id:?}: name one that has joined");
             let refused = refusal(Reason::InstanceNotFound, message).with("service", &set.service);
-            return Ok(Err(refused.with("instance_id", id)));
+            return Err(refused.with("instance_id", id).into());
         }
         let mut row = ShardRow::load(buffer, name, *shard)?;
         if row.shard.pin != *id {

@@ -19,7 +19,7 @@ pub(crate) use commands::adds_member;
 pub(crate) use moves::revoke_all;
 pub(crate) use pass::run_pass;
 pub use read::{ShardCounts, shard_event};
-pub(crate) use rows::load_set;
+pub(crate) use rows::find_set;
 pub use rows::shard_rows;
 pub(crate) use schedule::{fall_due, follow_instances, grant_ended, postpone_pass};
 

@@ -63,7 +63,7 @@ impl ShardRow {
 /// their owners hold in memory is newer than the restored data.
 pub(crate) fn revoke_all(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     for name in rows::names(buffer)? {
-        let set = rows::load_set(buffer, &name)?.map_err(|_| miscounted("shard sets"))?;
+        let set = rows::find_set(buffer, &name)?.ok_or_else(|| miscounted("shard sets"))?;
         for mut row in rows::shards(buffer, &set)? {
             if row.shard.state() != State::Unowned {
                 row.end_grant(buffer, &set, End::Expired)?;

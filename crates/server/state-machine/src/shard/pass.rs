@@ -31,7 +31,7 @@ const CHANGES_PER_PASS: usize = 256;
 /// Handles the timer of a pass.
 pub(crate) fn run_pass(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), StoreError> {
     clear_pass(buffer, name)?;
-    let set = rows::load_set(buffer, name)?.map_err(|_| miscounted("shard sets"))?;
+    let set = rows::find_set(buffer, name)?.ok_or_else(|| miscounted("shard sets"))?;
     let mut members = rows::members(buffer, name)?;
     if !members::refresh(buffer, &set, &mut members)? {
         return request_pass(buffer, name);

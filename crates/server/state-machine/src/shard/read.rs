@@ -6,7 +6,7 @@ use super::rows::{self, Control, MemberRow, Part, ShardRow};
 use crate::{
     apply::{
         effect::{Change, ChangeKind},
-        outcome::{Decision, or_refuse},
+        outcome::Error,
     },
     rows::{
         page::{page_size, page_start},
@@ -45,8 +45,8 @@ impl View {
     /// The settings of a shard set.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal if there is no such set.
-    pub fn shard_set(&self, name: &str) -> Decision<ShardSet> {
+    /// If the store cannot be read, or the refusal if there is no such set.
+    pub fn shard_set(&self, name: &str) -> Result<ShardSet, Error> {
         rows::load_set(self.reader().as_ref(), name)
     }
 
@@ -54,9 +54,9 @@ impl View {
     ///
     /// # Errors
     /// As [`View::shard_set`].
-    pub fn describe_shards(&self, request: &DescribeRequest) -> Decision<DescribeResponse> {
+    pub fn describe_shards(&self, request: &DescribeRequest) -> Result<DescribeResponse, Error> {
         let reader = self.reader().as_ref();
-        let set = or_refuse!(self.shard_set(&request.name)?);
+        let set = self.shard_set(&request.name)?;
         let shards = rows::shards(reader, &set)?.into_iter().skip(request.first_shard as usize);
         let mut response = DescribeResponse {
             members: rows::members(reader, &set.name)?.into_iter().map(|it| it.member).collect(),
@@ -72,7 +72,7 @@ impl View {
             bytes += shard.encoded_len();
             response.shards.push(shard);
         }
-        Ok(Ok(response))
+        Ok(response)
     }
 
     /// `shard.v1.ShardService/List`.
@@ -93,7 +93,10 @@ impl View {
                 break;
             }
             let name = text(Fields::of_key(&row?.0).rest())?;
-            page.sets.push(self.shard_set(&name)?.map_err(|_| miscounted("shard sets"))?);
+            page.sets.push(
+                rows::find_set(self.reader().as_ref(), &name)?
+                    .ok_or_else(|| miscounted("shard sets"))?,
+            );
         }
         Ok(page)
     }

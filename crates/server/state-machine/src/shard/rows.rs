@@ -7,7 +7,7 @@
 use prost::Message;
 
 use crate::{
-    apply::{effect::Keyspace, outcome::Decision},
+    apply::{effect::Keyspace, outcome::Error},
     rows::{
         keyspace,
         tables::{Fields, Key, Table, miscounted},
@@ -81,13 +81,17 @@ pub fn shard_rows(set: &str) -> KeyRange {
 }
 
 /// The settings of a set, or the refusal if it does not exist.
-pub(crate) fn load_set(reader: &dyn Reader, name: &str) -> Decision<ShardSet> {
-    // A zero byte would lead to the rows of another set.
-    let set = if name.contains('\0') { None } else { Part::Set.load(reader, name, &[])? };
-    Ok(set.ok_or_else(|| {
+pub(crate) fn load_set(reader: &dyn Reader, name: &str) -> Result<ShardSet, Error> {
+    find_set(reader, name)?.ok_or_else(|| {
         let message = format!("shard set {name:?} does not exist");
-        refusal(Reason::ShardSetNotFound, message).with("shard_set", name)
-    }))
+        refusal(Reason::ShardSetNotFound, message).with("shard_set", name).into()
+    })
+}
+
+/// The same, but `None` if there is no such set.
+pub(crate) fn find_set(reader: &dyn Reader, name: &str) -> Result<Option<ShardSet>, StoreError> {
+    // A zero byte would lead to the rows of another set.
+    if name.contains('\0') { Ok(None) } else { Part::Set.load(reader, name, &[]) }
 }
 
 /// A member with what a pass remembers of it.

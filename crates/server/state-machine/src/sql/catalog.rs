@@ -14,7 +14,7 @@ use super::{
 use crate::{
     apply::{
         command::{CHECKED, Command, Properties, client_request, done},
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
     },
     auth::usage::check_share,
     event::stream::check_writable,
@@ -135,7 +135,7 @@ impl Command for CreateDefinition {
         }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         create(buffer, core::slice::from_ref(self), false)
     }
 }
@@ -162,7 +162,7 @@ impl Command for CreateDefinitions {
         self.members.iter().try_for_each(Command::check)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         create(buffer, &self.members, self.or_replace)
     }
 }
@@ -177,7 +177,7 @@ fn stated(member: &CreateDefinition) -> &Definition {
 }
 
 /// The outcome of a command that replaces nothing.
-fn changed(changed: bool) -> Decision<Option<Outcome>> {
+fn changed(changed: bool) -> Result<Option<Outcome>, Error> {
     done(CatalogChanged { changed, replaced: false })
 }
 
@@ -186,7 +186,7 @@ fn create(
     buffer: &mut WriteBuffer<'_>,
     members: &[CreateDefinition],
     or_replace: bool,
-) -> Decision<Option<Outcome>> {
+) -> Result<Option<Outcome>, Error> {
     let mut all = load_all(buffer)?;
     let first = stated(&members[0]);
     let old = find(&all, &first.name).filter(|old| or_replace && old.kind == first.kind);
@@ -202,9 +202,7 @@ fn create(
     if or_replace {
         checked = checked.and_then(|()| check_readers(buffer, &all, members, replaced));
     }
-    if let Err(refusal) = checked {
-        return Ok(Err(refusal));
-    }
+    checked?;
     let mut roster = None;
     let mut created = Vec::new();
     for (number, member) in (0_u64..).zip(members) {
@@ -220,16 +218,14 @@ fn create(
                 all.remove(at);
                 at
             }
-            Ok(at) => return Ok(Err(name_exists(&all[at]))),
+            Ok(at) => return Err(name_exists(&all[at]).into()),
             Err(at) => at,
         };
         if let Some(streams) = member.streams.clone() {
             let mut queries = roster.map_or_else(|| Roster::load(buffer), Ok)?;
             let (name, user) = (new.name.clone(), buffer.requester().user);
             let query = Assignment { id: new.id, name, streams, user, ..Assignment::default() };
-            if let Err(refusal) = admit_query(buffer, &queries.queries, &query) {
-                return Ok(Err(refusal));
-            }
+            admit_query(buffer, &queries.queries, &query)?;
             let at = queries.queries.partition_point(|other| other.name < query.name);
             queries.queries.insert(at, query);
             inputs::index(buffer, &queries, &queries.queries[at])?;
@@ -246,9 +242,8 @@ fn create(
     }
     if created.is_empty() {
         return changed(false);
-    } else if let Err(refusal) = check_limits(buffer, &all, &created)? {
-        return Ok(Err(refusal));
     }
+    check_limits(buffer, &all, &created)?;
     roster.map(|roster| roster.save(buffer)).transpose()?;
     done(CatalogChanged { changed: true, replaced })
 }
@@ -316,7 +311,11 @@ fn in_use(buffer: &WriteBuffer<'_>, name: &str, user: &Definition) -> Refusal {
 }
 
 /// Checks the limits of the cluster, and the shares of namespaces. `all` includes the new ones.
-fn check_limits(buffer: &WriteBuffer<'_>, all: &[Definition], new: &[&Definition]) -> Decision<()> {
+fn check_limits(
+    buffer: &WriteBuffer<'_>,
+    all: &[Definition],
+    new: &[&Definition],
+) -> Result<(), Error> {
     let sizes =
         |size: fn(&Definition) -> usize| Vec::from_iter(all.iter().map(|it| (&*it.name, size(it))));
     let limits = [
@@ -327,19 +326,15 @@ fn check_limits(buffer: &WriteBuffer<'_>, all: &[Definition], new: &[&Definition
     let limits = &limits[usize::from(new[0].kind() != ObjectKind::Query)..];
     for (what, limit, sizes) in limits {
         if sizes.iter().map(|(_, size)| size).sum::<usize>() > *limit {
-            return Ok(Err(full(*limit, what)));
+            return Err(full(*limit, what).into());
         }
     }
     for (what, limit, sizes) in limits {
         for it in new {
-            if let Err(refusal) =
-                check_share(buffer, &it.name, (what, *limit), sizes.iter().copied())?
-            {
-                return Ok(Err(refusal));
-            }
+            check_share(buffer, &it.name, (what, *limit), sizes.iter().copied())?;
         }
     }
-    Ok(Ok(()))
+    Ok(())
 }
 
 fn may_read(buffer: &WriteBuffer<'_>, name: &str) -> bool {
@@ -379,22 +374,22 @@ impl Command for DropDefinition {
         check_name(&self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (name, all) = (&self.name, load_all(buffer)?);
         let old = match find(&all, name) {
             Some(old) if old.kind == self.kind => old,
             Some(old) => {
                 let kind = kind_name(old.kind());
                 let message = format!("\"{name}\" is a {kind}: use DROP {}", kind.to_uppercase());
-                return Ok(Err(refusal(Reason::DefinitionNotFound, message).with("name", name)));
+                return Err(refusal(Reason::DefinitionNotFound, message).with("name", name).into());
             }
             None if self.if_exists => return changed(false),
-            None => return Ok(Err(not_found(self.kind(), name))),
+            None => return Err(not_found(self.kind(), name).into()),
         };
         if let Some(user) = all.iter().find(|other| other.uses.contains(name))
             && !planted(Planted::UsedDefinitionDropped)
         {
-            return Ok(Err(in_use(buffer, name, user)));
+            return Err(in_use(buffer, name, user).into());
         }
         if old.kind() == ObjectKind::Query {
             let mut roster = Roster::load(buffer)?;
@@ -423,14 +418,12 @@ impl View {
     /// `sql.v1.SqlService/ListDefinitions`.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal of a malformed request.
+    /// If the store cannot be read, or the refusal of a malformed request.
     pub fn definitions(
         &self,
         request: &ListDefinitionsRequest,
-    ) -> Decision<ListDefinitionsResponse> {
-        if let Err(refusal) = check_text("page_token", &request.page_token, 0, STREAM_BYTES_MAX) {
-            return Ok(Err(refusal));
-        }
+    ) -> Result<ListDefinitionsResponse, Error> {
+        check_text("page_token", &request.page_token, 0, STREAM_BYTES_MAX)?;
         let range = key("").prefix();
         let start = page_start(range.start, &key(&request.page_token));
         let (mut page, mut bytes) = (ListDefinitionsResponse::default(), 0);
@@ -449,6 +442,6 @@ impl View {
             bytes += definition.encoded_len();
             page.definitions.push(definition);
         }
-        Ok(Ok(page))
+        Ok(page)
     }
 }

@@ -13,7 +13,7 @@ use super::{inputs::trimmed_key, roster::Roster};
 use crate::{
     apply::{
         command::{Command, Properties, done},
-        outcome::{Decision, invalid, or_refuse},
+        outcome::{Error, invalid},
         settings::PlantedPanic,
         timers::QUERY_SWEEP,
     },
@@ -146,7 +146,7 @@ impl Command for CommitQuery {
         if self.events.is_empty() { Ok(()) } else { output(self, "any").check() }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
         let (id, mut roster) = (self.query_id, Roster::load(buffer)?);
         let Some(query) = roster.queries.iter_mut().find(|query| query.id == id) else {
             return done(Done {});
@@ -163,14 +163,14 @@ impl Command for CommitQuery {
         } else if self.state.is_empty() && self.events.is_empty() && self.progress.is_none() {
             Some(take_output(buffer, &mut row, id)?)
         } else {
-            return Ok(Err(invalid("the output of the last commit is not appended yet")));
+            return Err(invalid("the output of the last commit is not appended yet").into());
         };
         if let Some(append) = append {
-            let appended = append.apply(buffer, call)?;
+            let appended = append.apply(buffer, call);
             let is_planted = buffer.config.planted_panic == Some(PlantedPanic::RefusedOutput);
             assert!(appended.is_ok() || !is_planted, "{}", PlantedPanic::MESSAGE);
             // `pause_if_refused` pauses the query.
-            or_refuse!(appended);
+            appended?;
         }
         if query.draining && !row.owes_output() {
             query.draining = false;

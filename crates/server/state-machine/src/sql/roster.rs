@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::{
     apply::{
         command::{Command, Properties, done},
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
     },
     rows::{
         tables::{Key, Table},
@@ -155,7 +155,7 @@ impl Command for AssignQueries {
         if self.node_id == 0 { Err(invalid("`node_id` is 0")) } else { Ok(()) }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let mut roster = Roster::load(buffer)?;
         roster.remove_expired(buffer)?;
         let mut session_id = self.session_id;

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     apply::{
         command::{Command, client_request, done},
-        outcome::Decision,
+        outcome::Error,
     },
     auth::{names::Names, requirement::Wanted, rows::UserRow},
     limits::{STREAM_BYTES_MAX, check_size, check_text},
@@ -43,9 +43,9 @@ impl Command for PauseQuery {
         check_size("`reason`", self.reason.len(), REASON_BYTES_MAX)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(query) = roster::find(buffer, |query| query.name == self.name)? else {
-            return Ok(Err(not_found(ObjectKind::Query, &self.name)));
+            return Err(not_found(ObjectKind::Query, &self.name).into());
         };
         let changed = !query.paused && (self.epoch == 0 || self.epoch == query.epoch);
         if changed {
@@ -83,11 +83,11 @@ pub(crate) fn pause_if_refused(
     buffer: &mut WriteBuffer<'_>,
     commit: &CommitQuery,
     decision: Result<Option<Outcome>, Refusal>,
-) -> Decision<Option<Outcome>> {
+) -> Result<Option<Outcome>, Error> {
     let pauses = |it: &&Refusal| !matches!(it.reason(), Reason::InvalidArgument | Reason::TooLarge);
     let Some(refusal) = decision.as_ref().err().filter(pauses).filter(|_| buffer.rights.is_none())
     else {
-        return Ok(decision);
+        return Ok(decision?);
     };
     let reason = match refusal.metadata.get("erasure_id") {
         // The reason outlasts the erasure, so it must not name the stream.
@@ -118,10 +118,10 @@ impl Command for ResumeQuery {
         check_name(&self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let mut roster = Roster::load(buffer)?;
         let Some(query) = roster.queries.iter_mut().find(|query| query.name == self.name) else {
-            return Ok(Err(not_found(ObjectKind::Query, &self.name)));
+            return Err(not_found(ObjectKind::Query, &self.name).into());
         };
         let mut row = QueryRow::load(buffer, query.id)?;
         let (old, new) = (row.options, self.options.unwrap_or_default());
@@ -158,11 +158,9 @@ impl View {
     /// `sql.v1.SqlService/ListQueries`.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal of a malformed request.
-    pub fn queries(&self, request: &ListQueriesRequest) -> Decision<ListQueriesResponse> {
-        if let Err(refusal) = check_text("page_token", &request.page_token, 0, STREAM_BYTES_MAX) {
-            return Ok(Err(refusal));
-        }
+    /// If the store cannot be read, or the refusal of a malformed request.
+    pub fn queries(&self, request: &ListQueriesRequest) -> Result<ListQueriesResponse, Error> {
+        check_text("page_token", &request.page_token, 0, STREAM_BYTES_MAX)?;
         let reader = self.reader().as_ref();
         let mut roster = Roster::load(reader)?;
         roster.remove_expired(reader)?;
@@ -213,6 +211,6 @@ impl View {
                 commit_time: row.commit_time,
             });
         }
-        Ok(Ok(page))
+        Ok(page)
     }
 }

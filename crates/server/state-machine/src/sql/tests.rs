@@ -165,7 +165,7 @@ fn the_catalog_is_bounded_and_listed_in_pages() {
     }
     assert_eq!(h.refused(query("in", "more")).metadata["limit"], "100");
     let request = ListQueriesRequest { page_size: 2, page_token: "q07".into(), stale: false };
-    let page = h.view().queries(&request).unwrap().unwrap();
+    let page = h.view().queries(&request).unwrap();
     assert_eq!((&*page.queries[0].name, &*page.next_page_token), ("q08", "q09"));
 
     let large = |n| {
@@ -179,7 +179,7 @@ fn the_catalog_is_bounded_and_listed_in_pages() {
     assert_eq!(h.refused(large(63)).reason(), Reason::CatalogFull);
     let kind = ObjectKind::View.into();
     let request = ListDefinitionsRequest { kind, page_token: "v03".into(), ..Default::default() };
-    let page = h.view().definitions(&request).unwrap().unwrap();
+    let page = h.view().definitions(&request).unwrap();
     assert_eq!((&*page.definitions[0].name, &*page.next_page_token), ("v04", "v19"));
 }
 
@@ -344,7 +344,7 @@ fn a_commit_to_a_stream_that_is_being_erased_pauses_the_query_and_loses_no_resul
             ..Default::default()
         }));
         h.apply(commit(&h));
-        let status = h.view().queries(&ListQueriesRequest::default()).unwrap().unwrap();
+        let status = h.view().queries(&ListQueriesRequest::default()).unwrap();
         assert_eq!(status.queries[0].state(), QueryState::Paused);
         assert!(status.queries[0].reason.starts_with("erasure 1 is removing"), "{status:?}");
         assert_eq!(committed(&h)[0], "a", "the refused commit has stored nothing");

@@ -7,7 +7,7 @@
 use crate::{
     apply::{
         command::{CHECKED, Command, Properties, done},
-        outcome::{Decision, invalid, or_refuse},
+        outcome::{Error, invalid},
     },
     auth::{names::Names, requirement::Wanted, resolve::rights_of},
     limits::{check_size, too_many},
@@ -70,11 +70,11 @@ impl Command for CommitRequest {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let id = parse_id(&self.transaction_id).expect(CHECKED);
-        let mut standing = or_refuse!(Standing::of_assigned(buffer, id, buffer.entry_number())?);
+        let mut standing = Standing::of_assigned(buffer, id, buffer.entry_number())?;
         if standing.is_foreign(buffer.rights.as_deref()) {
-            return Ok(Err(not_found(id)));
+            return Err(not_found(id).into());
         }
         let user = match &standing {
             Standing::Undecided(session) => Some(session.user),
@@ -84,14 +84,15 @@ impl Command for CommitRequest {
             _ => None,
         };
         if let Some(user) = user {
-            let row = match commit(buffer, id, self)? {
-                Ok(row) => row,
-                Err(refusal) if refusal.reason() == Reason::TooLarge => return Ok(Err(refusal)),
-                Err(refusal) => aborted(reason_name(refusal.reason()), &refusal.message),
+            let row = match commit(buffer, id, self) {
+                Err(Error::Refused(refusal)) if refusal.reason() != Reason::TooLarge => {
+                    aborted(reason_name(refusal.reason()), &refusal.message)
+                }
+                row => row?,
             };
             if !row.is_committed() {
                 if planted(Planted::FailedConditionRefused) {
-                    return Ok(Err(refusal(Reason::WrongExpectedVersion, row.reason)));
+                    return Err(refusal(Reason::WrongExpectedVersion, row.reason).into());
                 }
                 buffer.rollback();
             }
@@ -107,18 +108,18 @@ fn commit(
     buffer: &mut WriteBuffer<'_>,
     id: TransactionId,
     request: &CommitRequest,
-) -> Decision<DecisionRow> {
+) -> Result<DecisionRow, Error> {
     let mut row = DecisionRow::default();
     for branch in &request.branches {
         let (resource, number) = (branch.resource.as_ref().expect(CHECKED), branch.number);
-        let (name, mut known) = (&resource.name, or_refuse!(registered(buffer, resource)?));
+        let (name, mut known) = (&resource.name, registered(buffer, resource)?);
         let limit = buffer.config.unfinished_max;
         if known.unfinished >= limit {
             let reason = format!(
                 "resource {name:?} has {limit} unfinished branches, the limit: check that a resolver \
                  reaches it"
             );
-            return Ok(Ok(aborted("TOO_MANY_UNFINISHED", &reason)));
+            return Ok(aborted("TOO_MANY_UNFINISHED", &reason));
         }
         known.unfinished += 1;
         buffer.save(resource_key(name), &known);
@@ -127,17 +128,16 @@ fn commit(
         let resource = Some(Resource { name: name.clone(), resource_id: known.id });
         row.branches.push(Branch { resource, number, finished: false });
     }
-    let written =
-        or_refuse!(write::write(buffer, request.keys.as_deref(), request.events.as_deref())?);
+    let written = write::write(buffer, request.keys.as_deref(), request.events.as_deref())?;
     if !written.succeeded {
-        return Ok(Ok(aborted("COMPARISON_FAILED", "a comparison of its keys did not match")));
+        return Ok(aborted("COMPARISON_FAILED", "a comparison of its keys did not match"));
     }
     if let Some(events) = written.events {
         (row.first_position, row.last_position) = (events.first_position, events.last_position);
     }
     row.revision = written.keys.as_ref().map_or(0, |keys| keys.revision);
     buffer.committed_keys = written.keys;
-    Ok(Ok(row))
+    Ok(row)
 }
 
 impl Command for AbortRequest {
@@ -156,13 +156,13 @@ impl Command for AbortRequest {
         if self.resource.is_empty() { Ok(()) } else { check_name(&self.resource) }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let id = parse_id(&self.transaction_id).expect(CHECKED);
-        let mut standing = or_refuse!(Standing::of_assigned(buffer, id, buffer.entry_number())?);
+        let mut standing = Standing::of_assigned(buffer, id, buffer.entry_number())?;
         if standing.is_foreign(buffer.rights.as_deref())
             && !may_use(buffer, &standing, &self.resource)?
         {
-            return Ok(Err(not_found(id)));
+            return Err(not_found(id).into());
         }
         if let Standing::Undecided(session) = &standing {
             let reason = if self.reason.is_empty() {

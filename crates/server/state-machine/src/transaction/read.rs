@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    apply::outcome::{Decision, invalid, or_refuse},
+    apply::outcome::{Error, invalid},
     rows::{
         head,
         page::{page_size, page_start},
@@ -69,12 +69,12 @@ impl View {
     /// session, whose branches it would have rolled back (rule T2).
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal of the request.
-    pub fn transaction_verdicts(&self, request: &ResolveRequest) -> Decision<ResolveResponse> {
+    /// If the store cannot be read, or the refusal of the request.
+    pub fn transaction_verdicts(&self, request: &ResolveRequest) -> Result<ResolveResponse, Error> {
         let reader = self.reader().as_ref();
-        let resource = or_refuse!(check_resource(request.resource.as_ref()));
-        let branches = or_refuse!(parse_branches(&request.branches, BATCH_MAX));
-        let resource = or_refuse!(registered(reader, resource)?);
+        let resource = check_resource(request.resource.as_ref())?;
+        let branches = parse_branches(&request.branches, BATCH_MAX)?;
+        let resource = registered(reader, resource)?;
         let mut response = ResolveResponse::default();
         for (id, number) in branches {
             // The id identifies the database, even if it has been registered under another name since.
@@ -94,18 +94,21 @@ impl View {
                 State::Unknown | State::Unspecified => Verdict::Unknown,
             });
         }
-        Ok(Ok(response))
+        Ok(response)
     }
 
     /// `transaction.v1.TransactionService/Describe`.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal of the request.
-    pub fn transaction_description(&self, request: &DescribeRequest) -> Decision<DescribeResponse> {
-        let (reader, id) = (self.reader().as_ref(), or_refuse!(parse_id(&request.transaction_id)));
+    /// If the store cannot be read, or the refusal of the request.
+    pub fn transaction_description(
+        &self,
+        request: &DescribeRequest,
+    ) -> Result<DescribeResponse, Error> {
+        let (reader, id) = (self.reader().as_ref(), parse_id(&request.transaction_id)?);
         let (head, counters) = head::load(reader)?;
         let entry_number = counters.id_base.saturating_add(head.index.value());
-        let standing = or_refuse!(Standing::of_assigned(reader, id, entry_number)?);
+        let standing = Standing::of_assigned(reader, id, entry_number)?;
         let is_foreign = standing.is_foreign(self.viewer());
         let owner = match standing {
             Standing::OtherCluster => None,
@@ -114,28 +117,28 @@ impl View {
         };
         let transaction = standing.describe(id, &head, self.viewer());
         if is_foreign && transaction.branches.is_empty() {
-            return Ok(Err(not_found(id)));
+            return Err(not_found(id).into());
         }
         let owner = owner.filter(|it| !it.is_of_node()).map(|it| it.owner).unwrap_or_default();
-        Ok(Ok(DescribeResponse { transaction: Some(transaction), owner }))
+        Ok(DescribeResponse { transaction: Some(transaction), owner })
     }
 
     /// `transaction.v1.TransactionService/List`. The page token is the resource, the transaction and
     /// the number of the previous page's last branch. `read_time` is that of the last entry.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal of a malformed name or page token.
-    pub fn transaction_list(&self, request: &ListRequest) -> Decision<ListResponse> {
+    /// If the store cannot be read, or the refusal of a malformed name or page token.
+    pub fn transaction_list(&self, request: &ListRequest) -> Result<ListResponse, Error> {
         let mut range = resource_key("").prefix();
         if !request.resource.is_empty() {
-            or_refuse!(check_name(&request.resource));
+            check_name(&request.resource)?;
             range = KeyRange::single(&resource_key(&request.resource));
         }
         let last = parse_token(&request.page_token);
         if let Some((name, _)) = last {
             range.start = range.start.max(resource_key(name).bytes());
         } else if !request.page_token.is_empty() {
-            return Ok(Err(invalid("`page_token` is not from an earlier response")));
+            return Err(invalid("`page_token` is not from an earlier response").into());
         }
         let (head, size) = (self.head()?, page_size(request.page_size));
         let read_time = Some(head.time_of_day().to_timestamp());
@@ -150,7 +153,7 @@ impl View {
             {
                 if response.branches.len() == size {
                     response.next_page_token = token;
-                    return Ok(Ok(response));
+                    return Ok(response);
                 }
                 let state = if unfinished {
                     State::Committed
@@ -169,7 +172,7 @@ impl View {
                 }
             }
         }
-        Ok(Ok(response))
+        Ok(response)
     }
 
     /// `transaction.v1.TransactionService/ListResources`. The page token is the last name of the
@@ -177,7 +180,10 @@ impl View {
     ///
     /// # Errors
     /// If the store cannot be read. No request is refused.
-    pub fn resource_list(&self, request: &ListResourcesRequest) -> Decision<ListResourcesResponse> {
+    pub fn resource_list(
+        &self,
+        request: &ListResourcesRequest,
+    ) -> Result<ListResourcesResponse, Error> {
         let mut range = resource_key(&request.prefix).prefix();
         range.start = page_start(range.start, &resource_key(&request.page_token));
         let (head, size) = (self.head()?, page_size(request.page_size));
@@ -205,7 +211,7 @@ impl View {
                 create_time: Some(time(row.create_ms)),
             });
         }
-        Ok(Ok(response))
+        Ok(response)
     }
 
     /// Counts decisions and what is in doubt. Reads each resource and each unfinished branch.

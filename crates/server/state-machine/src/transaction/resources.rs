@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::{
     apply::{
         command::{CHECKED, Command, Properties, client_request, done},
-        outcome::{Decision, or_refuse},
+        outcome::Error,
     },
     auth::{names::Names, requirement::Wanted, usage::check_share},
     limits::too_many,
@@ -59,11 +59,11 @@ impl Command for RegisterResourceRequest {
         check_resource(self.resource.as_ref()).map(drop)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let resource = self.resource.as_ref().expect(CHECKED);
         let name = &resource.name;
         if let Some(row) = buffer.load::<ResourceRow>(&resource_key(name))? {
-            or_refuse!(row.check_id(resource));
+            row.check_id(resource)?;
             return done(RegisterResourceResponse { created: false });
         }
         let mut names = vec![name.clone()];
@@ -71,10 +71,10 @@ impl Command for RegisterResourceRequest {
             names.push(text(Fields::of_key(&row?.0).rest())?);
         }
         if names.len() > RESOURCES_MAX {
-            return Ok(Err(too_many("the list of resources", names.len(), RESOURCES_MAX)));
+            return Err(too_many("the list of resources", names.len(), RESOURCES_MAX).into());
         }
         let counts = names.iter().map(|name| (name.as_str(), 1));
-        or_refuse!(check_share(buffer, name, ("resources", RESOURCES_MAX), counts)?);
+        check_share(buffer, name, ("resources", RESOURCES_MAX), counts)?;
         let (id, create_ms) = (canonical(&resource.resource_id), buffer.now.as_millis());
         buffer.save(resource_key(name), &ResourceRow { id, create_ms, unfinished: 0 });
         done(RegisterResourceResponse { created: true })
@@ -88,10 +88,10 @@ impl Command for DeleteResourceRequest {
         check_name(&self.name)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (name, key) = (&self.name, resource_key(&self.name));
         let Some(mut row) = buffer.load::<ResourceRow>(&key)? else {
-            return Ok(Err(resource_not_found(name)));
+            return Err(resource_not_found(name).into());
         };
         let count = row.unfinished;
         if count > 0 && !self.force {
@@ -100,7 +100,7 @@ impl Command for DeleteResourceRequest {
                  the deletion if its database is lost"
             );
             let refusal = refusal(Reason::ResourceInUse, message).with("resource", name);
-            return Ok(Err(refusal.with("unfinished_count", count)));
+            return Err(refusal.with("unfinished_count", count).into());
         }
         let (table, mut branches) = (unfinished_of(name), Vec::new());
         for stored in buffer.scan_prefix(table.clone()).take(BATCH_MAX.min(count as usize)) {
@@ -135,11 +135,11 @@ impl Command for FinishRequest {
         Ok(())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let mut finished_count = 0;
         for it in &self.resources {
             let resource = it.resource.as_ref().expect(CHECKED);
-            let mut row = or_refuse!(registered(buffer, resource)?);
+            let mut row = registered(buffer, resource)?;
             let all = Wanted::new(Access::Admin, Kind::Resource, Names::exact(&resource.name));
             let caller =
                 buffer.rights.as_deref().filter(|it| it.is_restricted() && !it.allows(&all));
@@ -196,9 +196,9 @@ impl Command for ReportRequest {
         parse_branches(&self.branches, REPORTED_MAX).map(drop)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let resource = self.resource.as_ref().expect(CHECKED);
-        or_refuse!(registered(buffer, resource)?);
+        registered(buffer, resource)?;
         let (key, now) = (report_key(&resource.name), buffer.now.as_millis());
         let before: ReportRow = buffer.load(&key)?.unwrap_or_default();
         let mut report =

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::{
-    apply::outcome::{Decision, invalid},
+    apply::outcome::{Error, invalid},
     limits::too_many,
     rows::{
         tables::{Fields, Key, Table},
@@ -190,10 +190,11 @@ pub(super) fn unfinished_of(name: &str) -> Key {
 }
 
 /// The row of a resource, if it is registered with this id.
-pub(super) fn registered(reader: &dyn Reader, resource: &Resource) -> Decision<ResourceRow> {
+pub(super) fn registered(reader: &dyn Reader, resource: &Resource) -> Result<ResourceRow, Error> {
     let row: Option<ResourceRow> = load(reader, &resource_key(&resource.name))?;
-    let row = row.ok_or_else(|| resource_not_found(&resource.name));
-    Ok(row.and_then(|row| row.check_id(resource).map(|()| row)))
+    let row = row.ok_or_else(|| resource_not_found(&resource.name))?;
+    row.check_id(resource)?;
+    Ok(row)
 }
 
 pub(super) fn resource_not_found(name: &str) -> Refusal {

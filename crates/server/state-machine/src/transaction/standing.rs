@@ -4,7 +4,7 @@
 //! record of a possible commit is lost, its state is unknown.
 
 use crate::{
-    apply::outcome::Decision,
+    apply::outcome::Error,
     auth::rights::Rights,
     cluster,
     rows::{head::Head, write_buffer::load},
@@ -65,11 +65,11 @@ impl Standing {
         reader: &dyn Reader,
         id: TransactionId,
         entry_number: u64,
-    ) -> Decision<Self> {
-        Ok(match Self::of(reader, id)? {
-            Self::SessionEnded if id.session.value() > entry_number => Err(not_found(id)),
+    ) -> Result<Self, Error> {
+        match Self::of(reader, id)? {
+            Self::SessionEnded if id.session.value() > entry_number => Err(not_found(id).into()),
             standing => Ok(standing),
-        })
+        }
     }
 
     pub(super) fn state(&self) -> State {

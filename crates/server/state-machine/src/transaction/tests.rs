@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     Limits, MachineConfig, limit_deletion, restore,
-    testing::{Harness, range},
+    testing::{Decided as _, Harness, range},
 };
 use quorate_proto::{
     AUDIT_STREAM,
@@ -142,7 +142,7 @@ impl World {
     fn verdict(&self, name: &str, branch: (u64, u32)) -> Verdict {
         let request =
             ResolveRequest { resource: resource(name), branches: vec![self.branch(branch)] };
-        let response = self.h.view().transaction_verdicts(&request).unwrap().unwrap();
+        let response = self.h.view().transaction_verdicts(&request).unwrap();
         Verdict::try_from(response.verdicts[0]).unwrap()
     }
 
@@ -160,7 +160,7 @@ impl World {
 
     /// The version of the key `k`, and the last position of events.
     fn written(&self) -> (u64, u64) {
-        let kvs = self.h.view().range(&range("k", "", 0)).unwrap().unwrap().kvs;
+        let kvs = self.h.view().range(&range("k", "", 0)).unwrap().kvs;
         (kvs.first().map_or(0, |kv| kv.version), self.h.machine.head().position.value())
     }
 
@@ -359,7 +359,7 @@ fn pages_list_each_branch_in_doubt_once_with_its_first_time() {
     for page_size in 1..=5 {
         let (mut request, mut all) = (ListRequest { page_size, ..Default::default() }, Vec::new());
         loop {
-            let page = w.h.view().transaction_list(&request).unwrap().unwrap();
+            let page = w.h.view().transaction_list(&request).unwrap();
             assert!((1..=page_size as usize).contains(&page.branches.len()));
             all.extend(page.branches.into_iter().map(|it| {
                 (
@@ -376,7 +376,7 @@ fn pages_list_each_branch_in_doubt_once_with_its_first_time() {
         }
         assert_eq!(all, expected);
     }
-    let a = w.h.view().resource_list(&Default::default()).unwrap().unwrap().resources.remove(0);
+    let a = w.h.view().resource_list(&Default::default()).unwrap().resources.remove(0);
     assert_eq!((a.unfinished_count, a.reported_count, a.oldest_time.unwrap().seconds), (2, 3, 1));
 }
 
@@ -440,7 +440,7 @@ fn only_its_user_and_the_administrators_of_its_resources_act_on_a_transaction() 
     {
         let view = w.h.view().seen_by(Arc::new(w.h.view().rights_of_user(user).unwrap()));
         let request = DescribeRequest { transaction_id: w.id(1), stale: false };
-        assert_eq!(view.transaction_description(&request).unwrap().is_ok(), is_visible, "{user}");
+        assert_eq!(view.transaction_description(&request).decided().is_ok(), is_visible, "{user}");
     }
 }
 

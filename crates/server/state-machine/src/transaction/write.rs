@@ -2,8 +2,8 @@
 
 use crate::{
     apply::{
-        command::{Command, Properties},
-        outcome::{Decision, invalid, or_refuse},
+        command::{Command, Properties, done},
+        outcome::{Error, invalid},
     },
     event,
     kv::txn::txn,
@@ -42,9 +42,8 @@ impl Command for WriteRequest {
         check(self.keys.as_deref(), self.events.as_deref())
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let written = write(buffer, self.keys.as_deref(), self.events.as_deref())?;
-        Ok(written.map(|response| Some(response.into())))
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        done(write(buffer, self.keys.as_deref(), self.events.as_deref())?)
     }
 }
 
@@ -70,22 +69,22 @@ pub(super) fn write(
     buffer: &mut WriteBuffer<'_>,
     keys: Option<&TxnRequest>,
     events: Option<&AppendRequest>,
-) -> Decision<WriteResponse> {
+) -> Result<WriteResponse, Error> {
     let mut response = WriteResponse { succeeded: true, keys: None, events: None };
     if let Some(keys) = keys {
-        let done = or_refuse!(txn(buffer, keys)?);
-        or_refuse!(buffer.budget.check(0));
+        let done = txn(buffer, keys)?;
+        buffer.budget.check(0)?;
         (response.succeeded, response.keys) = (done.succeeded, Some(done));
     }
     if let Some(events) = events.filter(|_| response.succeeded) {
-        let done = or_refuse!(event::append(buffer, events)?);
+        let done = event::append(buffer, events)?;
         // An append would succeed without an effect, but the keys would be written a second time.
         if done.duplicate {
-            return Ok(Err(appended_before(events, &done)));
+            return Err(appended_before(events, &done).into());
         }
         response.events = Some(done);
     }
-    Ok(Ok(response))
+    Ok(response)
 }
 
 fn appended_before(request: &AppendRequest, first: &AppendResponse) -> Refusal {

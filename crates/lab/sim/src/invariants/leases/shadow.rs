@@ -20,7 +20,7 @@ use quorate_proto::{
 use quorate_raft::{Entry, Payload};
 use quorate_state_machine::{
     Applied, ChangeFilter, ChangePlace, Head, Keyspace, Machine, MachineConfig, SessionEffect,
-    View, properties,
+    View, catch_refusal, properties,
 };
 use quorate_store::MemoryStore;
 use quorate_types::{KeyRange, Revision, SessionId};
@@ -242,7 +242,7 @@ impl Leases {
         let view = View::new(self.machine.store().snapshot());
         let exists = |key| {
             let request = RangeRequest { key, ..RangeRequest::default() };
-            view.range(&request).expect(READABLE).is_ok_and(|found| found.count > 0)
+            catch_refusal(view.range(&request)).expect(READABLE).is_ok_and(|found| found.count > 0)
         };
         let left = self.model.bound_to(session).find(|kv| exists(kv.key.clone()));
         require(left.is_none(), "lease-ends-at-once", || format!("{left:?} outlives its lease"))
@@ -304,7 +304,7 @@ impl Leases {
 
     /// Checks the reads of leases and of the retention.
     fn check_lists(&self, view: &View) -> Result<(), Broken> {
-        let mut listed = view.lease_ids().expect(READABLE).expect("there are few");
+        let mut listed = view.lease_ids().expect("there are few");
         listed.sort_unstable();
         let open = self.model.sessions.iter().filter(|(_, lease_id)| **lease_id != 0);
         let open: BTreeMap<_, _> = open.map(|(session, lease_id)| (*lease_id, *session)).collect();
@@ -336,7 +336,7 @@ impl Leases {
         let range = KeyRange::prefix(PREFIX.as_bytes());
         let (key, range_end) = range.clone().into_wire();
         let request = RangeRequest { key, range_end, revision: oldest, ..RangeRequest::default() };
-        let read = view.range(&request).expect(READABLE).map(|found| found.kvs);
+        let read = catch_refusal(view.range(&request)).expect(READABLE).map(|found| found.kvs);
         let expected: Vec<_> = self.model.at(oldest).into_values().collect();
         require(read.as_ref() == Ok(&expected), "oldest-history-is-whole", || {
             format!("revision {oldest} has {read:?}, not {expected:?}")
@@ -344,7 +344,7 @@ impl Leases {
 
         let filter = ChangeFilter { keyspace: Keyspace::User, range, with_prev: true };
         let after = ChangePlace::after(Revision::new(oldest - 1));
-        let list = view.changes(&filter, after, HISTORY_BYTES).expect(READABLE);
+        let list = catch_refusal(view.changes(&filter, after, HISTORY_BYTES)).expect(READABLE);
         let revision = |event: &KvEvent| changed(event).mod_revision;
         let kept = self.model.history.iter().skip_while(|it| revision(it) < oldest);
         let mut kept =

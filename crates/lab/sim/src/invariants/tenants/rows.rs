@@ -13,13 +13,14 @@ use quorate_proto::{
 };
 use quorate_state_machine::{
     ChangeFilter, Keyspace, Names, Object, Requirement, Requires as _, Use, View, Wanted,
-    cluster_names,
+    catch_refusal, cluster_names,
 };
 use quorate_types::{KeyRange, Revision, SessionId};
 
 /// What is bound to a session, or what it waits for; `None` if there is no such session.
 fn bound(view: &View, session: u64) -> Option<Vec<(Kind, Vec<u8>)>> {
-    let it = view.session_description(SessionId::new(session)).expect(READABLE).ok()?;
+    let it =
+        catch_refusal(view.session_description(SessionId::new(session))).expect(READABLE).ok()?;
     let locks = it.locks.into_iter().chain(it.waits).map(|name| (Kind::Lock, name.into()));
     let services = it.instances.into_iter().map(|it| (Kind::Service, it.service.into()));
     let keys = it.keys.into_iter().map(|key| (Kind::Key, key.into()));
@@ -100,15 +101,18 @@ pub(super) fn recount(view: &View, namespace: &str, objects: &Objects) -> Usage 
     let held = held.into_iter().filter(|it| it.service.starts_with(&prefix));
     all.extend(held.map(|it| Maintenance { registered: false, ..it }.encoded_len()));
     let request = ListStreamsRequest { prefix: prefix.clone(), ..Default::default() };
-    for stream in view.streams(&request).expect(READABLE).expect("it is valid").streams {
+    for stream in view.streams(&request).expect("it is valid").streams {
         let events = view.events(&stream.name, 0, usize::MAX, usize::MAX).expect(READABLE);
         all.push(stream.name.len());
         all.extend(events.iter().map(|event| event.encoded_len()));
     }
     let request = ListRequest { prefix, ..ListRequest::default() };
     for document in view.documents(&request).expect(READABLE).documents {
-        for kept in view.document_history(&document.name).expect(READABLE).unwrap_or_default() {
-            let version = view.document(&kept.name, kept.version).expect(READABLE);
+        for kept in catch_refusal(view.document_history(&document.name))
+            .expect(READABLE)
+            .unwrap_or_default()
+        {
+            let version = catch_refusal(view.document(&kept.name, kept.version)).expect(READABLE);
             all.push(version.expect("its history lists it").encoded_len());
         }
     }

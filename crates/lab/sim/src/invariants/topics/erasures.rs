@@ -18,6 +18,7 @@ use quorate_proto::{
     event::v1::ErasureState,
 };
 use quorate_raft::{Entry, Payload};
+use quorate_state_machine::catch_refusal;
 use quorate_store::Reader;
 use quorate_types::LogIndex;
 
@@ -90,7 +91,7 @@ impl Erasures {
     ) -> Result<Vec<String>, Broken> {
         let mut names = Vec::new();
         for (id, mut it) in core::mem::take(&mut self.running) {
-            let erasure = step.view.erasure(id).expect(READABLE).unwrap_or_default();
+            let erasure = catch_refusal(step.view.erasure(id)).expect(READABLE).unwrap_or_default();
             let state = erasure.state();
             if state != ErasureState::Removing {
                 names.extend(it.name.take());

@@ -11,7 +11,7 @@ use quorate_proto::{
     command::v1::{Reason, command::Op, outcome::Result as Done},
     event::v1::{Deletion, Event, RedactEventRequest},
 };
-use quorate_state_machine::{Selection, StoredEvent};
+use quorate_state_machine::{Selection, StoredEvent, catch_refusal};
 use quorate_types::{Duration, LogTime};
 
 /// The streams that the rule for their prefix compacts. They are never deleted.
@@ -180,7 +180,8 @@ impl Streams {
         if noticed.is_empty() && step.applied.head.notices == count {
             return Ok(());
         }
-        let found = step.view.notices(1, count + 1).expect(READABLE).unwrap_or_default();
+        let found =
+            catch_refusal(step.view.notices(1, count + 1)).expect(READABLE).unwrap_or_default();
         let is_same = |(it, (name, version, redacted)): (&Deletion, &(String, u64, bool))| {
             let may_be_erased = self.all.get(name).is_some_and(|stream| stream.is_name_erased);
             (it.version, it.redacted) == (*version, *redacted)

@@ -21,7 +21,7 @@ use quorate_proto::{
 use quorate_raft::{Entry, Payload};
 use quorate_state_machine::{
     COMMAND_VERSION, Machine, MachineConfig, SessionEffect, SnapshotLoader, SnapshotWriter, View,
-    restore,
+    catch_refusal, restore,
 };
 use quorate_store::{MemoryStore, Store};
 use quorate_transaction::protocol::commit::Outcome;
@@ -102,7 +102,7 @@ impl Ledger {
 
     /// Checks that exactly the unfinished and the reported branches are listed as in doubt.
     fn check_list(&self, view: &View) -> Result<(), Broken> {
-        let page = view.transaction_list(&ListRequest::default()).expect(READABLE);
+        let page = catch_refusal(view.transaction_list(&ListRequest::default())).expect(READABLE);
         let listed = page.expect("the request is valid").branches.into_iter();
         let listed: BTreeSet<(Xid, bool)> = listed
             .map(|it| (Xid::of(&it.resource, &it.branch.unwrap_or_default()), it.unfinished))
@@ -204,7 +204,7 @@ impl Ledger {
 fn resolve(view: &View, xid: &Xid) -> Option<(ResolveRequest, ResolveResponse)> {
     let resource = Some(resource_of(&xid.resource));
     let request = ResolveRequest { resource, branches: vec![xid.branch_id()] };
-    let response = view.transaction_verdicts(&request).expect(READABLE).ok()?;
+    let response = catch_refusal(view.transaction_verdicts(&request)).expect(READABLE).ok()?;
     Some((request, response))
 }
 

@@ -365,7 +365,7 @@ pub(in crate::world) fn read(view: &View, call: &Call) -> Answer {
     match call {
         Call::Get { key, .. } => {
             let request = RangeRequest { key: key.clone().into(), ..RangeRequest::default() };
-            let range = view.range(&request).expect(readable).expect("a plain read is served");
+            let range = view.range(&request).expect("a plain read is served");
             let revision = Some(range.revision);
             Answer::Got { value: range.kvs.first().map(versioned), revision }
         }

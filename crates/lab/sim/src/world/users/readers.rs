@@ -18,7 +18,7 @@ use quorate_replica::{
     FeedHead,
     streaming::{Changes, Events, Update},
 };
-use quorate_state_machine::Keyspace;
+use quorate_state_machine::{Keyspace, catch_refusal};
 use quorate_types::{Duration, KeyRange, LogIndex, Position, Revision};
 
 use super::streams::{
@@ -159,7 +159,7 @@ impl World {
             let readable = "memory is readable";
             match &mut self.readers.readers[at].what {
                 What::Watch(Watch { cursor: Some(cursor), .. }) => {
-                    match cursor.poll(head).expect(readable) {
+                    match catch_refusal(cursor.poll(head)).expect(readable) {
                         Ok(Some(update)) => {
                             self.check_caught_up(at, head, update.caught_up)?;
                             self.watch_delivered(at, update.into())?;
@@ -169,7 +169,7 @@ impl World {
                     }
                 }
                 What::Subscription { cursor: Some(cursor), .. } => {
-                    match cursor.poll(head).expect(readable) {
+                    match catch_refusal(cursor.poll(head)).expect(readable) {
                         Ok(Some(update)) => {
                             self.check_caught_up(at, head, update.caught_up)?;
                             self.subscription_delivered(at, update)?;

@@ -25,6 +25,7 @@ use quorate_proto::{
     session::v1 as session,
     sql::v1::{Definition, ObjectKind},
 };
+use quorate_state_machine::catch_refusal;
 use quorate_types::{Duration, Rng};
 
 /// The tenants with their roles. The administrator restores them when they are missing.
@@ -506,7 +507,8 @@ impl Draw<'_> {
                 Op::PublishConfig(command::PublishConfig { request, check: None })
             }
             3 => {
-                let newest = view.document(&document, 0).expect("memory is readable");
+                let newest =
+                    catch_refusal(view.document(&document, 0)).expect("memory is readable");
                 let version = newest.map_or(1, |it| it.version.max(2) - 1);
                 let request = Some(with!(config::RollbackRequest { name: document, version }));
                 Op::RollbackConfig(command::RollbackConfig { request, check: None })

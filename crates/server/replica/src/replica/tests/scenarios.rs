@@ -17,7 +17,9 @@ use quorate_proto::{
     lock::v1::{AcquireRequest, ReleaseRequest},
     session::v1::{CloseSessionRequest, OpenSessionRequest},
 };
-use quorate_state_machine::{ChangeFilter, ChangeKind, ChangeList, ChangePlace, Keyspace, View};
+use quorate_state_machine::{
+    ChangeFilter, ChangeKind, ChangeList, ChangePlace, Keyspace, View, testing::Decided as _,
+};
 use quorate_types::{Duration, KeyRange, LogIndex, NodeId, Revision, SessionId};
 
 scenarios! { "replica":
@@ -361,7 +363,7 @@ impl Player {
     fn status(&mut self) {
         let hash = |machine: &quorate_state_machine::Machine| {
             let view = View::new(machine.store().snapshot());
-            view.state_hash(Revision::ZERO).expect("the store works").expect("a revision").full_hash
+            view.state_hash(Revision::ZERO).expect("a revision").full_hash
         };
         let world = &mut self.world;
         let (index, expected) = (world.story.index(), hash(world.story.machine()));
@@ -393,7 +395,7 @@ impl Watch {
         let view = View::new(world.nodes[&on].machine.store().snapshot());
         let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
         let after = ChangePlace::after(next.previous());
-        match view.changes(&all, after, usize::MAX).expect("the store works") {
+        match view.changes(&all, after, usize::MAX).decided() {
             Ok(ChangeList { changes, place, .. }) => {
                 for change in changes {
                     let key = String::from_utf8_lossy(&change.kv.key).into_owned();
@@ -419,7 +421,7 @@ impl Watch {
 fn stored(world: &World, on: NodeId, key: &str) -> String {
     let view = View::new(world.nodes[&on].machine.store().snapshot());
     let request = RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() };
-    let range = view.range(&request).expect("the store works").expect("a plain range");
+    let range = view.range(&request).expect("a plain range");
     range.kvs.first().map_or_else(
         || "nothing".to_owned(),
         |kv| {

@@ -379,7 +379,7 @@ impl World {
     pub(super) fn value(&self, on: NodeId, key: &'static str) -> Option<Bytes> {
         let view = View::new(self.nodes[&on].machine.store().snapshot());
         let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
-        let range = view.range(&request).expect("the store works").expect("a plain range");
+        let range = view.range(&request).expect("a plain range");
         range.kvs.first().map(|kv| kv.value.clone())
     }
 

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use super::*;
-use quorate_state_machine::Decision;
+use quorate_state_machine::Error;
 use quorate_types::Revision;
 
 /// How many numbers a step of history reads.
@@ -84,15 +84,15 @@ impl Source for Numbers {
         place
     }
 
-    fn history(&self, after: u64) -> Decision<Piece<Self>> {
+    fn history(&self, after: u64) -> Result<Piece<Self>, Error> {
         let mut state = self.lock();
         state.histories += 1;
         if after < state.compacted {
-            return Ok(Err(refusal(Reason::Compacted, "compacted")));
+            return Err(refusal(Reason::Compacted, "compacted").into());
         }
         let items: Vec<u64> = (after + 1..=state.last).take(STEP).collect();
         let place = items.last().copied().unwrap_or(after);
-        Ok(Ok(Piece { items, place, more: place < state.last }))
+        Ok(Piece { items, place, more: place < state.last })
     }
 
     fn live(&self, after: u64) -> Option<Piece<Self>> {
@@ -276,9 +276,9 @@ async fn only_a_merged_cursor_continues_a_split_step_without_waiting_for_memory(
             place > 0
         }
 
-        fn history(&self, after: u64) -> Decision<Piece<Self>> {
-            let piece = self.0.history(after)?;
-            Ok(piece.map(|it| Piece { items: it.items, place: it.place, more: it.more }))
+        fn history(&self, after: u64) -> Result<Piece<Self>, Error> {
+            let Piece { items, place, more } = self.0.history(after)?;
+            Ok(Piece { items, place, more })
         }
 
         fn live(&self, _: u64) -> Option<Piece<Self>> {

@@ -14,7 +14,7 @@ use quorate_proto::{
 };
 use quorate_state_machine::{
     ChangePlace, Keyspace,
-    testing::{Harness, put},
+    testing::{Decided as _, Harness, put},
 };
 use quorate_types::{KeyRange, LogIndex, Position, Revision};
 
@@ -84,7 +84,7 @@ fn next<S: Source>(world: &World, core: &mut CursorCore<S>) -> Option<Update<S>>
     if core.wants_confirmation() {
         core.confirm(world.head());
     }
-    core.poll(&world.head()).expect("the state is read").expect("no refusal")
+    core.poll(&world.head()).unwrap()
 }
 
 /// The revisions of the next update, and whether it is live and fell behind; `None` is nothing new.
@@ -160,7 +160,7 @@ fn history_that_was_compacted_is_refused_and_never_a_gap() {
     }
     world.apply(Op::Compact(CompactRequest { revision: 2, ..Default::default() }));
     let mut core = world.changes().core_catching_up(Revision::ZERO);
-    let refused = core.poll(&world.head()).expect("the state is read").unwrap_err();
+    let refused = core.poll(&world.head()).decided().unwrap_err();
     assert_eq!(refused.reason(), Reason::Compacted);
     let mut core = world.changes().core_catching_up(Revision::new(2));
     assert_eq!(revisions(&world, &mut core), Some((vec![3], true, false)));
@@ -176,7 +176,7 @@ fn a_caller_that_reads_history_elsewhere_takes_the_steps_itself() {
         matches!(core.step(&world.head()), Step::ReadHistory(again) if again == after),
         "a step that was not carried out is asked for again"
     );
-    let piece = core.source().history(after).expect("the state is read").expect("no refusal");
+    let piece = core.source().history(after).unwrap();
     assert_eq!(core.take_history(piece).expect("it tells").items.len(), 1);
     assert!(matches!(core.step(&world.head()), Step::Wait), "the live end is not known");
     core.confirm(world.head());
@@ -191,7 +191,7 @@ fn no_reader_is_reported_to_have_caught_up_before_what_a_quorum_confirmed() {
     world.put("a1");
     let mut core = world.changes().core_catching_up(Revision::ZERO);
     let poll = |core: &mut CursorCore<Changes<World>>| {
-        let update = core.poll(&world.head()).expect("the state is read").expect("no refusal")?;
+        let update = core.poll(&world.head()).unwrap()?;
         Some((update.items.len(), update.caught_up))
     };
     assert_eq!(poll(&mut core), Some((1, false)), "changes flow before");
@@ -274,7 +274,7 @@ fn events_come_from_a_version_and_end_where_a_trim_overtakes_the_reader() {
     let before = Some(trim_stream_request::Before::BeforeVersion(3));
     let trim = TrimStreamRequest { stream: "s".into(), before, ..Default::default() };
     world.apply(Op::TrimStream(trim));
-    let refused = stream().core_starting_at(2).poll(&world.head()).expect("the state is read");
+    let refused = stream().core_starting_at(2).poll(&world.head()).decided();
     assert_eq!(refused.unwrap_err().reason(), Reason::Trimmed);
     assert_eq!(versions(&mut stream().core_starting_at(0)), Some(vec![3, 4]), "what is kept");
     let place = EventPlace { position: Position::new(5), version: 4, ..EventPlace::default() };

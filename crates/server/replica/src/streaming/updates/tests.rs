@@ -132,7 +132,7 @@ mod unconcerned {
 
     use super::*;
     use crate::{FeedHead, streaming::steps::Piece};
-    use quorate_state_machine::Decision;
+    use quorate_state_machine::Error;
     use quorate_types::Revision;
 
     #[derive(Clone)]
@@ -147,8 +147,8 @@ mod unconcerned {
             place
         }
 
-        fn history(&self, after: u64) -> Decision<Piece<Self>> {
-            Ok(Ok(Piece { items: Vec::new(), place: after, more: false }))
+        fn history(&self, after: u64) -> Result<Piece<Self>, Error> {
+            Ok(Piece { items: Vec::new(), place: after, more: false })
         }
 
         fn live(&self, _after: u64) -> Option<Piece<Self>> {

@@ -40,7 +40,7 @@ pub(super) fn revision(outcome: &Outcome) -> u64 {
 }
 
 pub(super) fn value(harness: &Harness) -> String {
-    let kv = harness.view().range(&range("a", "", 0)).unwrap().unwrap().kvs.pop().unwrap();
+    let kv = harness.view().range(&range("a", "", 0)).unwrap().kvs.pop().unwrap();
     String::from_utf8(kv.value.to_vec()).unwrap()
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::*;
 use crate::{
     MachineConfig, SnapshotLoader, SnapshotWriter, restore,
-    testing::{Harness, MapStore},
+    testing::{Decided as _, Harness, MapStore},
 };
 use quorate_proto::config::v1::{PublishRequest, RollbackRequest};
 use quorate_store::Store as _;
@@ -38,10 +38,10 @@ fn the_last_hundred_versions_survive_compaction_snapshot_and_restore() {
     loader.finish().unwrap();
     restore(copy.as_ref(), "digest").unwrap();
     let view = View::new(copy.snapshot());
-    let history = view.document_history("a").unwrap().unwrap();
+    let history = view.document_history("a").unwrap();
     assert!(history.iter().map(|version| version.version).eq((6..=105).rev()));
-    assert_eq!(view.document("a", 6).unwrap().unwrap().content, "6");
-    assert_eq!(view.document("a", 5).unwrap().unwrap_err().reason(), Reason::ConfigNotFound);
+    assert_eq!(view.document("a", 6).unwrap().content, "6");
+    assert_eq!(view.document("a", 5).decided().unwrap_err().reason(), Reason::ConfigNotFound);
 
     h.apply(delete("a"));
     let tables = [Table::Document as u8, Table::DocumentSummary as u8];

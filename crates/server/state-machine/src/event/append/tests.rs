@@ -246,7 +246,7 @@ fn streams_are_listed_in_pages() {
             page_token: page_token.into(),
             stale: false,
         };
-        let page = h.view().streams(&request).unwrap().unwrap();
+        let page = h.view().streams(&request).unwrap();
         let names: Vec<_> = page.streams.into_iter().map(|stream| stream.name).collect();
         (names, page.next_page_token, page.last_position)
     };

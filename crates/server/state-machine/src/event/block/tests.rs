@@ -153,7 +153,7 @@ proptest! {
             prop_assert_eq!(known, WORDS.map(|it| it == stream && !trims));
             let own = || model.iter().filter(|it| it.stream == stream);
             let request = DescribeStreamRequest { stream: stream.clone(), stale: false };
-            let bytes = h.view().describe_stream(&request).unwrap().unwrap().stream.unwrap().bytes;
+            let bytes = h.view().describe_stream(&request).unwrap().stream.unwrap().bytes;
             prop_assert_eq!(bytes, own().map(|it| it.encoded_len() as u64).sum::<u64>());
             let after = rng.below(position + 1);
             let merged = h.view().merged_page(&[&stream], &[], after, usize::MAX).unwrap().unwrap();

@@ -108,7 +108,7 @@ fn consume(h: &mut Harness, name: &str, max: u32) -> Option<Vec<u64>> {
         );
     }
     let describe = group::DescribeRequest { group, stale: false };
-    let progress = h.view().describe_group(&describe).ok()?.ok()?.progress?;
+    let progress = h.view().describe_group(&describe).ok()?.progress?;
     let events = deliveries.into_iter().filter_map(|it| it.event).filter(|it| it.stream == "s");
     let versions = Vec::from_iter(events.map(|it| it.version));
     (progress.lag > 0 || !versions.is_empty()).then_some(versions)

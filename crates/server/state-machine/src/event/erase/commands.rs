@@ -4,7 +4,7 @@ use super::rows::{ErasureRow, Erasures, erased_key, hash_of};
 use crate::{
     apply::{
         command::{Command, client_request, done},
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
         timers::ERASURE,
     },
     event::{
@@ -44,7 +44,7 @@ impl Command for RedactEventRequest {
         if self.version == 0 { Err(invalid("`version` is 0; the first is 1")) } else { Ok(()) }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (name, version) = (&self.stream, self.version);
         let mut row = load_stream(buffer, name)?;
         if version > row.trimmed && version <= row.version {
@@ -68,9 +68,10 @@ impl Command for RedactEventRequest {
             "stream \"{name}\" retains no event with version {version}: read the stream to see its \
              versions"
         );
-        Ok(Err(refusal(Reason::EventNotFound, message)
+        Err(refusal(Reason::EventNotFound, message)
             .with("stream", name)
-            .with("version", version)))
+            .with("version", version)
+            .into())
     }
 }
 
@@ -81,16 +82,16 @@ impl Command for EraseStreamRequest {
         check_stream(&self.stream)
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (name, stream_hash) = (&self.stream, hash_of(buffer, &self.stream)?);
         let stream = buffer.load::<StreamRow>(&stream_key(name))?;
         // A name can be erased again, after its remainders were removed.
         if stream.is_none() && buffer.get(&erased_key(&stream_hash))?.is_none() {
-            return Ok(Err(retention::not_found(name)));
+            return Err(retention::not_found(name).into());
         }
         let (mut stream, mut all) = (stream.unwrap_or_default(), Erasures::load(buffer)?);
         if stream.erasure != 0 {
-            return Ok(Err(erasure_running(name, stream.erasure)));
+            return Err(erasure_running(name, stream.erasure).into());
         }
         let id = all.last_id + 1;
         if let Some(oldest) = all.running.first().filter(|oldest| id - **oldest >= RUNNING_MAX) {
@@ -98,7 +99,7 @@ impl Command for EraseStreamRequest {
                 "erasure {oldest} is not done, and at most {RUNNING_MAX} run at once: wait, or \
                  remove a member that is down"
             );
-            return Ok(Err(refusal(Reason::ErasureRunning, message).with("erasure_id", oldest)));
+            return Err(refusal(Reason::ErasureRunning, message).with("erasure_id", oldest).into());
         }
         all.last_id = id;
         all.running.push(id);

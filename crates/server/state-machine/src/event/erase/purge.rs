@@ -7,7 +7,7 @@ use super::rows::{ErasureRow, Erasures};
 use crate::{
     apply::{
         command::{Command, Properties, done},
-        outcome::{Decision, invalid},
+        outcome::{Error, invalid},
     },
     auth::{
         audit::{self, Record},
@@ -44,11 +44,11 @@ impl Command for ReportPurge {
         if self.node_id == 0 { Err(invalid("`node_id` must not be 0")) } else { Ok(()) }
     }
 
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (mut all, roster) = (Erasures::load(buffer)?, Roster::of(buffer)?);
         if self.purge > all.purge {
             let message = format!("`purge` is {}, but the last is {}", self.purge, all.purge);
-            return Ok(Err(invalid(message)));
+            return Err(invalid(message).into());
         }
         if self.purge > all.reported(self.node_id) {
             all.reports.insert(self.node_id, self.purge);
@@ -136,15 +136,15 @@ impl View {
     /// An erasure. A restricted [viewer](View::seen_by) finds only those that it has started.
     ///
     /// # Errors
-    /// If the store cannot be read. The inner error is the refusal of an unknown id.
-    pub fn erasure(&self, id: u64) -> Decision<Erasure> {
+    /// If the store cannot be read, or the refusal of an unknown id.
+    pub fn erasure(&self, id: u64) -> Result<Erasure, Error> {
         let (reader, viewer) = (self.reader(), self.viewer().filter(|it| it.is_restricted()));
         let row = write_buffer::load::<ErasureRow>(reader.as_ref(), &ErasureRow::key(id))?;
         let Some(mut row) = row.filter(|row| viewer.is_none_or(|it| it.owns(row.user))) else {
             let message = format!(
                 "there is no erasure {id}: only the last 1,000 are kept, and a user sees only its own"
             );
-            return Ok(Err(refusal(Reason::ErasureNotFound, message).with("erasure_id", id)));
+            return Err(refusal(Reason::ErasureNotFound, message).with("erasure_id", id).into());
         };
         if row.shown.state() != ErasureState::Done {
             let (all, roster) = (Erasures::load(reader.as_ref())?, self.roster()?);
@@ -155,6 +155,6 @@ impl View {
         if let Some(rights) = viewer {
             row.shown.remainders.iter_mut().for_each(|remainder| restrict(remainder, rights));
         }
-        Ok(Ok(row.shown))
+        Ok(row.shown)
     }
 }

@@ -7,8 +7,9 @@ use uuid::Uuid;
 
 use super::mentions::contains;
 use crate::{
-    FEATURE_LEVEL, Limits, Machine, MachineConfig, Seen, Supply, rows::tables::Table,
-    testing::Harness,
+    FEATURE_LEVEL, Limits, Machine, MachineConfig, Seen, Supply,
+    rows::tables::Table,
+    testing::{Decided as _, Harness},
 };
 use quorate_proto::{
     AUDIT_STREAM,
@@ -138,7 +139,7 @@ fn create_role(name: &str, access: Access, stream: &str, request_id: String) -> 
 }
 
 fn erasure(h: &Harness, id: u64) -> Erasure {
-    h.view().erasure(id).expect("it is read").expect("it exists")
+    h.view().erasure(id).expect("it exists")
 }
 
 /// Lets time pass until an erasure purges. Returns the most rows that an entry has read.
@@ -352,7 +353,7 @@ fn a_redaction_removes_the_reasons_of_its_events_failures_and_the_event_stays_pa
     ok(&mut h, redact(NAME, 1));
     assert_eq!((tables_with(&h, SECRET).len(), tables_with(&h, "another reason").len()), (0, 1));
     let describe = group::DescribeRequest { group: "own".into(), stale: false };
-    let progress = h.view().describe_group(&describe).unwrap().unwrap().progress.unwrap();
+    let progress = h.view().describe_group(&describe).unwrap().progress.unwrap();
     assert_eq!(progress.parked_count, 2);
 }
 
@@ -448,7 +449,7 @@ fn objects_of_users_are_listed_for_callers_that_may_read_them_and_a_group_starts
         ok(&mut h, op);
     }
     let mut seen = Seen::default();
-    assert_eq!(h.view().supply("sums-of-s", "c", &mut seen).unwrap(), Ok(Supply::Nothing));
+    assert_eq!(h.view().supply("sums-of-s", "c", &mut seen).decided(), Ok(Supply::Nothing));
     log_in(&mut h, "eraser");
     let report = Op::ReportPurge(command::ReportPurge { node_id: 1, purge: 0 });
     for op in [erase("ss"), redact("ss", 1), report] {
@@ -461,11 +462,11 @@ fn objects_of_users_are_listed_for_callers_that_may_read_them_and_a_group_starts
     let group = format!("group sums-of-{stream_hash}");
     assert_eq!(listed, ["query copy", "query second", group.as_str(), "role eraser"]);
     let view = log_in(&mut h, "eraser");
-    assert_eq!(view.erasure(1).unwrap().unwrap_err().reason(), Reason::ErasureNotFound);
-    assert!(view.erasure(2).unwrap().unwrap().remainders.iter().all(|it| it.name.is_empty()));
+    assert_eq!(view.erasure(1).decided().unwrap_err().reason(), Reason::ErasureNotFound);
+    assert!(view.erasure(2).unwrap().remainders.iter().all(|it| it.name.is_empty()));
     h.actor = None;
     ok(&mut h, append("s", "", ""));
-    assert_eq!(h.view().supply("sums-of-s", "c", &mut seen).unwrap(), Ok(Supply::Events));
+    assert_eq!(h.view().supply("sums-of-s", "c", &mut seen).decided(), Ok(Supply::Events));
     assert_eq!(fetch(&mut h, "sums-of-s").len(), 1);
 }
 

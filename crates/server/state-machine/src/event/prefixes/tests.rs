@@ -38,7 +38,7 @@ fn append(h: &mut Harness, stream: &str, count: usize) {
 /// How many events a stream retains, and the prefix of its rule.
 fn kept(h: &Harness, stream: &str) -> (u64, Option<String>) {
     let request = DescribeStreamRequest { stream: stream.into(), stale: false };
-    let stream = h.view().describe_stream(&request).unwrap().unwrap().stream.unwrap();
+    let stream = h.view().describe_stream(&request).unwrap().stream.unwrap();
     (stream.version + 1 - stream.first_version, stream.limits_prefix)
 }
 

@@ -99,7 +99,7 @@ fn positions(h: &Harness) -> Vec<u64> {
 
 fn described(h: &Harness, stream: &str) -> quorate_proto::event::v1::Stream {
     let request = DescribeStreamRequest { stream: stream.into(), stale: false };
-    h.view().describe_stream(&request).unwrap().unwrap().stream.unwrap()
+    h.view().describe_stream(&request).unwrap().stream.unwrap()
 }
 
 fn rows(h: &Harness, table: Table) -> usize {
@@ -388,7 +388,7 @@ fn a_deleted_stream_is_none_and_its_versions_continue() {
 
     let bounds = h.view().stream_bounds("a").unwrap();
     assert_eq!((bounds.first, bounds.last, bounds.exists), (4, 3, false));
-    assert!(h.view().streams(&ListStreamsRequest::default()).unwrap().unwrap().streams.is_empty());
+    assert!(h.view().streams(&ListStreamsRequest::default()).unwrap().streams.is_empty());
     let stream = described(&h, "a");
     assert!(stream.deleted && stream.limits.is_none() && stream.bytes == 0);
     assert_eq!(h.refused(Op::DeleteStream(delete_op("a"))).reason(), Reason::StreamNotFound);
@@ -431,8 +431,7 @@ fn an_id_that_went_may_come_again() {
 fn streams_with_limits_are_listed_before_their_first_event() {
     let mut h = Harness::new();
     h.outcome(limit("later", count(5)));
-    let list =
-        |h: &Harness| h.view().streams(&ListStreamsRequest::default()).unwrap().unwrap().streams;
+    let list = |h: &Harness| h.view().streams(&ListStreamsRequest::default()).unwrap().streams;
     let listed = list(&h);
     assert_eq!((listed[0].version, listed[0].first_version), (0, 1));
     assert_eq!((listed[0].limits, listed[0].create_time), (Some(count(5)), None));

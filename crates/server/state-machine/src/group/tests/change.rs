@@ -1,6 +1,7 @@
 //! A group can be changed and moved, and keeps the reasons of failures.
 
 use super::*;
+use crate::testing::Decided as _;
 use quorate_proto::group::v1::{Delivery, SeekRequest, UpdateRequest};
 use quorate_types::LogTime;
 
@@ -16,7 +17,7 @@ fn update(seconds: i64, max_attempts: u32) -> Op {
 
 fn first_parked(h: &Harness) -> Delivery {
     let request = ListParkedRequest { group: "g".into(), ..ListParkedRequest::default() };
-    h.view().parked(&request).unwrap().unwrap().parked.remove(0)
+    h.view().parked(&request).unwrap().parked.remove(0)
 }
 
 /// Asks for a retry of the event that the last entry has delivered.
@@ -40,12 +41,12 @@ fn a_seek_ends_deliveries_in_flight_and_delivers_everything_from_its_start() {
     settle(&mut h, &given[..1], Action::Acknowledge);
     settle(&mut h, &given[1..2], Action::Park);
     let mut seen = Seen::default();
-    assert_eq!(h.view().supply("g", "b", &mut seen).unwrap(), Ok(Supply::Nothing));
+    assert_eq!(h.view().supply("g", "b", &mut seen).decided(), Ok(Supply::Nothing));
 
     let moved = h.outcome(seek(SeekRequest { from: 2, ..Default::default() })).result;
     let Some(outcome::Result::SeekGroup(moved)) = moved else { panic!("not moved: {moved:?}") };
     assert_eq!((moved.dropped_parked_count, counts(&h)), (1, [2, 0, 0]));
-    assert_eq!(h.view().supply("g", "b", &mut seen).unwrap(), Ok(Supply::Events));
+    assert_eq!(h.view().supply("g", "b", &mut seen).decided(), Ok(Supply::Events));
     let earlier = GIVEN.with_borrow(|ids| ids[&(3, 1)]);
     assert_eq!(fetch(&mut h, "b", 9), [(2, 1), (3, 1)]);
     GIVEN.with_borrow_mut(|ids| ids.insert((3, 1), earlier));

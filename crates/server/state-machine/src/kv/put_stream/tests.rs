@@ -62,7 +62,7 @@ fn each_put_has_a_revision_of_its_own_and_the_outcome_reports_first_and_last() {
         [1, 3, 2, 4]
     );
     assert_eq!(numbers(done(&mut h, batch(1, 4, &[("a", "4")]))), [4, 4, 5, 5]);
-    let read = h.view().range(&range("a", "", 2)).unwrap().unwrap();
+    let read = h.view().range(&range("a", "", 2)).unwrap();
     assert_eq!(read.kvs[0].value, "1", "each version has its place in history");
 }
 
@@ -75,7 +75,7 @@ fn what_was_applied_before_is_passed_over() {
     assert_eq!(numbers(again), [3, 2, 0, 2], "nothing took effect");
     let half = done(&mut h, batch(1, 2, &[("b", "2"), ("c", "3")]));
     assert_eq!(numbers(half), [3, 3, 4, 4]);
-    let read = h.view().range(&range("b", "", 0)).unwrap().unwrap();
+    let read = h.view().range(&range("b", "", 0)).unwrap();
     assert_eq!(read.kvs[0].version, 1, "written once");
 }
 
@@ -108,7 +108,7 @@ fn a_put_bound_to_a_session_that_is_gone_refuses_the_whole_batch() {
     assert_eq!(refusal.metadata["sequence"], "2");
     assert_eq!(h.state(), before);
     h.apply(bound(session));
-    let read = h.view().range(&range("b", "", 0)).unwrap().unwrap();
+    let read = h.view().range(&range("b", "", 0)).unwrap();
     assert_eq!(read.kvs[0].session_id, session);
 }
 

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::testing::{Harness, delete, range};
+use crate::testing::{Decided as _, Harness, delete, range};
 use quorate_proto::{command::v1::Reason, refusal};
 use quorate_types::Rng;
 
@@ -53,7 +53,7 @@ proptest! {
                 max_create_revision,
             };
             let plain = range("k", "l", at.unwrap_or(0));
-            let all = h.view().range(&plain).unwrap().unwrap().kvs;
+            let all = h.view().range(&plain).unwrap().kvs;
             let request = RangeRequest {
                 limit: rng.below(6),
                 keys_only: rng.below(3) == 0,
@@ -61,7 +61,7 @@ proptest! {
                 whole: Some(whole),
                 ..plain
             };
-            let found = h.view().range(&request).unwrap().unwrap();
+            let found = h.view().range(&request).unwrap();
             prop_assert_eq!(found.count, all.len() as u64);
             prop_assert_eq!((found.kvs, found.more), model(&all, &request), "{:?}", request);
         }
@@ -73,12 +73,12 @@ fn a_whole_range_is_refused_instead_of_cut_and_a_limit_bounds_its_memory() {
     let mut h = Harness::new();
     (0..50).for_each(|key| _ = h.put(&format!("k{key}"), &"v".repeat(100_000)));
     let mut request = RangeRequest { whole: Some(WholeRange::default()), ..range("k", "l", 0) };
-    assert_eq!(h.view().range(&request).unwrap().unwrap_err().reason(), Reason::TooLarge);
+    assert_eq!(h.view().range(&request).decided().unwrap_err().reason(), Reason::TooLarge);
 
     let within = |request: &RangeRequest, max: usize| {
         let full = || refusal(Reason::Overloaded, "");
         let mut reserve = |bytes| if bytes <= max { Ok(()) } else { Err(full()) };
-        let response = h.view().range_whole(request, &mut reserve).unwrap();
+        let response = h.view().range_whole(request, &mut reserve).decided();
         response.map(|it| (it.kvs.len(), it.count)).map_err(|it| it.reason())
     };
     assert_eq!(within(&request, 5_100_000), Ok((50, 50)));

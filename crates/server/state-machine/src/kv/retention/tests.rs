@@ -100,7 +100,7 @@ fn skipping_revisions_keeps_the_keys_and_ends_older_watches() {
     assert!(h.apply(skip(500)).leapt);
     assert!(!h.apply(skip(400)).leapt);
     assert_eq!(h.put("a", "2"), 501);
-    assert_eq!(h.view().range(&range("a", "", 500)).unwrap().unwrap().kvs[0].value, "1");
+    assert_eq!(h.view().range(&range("a", "", 500)).unwrap().kvs[0].value, "1");
     assert_eq!(changes(&h.view(), 499, usize::MAX).unwrap_err().reason(), Reason::Compacted);
     assert_eq!(h.refused(skip(SKIPPED_MAX + 1)).reason(), Reason::InvalidArgument);
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{
     Limits, MachineConfig, only_reads,
-    testing::{Harness, delete, put, range},
+    testing::{Decided as _, Harness, delete, put, range},
     validate,
 };
 use quorate_proto::{
@@ -221,7 +221,7 @@ fn the_other_list_runs_where_a_comparison_fails() {
     };
     assert!(run(&mut harness, request.clone()).succeeded);
     assert!(!run(&mut harness, request).succeeded);
-    let read = |key| harness.view().range(&range(key, "", 0)).unwrap().unwrap().kvs.pop();
+    let read = |key| harness.view().range(&range(key, "", 0)).unwrap().kvs.pop();
     assert_eq!(read("a").unwrap().value, "won");
     assert_eq!(read("b").unwrap().value, "lost");
 }
@@ -292,11 +292,11 @@ fn a_transaction_that_only_reads_is_answered_by_a_view_as_by_the_log() {
         ..TxnRequest::default()
     };
     assert!(only_reads(&request));
-    let answer = harness.view().txn(&request).unwrap().unwrap();
+    let answer = harness.view().txn(&request).unwrap();
     assert_eq!(answer, run(&mut harness, request.clone()));
     let all = RangeRequest { count_only: true, ..range("0", "\0", 0) };
     let much = TxnRequest { success: vec![reads(all); 128], ..TxnRequest::default() };
-    assert_eq!(harness.view().txn(&much).unwrap().unwrap_err().reason(), Reason::TooLarge);
+    assert_eq!(harness.view().txn(&much).decided().unwrap_err().reason(), Reason::TooLarge);
     let failure = vec![op(put("a", ""))];
     assert!(!only_reads(&TxnRequest { failure, ..request }));
 }
@@ -314,7 +314,7 @@ fn a_nested_transaction_compares_before_any_write_and_shares_the_revision() {
     let request = TxnRequest { success: vec![op(put("a", "1")), inner], ..TxnRequest::default() };
     assert!(!only_reads(&TxnRequest { success: request.success[1..].to_vec(), ..request.clone() }));
     assert_eq!(run(&mut harness, request).revision, 1);
-    let b = harness.view().range(&range("b", "", 0)).unwrap().unwrap().kvs.remove(0);
+    let b = harness.view().range(&range("b", "", 0)).unwrap().kvs.remove(0);
     assert_eq!((&*b.value, b.mod_revision), (&b"missing"[..], 1));
 }
 

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use crate::{
     Change, ChangeFilter, ChangeKind, ChangePlace, Keyspace, Machine, MachineConfig, View, restore,
     rows::tables::Table,
-    testing::{Harness, MapStore, delete, put, range},
+    testing::{Decided as _, Harness, MapStore, delete, put, range},
 };
 use quorate_proto::{
     command::v1::{FoundCluster, Reason, RegisterMember, command::Op},
@@ -164,7 +164,7 @@ impl Model {
         };
         let mut found = Vec::new();
         while !request.key.is_empty() {
-            match self.h.view().range(&request).unwrap() {
+            match self.h.view().range(&request).decided() {
                 Ok(page) => {
                     assert_eq!(page.revision, self.newest[0]);
                     found.extend(page.kvs);
@@ -185,7 +185,7 @@ impl Model {
         let mut place = ChangePlace::after(Revision::new(start));
         let mut found = Vec::new();
         while place.revision.value() < self.newest[at] {
-            let list = view.changes(&filter, place, piece_bytes).unwrap().unwrap();
+            let list = view.changes(&filter, place, piece_bytes).unwrap();
             assert!(list.place > place);
             found.extend(list.changes);
             place = list.place;
@@ -270,7 +270,7 @@ fn run(rng: &mut Rng) {
     };
     let left = model.changes.iter().filter(is_left).count();
     let h = &mut model.h;
-    let hash = |h: &Harness| h.view().state_hash(Revision::ZERO).unwrap().unwrap().hash;
+    let hash = |h: &Harness| h.view().state_hash(Revision::ZERO).unwrap().hash;
     let unswept = hash(h);
     while let Some(due) = h.machine.next_timer() {
         h.now_ms = due.as_millis();
@@ -300,7 +300,7 @@ fn an_old_version_is_found_in_a_few_small_rows() {
     let written: Vec<_> = (0..300).map(|turn| h.put("a", &value(turn))).collect();
     for revision in written {
         let before = h.store.read();
-        let found = View::new(h.store.clone()).range(&range("a", "", revision)).unwrap().unwrap();
+        let found = View::new(h.store.clone()).range(&range("a", "", revision)).unwrap();
         assert_eq!(found.kvs[0].mod_revision, revision);
         assert!(h.store.read().rows - before.rows < 40);
         assert!(h.store.read().bytes - before.bytes < found.kvs[0].value.len() + 2_000);
@@ -328,7 +328,7 @@ fn the_hash_covers_the_kept_versions_of_keys_and_no_locks() {
         h.apply(acquire(lock, 0));
         let written = values.map(|value| h.put("a", value));
         h.apply(compact(written[1], false));
-        h.view().state_hash(Revision::new(written[2])).unwrap().unwrap().hash
+        h.view().state_hash(Revision::new(written[2])).unwrap().hash
     };
     let plain = hash([""; 4], "l");
     assert_eq!(hash(["x", "", "", "x"], "m"), plain);
@@ -346,7 +346,7 @@ fn both_counters_leap_after_a_restore() {
     let leap = h.now_ms * 1_000;
     h.put("a", "3");
     assert_eq!(revisions(&h), [leap + 1, leap]);
-    let at = |revision| h.view().range(&range("a", "", revision)).unwrap();
+    let at = |revision| h.view().range(&range("a", "", revision)).decided();
     assert_eq!(at(leap).unwrap().kvs[0].value, "2");
     assert_eq!(at(leap - 1).unwrap_err().reason(), Reason::Compacted);
     assert_eq!(count(&h, Table::KvChange), 2);

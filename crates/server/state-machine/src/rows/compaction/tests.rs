@@ -3,7 +3,7 @@
 use crate::{
     MachineConfig,
     rows::tables::{Key, Table},
-    testing::{Harness, changes, delete, put, range},
+    testing::{Decided as _, Harness, changes, delete, put, range},
 };
 use quorate_proto::{
     command::v1::{AdvanceTime, Reason, command::Op},
@@ -35,7 +35,7 @@ fn reads_below_are_refused_at_once_and_those_above_stay_true() {
     }
     harness.outcome(compact(3));
     let view = harness.view();
-    let at = |revision| view.range(&range("a", "", revision)).unwrap();
+    let at = |revision| view.range(&range("a", "", revision)).decided();
     let refused = at(2).unwrap_err();
     assert_eq!(refused.reason(), Reason::Compacted);
     assert_eq!(refused.metadata["compact_revision"], "3");
@@ -77,7 +77,7 @@ fn the_sweep_leaves_one_version_of_each_live_key_and_nothing_of_the_dead() {
     assert!(rows(&harness, Table::KvChange) < first, "each entry sweeps");
     idle(&mut harness, 10);
     assert_eq!(rows(&harness, Table::KvChange), 4, "three versions, and the last deletion");
-    let found = harness.view().range(&range("a", "\0", newest.value())).unwrap().unwrap();
+    let found = harness.view().range(&range("a", "\0", newest.value())).unwrap();
     assert_eq!(found.count, 3);
     assert_eq!(harness.put("d", "again"), newest.value() + 1);
 }

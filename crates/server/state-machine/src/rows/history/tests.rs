@@ -31,7 +31,7 @@ fn harness() -> Harness {
 }
 
 fn read(view: &View, filter: &ChangeFilter, after: ChangePlace, bytes_max: usize) -> ChangeList {
-    view.changes(filter, after, bytes_max).expect("it is read").expect("no refusal")
+    view.changes(filter, after, bytes_max).expect("no refusal")
 }
 
 fn keys(list: &ChangeList) -> Vec<(u64, &str)> {

@@ -5,7 +5,7 @@ use prost::Message as _;
 use super::{Current, current_key};
 use crate::{
     COMMAND_VERSION, ChangeFilter, ChangeKind, ChangeList, ChangePlace, Keyspace, View,
-    testing::{self, Harness, delete, put, range},
+    testing::{self, Decided as _, Harness, delete, put, range},
 };
 use quorate_proto::{
     command::v1::{
@@ -20,7 +20,7 @@ use quorate_store::{Batch, Store as _};
 use quorate_types::{KeyRange, Revision};
 
 fn read(view: &View, request: &RangeRequest) -> RangeResponse {
-    view.range(request).unwrap().unwrap()
+    view.range(request).unwrap()
 }
 
 fn values(response: &RangeResponse) -> Vec<(&str, &str)> {
@@ -93,7 +93,7 @@ fn a_range_reads_any_kept_revision() {
     assert_eq!([at(1), at(2), at(3), at(4), at(0)], ["1", "12", "2", "24", "24"]);
     assert_eq!(one(&harness, "a", 2).unwrap().value, "1");
     assert_eq!(one(&harness, "a", 3), None);
-    let refused = harness.view().range(&range("a", "", 5)).unwrap().unwrap_err();
+    let refused = harness.view().range(&range("a", "", 5)).decided().unwrap_err();
     assert_eq!(refused.reason(), Reason::FutureRevision);
 }
 
@@ -156,7 +156,7 @@ fn changes_come_in_order_with_the_versions_before_them() {
     let (_, revisions, covered) = all(5, 1);
     assert_eq!((revisions, covered), (vec![], 4));
     let locks = ChangeFilter::new(Keyspace::Locks, KeyRange::prefix(b""));
-    let list = view.changes(&locks, ChangePlace::default(), 1).unwrap().unwrap();
+    let list = view.changes(&locks, ChangePlace::default(), 1).unwrap();
     assert_eq!((list.changes, list.place), (vec![], ChangePlace::default()));
 }
 

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use crate::{
     ChangeKind, MachineConfig,
-    testing::{Harness, changes},
+    testing::{Decided as _, Harness, changes},
 };
 use quorate_proto::{
     command::v1::{command::Op, outcome},
@@ -222,7 +222,7 @@ proptest! {
                 let request = RangeRequest {
                     key: key.clone(), range_end: range_end.clone(), revision, ..RangeRequest::default()
                 };
-                let found = view.range(&request).unwrap();
+                let found = view.range(&request).decided();
                 if revision != 0 && revision < model.compact {
                     prop_assert!(found.is_err());
                     continue;

@@ -1,6 +1,6 @@
 //! The hashes: equal where the states are, and only there.
 
-use crate::testing::{Harness, delete};
+use crate::testing::{Decided as _, Harness, delete};
 use quorate_proto::{
     cluster::v1::StateHashResponse,
     command::v1::{Reason, command::Op},
@@ -10,7 +10,7 @@ use quorate_raft::Payload;
 use quorate_types::Revision;
 
 fn hash(harness: &Harness, revision: u64) -> StateHashResponse {
-    harness.view().state_hash(Revision::new(revision)).unwrap().unwrap()
+    harness.view().state_hash(Revision::new(revision)).unwrap()
 }
 
 fn filled(values: [&str; 3]) -> Harness {
@@ -43,7 +43,7 @@ fn a_past_revision_hashes_as_it_did_then() {
     assert_eq!(hash(&harness, then.revision).hash, then.hash);
     assert_ne!(hash(&harness, 0).hash, then.hash);
     let view = harness.view();
-    let ahead = view.state_hash(Revision::new(99)).unwrap().unwrap_err();
+    let ahead = view.state_hash(Revision::new(99)).decided().unwrap_err();
     assert_eq!(ahead.reason(), Reason::FutureRevision);
 }
 
@@ -67,7 +67,7 @@ fn the_hash_does_not_see_how_far_the_sweep_is() {
         }
         assert!(harness.store.rows().len() < rows, "something was swept");
         let below = Revision::new(compacted - 1);
-        let refused = harness.view().state_hash(below).unwrap().unwrap_err();
+        let refused = harness.view().state_hash(below).decided().unwrap_err();
         assert_eq!(refused.reason(), Reason::Compacted);
     }
 }

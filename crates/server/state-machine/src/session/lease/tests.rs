@@ -2,7 +2,7 @@
 
 use crate::{
     Limits, MachineConfig,
-    testing::{Harness, delete, range},
+    testing::{Decided as _, Harness, delete, range},
 };
 use quorate_proto::{
     command::v1::{ExpireSessions, ExpiredSession, RaiseStateFormat, Reason, command::Op},
@@ -55,7 +55,7 @@ fn an_id_names_one_lease_at_a_time_and_no_other_session() {
         let view = h.view();
         let session = view.lease(-7).unwrap().unwrap().session;
         assert_eq!((session.value(), view.lease_keys(session).unwrap().len()), (session_id, 100));
-        assert_eq!(view.lease_ids().unwrap(), Ok(vec![-7]));
+        assert_eq!(view.lease_ids().decided(), Ok(vec![-7]));
         assert_eq!(h.apply(revoke(-7)).changes.len(), 100);
         assert_eq!(h.view().lease(-7).unwrap(), None);
     }
@@ -106,7 +106,7 @@ fn a_put_keeps_the_value_or_the_lease_of_an_existing_key() {
     h.put("a", "old");
     for (op, value) in [(keep_value, "old"), (keep_lease, "v")] {
         h.apply(op);
-        let kv = h.view().range(&range("a", "", 0)).unwrap().unwrap().kvs.remove(0);
+        let kv = h.view().range(&range("a", "", 0)).unwrap().kvs.remove(0);
         assert_eq!((&*kv.value, kv.lease_id), (value.as_bytes(), 5));
     }
     assert_eq!(h.apply(revoke(5)).changes.len(), 1);
@@ -137,6 +137,6 @@ fn a_revocation_deletes_the_keys_although_timers_of_its_entry_have_done_all_they
         // The delivery times out.
         h.now_ms += 3_600_000;
         h.apply(revoke(7));
-        assert_eq!(h.view().range(&range("key", "", 0)).unwrap().unwrap().count, keys_left);
+        assert_eq!(h.view().range(&range("key", "", 0)).unwrap().count, keys_left);
     }
 }

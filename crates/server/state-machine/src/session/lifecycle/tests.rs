@@ -1,7 +1,7 @@
 //! What sessions promise.
 
 use super::*;
-use crate::testing::Harness;
+use crate::testing::{Decided as _, Harness};
 use quorate_proto::{
     command::v1::{ExpireSessions, ExpiredSession, Reason, SessionCheckpoint, command::Op},
     discovery::v1::RegisterRequest,
@@ -111,7 +111,7 @@ fn malformed_requests_are_refused() {
 fn pages(h: &Harness, page_size: u32) -> Vec<Vec<Session>> {
     let (mut pages, mut request) = (Vec::new(), ListRequest { page_size, ..Default::default() });
     loop {
-        let page = h.view().session_list(&request).unwrap().expect("the token is valid");
+        let page = h.view().session_list(&request).expect("the token is valid");
         pages.push(page.sessions);
         if page.next_page_token.is_empty() {
             return pages;
@@ -146,7 +146,7 @@ fn sessions_are_listed_in_pages_with_the_number_of_what_they_hold() {
     assert_eq!((all[1].key_count, all[1].lock_count, all[1].purpose()), (2, 0, Purpose::Client));
     assert_eq!((all[3].instance_count, all[3].purpose()), (1, Purpose::Instance));
     let malformed = ListRequest { page_token: "x".to_owned(), ..Default::default() };
-    assert!(h.view().session_list(&malformed).unwrap().is_err());
+    assert!(h.view().session_list(&malformed).decided().is_err());
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn a_description_names_what_a_session_holds_and_waits_for() {
         let (name, session_id) = ("jobs".to_owned(), session.value());
         h.apply(Op::Acquire(AcquireRequest { name, session_id, ..Default::default() }));
     }
-    let describe = |session| h.view().session_description(session).unwrap();
+    let describe = |session| h.view().session_description(session).decided();
     let held = describe(holder).expect("it exists");
     assert_eq!((held.locks, held.waits.len()), (vec!["jobs".to_owned()], 0));
     let waits = describe(waiter).expect("it exists");

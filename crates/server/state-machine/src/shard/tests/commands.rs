@@ -141,7 +141,7 @@ fn a_grant_covers_the_locks_of_its_sets_and_of_no_other() {
         f.act_with(user, vec![grant]);
         let rights = std::sync::Arc::new(f.h.view().rights_of_user(user).unwrap());
         let view = f.h.view().seen_by(rights.clone());
-        let listed = view.locks(&ListLocks::default()).unwrap().unwrap().locks;
+        let listed = view.locks(&ListLocks::default()).unwrap().locks;
         let locks = [shard_lock("shop", 1), shard_lock(NAME, 1)];
         assert_eq!(locks.each_ref().map(|name| rights.may_read(Kind::Lock, name)), expected);
         assert_eq!(locks.map(|name| listed.iter().any(|lock| lock.name == name)), expected);

@@ -129,7 +129,7 @@ impl Fleet {
     fn describe(&self) -> DescribeResponse {
         let view = self.h.view();
         let request = DescribeRequest { name: NAME.into(), ..DescribeRequest::default() };
-        let described = view.describe_shards(&request).expect("it is read").expect("it exists");
+        let described = view.describe_shards(&request).expect("it exists");
         for shard in &described.shards {
             let holder = view.lock_session(&shard_lock(NAME, shard.number), shard.fencing_token);
             assert_eq!(holder.expect("it is read").unwrap_or_default().value(), shard.session_id);

@@ -164,7 +164,7 @@ fn a_stalled_clock_does_not_take_tokens_back() {
 fn keys_events_and_leases_are_there_and_events_continue_without_a_gap() {
     let mut old = old();
     let mut new = begun(&old);
-    let read = new.view().range(&range("a", "", 0)).unwrap().unwrap();
+    let read = new.view().range(&range("a", "", 0)).unwrap();
     assert_eq!(read.kvs[0].value, "2");
     assert_eq!(
         new.view().instance("web", "one").unwrap().map(|one| one.address).as_deref(),

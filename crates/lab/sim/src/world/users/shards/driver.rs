@@ -14,7 +14,9 @@ use quorate_proto::command::v1::{Outcome, outcome::Result as Done};
 use quorate_raft::Entry;
 use quorate_replica::calls::{CallKind, Reply};
 use quorate_shard::Assignment;
-use quorate_state_machine::{ChangeFilter, ChangePlace, Keyspace, View, shard_event, shard_rows};
+use quorate_state_machine::{
+    ChangeFilter, ChangePlace, Keyspace, View, catch_refusal, shard_event, shard_rows,
+};
 use quorate_store::Store as _;
 use quorate_types::{Duration, Rng, SessionId};
 
@@ -116,7 +118,9 @@ impl World {
         let process = self.nodes[node].process.as_deref();
         let Some(process) = process.filter(|it| it.machine.head().revision > seen) else { return };
         let view = View::new(process.store.snapshot());
-        match view.changes(&filter(), ChangePlace::after(seen), usize::MAX).expect(READABLE) {
+        match catch_refusal(view.changes(&filter(), ChangePlace::after(seen), usize::MAX))
+            .expect(READABLE)
+        {
             Ok(list) => {
                 assert!(!list.more, "the changes of a set fit into memory");
                 list.changes

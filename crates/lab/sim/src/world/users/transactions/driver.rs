@@ -14,7 +14,7 @@ use quorate_proto::{
     kv::v1::RangeRequest,
 };
 use quorate_replica::calls::{CallKind, Reply as NodeReply};
-use quorate_state_machine::View;
+use quorate_state_machine::{View, catch_refusal};
 use quorate_store::Store as _;
 use quorate_types::{Duration, LogIndex, Planted, Rng, planted};
 
@@ -177,10 +177,10 @@ impl World {
         let view = View::new(process.store.snapshot());
         let reply = match query {
             Query::List(request) => {
-                view.transaction_list(&request).expect(READABLE).map(Reply::Listed)
+                catch_refusal(view.transaction_list(&request)).expect(READABLE).map(Reply::Listed)
             }
             Query::Resolve(request) => {
-                let response = view.transaction_verdicts(&request).expect(READABLE);
+                let response = catch_refusal(view.transaction_verdicts(&request)).expect(READABLE);
                 if let Ok(response) = &response {
                     self.ledger().model.check_verdicts(&request, response, pending.committed)?;
                 }
@@ -188,7 +188,7 @@ impl World {
             }
             Query::Key(key) => {
                 let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
-                let found = view.range(&request).expect(READABLE);
+                let found = catch_refusal(view.range(&request)).expect(READABLE);
                 found.map(|found| Reply::Key(found.kvs.into_iter().next()))
             }
         };
