@@ -1,4 +1,4 @@
-//! A handle renews and removes only what it created. `crates/server/state-machine/src/apply/handle_tests.rs` has the table of
+//! A handle renews and removes only what it created. `crates/server/state-machine/src/machine/handle_tests.rs` has the table of
 //! the other calls.
 
 use std::time::Duration;

@@ -141,7 +141,7 @@ fn renewed(list: &str, facts: &BTreeSet<String>, newest: u32) -> String {
 
 #[test]
 fn everything_that_is_replicated_has_a_level() {
-    let source = read("crates/server/state-machine/src/apply/level.rs");
+    let source = read("crates/server/state-machine/src/core/level.rs");
     let newest =
         source.split("FEATURE_LEVEL: u32 = ").nth(1).and_then(|rest| rest.split(';').next());
     let newest: u32 = newest.expect("it is defined there").parse().expect("a number");

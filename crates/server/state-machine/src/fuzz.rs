@@ -11,9 +11,9 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     Applied, ChangeFilter, ChangePlace, Keyspace, Limits, Machine, MachineConfig, RequestId,
-    SnapshotLoader, SnapshotWriter, View,
-    apply::level,
-    catch_refusal, restore,
+    SnapshotLoader, SnapshotWriter, View, catch_refusal,
+    core::level,
+    restore,
     testing::{Harness, MapStore},
     validate, validate_range, validate_streamed_put,
 };

@@ -3,22 +3,22 @@
 //! It is deterministic: the same entries give the same state on every node, byte for byte. Time
 //! comes only from the log.
 
-mod apply;
 mod auth;
 mod cluster;
 mod config;
+mod core;
+mod dedup;
 mod discovery;
-mod duration;
 mod election;
+mod erasure;
 mod event;
 #[cfg(test)]
 mod fuzz;
 mod group;
 mod kafka;
 mod kv;
-mod limits;
 mod lock;
-mod rows;
+mod machine;
 mod session;
 mod shard;
 mod snapshot;
@@ -27,29 +27,37 @@ mod sql;
 pub mod testing;
 mod transaction;
 
-pub use apply::applied::Applied;
-pub use apply::command::{
+pub use crate::core::access::cache::RightsCache;
+pub use crate::core::access::names::{Names, namespace_of};
+pub use crate::core::access::requirement::{
+    Require, Requirement, Requires, Wanted, cluster as cluster_names,
+};
+pub use crate::core::access::rights::{AuthHead, Home, Rights};
+pub use crate::core::command::{
     COMMAND_VERSION, Properties, cancellation, may_wait, properties, uses_reserve, validate,
 };
-pub use apply::effect::{Change, ChangeKind, Keyspace, SessionEffect};
-pub use apply::level::{FEATURE_LEVEL, FIRST_LEVEL, LEVEL_DRAFT, Need, TEST_LEVEL, draft_of, need};
-pub use apply::outcome::{Error, catch_refusal, session_not_found};
-pub use apply::request_id::RequestId;
-pub use apply::settings::{Limits, MachineConfig, PlantedPanic};
-pub use apply::{ApplyError, ApplyFailure, Machine};
+pub use crate::core::effect::{Change, ChangeKind, Keyspace, SessionEffect};
+pub use crate::core::error::{Error, catch_refusal, session_not_found};
+pub use crate::core::level::{
+    FEATURE_LEVEL, FIRST_LEVEL, LEVEL_DRAFT, Need, TEST_LEVEL, draft_of, need,
+};
+pub use crate::core::limits::COMMAND_BYTES_MAX;
+pub use crate::core::request_id::RequestId;
+pub use crate::core::rows::applied::Applied;
+pub use crate::core::rows::block::{Block, StoredEvent};
+pub use crate::core::rows::head::{Counts, Head, KvHead};
+pub use crate::core::rows::history::{
+    ChangeFilter, ChangeGatherer, ChangeList, ChangePlace, RowList,
+};
+pub use crate::core::rows::read::validate_range;
+pub use crate::core::rows::view::{SessionInfo, View};
+pub use crate::core::settings::{Limits, MachineConfig, PlantedPanic};
 pub use auth::audit::is_audited_removal;
-pub use auth::cache::RightsCache;
-pub use auth::judge::Verdict;
-pub use auth::names::{Names, namespace_of};
-pub use auth::requirement::{Require, Requirement, Requires, Wanted, cluster as cluster_names};
-pub use auth::rights::{AuthHead, Home, Rights};
-pub use auth::trace::{Object, Use};
 pub use cluster::clock::repair;
 pub use cluster::roster::Roster;
 pub use config::documents::check_document_name;
 pub use discovery::{check_registration, decode_instance, validate_resolve};
 pub use election::{check_election, leader_of};
-pub use event::block::{Block, StoredEvent};
 pub use event::cursor::Selection;
 pub use event::filter::{check_filters, selects};
 pub use event::page::EventPage;
@@ -62,17 +70,15 @@ pub use kv::deletions::limit_deletion;
 pub use kv::put_stream::validate_streamed_put;
 pub use kv::range::Reserve;
 pub use kv::txn::only_reads;
-pub use limits::COMMAND_BYTES_MAX;
 pub use lock::{lock_event, lock_rows, take_back};
-pub use rows::head::{Counts, Head, KvHead};
-pub use rows::history::{ChangeFilter, ChangeGatherer, ChangeList, ChangePlace, RowList};
-pub use rows::read::validate_range;
-pub use rows::view::{SessionInfo, View};
+pub use machine::authorize::Verdict;
+pub use machine::restore::restore;
+pub use machine::trace::{Object, Use};
+pub use machine::{ApplyError, ApplyFailure, Machine};
 pub use session::lease::{KEY_BYTES_MAX as LEASE_KEY_BYTES_MAX, KEYS_MAX as LEASE_KEYS_MAX};
 pub use shard::{ShardCounts, shard_event, shard_rows};
 pub use snapshot::census::Census;
 pub use snapshot::delta::{Chunks, Delta, DeltaStep, DeltaWriter, is_delta, summarize};
-pub use snapshot::restore::restore;
 pub use snapshot::scrub::skip_newer_rows;
 pub use snapshot::{SnapshotError, SnapshotLoader, SnapshotWriter};
 pub use sql::{

@@ -216,7 +216,7 @@ impl Harness {
     /// All rows except the head, which changes with every entry.
     pub fn state(&self) -> Map {
         let mut rows = Map::clone(&self.store.rows());
-        rows.remove(&crate::rows::head::key());
+        rows.remove(&crate::core::rows::head::key());
         rows
     }
 

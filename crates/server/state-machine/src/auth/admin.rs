@@ -1,10 +1,11 @@
 //! What all changes of permissions share: the rules for names, refusals, and the new version.
 
-use crate::{
-    apply::outcome::{Error, invalid},
-    auth::{names::NAMESPACE_BYTES_MAX, rows::NamespaceRow, usage::quota_exceeded},
+use crate::core::{
+    access::names::NAMESPACE_BYTES_MAX,
+    error::{Error, invalid},
     limits::too_many,
     rows::{tables::Key, write_buffer::WriteBuffer},
+    tenant::{rows::NamespaceRow, usage::quota_exceeded},
 };
 use quorate_proto::{
     command::v1::{Outcome, Reason, Refusal},

@@ -7,12 +7,12 @@
 use core::fmt::Display;
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, Properties, done},
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        rows::write_buffer::WriteBuffer,
     },
     event, lock,
-    rows::write_buffer::WriteBuffer,
     session::{self, ending},
     transaction,
 };

@@ -3,19 +3,21 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    apply::{
-        command::{Command, client_request},
-        outcome::Error,
-    },
     auth::{
         admin::{changed, check_count, check_namespace, exists, not_found},
         roles,
-        rows::{NamespaceRow, namespace_key, role_key},
-        usage,
     },
-    rows::{
-        tables::{Fields, Key, Table},
-        write_buffer::{WriteBuffer, decode, text},
+    core::{
+        command::{Command, client_request},
+        error::Error,
+        rows::{
+            tables::{Fields, Key, Table},
+            write_buffer::{WriteBuffer, decode, text},
+        },
+        tenant::{
+            rows::{NamespaceRow, namespace_key, role_key},
+            usage,
+        },
     },
 };
 use quorate_proto::{

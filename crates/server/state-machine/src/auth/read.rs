@@ -3,20 +3,17 @@
 use prost::Message;
 
 use crate::{
-    apply::outcome::{Error, invalid},
-    auth::{
-        admin::not_found,
-        names::Names,
-        requirement::Wanted,
-        rights::Rights,
-        roles::check_wanted,
-        rows::{NamespaceRow, UserRow, load_role},
-    },
-    rows::{
-        page::{page_size, page_start},
-        tables::{Fields, Key, Table, miscounted},
-        view::View,
-        write_buffer::{decode, text},
+    auth::{admin::not_found, roles::check_wanted},
+    core::{
+        access::{names::Names, requirement::Wanted, rights::Rights},
+        error::{Error, invalid},
+        rows::{
+            page::{page_size, page_start},
+            tables::{Fields, Key, Table, miscounted},
+            view::View,
+            write_buffer::{decode, text},
+        },
+        tenant::rows::{NamespaceRow, UserRow, load_role},
     },
 };
 use quorate_proto::auth::v1::{

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use crate::{
-    auth::{
+    core::access::{
         names::Names,
         requirement::{Require, Requirement, Requires, Wanted, cluster as names},
     },

@@ -3,22 +3,19 @@
 use prost::Message as _;
 
 use crate::{
-    apply::{
+    auth::admin::{
+        admit_to_namespace, changed, check_count, check_name, check_namespace, exists, not_found,
+    },
+    core::{
+        access::requirement::cluster,
         command::{Command, client_request},
-        outcome::{Error, invalid},
-    },
-    auth::{
-        admin::{
-            admit_to_namespace, changed, check_count, check_name, check_namespace, exists,
-            not_found,
+        error::{Error, invalid},
+        limits::check_size,
+        rows::{
+            tables::{last_number, miscounted},
+            write_buffer::WriteBuffer,
         },
-        requirement::cluster,
-        rows::{ADMIN, UserRow, load_role, members_key, role_key},
-    },
-    limits::check_size,
-    rows::{
-        tables::{last_number, miscounted},
-        write_buffer::WriteBuffer,
+        tenant::rows::{ADMIN, UserRow, load_role, members_key, role_key},
     },
 };
 use quorate_proto::{

@@ -6,23 +6,23 @@
 use bytes::Bytes;
 
 use crate::{
-    apply::{
-        command::{CHECKED, Command, Properties, client_request, done},
-        outcome::{Error, invalid},
-    },
     auth::{
         admin::{admit_to_namespace, changed, check_count, check_name, exists, not_found},
         audit::NODE,
-        rights::ANONYMOUS,
         roles,
-        rows::{
+    },
+    core::{
+        access::rights::ANONYMOUS,
+        command::{CHECKED, Command, Properties, client_request, done},
+        duration,
+        error::{Error, invalid},
+        limits::{check_size, check_text},
+        rows::{tables::last_number, write_buffer::WriteBuffer},
+        tenant::rows::{
             ADMIN, CredentialRow, UserRow, load_role, members_key, recovered_key, user_key,
             user_name_key,
         },
     },
-    duration,
-    limits::{check_size, check_text},
-    rows::{tables::last_number, write_buffer::WriteBuffer},
 };
 use quorate_proto::{
     auth::v1::{

@@ -6,13 +6,13 @@
 //! quorum. So timers, ages and windows stay as they are.
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, Properties, done},
-        dedup::windows::lower_forgotten,
-        outcome::Error,
+        duration,
+        error::Error,
+        rows::{head::Head, write_buffer::WriteBuffer},
     },
-    duration,
-    rows::{head::Head, write_buffer::WriteBuffer},
+    dedup::windows::lower_forgotten,
 };
 use quorate_proto::{
     command::v1::{AdvanceTime, Done, Origin, Outcome, Reason, Refusal, SetTimeOffset},

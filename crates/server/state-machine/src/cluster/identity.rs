@@ -8,17 +8,17 @@ use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    apply::{
+    cluster::roster::{Roster, roster_key},
+    core::{
         command::{CHECKED, Command, Properties, done},
         effect::Keyspace,
-        outcome::{Error, invalid},
-    },
-    cluster::roster::{Roster, roster_key},
-    rows::{
-        keyspace,
-        tables::{Key, Table},
-        view::View,
-        write_buffer::{self, WriteBuffer},
+        error::{Error, invalid},
+        rows::{
+            keyspace,
+            tables::{Key, Table},
+            view::View,
+            write_buffer::{self, WriteBuffer},
+        },
     },
 };
 use quorate_proto::{

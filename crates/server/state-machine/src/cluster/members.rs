@@ -3,16 +3,16 @@
 //! be replaced.
 
 use crate::{
-    apply::{
+    cluster::{id_key, roster::Roster},
+    core::{
         command::{Command, Properties, client_request, done},
         effect::Keyspace,
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        limits::too_many,
+        rows::write_buffer::{self, WriteBuffer},
     },
-    cluster::{id_key, roster::Roster},
     discovery::check_address,
-    event::erase::finish_erasures,
-    limits::too_many,
-    rows::write_buffer::{self, WriteBuffer},
+    erasure::finish_erasures,
 };
 use quorate_proto::{
     cluster::v1::{

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{
-    apply::effect::Keyspace,
+use crate::core::{
+    effect::Keyspace,
     rows::{
         keyspace,
         tables::{Key, Table},

@@ -9,20 +9,20 @@
 use prost::Message as _;
 
 use crate::{
-    apply::{
+    core::{
         command::{CHECKED, Command, Properties, client_request, done},
         effect::Keyspace,
-        outcome::{Error, catch_refusal, invalid},
+        error::{Error, catch_refusal, invalid},
+        limits::{check_size, check_text},
+        rows::{
+            keyspace,
+            page::{page_size, page_start},
+            tables::{Key, Table, miscounted},
+            view::View,
+            write_buffer::{WriteBuffer, decode, load},
+        },
     },
     event::stream::read_number,
-    limits::{check_size, check_text},
-    rows::{
-        keyspace,
-        page::{page_size, page_start},
-        tables::{Key, Table, miscounted},
-        view::View,
-        write_buffer::{WriteBuffer, decode, load},
-    },
 };
 use quorate_proto::{
     auth::v1::Kind,

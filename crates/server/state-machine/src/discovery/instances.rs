@@ -15,20 +15,20 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    apply::{
+    core::{
         command::{CHECKED, Command, Properties, client_request, done},
+        duration,
         effect::Keyspace,
-        outcome::{Error, grant_ended, invalid, session_not_found},
+        error::{Error, grant_ended, invalid, session_not_found},
+        limits::{check_metadata, check_size, check_text},
+        rows::{
+            keyspace,
+            write_buffer::{self, WriteBuffer},
+        },
     },
     discovery::{
         maintenance::{self, CHOSEN_ID_PREFIX},
         probe,
-    },
-    duration,
-    limits::{check_metadata, check_size, check_text},
-    rows::{
-        keyspace,
-        write_buffer::{self, WriteBuffer},
     },
     session::{
         self, Kind,

@@ -6,8 +6,8 @@
 
 use prost::Message as _;
 
-use crate::{
-    apply::outcome::Error,
+use crate::core::{
+    error::Error,
     rows::{
         tables::{Key, Table},
         write_buffer::{WriteBuffer, decode},

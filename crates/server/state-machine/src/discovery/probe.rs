@@ -3,9 +3,9 @@
 use core::ops::RangeInclusive;
 use std::collections::BTreeSet;
 
-use crate::{
-    apply::outcome::invalid,
+use crate::core::{
     duration,
+    error::invalid,
     limits::{check_size, check_text, too_many},
 };
 use quorate_proto::{

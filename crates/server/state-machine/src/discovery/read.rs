@@ -3,8 +3,9 @@
 use prost::Message as _;
 
 use super::instances::{NAME_BYTES_MAX, decode_instance, row_key};
-use crate::{
-    apply::{effect::Keyspace, outcome::invalid},
+use crate::core::{
+    effect::Keyspace,
+    error::invalid,
     limits::{check_metadata, check_text},
     rows::{
         keyspace,

@@ -4,18 +4,18 @@
 use prost::Message as _;
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, client_request, done},
         effect::Keyspace,
-        outcome::Error,
+        error::Error,
+        limits::{HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_size, check_text},
+        rows::{
+            keyspace,
+            view::View,
+            write_buffer::{WriteBuffer, decode},
+        },
     },
-    limits::{HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_size, check_text},
     lock,
-    rows::{
-        keyspace,
-        view::View,
-        write_buffer::{WriteBuffer, decode},
-    },
 };
 use quorate_proto::{
     ELECTION_PREFIX,

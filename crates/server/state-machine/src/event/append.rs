@@ -12,9 +12,11 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, client_request, done},
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        limits::{TAG_BYTES_MAX, check_metadata, check_size, check_text, too_many},
+        rows::{tables::miscounted, write_buffer::WriteBuffer},
     },
     event::{
         conditions::{self, check_expectation},
@@ -25,8 +27,6 @@ use crate::{
         write,
     },
     kv::{check_held_lock, check_lock},
-    limits::{TAG_BYTES_MAX, check_metadata, check_size, check_text, too_many},
-    rows::{tables::miscounted, write_buffer::WriteBuffer},
 };
 use quorate_proto::{
     command::v1::{Origin, Outcome, Reason, Refusal, command::Op},

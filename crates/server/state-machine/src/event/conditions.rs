@@ -4,17 +4,19 @@
 //! reads the events that its decision depends on, and appends only if no further one was recorded.
 
 use crate::{
-    apply::{
+    core::{
         budget::Budget,
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        rows::{
+            block::{Block, StoredEvent},
+            write_buffer::WriteBuffer,
+        },
     },
     event::{
-        block::{Block, StoredEvent},
         filter::check_indexed,
         index::{Found, Search},
         stream::{StreamRow, Trims, check_stream, stream_key},
     },
-    rows::write_buffer::WriteBuffer,
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},

@@ -4,14 +4,16 @@
 //! tags use the index (`index.rs`), so that the cost follows the matches.
 
 use crate::{
-    event::{
+    core::rows::{
         block::{Block, StoredEvent, block_key},
+        tables::last_number,
+    },
+    event::{
         filter::is_indexed,
         index::{Found, Search, may_match},
         span::{Span, span_key, span_rows, spans},
         stream::StreamRow,
     },
-    rows::tables::last_number,
 };
 use quorate_proto::event::v1::EventFilter;
 use quorate_store::{Reader, Rows, StoreError};

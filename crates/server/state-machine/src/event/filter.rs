@@ -1,7 +1,7 @@
 //! Selects events by stream, type and tags: in reads, subscriptions and conditions.
 
-use crate::{
-    apply::outcome::invalid,
+use crate::core::{
+    error::invalid,
     limits::{STREAM_BYTES_MAX, TAG_BYTES_MAX, check_text, too_many},
 };
 use quorate_proto::{
@@ -20,7 +20,7 @@ pub fn selects(filters: &[EventFilter], event: &RecordedEvent) -> bool {
     filters.is_empty() || filters.iter().any(|filter| matches(filter, stream, r#type, has_tag))
 }
 
-pub(super) fn matches(
+pub(crate) fn matches(
     filter: &EventFilter,
     stream: &str,
     kind: &str,

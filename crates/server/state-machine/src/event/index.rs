@@ -7,12 +7,10 @@ use std::collections::BTreeSet;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{
-    event::block::StoredEvent,
-    rows::{
-        tables::{Key, Table, last_number},
-        write_buffer::WriteBuffer,
-    },
+use crate::core::rows::{
+    block::StoredEvent,
+    tables::{Key, Table, last_number},
+    write_buffer::WriteBuffer,
 };
 use quorate_proto::event::v1::EventFilter;
 use quorate_store::{Reader, StoreError};

@@ -5,13 +5,16 @@
 //! that was raised or removed before. `prefixes.rs` changes the rules.
 
 use crate::{
-    apply::{command::CHECKED, outcome::invalid},
-    duration,
-    event::stream::StreamRow,
-    rows::{
-        tables::{Fields, Key, Table},
-        write_buffer::{self, WriteBuffer},
+    core::{
+        command::CHECKED,
+        duration,
+        error::invalid,
+        rows::{
+            tables::{Fields, Key, Table},
+            write_buffer::{self, WriteBuffer},
+        },
     },
+    event::stream::StreamRow,
 };
 use quorate_proto::{
     AUDIT_STREAM,
@@ -28,16 +31,16 @@ const TOMBSTONE_AGE_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Retention limits, and the row of a rule. 0 is unlimited, or the default of compaction.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(super) struct LimitsRow {
+pub(crate) struct LimitsRow {
     /// In milliseconds of log time.
     #[prost(uint64, tag = "1")]
-    pub(super) max_age_ms: u64,
+    pub(crate) max_age_ms: u64,
     #[prost(uint64, tag = "2")]
-    pub(super) max_count: u64,
+    pub(crate) max_count: u64,
     #[prost(uint64, tag = "3")]
-    pub(super) max_bytes: u64,
+    pub(crate) max_bytes: u64,
     #[prost(bool, tag = "4")]
-    pub(super) compact: bool,
+    pub(crate) compact: bool,
     #[prost(uint64, tag = "5")]
     compaction_lag_ms: u64,
     #[prost(uint64, tag = "6")]
@@ -46,7 +49,7 @@ pub(super) struct LimitsRow {
 
 impl LimitsRow {
     /// A stream's own limits.
-    pub(super) const fn own(row: &StreamRow) -> Self {
+    pub(crate) const fn own(row: &StreamRow) -> Self {
         Self {
             max_age_ms: row.max_age_ms,
             max_count: row.max_count,
@@ -58,7 +61,7 @@ impl LimitsRow {
     }
 
     /// Makes them a stream's own limits.
-    pub(super) const fn assign(self, row: &mut StreamRow) {
+    pub(crate) const fn assign(self, row: &mut StreamRow) {
         (row.max_age_ms, row.max_count, row.max_bytes) =
             (self.max_age_ms, self.max_count, self.max_bytes);
         (row.compact, row.compaction_lag_ms, row.tombstone_age_ms) =
@@ -66,7 +69,7 @@ impl LimitsRow {
     }
 
     /// The limits that a stream follows.
-    pub(super) fn of(
+    pub(crate) fn of(
         buffer: &WriteBuffer<'_>,
         name: &str,
         row: &StreamRow,
@@ -78,7 +81,7 @@ impl LimitsRow {
     }
 
     /// The limits after a change that has passed [`check_change`]. They must pass [`Self::check`].
-    pub(super) fn changed(self, change: Option<StreamLimits>) -> Self {
+    pub(crate) fn changed(self, change: Option<StreamLimits>) -> Self {
         let StreamLimits { max_age, max_count, max_bytes, compact, compaction_lag, tombstone_age } =
             change.unwrap_or_default();
         let millis = |new: Option<prost_types::Duration>, old| {
@@ -95,7 +98,7 @@ impl LimitsRow {
     }
 
     /// Checks that the limits of a stream or prefix agree with each other.
-    pub(super) fn check(self, name: &str) -> Result<(), Refusal> {
+    pub(crate) fn check(self, name: &str) -> Result<(), Refusal> {
         if self.compact && name == AUDIT_STREAM {
             return Err(invalid("`$audit` has no keys and cannot be compacted; set `max_age`"));
         }
@@ -113,7 +116,7 @@ impl LimitsRow {
     }
 
     /// How old an event must be to supersede an earlier one.
-    pub(super) const fn compaction_lag(self) -> Duration {
+    pub(crate) const fn compaction_lag(self) -> Duration {
         match self.compaction_lag_ms {
             0 => COMPACTION_LAG_DEFAULT,
             lag => Duration::from_millis(lag),
@@ -121,7 +124,7 @@ impl LimitsRow {
     }
 
     /// How old a tombstone must be to be removed.
-    pub(super) const fn tombstone_life(self) -> Duration {
+    pub(crate) const fn tombstone_life(self) -> Duration {
         self.compaction_lag().saturating_add(match self.tombstone_age_ms {
             0 => TOMBSTONE_AGE_DEFAULT,
             age => Duration::from_millis(age),
@@ -129,7 +132,7 @@ impl LimitsRow {
     }
 
     /// The limits in answers; `None` if there are none.
-    pub(super) fn to_wire(self) -> Option<StreamLimits> {
+    pub(crate) fn to_wire(self) -> Option<StreamLimits> {
         let time = |ms| (ms > 0).then(|| duration::to_wire(Duration::from_millis(ms)));
         (self != Self::default()).then(|| StreamLimits {
             max_age: time(self.max_age_ms),
@@ -143,7 +146,7 @@ impl LimitsRow {
 }
 
 /// Checks the limits of a request that sets some.
-pub(super) fn check_change(change: Option<StreamLimits>) -> Result<(), Refusal> {
+pub(crate) fn check_change(change: Option<StreamLimits>) -> Result<(), Refusal> {
     let limits = change.unwrap_or_default();
     if limits == StreamLimits::default() {
         return Err(invalid("`limits` is empty; set one, or 0 to take one away"));
@@ -158,7 +161,7 @@ pub(super) fn check_change(change: Option<StreamLimits>) -> Result<(), Refusal> 
     Ok(())
 }
 
-pub(super) fn rule_key(prefix: &[u8]) -> Key {
+pub(crate) fn rule_key(prefix: &[u8]) -> Key {
     Key::of(Table::PrefixRule).raw(prefix)
 }
 

@@ -7,13 +7,12 @@ use core::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use crate::{
+    core::rows::{block::Block, tables::Fields, view::View, write_buffer},
     event::{
-        block::Block,
         page::EventPage,
         span::{spans, version_until},
         stream::{StreamRow, stream_key},
     },
-    rows::{tables::Fields, view::View, write_buffer},
 };
 use quorate_store::StoreError;
 use quorate_types::Position;

@@ -1,11 +1,9 @@
 //! Event streams: appends, reads, the index of types and tags, and retention.
 
 pub(crate) mod append;
-pub(crate) mod block;
 pub(crate) mod compact;
 pub(crate) mod conditions;
 pub(crate) mod cursor;
-pub(crate) mod erase;
 pub(crate) mod filter;
 pub(crate) mod index;
 pub(crate) mod limits;

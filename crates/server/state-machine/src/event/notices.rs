@@ -3,8 +3,8 @@
 //! Notices are numbered without gaps, and only the latest are kept. A reader that may have missed one
 //! gets a refusal. A notice takes no position, so it never appears in a read of events.
 
-use crate::{
-    apply::outcome::Error,
+use crate::core::{
+    error::Error,
     rows::{
         tables::{Key, Table, miscounted},
         view::View,

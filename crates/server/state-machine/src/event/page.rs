@@ -6,19 +6,21 @@ use core::ops::ControlFlow;
 use uuid::Uuid;
 
 use crate::{
-    apply::outcome::Error,
+    core::{
+        error::Error,
+        rows::{
+            block::StoredEvent,
+            page::{page_size, page_start},
+            tables::Fields,
+            view::View,
+            write_buffer,
+        },
+    },
     event::{
-        block::StoredEvent,
         cursor::{Cursor, Selection, Step},
         limits::describe,
         span::find_id,
         stream::{StreamRow, Trims, load_stream, stream_key},
-    },
-    rows::{
-        page::{page_size, page_start},
-        tables::Fields,
-        view::View,
-        write_buffer,
     },
 };
 use quorate_proto::{

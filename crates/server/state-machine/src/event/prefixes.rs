@@ -1,30 +1,30 @@
 //! Sets and lists the rules that limit all streams with a prefix.
 //!
-//! A rule holds for each append and each check of age from its entry on (`limits.rs`). Idle streams
+//! A rule holds for each append and each check of age from its entry on (`core/limits.rs`). Idle streams
 //! are trimmed by a pass over the names with the prefix: the command begins it, and a timer continues
 //! it, a bounded part in each entry.
 
 use bytes::Bytes;
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, client_request, done},
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        limits::{check_text, too_many},
+        rows::{
+            tables::{Fields, Key, Table},
+            view::View,
+            write_buffer::{WriteBuffer, decode, text},
+        },
+        tenant::usage::check_share,
         timers::PREFIX_PASS,
     },
-    auth::usage::check_share,
     event::{
         limits::{LimitsRow, check_change, rule_key},
         retention::follow_rule,
         stream::{StreamRow, stream_key},
     },
     group,
-    limits::{check_text, too_many},
-    rows::{
-        tables::{Fields, Key, Table},
-        view::View,
-        write_buffer::{WriteBuffer, decode, text},
-    },
 };
 use quorate_proto::{
     auth::v1::Kind,
@@ -152,7 +152,7 @@ pub(crate) fn continue_pass(
 }
 
 /// Whether a pass has the name of this stream in its row, because it continues there.
-pub(super) fn is_next(buffer: &WriteBuffer<'_>, stream: &str) -> Result<bool, StoreError> {
+pub(crate) fn is_next(buffer: &WriteBuffer<'_>, stream: &str) -> Result<bool, StoreError> {
     let key = stream_key(stream);
     for row in buffer.scan_prefix(pass_key("")) {
         if row?.1 == *key {

@@ -7,8 +7,8 @@
 use ring::digest::{SHA256, digest};
 
 use super::{notices, stream::StreamRow};
-use crate::{
-    auth::names::Names,
+use crate::core::{
+    access::names::Names,
     rows::{
         head,
         tables::{Key, Table},

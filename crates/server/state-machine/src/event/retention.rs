@@ -6,13 +6,17 @@
 //! same rows. Age is measured in log time (rule 30).
 
 use crate::{
-    apply::{
+    core::{
         command::{CHECKED, Command, client_request, done},
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        rows::{
+            block::StoredEvent,
+            view::View,
+            write_buffer::{self, WriteBuffer},
+        },
         timers::{AGE, SWEEP},
     },
     event::{
-        block::StoredEvent,
         compact,
         conditions::{check_expectation, check_expected},
         limits::{LimitsRow, check_change, describe},
@@ -25,10 +29,6 @@ use crate::{
         write::{Edit, rewrite},
     },
     group::{self, Readers},
-    rows::{
-        view::View,
-        write_buffer::{self, WriteBuffer},
-    },
     sql::inputs,
 };
 use quorate_proto::{
@@ -255,7 +255,7 @@ fn existing(buffer: &WriteBuffer<'_>, name: &str) -> Result<Option<StreamRow>, S
     Ok(buffer.load::<StreamRow>(&stream_key(name))?.filter(StreamRow::exists))
 }
 
-pub(super) fn not_found(name: &str) -> Refusal {
+pub(crate) fn not_found(name: &str) -> Refusal {
     let message = format!("there is no stream \"{name}\": list the streams to see their names");
     refusal(Reason::StreamNotFound, message).with("stream", name)
 }

@@ -4,14 +4,12 @@
 use uuid::Uuid;
 
 use crate::{
-    event::{
+    core::rows::{
         block::{Block, derive_id, position_in},
-        stream::StreamRow,
-    },
-    rows::{
         tables::{Key, Table, last_number, miscounted},
         write_buffer,
     },
+    event::stream::StreamRow,
 };
 use quorate_store::{Reader, Rows, StoreError};
 use quorate_types::LogTime;

@@ -7,9 +7,11 @@
 use prost_types::Timestamp;
 
 use crate::{
-    apply::outcome::invalid,
-    event::{block::Block, span::span_at, stream::load_stream},
-    rows::view::View,
+    core::{
+        error::invalid,
+        rows::{block::Block, view::View},
+    },
+    event::{span::span_at, stream::load_stream},
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    apply::outcome::invalid,
-    event::block::{Block, StoredEvent},
+use crate::core::{
+    error::invalid,
     limits::{STREAM_BYTES_MAX, check_text},
     rows::{
+        block::{Block, StoredEvent},
         tables::{Fields, Key, Table},
         write_buffer,
     },
@@ -166,7 +166,7 @@ impl StreamRow {
         self.trimmed.checked_add(1).ok_or_else(malformed)
     }
 
-    /// The stream as it is shown to readers, without its limits (`limits.rs`).
+    /// The stream as it is shown to readers, without its limits (`core/limits.rs`).
     pub(crate) fn describe(&self, name: &str) -> Result<Stream, StoreError> {
         let at = LogTime::from_millis(self.create_time_ms);
         Ok(Stream {

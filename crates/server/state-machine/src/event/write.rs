@@ -7,13 +7,16 @@ use uuid::Uuid;
 
 use crate::{
     cluster,
-    event::{
+    core::rows::{
         block::{BLOCK_EVENTS_MAX, Block, BlockHead, StoredEvent, block_key, body_bytes, millis},
+        tables::miscounted,
+        write_buffer::WriteBuffer,
+    },
+    event::{
         index::Labels,
         span::{Span, id_key, span_key, stored_version},
         stream::StreamRow,
     },
-    rows::{tables::miscounted, write_buffer::WriteBuffer},
 };
 use quorate_proto::event::v1::Event;
 use quorate_store::StoreError;

@@ -9,12 +9,14 @@
 use prost::Message as _;
 
 use crate::{
-    apply::timers::GROUP_COUNT,
+    core::{
+        rows::write_buffer::{self, WriteBuffer},
+        timers::GROUP_COUNT,
+    },
     event::{
         cursor::{Cursor, Selection, Step},
         stream::{StreamRow, load_stream, owing_key, stream_key},
     },
-    rows::write_buffer::{self, WriteBuffer},
 };
 use quorate_proto::group::v1::{Group as Settings, Progress};
 use quorate_store::{Reader, StoreError};

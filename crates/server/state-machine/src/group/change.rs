@@ -5,14 +5,14 @@
 //! no earlier delivery can settle an event that is delivered again.
 
 use crate::{
-    apply::{
+    core::{
         command::{CHECKED, Command, client_request, done},
-        outcome::{Error, invalid},
+        duration,
+        error::{Error, invalid},
+        limits::check_text,
+        rows::write_buffer::WriteBuffer,
     },
-    duration,
     event::{start::check_from, stream::first_owing},
-    limits::check_text,
-    rows::write_buffer::WriteBuffer,
 };
 use quorate_proto::{
     command::v1::{Origin, Outcome, Refusal},

@@ -3,15 +3,15 @@
 use bytes::Bytes;
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, Properties, done},
-        outcome::Error,
+        duration,
+        error::Error,
+        limits::{check_text, too_many},
+        rows::{tables::last_number, write_buffer::WriteBuffer},
         timers::GROUP,
     },
-    duration,
     event::stream::{Lookup, Trims},
-    limits::{check_text, too_many},
-    rows::{tables::last_number, write_buffer::WriteBuffer},
 };
 use quorate_proto::{
     command::v1::{Deliveries, Delivery, Origin, Outcome, Refusal},

@@ -7,7 +7,7 @@ use super::{
     removed::{is_spent, names, spend},
     rows::{EntryRow, Group, GroupRow, List, group_key},
 };
-use crate::rows::{
+use crate::core::rows::{
     tables::{last_number, miscounted},
     write_buffer::{WriteBuffer, decode},
 };

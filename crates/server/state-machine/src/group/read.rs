@@ -1,14 +1,16 @@
 //! Reads of consumer groups.
 
 use crate::{
-    apply::outcome::Error,
-    event::stream::{Lookup, first_owing, load_stream},
-    rows::{
-        page::{page_size, page_start},
-        tables::last_number,
-        view::View,
-        write_buffer,
+    core::{
+        error::Error,
+        rows::{
+            page::{page_size, page_start},
+            tables::last_number,
+            view::View,
+            write_buffer,
+        },
     },
+    event::stream::{Lookup, first_owing, load_stream},
 };
 use quorate_proto::{
     auth::v1::Kind,

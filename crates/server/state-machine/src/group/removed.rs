@@ -9,12 +9,10 @@ use core::ops::RangeInclusive;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{
-    event::block::StoredEvent,
-    rows::{
-        tables::{Fields, Key, Table, miscounted},
-        write_buffer::{self, WriteBuffer},
-    },
+use crate::core::rows::{
+    block::StoredEvent,
+    tables::{Fields, Key, Table, miscounted},
+    write_buffer::{self, WriteBuffer},
 };
 use quorate_proto::group::v1::Group as Settings;
 use quorate_store::{Reader, StoreError};

@@ -5,13 +5,13 @@
 
 use bytes::Bytes;
 
-use crate::{
-    apply::timers::GROUP,
+use crate::core::{
     duration,
     rows::{
         tables::{Key, Table, last_number},
         write_buffer::{self, WriteBuffer},
     },
+    timers::GROUP,
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},

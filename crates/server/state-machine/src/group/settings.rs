@@ -7,22 +7,22 @@ use prost::Message as _;
 use prost_types::Timestamp;
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, client_request, done},
-        outcome::{Error, invalid},
+        duration,
+        error::{Error, invalid},
+        limits::{check_size, check_text, too_many},
+        rows::{
+            tables::{Key, Table, last_number, miscounted},
+            write_buffer::{self, WriteBuffer},
+        },
+        tenant::usage::check_share,
         timers::GROUP,
     },
-    auth::usage::check_share,
-    duration,
     event::{
         filter::check_filters,
         start::{check_from, check_past, first_since},
         stream::{StreamBounds, StreamRow, check_start, check_stream, stream_key},
-    },
-    limits::{check_size, check_text, too_many},
-    rows::{
-        tables::{Key, Table, last_number, miscounted},
-        write_buffer::{self, WriteBuffer},
     },
 };
 use quorate_proto::{

@@ -2,12 +2,10 @@
 //!
 //! A delivery can be settled once, even after its timeout, as long as it is the event's last one.
 
-use crate::{
-    apply::{
-        command::{CHECKED, Command, Properties, client_request, done},
-        outcome::{Error, invalid},
-    },
+use crate::core::{
+    command::{CHECKED, Command, Properties, client_request, done},
     duration,
+    error::{Error, invalid},
     limits::{check_size, check_text, too_many},
     rows::write_buffer::WriteBuffer,
 };

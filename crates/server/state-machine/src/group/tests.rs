@@ -398,7 +398,8 @@ fn the_lag_counts_only_what_the_group_selects_however_many_other_events_there_ar
         append(&mut h, "order-1", "");
         assert_eq!(counts(&h), [1, 0, 0]);
         rest(&mut h);
-        let row = crate::rows::write_buffer::load::<GroupRow>(h.store.as_ref(), &group_key("g"));
+        let row =
+            crate::core::rows::write_buffer::load::<GroupRow>(h.store.as_ref(), &group_key("g"));
         let GroupRow { through, backlog, .. } = row.unwrap().unwrap();
         assert_eq!((through, backlog), (3_000, 1), "no read has to count them again");
     }

@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use crate::{
-    apply::{
+    core::{
         command::{CHECKED, Command, client_request, done},
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        limits::{TAG_BYTES_MAX, check_size, too_many},
+        rows::write_buffer::WriteBuffer,
+        tenant::usage,
         timers::{KAFKA_GROUP, WORK_INTERVAL},
     },
-    auth::usage,
     kafka::{
         offsets,
         rows::{check_group, check_topic, find_topic, group_key, store},
     },
-    limits::{TAG_BYTES_MAX, check_size, too_many},
-    rows::write_buffer::WriteBuffer,
 };
 use quorate_proto::{
     command::v1::{Done, Origin, Outcome, Reason, Refusal},

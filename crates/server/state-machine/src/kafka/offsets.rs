@@ -7,13 +7,15 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use crate::{
-    apply::outcome::Error,
-    kafka::rows::store,
-    limits::{check_size, too_many},
-    rows::{
-        tables::{Fields, Key, Table},
-        write_buffer::{WriteBuffer, load, text},
+    core::{
+        error::Error,
+        limits::{check_size, too_many},
+        rows::{
+            tables::{Fields, Key, Table},
+            write_buffer::{WriteBuffer, load, text},
+        },
     },
+    kafka::rows::store,
 };
 use quorate_proto::kafka::v1::Offset;
 use quorate_store::{Reader, StoreError};

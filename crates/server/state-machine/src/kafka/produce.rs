@@ -1,17 +1,17 @@
 //! Appends the batch of a producer to a partition, all of it or nothing.
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, Properties, done},
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        limits::too_many,
+        rows::write_buffer::WriteBuffer,
     },
     event::append::{append_batch, check_content},
     kafka::{
         producers::{self, Verdict},
         rows::{check_topic, load_partition},
     },
-    limits::too_many,
-    rows::write_buffer::WriteBuffer,
 };
 use quorate_proto::{
     RECORD_TYPE,

@@ -7,16 +7,16 @@
 use bytes::Bytes;
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, Properties, done},
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        rows::{
+            tables::{Fields, Key, Table, last_number},
+            write_buffer::WriteBuffer,
+        },
         timers::{PRODUCERS, WORK_INTERVAL},
     },
     kafka::rows::load_stream,
-    rows::{
-        tables::{Fields, Key, Table, last_number},
-        write_buffer::WriteBuffer,
-    },
 };
 use quorate_proto::{
     command::v1::{Origin, Outcome, Reason, Refusal},
@@ -329,7 +329,7 @@ pub(crate) fn expire_producers(
 /// Compares the number of producers with their rows.
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(recount: &crate::testing::Recount<'_>) -> Result<(), StoreError> {
-    let totals = crate::rows::write_buffer::load::<Totals>(recount.reader, &totals_key())?;
+    let totals = crate::core::rows::write_buffer::load::<Totals>(recount.reader, &totals_key())?;
     let count = totals.unwrap_or_default().count;
     recount.equal_rows("producers", count, Key::of(Table::KafkaProducer))?;
     recount.equal_rows("queued producers", count, Key::of(Table::KafkaProducerQueue))

@@ -3,8 +3,15 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    apply::outcome::{Error, catch_refusal},
-    auth::{names::Names, requirement::Wanted, rights::Rights},
+    core::{
+        access::{names::Names, requirement::Wanted, rights::Rights},
+        error::{Error, catch_refusal},
+        limits::too_many,
+        rows::{
+            view::View,
+            write_buffer::{decode, load, text},
+        },
+    },
     event::{
         cursor::Selection,
         limits::describe,
@@ -18,11 +25,6 @@ use crate::{
             Partition, check_topic, denial, find_topic, group_key, implicit_topic, load_partition,
             load_stream, not_found, require_partitions, streams, topic_key,
         },
-    },
-    limits::too_many,
-    rows::{
-        view::View,
-        write_buffer::{decode, load, text},
     },
 };
 use quorate_proto::{

@@ -3,18 +3,20 @@
 use prost::Message;
 
 use crate::{
-    apply::outcome::{Error, invalid},
-    auth::{
-        names::{NAMESPACE_BYTES_MAX, Names},
-        requirement::Wanted,
-        rights::Rights,
+    core::{
+        access::{
+            names::{NAMESPACE_BYTES_MAX, Names},
+            requirement::Wanted,
+            rights::Rights,
+        },
+        error::{Error, invalid},
+        limits::check_text,
+        rows::{
+            tables::{Key, Table},
+            write_buffer::{WriteBuffer, load},
+        },
     },
     event::stream::{StreamRow, stream_key},
-    limits::check_text,
-    rows::{
-        tables::{Key, Table},
-        write_buffer::{WriteBuffer, load},
-    },
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},

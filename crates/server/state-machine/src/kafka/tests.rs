@@ -2,7 +2,7 @@
 
 use crate::{
     RECORDS_MAX,
-    rows::tables::Table,
+    core::rows::tables::Table,
     testing::{Decided as _, Harness, Map},
 };
 use quorate_proto::{

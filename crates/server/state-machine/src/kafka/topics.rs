@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, Properties, client_request, done},
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        limits::check_metadata,
+        rows::write_buffer::WriteBuffer,
     },
     kafka::{
         offsets, producers,
@@ -16,8 +18,6 @@ use crate::{
             topic_key,
         },
     },
-    limits::check_metadata,
-    rows::write_buffer::WriteBuffer,
 };
 use quorate_proto::{
     command::v1::{Done, Origin, Outcome, Reason, Refusal},

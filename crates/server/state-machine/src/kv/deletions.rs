@@ -5,12 +5,13 @@
 //! limit for it to each request that deletes keys, so that no burst of them can fill the disk.
 
 use crate::{
-    apply::{
+    core::{
         command::{CHECKED, Command, Properties},
         effect::Keyspace,
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        rows::write_buffer::WriteBuffer,
     },
-    rows::{compaction, write_buffer::WriteBuffer},
+    kv::compaction,
 };
 use quorate_proto::{
     command::v1::{
@@ -98,7 +99,7 @@ mod tests {
     use quorate_raft::Payload;
 
     /// The space for the deletion of 100 keys of three bytes.
-    const LIMIT: u64 = 100 * crate::rows::keyspace::deletion_bytes(b"000");
+    const LIMIT: u64 = 100 * crate::core::rows::keyspace::deletion_bytes(b"000");
 
     fn limited(op: Op) -> Op {
         limit_deletion(op, LIMIT).unwrap()

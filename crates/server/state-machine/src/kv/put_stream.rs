@@ -9,16 +9,16 @@
 use bytes::Bytes;
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, Properties, done},
         effect::Keyspace,
-        outcome::{Error, invalid, session_not_found},
+        error::{Error, invalid, session_not_found},
+        limits::{check_key, check_value},
         request_id::Requester,
-    },
-    limits::{check_key, check_value},
-    rows::{
-        tables::{Key, Table},
-        write_buffer::WriteBuffer,
+        rows::{
+            tables::{Key, Table},
+            write_buffer::WriteBuffer,
+        },
     },
     session,
 };

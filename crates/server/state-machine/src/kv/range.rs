@@ -7,17 +7,15 @@ use core::{cmp::Ordering, ops::ControlFlow};
 
 use bytes::Bytes;
 
-use crate::{
-    apply::{
-        budget::Budget,
-        outcome::{Error, catch_refusal},
-        settings::Limits,
-    },
+use crate::core::{
+    budget::Budget,
+    error::{Error, catch_refusal},
     rows::{
         head::Head,
         read::{self, Collector, Found, validate_range},
         view::View,
     },
+    settings::Limits,
 };
 use quorate_proto::{
     command::v1::Refusal,

@@ -1,25 +1,23 @@
 //! How much history of keys is kept, and the command that skips revisions.
 //!
-//! `rows/compaction.rs` applies a limit by count. A limit by age uses two kinds of timers: a tenth of
+//! `kv/compaction.rs` applies a limit by count. A limit by age uses two kinds of timers: a tenth of
 //! the age after a write, one notes the newest revision, and the whole age later, another compacts
 //! it. So about ten are set at a time, and none in an idle cluster.
 
 use core::ops::RangeInclusive;
 
-use crate::{
-    apply::{
-        command::{CHECKED, Command, client_request, done},
-        outcome::{Error, invalid},
-        settings::MachineConfig,
-        timers::RETENTION,
-    },
+use crate::core::{
+    command::{CHECKED, Command, client_request, done},
     duration,
+    error::{Error, invalid},
     rows::{
         head::{self, Retained},
         tables::Fields,
         view::View,
         write_buffer::WriteBuffer,
     },
+    settings::MachineConfig,
+    timers::RETENTION,
 };
 use quorate_proto::{
     command::v1::{Origin, Outcome, Refusal},

@@ -11,23 +11,23 @@ use prost::Message as _;
 
 use crate::{
     View,
-    apply::{
+    core::{
         budget::Budget,
         command::{Command, Properties, done},
         effect::Keyspace,
-        outcome::{Error, catch_refusal, invalid},
+        error::{Error, catch_refusal, invalid},
+        limits::check_range,
         request_id::Requests,
+        rows::{
+            head,
+            keyspace::{self, Current},
+            read::{self, validate_range},
+            write_buffer::WriteBuffer,
+        },
         settings::MachineConfig,
     },
     kv::{self, check_held_lock},
-    limits::check_range,
     lock,
-    rows::{
-        head,
-        keyspace::{self, Current},
-        read::{self, validate_range},
-        write_buffer::WriteBuffer,
-    },
 };
 use quorate_proto::{
     command::v1::{Origin, Outcome, Refusal, command::Op},

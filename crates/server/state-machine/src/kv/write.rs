@@ -3,18 +3,18 @@
 use bytes::Bytes;
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, client_request, done},
         effect::Keyspace,
-        outcome::{Error, invalid, session_not_found},
+        error::{Error, invalid, session_not_found},
+        limits::{LOCK_NAME_BYTES_MAX, check_key, check_range, check_value},
+        rows::{
+            keyspace::{self, Binding, current_range},
+            write_buffer::WriteBuffer,
+        },
         settings::PlantedPanic,
     },
-    limits::{LOCK_NAME_BYTES_MAX, check_key, check_range, check_value},
     lock,
-    rows::{
-        keyspace::{self, Binding, current_range},
-        write_buffer::WriteBuffer,
-    },
     session::{self, lease},
 };
 use quorate_proto::{

@@ -10,15 +10,17 @@ use super::{
     queue::{self, Caller, QueueSlot, Waiter},
 };
 use crate::{
-    apply::{
+    core::{
         command::{CHECKED, Command, Properties},
-        dedup,
-        outcome::{Error, grant_ended, invalid, session_not_found},
+        duration,
+        error::{Error, grant_ended, invalid, session_not_found},
+        limits::{
+            HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_owner, check_size, check_text,
+        },
         request_id::reused,
+        rows::{tables::miscounted, write_buffer::WriteBuffer},
     },
-    duration,
-    limits::{HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_owner, check_size, check_text},
-    rows::{tables::miscounted, write_buffer::WriteBuffer},
+    dedup,
     session::{self, Kind, WAITING_TTL},
 };
 use quorate_proto::{

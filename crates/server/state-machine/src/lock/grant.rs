@@ -11,10 +11,13 @@ use super::{
     queue::{self, Caller, QueueSlot, Waiter},
 };
 use crate::{
-    apply::{dedup, effect::Keyspace, timers::ADMIT},
-    duration,
-    rows::{tables::miscounted, write_buffer::WriteBuffer},
-    session, shard,
+    core::{
+        duration,
+        effect::Keyspace,
+        rows::{tables::miscounted, write_buffer::WriteBuffer},
+        timers::ADMIT,
+    },
+    dedup, session, shard,
 };
 use quorate_proto::{
     command::v1::{Outcome, Reason},

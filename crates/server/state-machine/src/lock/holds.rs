@@ -8,10 +8,12 @@ use super::{
     queue::{self, Caller},
 };
 use crate::{
-    apply::timers::LOCK_DELAY,
-    rows::{
-        tables::{Fields, Key, Table},
-        write_buffer::{self, WriteBuffer},
+    core::{
+        rows::{
+            tables::{Fields, Key, Table},
+            write_buffer::{self, WriteBuffer},
+        },
+        timers::LOCK_DELAY,
     },
     session,
 };

@@ -5,8 +5,8 @@
 
 use core::fmt;
 
-use crate::{
-    apply::outcome::invalid,
+use crate::core::{
+    error::invalid,
     rows::{
         tables::{Key, Table},
         write_buffer::{self, WriteBuffer},

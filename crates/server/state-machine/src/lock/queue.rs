@@ -6,15 +6,13 @@
 //! here grants locks, completes calls or closes sessions.
 
 use super::mode::{Mode, Sharing};
-use crate::{
-    apply::{
-        request_id::{RequestId, Requester},
-        timers::WAIT,
-    },
+use crate::core::{
+    request_id::{RequestId, Requester},
     rows::{
         tables::{Fields, Key, Table},
         write_buffer::{self, WriteBuffer},
     },
+    timers::WAIT,
 };
 use quorate_proto::command::v1::Origin;
 use quorate_store::StoreError;

@@ -5,12 +5,10 @@ use super::{
     mode::{Mode, Sharing},
     queue::{self, Queue, QueueSlot, Waiter},
 };
-use crate::{
-    apply::{
-        effect::{Change, ChangeKind, Keyspace},
-        outcome::Error,
-    },
+use crate::core::{
     duration,
+    effect::{Change, ChangeKind, Keyspace},
+    error::Error,
     rows::{keyspace, page::page_size, tables::Fields, view::View, write_buffer},
 };
 use quorate_proto::{
@@ -119,7 +117,7 @@ impl View {
                 break;
             }
             let (name, _) = holds::split_row(Fields::of_key(&row?.0).rest())?;
-            // The ranges of a grant on one shard set can include locks of another (`auth/names.rs`).
+            // The ranges of a grant on one shard set can include locks of another (`core/access/names.rs`).
             if self.viewer().is_none_or(|rights| rights.may_read(auth::Kind::Lock, &name)) {
                 response.locks.push(self.lock_summary(&name)?);
             }

@@ -12,18 +12,18 @@ use super::{
     queue::{self, QueueSlot, Waiter},
 };
 use crate::{
-    apply::{
+    core::{
         command::{Command, Properties, client_request, done},
-        dedup,
         effect::Keyspace,
-        outcome::Error,
+        error::Error,
+        limits::{OWNER_BYTES_MAX, check_text},
+        rows::{
+            tables::miscounted,
+            write_buffer::{self, WriteBuffer},
+        },
         timers::LOCK_DELAY,
     },
-    limits::{OWNER_BYTES_MAX, check_text},
-    rows::{
-        tables::miscounted,
-        write_buffer::{self, WriteBuffer},
-    },
+    dedup,
     session::ending::{self, End},
     shard,
 };

@@ -16,22 +16,21 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::{
-    apply::{
+    core::{
         budget::Allowance,
         command::{Command, Properties, client_request, done},
-        dedup,
         effect::{Keyspace, SessionEffect},
-        outcome::{Error, invalid, session_not_found},
+        error::{Error, invalid, session_not_found},
         request_id::check_is_uuid,
+        rows::{
+            keyspace::{self, LeaseSize},
+            page::page_start,
+            tables::{Fields, Key, Table, miscounted},
+            view::View,
+            write_buffer::{self, WriteBuffer},
+        },
     },
-    lock,
-    rows::{
-        keyspace::{self, LeaseSize},
-        page::page_start,
-        tables::{Fields, Key, Table, miscounted},
-        view::View,
-        write_buffer::{self, WriteBuffer},
-    },
+    dedup, lock,
     session::{self, lease},
 };
 use quorate_proto::{

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 
-use crate::{
-    apply::outcome::Error,
-    auth::rights::Rights,
+use crate::core::{
+    access::rights::Rights,
+    error::Error,
     rows::{
         keyspace::{Binding, LeaseSize},
         tables::{Fields, Key, Table},

@@ -8,20 +8,21 @@
 use bytes::Bytes;
 
 use crate::{
-    apply::{
+    core::{
+        access::rights::Rights,
         command::{CHECKED, Command, Properties, client_request, done},
+        duration,
         effect::{Keyspace, SessionEffect},
-        outcome::{Error, grant_ended, invalid, session_not_found},
+        error::{Error, grant_ended, invalid, session_not_found},
+        limits::check_owner,
         request_id::check_is_uuid,
-    },
-    auth::{rights::Rights, rows::UserRow},
-    duration,
-    limits::check_owner,
-    rows::{
-        page::{page_size, page_start},
-        tables::{Fields, Key, Table, last_number, miscounted},
-        view::{SessionInfo, View},
-        write_buffer::{self, WriteBuffer},
+        rows::{
+            page::{page_size, page_start},
+            tables::{Fields, Key, Table, last_number, miscounted},
+            view::{SessionInfo, View},
+            write_buffer::{self, WriteBuffer},
+        },
+        tenant::rows::UserRow,
     },
     session::lease,
 };

@@ -3,11 +3,14 @@
 use bytes::Bytes;
 
 use crate::{
-    apply::{effect::Keyspace, outcome::Error},
-    limits::too_many,
-    rows::{
-        tables::{Fields, Key, Table},
-        view::{SessionInfo, View},
+    core::{
+        effect::Keyspace,
+        error::Error,
+        limits::too_many,
+        rows::{
+            tables::{Fields, Key, Table},
+            view::{SessionInfo, View},
+        },
     },
     session::{lease, lifecycle::bound},
 };

@@ -9,16 +9,16 @@ use super::{
     settings::{NAME_BYTES_MAX, check_name, complete},
 };
 use crate::{
-    apply::{
+    core::{
         command::{CHECKED, Command, Properties, client_request, done},
         effect::Keyspace,
-        outcome::{Error, invalid, session_not_found},
+        error::{Error, invalid, session_not_found},
+        limits::{check_text, too_many},
+        rows::{keyspace, write_buffer::WriteBuffer},
+        tenant::usage::check_share,
     },
-    auth::usage::check_share,
     discovery::instance_key,
-    limits::{check_text, too_many},
     lock,
-    rows::{keyspace, write_buffer::WriteBuffer},
     session::{self, ending::End},
 };
 use quorate_proto::{

@@ -6,12 +6,14 @@ use super::{
     settings::millis,
 };
 use crate::{
-    apply::effect::Keyspace,
-    discovery::{decode_instance, instance_key},
-    rows::{
-        keyspace::{self, Current},
-        write_buffer::WriteBuffer,
+    core::{
+        effect::Keyspace,
+        rows::{
+            keyspace::{self, Current},
+            write_buffer::WriteBuffer,
+        },
     },
+    discovery::{decode_instance, instance_key},
     session,
 };
 use quorate_proto::{

@@ -6,8 +6,8 @@ use super::{
     settings::millis,
 };
 use crate::{
+    core::rows::{tables::miscounted, write_buffer::WriteBuffer},
     lock,
-    rows::{tables::miscounted, write_buffer::WriteBuffer},
     session::ending::End,
 };
 use quorate_proto::{

@@ -12,9 +12,11 @@ use super::{
     settings::millis,
 };
 use crate::{
-    apply::effect::Keyspace,
+    core::{
+        effect::Keyspace,
+        rows::{tables::miscounted, write_buffer::WriteBuffer},
+    },
     lock,
-    rows::{tables::miscounted, write_buffer::WriteBuffer},
     session::ending::End,
 };
 use quorate_proto::{

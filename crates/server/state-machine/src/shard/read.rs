@@ -3,11 +3,9 @@
 use prost::Message as _;
 
 use super::rows::{self, Control, MemberRow, Part, ShardRow};
-use crate::{
-    apply::{
-        effect::{Change, ChangeKind},
-        outcome::Error,
-    },
+use crate::core::{
+    effect::{Change, ChangeKind},
+    error::Error,
     rows::{
         page::{page_size, page_start},
         tables::{Fields, miscounted},

@@ -6,8 +6,9 @@
 
 use prost::Message;
 
-use crate::{
-    apply::{effect::Keyspace, outcome::Error},
+use crate::core::{
+    effect::Keyspace,
+    error::Error,
     rows::{
         keyspace,
         tables::{Fields, Key, Table, miscounted},

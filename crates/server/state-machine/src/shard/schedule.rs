@@ -7,15 +7,13 @@
 use std::collections::BTreeSet;
 
 use super::rows::{Control, MemberRow, ServiceSets, ShardRow};
-use crate::{
-    apply::{
-        effect::Keyspace,
-        timers::{SHARD_DEADLINE, SHARD_PASS},
-    },
+use crate::core::{
+    effect::Keyspace,
     rows::{
         tables::{Fields, Key, Table},
         write_buffer::WriteBuffer,
     },
+    timers::{SHARD_DEADLINE, SHARD_PASS},
 };
 use quorate_proto::{SHARD_PREFIX, shard::v1::shard::State};
 use quorate_store::StoreError;

@@ -2,12 +2,12 @@
 
 use crate::{
     Keyspace, View,
-    event::stream::StreamRow,
-    rows::{
+    core::rows::{
         head::{self, Counts},
         tables::{Key, Table},
         write_buffer,
     },
+    event::stream::StreamRow,
 };
 use quorate_store::StoreError;
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::rows::{
+use crate::core::rows::{
     head::{self, Head},
     tables::{Key, Table},
 };

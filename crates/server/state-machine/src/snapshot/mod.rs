@@ -1,9 +1,8 @@
-//! The state as a whole: full and incremental snapshots, restores, and the hashes of a scrub.
+//! The state as a whole: full and incremental snapshots, and the hashes of a scrub.
 
 pub(crate) mod census;
 pub(crate) mod delta;
 mod full;
-pub(crate) mod restore;
 pub(crate) mod scrub;
 
 pub(crate) use full::CHUNK_BYTES_MAX;

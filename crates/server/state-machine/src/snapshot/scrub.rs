@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use crate::{
-    apply::effect::Keyspace,
+use crate::core::{
+    effect::Keyspace,
     rows::{
         head::Head,
         keyspace::ChangeRow,

@@ -12,19 +12,19 @@ use super::{
     roster::{Assignment, Roster},
 };
 use crate::{
-    apply::{
+    core::{
         command::{CHECKED, Command, Properties, client_request, done},
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        limits::{STREAM_BYTES_MAX, check_size, check_text},
+        rows::{
+            page::{page_size, page_start},
+            tables::{Key, Table},
+            view::View,
+            write_buffer::{self, WriteBuffer},
+        },
+        tenant::usage::check_share,
     },
-    auth::usage::check_share,
     event::stream::check_writable,
-    limits::{STREAM_BYTES_MAX, check_size, check_text},
-    rows::{
-        page::{page_size, page_start},
-        tables::{Key, Table},
-        view::View,
-        write_buffer::{self, WriteBuffer},
-    },
 };
 use quorate_proto::{
     auth::v1::Kind,

@@ -10,18 +10,16 @@ use core::ops::Range;
 use bytes::Bytes;
 
 use super::{inputs::trimmed_key, roster::Roster};
-use crate::{
-    apply::{
-        command::{Command, Properties, done},
-        outcome::{Error, invalid},
-        settings::PlantedPanic,
-        timers::QUERY_SWEEP,
-    },
+use crate::core::{
+    command::{Command, Properties, done},
+    error::{Error, invalid},
     rows::{
         tables::{Fields, Key, Table, last_number, miscounted},
         view::View,
         write_buffer::{self, WriteBuffer},
     },
+    settings::PlantedPanic,
+    timers::QUERY_SWEEP,
 };
 use quorate_proto::{
     command::v1::{CommitQuery, Done, Origin, Outcome, Refusal},

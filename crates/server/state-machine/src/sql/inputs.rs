@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use super::roster::{Assignment, Roster};
 use crate::{
-    event::stream::read_number,
-    rows::{
+    core::rows::{
         tables::{Key, Table},
         view::View,
         write_buffer::WriteBuffer,
     },
+    event::stream::read_number,
 };
 use quorate_store::{Reader, StoreError};
 use quorate_types::Position;

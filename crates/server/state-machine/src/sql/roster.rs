@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, Properties, done},
-        outcome::{Error, invalid},
-    },
-    rows::{
-        tables::{Key, Table},
-        view::View,
-        write_buffer::{self, WriteBuffer},
+        error::{Error, invalid},
+        rows::{
+            tables::{Key, Table},
+            view::View,
+            write_buffer::{self, WriteBuffer},
+        },
     },
     session::{self, Kind},
 };

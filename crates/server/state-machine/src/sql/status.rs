@@ -6,14 +6,13 @@ use super::{
     inputs::trimmed_key,
     roster::{self, Assignment, Roster},
 };
-use crate::{
-    apply::{
-        command::{Command, client_request, done},
-        outcome::Error,
-    },
-    auth::{names::Names, requirement::Wanted, rows::UserRow},
+use crate::core::{
+    access::{names::Names, requirement::Wanted},
+    command::{Command, client_request, done},
+    error::Error,
     limits::{STREAM_BYTES_MAX, check_size, check_text},
     rows::{page::page_size, view::View, write_buffer::WriteBuffer},
+    tenant::rows::UserRow,
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},

@@ -6,20 +6,21 @@ use bytes::Bytes;
 
 use crate::{
     Keyspace, View,
-    apply::dedup,
-    auth::usage,
+    core::{
+        rows::{
+            head::{self, Counters, Counts},
+            keyspace::LeaseSize,
+            tables::{Fields, Key, Table},
+            write_buffer::{decode, text},
+        },
+        tenant::usage,
+    },
+    dedup,
     event::{
         span::spans,
         stream::{StreamRow, owing_key},
     },
-    group, kafka, lock,
-    rows::{
-        head::{self, Counters, Counts},
-        keyspace::LeaseSize,
-        tables::{Fields, Key, Table},
-        write_buffer::{decode, text},
-    },
-    transaction,
+    group, kafka, lock, transaction,
 };
 use quorate_store::{Reader, StoreError};
 

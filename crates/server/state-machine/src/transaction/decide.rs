@@ -4,14 +4,13 @@
 //! remembered, so a delayed copy of the request could commit after its client has rolled back. The
 //! limits of an entry and quotas still refuse; the client then asks for an abort.
 
-use crate::{
-    apply::{
-        command::{CHECKED, Command, Properties, done},
-        outcome::{Error, invalid},
-    },
-    auth::{names::Names, requirement::Wanted, resolve::rights_of},
+use crate::core::{
+    access::{names::Names, requirement::Wanted},
+    command::{CHECKED, Command, Properties, done},
+    error::{Error, invalid},
     limits::{check_size, too_many},
     rows::write_buffer::WriteBuffer,
+    tenant::resolve::rights_of,
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},
@@ -216,7 +215,7 @@ pub(crate) fn rename_stream_in_reason(
     (key, row): (bytes::Bytes, bytes::Bytes),
     (old, new): (&str, &str),
 ) -> Result<(), StoreError> {
-    let mut row: DecisionRow = crate::rows::write_buffer::decode(row)?;
+    let mut row: DecisionRow = crate::core::rows::write_buffer::decode(row)?;
     let [old, new] = [old, new].map(|name| format!("stream \"{name}\""));
     row.reason = Settlement::fit_reason(&row.reason.replace(&old, &new));
     buffer.save(key, &row);

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    apply::outcome::{Error, invalid},
-    rows::{
-        head,
-        page::{page_size, page_start},
-        tables::Fields,
-        view::View,
-        write_buffer::{decode, load, text},
+    core::{
+        error::{Error, invalid},
+        rows::{
+            head,
+            page::{page_size, page_start},
+            tables::Fields,
+            view::View,
+            write_buffer::{decode, load, text},
+        },
     },
     session::{self, SessionRow},
 };

@@ -7,17 +7,16 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::{
-    apply::{
-        command::{CHECKED, Command, Properties, client_request, done},
-        outcome::Error,
-    },
-    auth::{names::Names, requirement::Wanted, usage::check_share},
+use crate::core::{
+    access::{names::Names, requirement::Wanted},
+    command::{CHECKED, Command, Properties, client_request, done},
+    error::Error,
     limits::too_many,
     rows::{
         tables::{Fields, miscounted},
         write_buffer::{WriteBuffer, text},
     },
+    tenant::usage::check_share,
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},
@@ -218,7 +217,7 @@ impl Command for ReportRequest {
 /// Compares the number of each resource's unfinished branches with their rows.
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(recount: &crate::testing::Recount<'_>) -> Result<(), StoreError> {
-    use crate::rows::write_buffer::{decode, text};
+    use crate::core::rows::write_buffer::{decode, text};
 
     for (key, row) in recount.rows(resource_key(""))? {
         let (name, count) = (text(&key[1..])?, decode::<ResourceRow>(row)?.unfinished.into());

@@ -8,10 +8,12 @@
 use bytes::Bytes;
 
 use crate::{
-    apply::timers::{DECISION_HISTORY, DECISIONS, WORK_INTERVAL},
-    rows::{
-        tables::{Fields, Key, Table, last_number, miscounted},
-        write_buffer::WriteBuffer,
+    core::{
+        rows::{
+            tables::{Fields, Key, Table, last_number, miscounted},
+            write_buffer::WriteBuffer,
+        },
+        timers::{DECISION_HISTORY, DECISIONS, WORK_INTERVAL},
     },
     session,
 };

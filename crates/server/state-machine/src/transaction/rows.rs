@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::{
-    apply::outcome::{Error, invalid},
+use crate::core::{
+    error::{Error, invalid},
     limits::too_many,
     rows::{
         tables::{Fields, Key, Table},

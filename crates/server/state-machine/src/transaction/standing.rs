@@ -4,10 +4,12 @@
 //! record of a possible commit is lost, its state is unknown.
 
 use crate::{
-    apply::outcome::Error,
-    auth::rights::Rights,
     cluster,
-    rows::{head::Head, write_buffer::load},
+    core::{
+        access::rights::Rights,
+        error::Error,
+        rows::{head::Head, write_buffer::load},
+    },
     session::{self, SessionRow},
 };
 use quorate_proto::{

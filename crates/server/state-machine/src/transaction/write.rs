@@ -1,13 +1,13 @@
 //! Writes keys and appends events in one unit of work: both or neither.
 
 use crate::{
-    apply::{
+    core::{
         command::{Command, Properties, done},
-        outcome::{Error, invalid},
+        error::{Error, invalid},
+        rows::write_buffer::WriteBuffer,
     },
     event,
     kv::txn::txn,
-    rows::write_buffer::WriteBuffer,
 };
 use quorate_proto::{
     command::v1::{Origin, Outcome, Reason, Refusal, command::Op},

@@ -1,7 +1,7 @@
 //! Log time that wrong clocks moved ahead: repaired, and nothing that goes by it notices.
 
 use super::*;
-use crate::{duration::to_wire, testing::Harness};
+use crate::{core::duration::to_wire, testing::Harness};
 use quorate_proto::{
     command::v1::command::Op,
     event::v1::{AppendRequest, Event, SetStreamLimitsRequest, StreamLimits},

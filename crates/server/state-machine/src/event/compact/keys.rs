@@ -6,12 +6,15 @@
 use ring::digest::{SHA256, digest};
 
 use crate::{
-    apply::timers::KEY_COMPACTION,
-    event::{block::StoredEvent, limits::LimitsRow, span::span_at, stream::StreamRow},
-    rows::{
-        tables::{Fields, Key, Table, last_number},
-        write_buffer::WriteBuffer,
+    core::{
+        rows::{
+            block::StoredEvent,
+            tables::{Fields, Key, Table, last_number},
+            write_buffer::WriteBuffer,
+        },
+        timers::KEY_COMPACTION,
     },
+    event::{limits::LimitsRow, span::span_at, stream::StreamRow},
 };
 use quorate_store::StoreError;
 use quorate_types::{Duration, LogTime, Planted, planted};

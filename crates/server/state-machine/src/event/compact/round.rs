@@ -2,9 +2,11 @@
 
 use super::keys::{self, Mark, ROUND_INTERVAL_MIN};
 use crate::{
-    apply::timers::KEY_COMPACTION,
+    core::{
+        rows::{block::StoredEvent, tables::miscounted, write_buffer::WriteBuffer},
+        timers::KEY_COMPACTION,
+    },
     event::{
-        block::StoredEvent,
         limits::LimitsRow,
         removals, retention,
         span::span_at,
@@ -12,7 +14,6 @@ use crate::{
         write::{Edit, rewrite},
     },
     group::{Readers, is_spent, next_turn, spend},
-    rows::{tables::miscounted, write_buffer::WriteBuffer},
 };
 use quorate_store::StoreError;
 use quorate_types::LogTime;

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    rows::tables::Table,
+    core::rows::tables::Table,
     selects,
     testing::{Harness, Map},
 };

@@ -1,7 +1,7 @@
 //! A stream follows its own limits, or else the rule for its longest prefix.
 
 use super::*;
-use crate::{duration, testing::Harness};
+use crate::{core::duration, testing::Harness};
 use quorate_proto::{
     AUDIT_STREAM,
     command::v1::{Reason, command::Op},

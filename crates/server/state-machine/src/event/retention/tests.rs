@@ -7,8 +7,11 @@ use uuid::Uuid;
 
 use super::*;
 use crate::{
-    Block, Selection, duration,
-    rows::tables::{Key, Table, last_number},
+    Block, Selection,
+    core::{
+        duration,
+        rows::tables::{Key, Table, last_number},
+    },
     testing::Harness,
 };
 use quorate_proto::{

@@ -56,7 +56,7 @@ fn a_seek_ends_deliveries_in_flight_and_delivers_everything_from_its_start() {
     h.apply(seek(SeekRequest { from_end: true, ..Default::default() }));
     rest(&mut h);
     assert!(fetch(&mut h, "b", 9).is_empty() && counts(&h) == [0, 0, 0]);
-    let details = crate::rows::tables::Table::GroupDetail as u8;
+    let details = crate::core::rows::tables::Table::GroupDetail as u8;
     assert!(h.state().keys().all(|key| key[0] != details), "the old rows are swept");
 }
 

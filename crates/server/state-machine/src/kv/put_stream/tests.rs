@@ -127,7 +127,9 @@ fn malformed_batches_are_refused() {
     assert_eq!(refused(&|batch| batch.first_sequence = u64::MAX), Reason::InvalidArgument);
     assert_eq!(refused(&|batch| batch.puts[0].key = Bytes::new()), Reason::InvalidArgument);
     assert_eq!(
-        refused(&|batch| batch.puts[0].value = vec![0; crate::limits::VALUE_BYTES_MAX + 1].into()),
+        refused(
+            &|batch| batch.puts[0].value = vec![0; crate::core::limits::VALUE_BYTES_MAX + 1].into()
+        ),
         Reason::TooLarge
     );
 }

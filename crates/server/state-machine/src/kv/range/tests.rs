@@ -90,7 +90,7 @@ fn a_whole_range_is_refused_instead_of_cut_and_a_limit_bounds_its_memory() {
 
 #[test]
 fn a_page_can_start_after_the_longest_key() {
-    let after = "k".repeat(crate::limits::KEY_BYTES_MAX) + "\0";
+    let after = "k".repeat(crate::core::limits::KEY_BYTES_MAX) + "\0";
     assert_eq!(validate_range(&range(&after, "l", 0)), Ok(()));
     assert!(validate_range(&range(&after, "", 0)).is_err());
 }

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::format::{BLOCK_END, Block, CONTINUED, MAGIC, RowChange, is_delta};
 use crate::{
-    rows::{
+    core::rows::{
         head::{self, Head},
         tables::Table,
         view::update,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::rows::head;
+use crate::core::rows::head;
 use quorate_proto::raft::v1::{
     SummarizeStateRequest, SummarizeStateResponse, summarize_state_request::Range,
 };

@@ -16,7 +16,7 @@ use super::{
     summary::{self, BUCKET_ROWS_MAX, Bucket, rows_in},
 };
 use crate::{
-    rows::view::update,
+    core::rows::view::update,
     snapshot::{CHUNK_BYTES_MAX, SnapshotError},
 };
 use quorate_proto::raft::v1::{

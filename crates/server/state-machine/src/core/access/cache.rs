@@ -1,0 +1,47 @@
+//! Keeps the rights of recent callers until the permissions change. It never changes a result.
+
+use std::{borrow::Borrow, collections::BTreeMap, sync::Arc};
+
+use crate::core::access::rights::Rights;
+use quorate_types::{Planted, planted};
+
+/// The approximate memory of a cache, in bytes; at this size it starts again.
+const CACHE_BYTES_MAX: usize = 48 << 20;
+
+/// Rights by credential, all of one version of the permissions.
+#[derive(Debug)]
+pub struct RightsCache<K> {
+    version: u64,
+    rights: BTreeMap<K, Arc<Rights>>,
+    bytes: usize,
+}
+
+impl<K> Default for RightsCache<K> {
+    fn default() -> Self {
+        Self { version: 0, rights: BTreeMap::new(), bytes: 0 }
+    }
+}
+
+impl<K: Ord> RightsCache<K> {
+    /// The rights of a credential at this version of the permissions, if they are known.
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q, version: u64) -> Option<Arc<Rights>>
+    where
+        K: Borrow<Q>,
+    {
+        let is_current = self.version == version || planted(Planted::RevokedRightsKept);
+        self.rights.get(key).filter(|_| is_current).cloned()
+    }
+
+    /// Keeps rights, unless the cache has a newer version.
+    pub fn insert(&mut self, key: K, rights: &Arc<Rights>) {
+        let version = rights.head.version;
+        if version < self.version {
+            return;
+        }
+        if version > self.version || self.bytes > CACHE_BYTES_MAX {
+            *self = Self { version, ..Self::default() };
+        }
+        self.bytes += rights.bytes();
+        self.rights.insert(key, Arc::clone(rights));
+    }
+}

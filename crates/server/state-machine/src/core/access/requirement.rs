@@ -1,0 +1,127 @@
+//! What a request requires of its caller. A requirement depends only on the request; `judge.rs`
+//! looks up what some of them refer to.
+
+use std::borrow::Cow;
+
+use crate::core::access::names::Names;
+use quorate_proto::auth::v1::{Access, Grant, Kind};
+
+/// The names of the kind `cluster` that `read` and `write` are granted on.
+pub mod cluster {
+    /// To read: the nodes' settings, hashes of the state, metrics, and the page without names.
+    pub const STATUS: &str = "status";
+    /// To write: compaction of the history.
+    pub const COMPACTION: &str = "compaction";
+    /// To write: transfers of leadership.
+    pub const LEADERSHIP: &str = "leadership";
+    /// To write: instances with probes, for which nodes open connections.
+    pub const PROBES: &str = "probes";
+}
+
+/// One access to some names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted<'a> {
+    /// The access.
+    pub access: Access,
+    /// The kind of the names.
+    pub kind: Kind,
+    /// The names.
+    pub names: Names<'a>,
+}
+
+impl<'a> Wanted<'a> {
+    /// What only an administrator has.
+    pub const ADMINISTRATOR: Self =
+        Self::new(Access::Admin, Kind::Cluster, Names::Prefix(Cow::Borrowed(&[])));
+
+    /// An access to names.
+    #[must_use]
+    pub const fn new(access: Access, kind: Kind, names: Names<'a>) -> Self {
+        Self { access, kind, names }
+    }
+
+    /// What a grant allows.
+    #[must_use]
+    pub fn of(grant: &'a Grant) -> Self {
+        Self::new(grant.access(), grant.kind(), Names::of(grant))
+    }
+
+    /// A copy that borrows nothing.
+    #[must_use]
+    pub fn into_owned(self) -> Wanted<'static> {
+        Wanted::new(self.access, self.kind, self.names.into_owned())
+    }
+}
+
+/// One condition on the caller of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Requirement<'a> {
+    /// Grants that cover an access.
+    Grant(Wanted<'a>),
+    /// Some grant to write or to administer.
+    AnyWrite,
+    /// The session is the caller's. The command itself checks this, since it must treat another
+    /// user's session exactly like a missing one.
+    Session(u64),
+    /// If the lock is held with this token, the holder's session is the caller's.
+    LockHolder {
+        /// The lock.
+        name: Cow<'a, str>,
+        /// The token.
+        fencing_token: u64,
+    },
+    /// `read` on the streams that this consumer group reads.
+    GroupInput(&'a str),
+    /// `read` on the inputs of this persistent query, and `write` on its outputs.
+    QueryStreams(&'a str),
+    /// `write` on the service of this shard set.
+    ShardService(&'a str),
+    /// An access to the streams of a topic.
+    Partitions {
+        /// The access.
+        access: Access,
+        /// The topic.
+        topic: &'a str,
+        /// One partition; `None` for all.
+        partition: Option<u32>,
+        /// How many writes it counts as in the rate of the topic's namespace.
+        writes: usize,
+    },
+    /// The right to manage this role, and all its grants.
+    Role(&'a str),
+    /// The right to manage this user and each of its roles, and all their grants.
+    User(&'a str),
+    /// The caller is this user, or may manage it.
+    SelfOrManager(&'a str),
+    /// The cluster has users, and the following requirements hold in every mode.
+    AnyMode,
+    /// No client may: only a node proposes the command.
+    Node,
+}
+
+/// Receives the requirements of a request.
+pub type Require<'r, 'a> = &'r mut dyn FnMut(Requirement<'a>);
+
+/// A request or a command. There is no default: each one declares what it needs.
+pub trait Requires {
+    /// Reports all requirements. A request without any needs only a valid credential.
+    fn requires<'a>(&'a self, require: Require<'_, 'a>);
+}
+
+impl Requires for Wanted<'_> {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Grant(self.clone()));
+    }
+}
+
+impl Requires for Requirement<'_> {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        require(self.clone());
+    }
+}
+
+impl<T: Requires> Requires for Vec<T> {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        self.iter().for_each(|part| part.requires(require));
+    }
+}

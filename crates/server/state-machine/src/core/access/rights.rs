@@ -1,0 +1,239 @@
+//! What a caller may do: the grants of all its roles, merged. Plain data; `resolve.rs` reads it
+//! from the state.
+
+use crate::core::access::{
+    names::{NameSet, Names, judged},
+    requirement::Wanted,
+};
+use quorate_proto::{
+    auth::v1::{Access, Grant, Kind, Mode},
+    command::v1::{Actor, Reason, Refusal},
+    refusal,
+};
+use quorate_types::{Duration, LogTime};
+
+/// The name of a caller without a credential, in messages and audit events.
+pub(crate) const ANONYMOUS: &str = "anonymous";
+
+/// The most bytes of a name in a denial.
+const QUOTED_BYTES_MAX: usize = 200;
+
+/// The state of permissions as a whole.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AuthHead {
+    /// The number of the entry that last changed permissions; 0 if there are no users. It tells
+    /// whether [`Rights`] are current, and decides nothing.
+    pub version: u64,
+    /// Whether grants are enforced.
+    pub mode: Mode,
+}
+
+/// Whether a caller is known.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// It has no credential.
+    #[default]
+    Anonymous,
+    /// Its token is unknown or revoked, or its user was deleted.
+    Unknown,
+    /// No name in its certificate is bound to a user; this is the first.
+    Unbound(String),
+    /// Its credential is known.
+    Known,
+}
+
+/// The namespace whose quotas a user's sessions, request ids and streams count against.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Home {
+    /// Its name.
+    pub name: String,
+    /// Its number among the existing namespaces, from 1.
+    pub number: u32,
+}
+
+/// The rights of one credential, at one version of the permissions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rights {
+    pub(crate) head: AuthHead,
+    pub(crate) actor: Actor,
+    pub(crate) standing: Standing,
+    pub(crate) user: String,
+    pub(crate) expires: Option<LogTime>,
+    /// How far log time is ahead of the time of day.
+    pub(crate) time_offset: Duration,
+    pub(crate) home: Option<Home>,
+    /// For each kind, what may be read, written and administered.
+    sets: [[NameSet; 3]; Kind::ALL.len()],
+    is_administrator: bool,
+}
+
+impl Rights {
+    /// Sets the grants.
+    pub(crate) fn grant(&mut self, grants: &[Grant]) {
+        for (kind, sets) in Kind::ALL.into_iter().zip(&mut self.sets) {
+            for (access, set) in Access::ALL.into_iter().zip(sets) {
+                let gives = |it: &&Grant| [access, Access::Admin].contains(&it.access());
+                *set = NameSet::of(kind, grants.iter().filter(gives));
+            }
+        }
+        self.is_administrator = self.allows(&Wanted::ADMINISTRATOR);
+    }
+
+    /// The permissions that these rights were read from.
+    #[must_use]
+    pub const fn head(&self) -> AuthHead {
+        self.head
+    }
+
+    /// The caller as its commands name it.
+    #[must_use]
+    pub const fn actor(&self) -> Actor {
+        self.actor
+    }
+
+    /// The name of the user, or `anonymous`.
+    #[must_use]
+    pub fn user(&self) -> &str {
+        if self.is_known() { &self.user } else { ANONYMOUS }
+    }
+
+    /// Whether the credential belongs to a user. It may have expired.
+    #[must_use]
+    pub fn is_known(&self) -> bool {
+        self.standing == Standing::Known
+    }
+
+    /// The user's namespace: that of its name, or else the first in which it has a grant. An
+    /// administrator has none.
+    #[must_use]
+    pub const fn home(&self) -> Option<&Home> {
+        self.home.as_ref()
+    }
+
+    /// Whether the user has `admin` on the whole cluster. That includes every grant, because a caller
+    /// that can add a member or take a backup can get all data.
+    #[must_use]
+    pub const fn is_administrator(&self) -> bool {
+        self.is_administrator
+    }
+
+    /// Whether anything is hidden from or denied to this caller now.
+    #[must_use]
+    pub fn is_restricted(&self) -> bool {
+        self.head.mode == Mode::Enforce && !self.is_administrator
+    }
+
+    /// The log time that corresponds to a node's wall clock.
+    #[must_use]
+    pub fn log_time(&self, wall: LogTime) -> LogTime {
+        wall.after(self.time_offset)
+    }
+
+    /// When the credential expires, in log time.
+    #[must_use]
+    pub const fn expires(&self) -> Option<LogTime> {
+        self.expires
+    }
+
+    /// Whether the grants cover an access, whatever the mode is.
+    #[must_use]
+    pub fn allows(&self, wanted: &Wanted<'_>) -> bool {
+        let Wanted { access, kind, names } = wanted;
+        let covers =
+            |kind, names: &Names<'_>| self.set(*access, kind).is_some_and(|set| set.covers(names));
+        match judged(*kind, names.first()) {
+            _ if self.is_administrator => true,
+            // A grant on all locks includes those of shards.
+            (Kind::Shards, set) if *kind == Kind::Lock => {
+                let sets = if names.is_exact() { Names::exact(set) } else { Names::prefix(set) };
+                covers(Kind::Shards, &sets) || covers(Kind::Lock, &Names::prefix(""))
+            }
+            _ => covers(*kind, names),
+        }
+    }
+
+    /// Whether a name may be shown to this caller in the current mode.
+    #[must_use]
+    pub fn may_read(&self, kind: Kind, name: impl AsRef<[u8]>) -> bool {
+        !self.is_restricted() || self.allows(&Wanted::new(Access::Read, kind, Names::exact(&name)))
+    }
+
+    /// Whether something of this user is the caller's to use, whatever the mode is.
+    pub(crate) fn owns(&self, user_id: u64) -> bool {
+        self.is_administrator || self.actor.user_id == user_id
+    }
+
+    pub(crate) fn set(&self, access: Access, kind: Kind) -> Option<&NameSet> {
+        self.sets.get((kind as usize).checked_sub(1)?)?.get((access as usize).checked_sub(1)?)
+    }
+
+    pub(crate) fn may_write_anything(&self) -> bool {
+        self.sets.iter().any(|[_, write, _]| !write.ranges().is_empty())
+    }
+
+    /// Its approximate size in memory, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        let ranges = self.sets.iter().flatten().flat_map(NameSet::ranges);
+        size_of::<Self>() + 512 + ranges.map(|range| 128 + 2 * range.start.len()).sum::<usize>()
+    }
+
+    /// Checks that the credential is valid at a log time, whatever the mode is.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED`.
+    pub fn authenticate(&self, now: LogTime) -> Result<(), Refusal> {
+        let message = match (&self.standing, self.expires) {
+            (Standing::Known, Some(expires)) if expires <= now => format!(
+                "the token of user {:?} expired at {}: ask an administrator for a new one",
+                self.user,
+                expires.before(self.time_offset).to_timestamp()
+            ),
+            (Standing::Known, _) => return Ok(()),
+            (Standing::Anonymous, _) => {
+                "the call has no credential: send a token, or a client certificate".to_owned()
+            }
+            (Standing::Unknown, _) => {
+                "the credential is unknown or was revoked: ask an administrator for a token"
+                    .to_owned()
+            }
+            (Standing::Unbound(name), _) => format!(
+                "no URI or DNS name of the client certificate {name:?} is bound to a user: bind \
+                 one, or send a token"
+            ),
+        };
+        let refused = refusal(Reason::Unauthenticated, message);
+        let has_no_token = matches!(self.standing, Standing::Anonymous | Standing::Unbound(_));
+        Err(if has_no_token { refused.with("token", "absent") } else { refused })
+    }
+
+    /// Checks that the grants cover an access, whatever the mode is.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED`, with the user and the missing grant.
+    pub fn require(&self, wanted: &Wanted<'_>) -> Result<(), Refusal> {
+        if self.allows(wanted) { Ok(()) } else { Err(self.denial(wanted)) }
+    }
+
+    /// The denial of an access. It depends only on the user and the request.
+    #[must_use]
+    pub fn denial(&self, wanted: &Wanted<'_>) -> Refusal {
+        let Wanted { access, kind, names } = wanted;
+        let (kind, name) = match names {
+            Names::Exact(name) | Names::Prefix(name) => judged(*kind, name),
+            // The longest prefix that all keys of the range have.
+            Names::Range(range) => {
+                let end = range.end.as_deref().unwrap_or_default();
+                let common = range.start.iter().zip(end).take_while(|(a, b)| a == b).count();
+                (*kind, &range.start[..common])
+            }
+        };
+        let is_cut = name.len() > QUOTED_BYTES_MAX;
+        let grant = Grant {
+            prefix: is_cut || !matches!(names, Names::Exact(_)),
+            ..Grant::exact(*access, kind, &name[..name.len().min(QUOTED_BYTES_MAX)])
+        };
+        let user = self.user();
+        let message = format!("user {user:?} lacks the grant {grant}: add it to one of its roles");
+        refusal(Reason::PermissionDenied, message).with("user", user).with("grant", grant)
+    }
+}

@@ -1,0 +1,155 @@
+//! Limits on the work of one command, counted while it runs.
+//!
+//! A deletion or transaction over ranges is a small request, but its work is as large as the
+//! ranges, and every node does it at the same entry. So each key that is read or changed counts,
+//! and a command that exceeds its budget is rejected and undone. The count depends only on the
+//! state, never on caches or on how rows are stored, so that all nodes reject the same commands.
+
+use crate::core::{limits::RESULT_BYTES_MAX, settings::Limits};
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_types::{Planted, planted};
+
+/// The most bytes of keys and names that an entry releases.
+const RELEASED_BYTES_MAX: usize = 1 << 20;
+
+/// The remaining budget of a command.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Budget {
+    limits: Limits,
+    keys: u64,
+    bytes: u64,
+}
+
+impl Budget {
+    pub(crate) const fn new(limits: Limits) -> Self {
+        Self { limits, keys: 0, bytes: 0 }
+    }
+
+    /// Counts keys that are read or changed, and bytes that are read. Returns `false` once the
+    /// budget is exceeded; the caller then stops, and its result is discarded.
+    #[must_use]
+    pub(crate) fn spend(&mut self, keys: u64, bytes: usize) -> bool {
+        self.keys = self.keys.saturating_add(keys);
+        self.bytes = self.bytes.saturating_add(bytes as u64);
+        !self.is_exceeded()
+    }
+
+    /// The keys and bytes that were counted since an earlier copy of this budget was made.
+    pub(crate) const fn spent_since(&self, earlier: &Self) -> (u64, u64) {
+        (self.keys - earlier.keys, self.bytes - earlier.bytes)
+    }
+
+    pub(crate) fn is_exceeded(&self) -> bool {
+        if planted(Planted::BudgetNotCounted) {
+            return false;
+        }
+        self.keys > self.limits.keys || self.bytes > self.limits.bytes
+    }
+
+    /// Rejects a command that exceeded its budget, and a result that is too large to send and keep.
+    pub(crate) fn check(&self, result_bytes: usize) -> Result<(), Refusal> {
+        if let Some(refusal) = self.refusal() {
+            return Err(refusal);
+        }
+        if result_bytes <= RESULT_BYTES_MAX {
+            return Ok(());
+        }
+        let message = format!(
+            "the result has {result_bytes} bytes; the limit is {RESULT_BYTES_MAX}: ask for less in \
+             one request"
+        );
+        let refusal = refusal(Reason::TooLarge, message);
+        Err(refusal.with("bytes", result_bytes).with("limit", RESULT_BYTES_MAX))
+    }
+
+    /// The refusal for a command that exceeded its budget.
+    fn refusal(&self) -> Option<Refusal> {
+        if !self.is_exceeded() {
+            return None;
+        }
+        let Limits { keys, bytes, .. } = self.limits;
+        let (what, limit, message) = if self.keys > keys {
+            // A deleted key counts as read and as changed.
+            let what = format!("deletes more than {} keys, or reads and writes", keys / 2);
+            ("keys", keys, format!("the request {what} more than {keys}"))
+        } else {
+            (
+                "bytes",
+                bytes,
+                format!("the request reads more than {bytes} bytes of keys and values"),
+            )
+        };
+        let message = format!("{message}: split it into requests over smaller ranges");
+        Some(refusal(Reason::TooLarge, message).with("exceeded", what).with("limit", limit))
+    }
+}
+
+/// What an entry may still release of ended sessions.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Allowance {
+    things: u64,
+    bytes: usize,
+}
+
+impl Allowance {
+    pub(crate) const fn new(things: u64) -> Self {
+        Self { things, bytes: RELEASED_BYTES_MAX }
+    }
+
+    /// For a state that is not in use by a cluster yet.
+    pub(crate) const fn unlimited() -> Self {
+        Self { things: u64::MAX, bytes: usize::MAX }
+    }
+
+    /// Counts one item with so many bytes in its name; `false` if the allowance is used up.
+    pub(crate) fn take(&mut self, bytes: usize) -> bool {
+        if self.things == 0 || self.bytes == 0 {
+            return false;
+        }
+        self.things -= 1;
+        self.bytes = self.bytes.saturating_sub(bytes);
+        true
+    }
+
+    /// Counts items that are released together. They may exceed the allowance, unless it is used up.
+    pub(crate) fn take_all(&mut self, things: u64, bytes: u64) -> bool {
+        let is_taken = self.take(usize::try_from(bytes).unwrap_or(usize::MAX));
+        if is_taken {
+            self.things = self.things.saturating_sub(things.saturating_sub(1));
+        }
+        is_taken
+    }
+
+    pub(crate) fn at_most(self, things: u64) -> Self {
+        Self { things: self.things.min(things), ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_budget_is_exceeded_by_keys_or_by_bytes_and_the_refusal_names_which() {
+        let limits = Limits { keys: 3, bytes: 10, released: 0 };
+        let mut budget = Budget::new(limits);
+        assert!(budget.spend(2, 5) && budget.spend(1, 5));
+        assert_eq!(budget.refusal(), None);
+        let mut by_keys = budget;
+        assert!(!by_keys.spend(1, 0));
+        let refusal = by_keys.refusal().expect("exceeded");
+        assert_eq!((&*refusal.metadata["exceeded"], &*refusal.metadata["limit"]), ("keys", "3"));
+        assert!(!budget.spend(0, 1));
+        let refusal = budget.refusal().expect("exceeded");
+        assert_eq!((&*refusal.metadata["exceeded"], &*refusal.metadata["limit"]), ("bytes", "10"));
+    }
+
+    #[test]
+    fn without_limits_nothing_is_exceeded() {
+        let mut budget = Budget::new(Limits::NONE);
+        assert!(budget.spend(u64::MAX, usize::MAX) && budget.spend(u64::MAX, usize::MAX));
+    }
+}

@@ -1,0 +1,18 @@
+//! The bottom layer, on which all areas build: the rows, the trait of commands, rights and timers.
+//!
+//! It knows no area. Its own parts are layered too: `access` is plain data, `rows` stores, and `tenant`
+//! reads rights and counts usage in those rows.
+
+pub(crate) mod access;
+pub(crate) mod budget;
+pub(crate) mod command;
+pub(crate) mod duration;
+pub(crate) mod effect;
+pub(crate) mod error;
+pub(crate) mod level;
+pub(crate) mod limits;
+pub(crate) mod request_id;
+pub(crate) mod rows;
+pub(crate) mod settings;
+pub(crate) mod tenant;
+pub(crate) mod timers;

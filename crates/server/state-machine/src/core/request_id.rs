@@ -1,0 +1,127 @@
+//! Request ids, by which a retry is recognized.
+
+use std::collections::BTreeMap;
+
+use uuid::Uuid;
+
+use crate::core::error::invalid;
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_types::{LogTime, SessionId};
+
+/// How far a session's sequence may be ahead of its low-water mark.
+const SEQUENCES_MAX: u64 = 1_024;
+
+/// A request id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestId {
+    /// A bare UUID.
+    Uuid(Uuid),
+    /// A number in a session's sequence.
+    Sequence {
+        /// The session.
+        session: SessionId,
+        /// The number of the request.
+        sequence: u64,
+        /// The client has received the answers to all lower numbers.
+        low_water: u64,
+    },
+}
+
+impl RequestId {
+    /// Parses a UUID, or `SESSION:SEQUENCE:LOW_WATER_MARK`.
+    ///
+    /// # Errors
+    /// A refusal with the reason why the id is invalid.
+    pub fn parse(text: &str) -> Result<Self, Refusal> {
+        if let Ok(uuid) = Uuid::try_parse(text) {
+            return Ok(Self::Uuid(uuid));
+        }
+        let numbers: Option<Vec<u64>> = text.split(':').map(|part| part.parse().ok()).collect();
+        let Some([session, sequence, low_water]) = numbers.as_deref() else {
+            return Err(invalid(
+                "request_id is neither a UUID nor of the form SESSION:SEQUENCE:LOW_WATER_MARK",
+            ));
+        };
+        let (session, sequence, low_water) = (SessionId::new(*session), *sequence, *low_water);
+        if session.is_zero() || sequence < low_water {
+            return Err(invalid(
+                "request_id needs a session, and a sequence not below its low-water mark",
+            ));
+        }
+        if sequence - low_water >= SEQUENCES_MAX {
+            return Err(invalid(format!(
+                "request_id runs {SEQUENCES_MAX} or more ahead of its low-water mark: \
+                 raise the mark as answers arrive"
+            )));
+        }
+        Ok(Self::Sequence { session, sequence, low_water })
+    }
+}
+
+/// Checks the id of a request that opens or closes a session: it cannot be a number in the sequence
+/// of that session.
+pub(crate) fn check_is_uuid(request_id: &str) -> Result<(), Refusal> {
+    match RequestId::parse(request_id) {
+        Ok(RequestId::Sequence { .. }) => {
+            Err(invalid("request_id of a session's opening or closing must be a UUID"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The refusal for a request id that belongs to a different request.
+pub(crate) fn reused(request_id: &str) -> Refusal {
+    let message = "request_id was already used for a different request: generate a new id";
+    refusal(Reason::RequestIdReused, message).with("request_id", request_id)
+}
+
+/// Whose a request id is.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct Requester {
+    /// The user; 0 without one. Users do not see each other's ids.
+    #[prost(uint64, tag = "1")]
+    pub(crate) user: u64,
+    /// The number of the user's namespace; 0 without one. Each has its own order of forgetting.
+    #[prost(uint32, tag = "2")]
+    pub(crate) window: u32,
+}
+
+/// A UUID, in two halves, and its user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RequestKey((u64, u64), u64);
+
+impl RequestKey {
+    pub(crate) const fn new(uuid: Uuid, user: u64) -> Self {
+        Self(uuid.as_u64_pair(), user)
+    }
+}
+
+/// The numbers under which UUIDs are remembered (`dedup.rs`), in memory.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    numbers: BTreeMap<RequestKey, u64>,
+    /// For each window, the number last found to be the oldest, and when it was remembered.
+    pub(crate) oldest: BTreeMap<u32, (u64, LogTime)>,
+}
+
+impl Requests {
+    pub(crate) const fn new(numbers: BTreeMap<RequestKey, u64>) -> Self {
+        Self { numbers, oldest: BTreeMap::new() }
+    }
+
+    /// The number of a user's UUID; `None` if it is not remembered.
+    pub(crate) fn number(&self, uuid: Uuid, user: u64) -> Option<u64> {
+        self.numbers.get(&RequestKey::new(uuid, user)).copied()
+    }
+
+    /// Sets or removes the number of a UUID; returns the previous one.
+    pub(crate) fn set(&mut self, key: RequestKey, number: Option<u64>) -> Option<u64> {
+        match number {
+            Some(number) => self.numbers.insert(key, number),
+            None => self.numbers.remove(&key),
+        }
+    }
+}

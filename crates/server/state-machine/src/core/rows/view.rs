@@ -1,0 +1,296 @@
+//! Reads of the state, as pure functions of a consistent view.
+//!
+//! This file has the view itself and the reads of the revisioned keyspace. Locks, sessions, events
+//! and instances add their reads in their own files.
+
+use core::fmt::Write as _;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::core::{
+    access::{
+        names::NameSet,
+        rights::{AuthHead, Rights},
+    },
+    budget::Budget,
+    effect::{Change, Keyspace},
+    error::{Error, catch_refusal},
+    rows::{
+        head::{self, Head},
+        history::{self, ChangeFilter, ChangeList, ChangePlace, RowList},
+        keyspace::{self, Current},
+        read,
+        tables::{Key, Table},
+    },
+    settings::Limits,
+};
+use quorate_proto::{
+    auth::v1::{Access, Kind},
+    cluster::v1::StateHashResponse,
+    kv::v1::{KeyValue, RangeRequest},
+};
+use quorate_store::{Reader, Rows, StoreError};
+use quorate_types::{Duration, KeyRange, Revision, SessionId};
+
+/// What a new leader loads of each session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionInfo {
+    /// The session.
+    pub session: SessionId,
+    /// Its TTL.
+    pub ttl: Duration,
+    /// The longest possible remaining TTL, as far as it was recorded.
+    pub remaining: Duration,
+    /// Its epoch.
+    pub epoch: u64,
+}
+
+/// A consistent view of the state. Cheap to clone.
+#[derive(Clone)]
+pub struct View {
+    reader: Arc<dyn Reader>,
+    viewer: Option<Arc<Rights>>,
+}
+
+impl core::fmt::Debug for View {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_struct("View").finish_non_exhaustive()
+    }
+}
+
+impl View {
+    /// Reads through a store's snapshot.
+    #[must_use]
+    pub fn new(reader: Arc<dyn Reader>) -> Self {
+        Self { reader, viewer: None }
+    }
+
+    /// The same view for a caller: its lists scan only the names that the caller may read. Other
+    /// reads must be [judged](View::judge).
+    #[must_use]
+    pub fn seen_by(self, viewer: Arc<Rights>) -> Self {
+        Self { viewer: Some(viewer), ..self }
+    }
+
+    /// The view of the same caller, through a reader that wraps this one's.
+    #[must_use]
+    pub fn through(self, reader: Arc<dyn Reader>) -> Self {
+        Self { reader, ..self }
+    }
+
+    /// The caller that this view is for; `None` for the node itself.
+    #[must_use]
+    pub fn viewer(&self) -> Option<&Rights> {
+        self.viewer.as_deref()
+    }
+
+    /// The version of the permissions. Cheaper than [`View::head`].
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn auth_version(&self) -> Result<u64, StoreError> {
+        head::auth_version(self.reader.as_ref())
+    }
+
+    /// The version and the mode of the permissions.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn auth_head(&self) -> Result<AuthHead, StoreError> {
+        Ok(self.head()?.auth)
+    }
+
+    /// The rows in a range whose names the viewer may read. Their keys are `table` and a name.
+    pub(crate) fn scan_visible(&self, kind: Kind, table: Key, range: KeyRange) -> Rows<'_> {
+        let restricted = self.viewer().filter(|rights| rights.is_restricted());
+        let names = restricted.and_then(|rights| rights.set(Access::Read, kind));
+        self.scan_names(names, table, range.start, range.end)
+    }
+
+    /// The rows in a range whose names are in a set; all without one. No other row is read.
+    pub(crate) fn scan_names<'a>(
+        &'a self,
+        names: Option<&'a NameSet>,
+        table: Key,
+        start: Bytes,
+        end: Option<Bytes>,
+    ) -> Rows<'a> {
+        let Some(names) = names else { return self.reader.scan(&start, end.as_deref()) };
+        let names = names.from(start.get(table.len()..).unwrap_or_default());
+        let rows = names.iter().map(move |names| {
+            let row = |name: &Bytes| table.clone().raw(name).bytes();
+            let own_end = names.end.as_ref().map(row).or_else(|| table.clone().prefix().end);
+            let end = own_end.into_iter().chain(end.clone()).min();
+            KeyRange { start: row(&names.start).max(start.clone()), end }
+        });
+        let rows = rows.take_while(|range| !range.is_empty());
+        Box::new(rows.flat_map(|range| self.reader.scan(&range.start, range.end.as_deref())))
+    }
+
+    /// Whether the names of all rows below a key are in a set. It reads one row for each of the set's
+    /// ranges that has any.
+    pub(crate) fn has_only(&self, table: Key, names: &NameSet) -> Result<bool, StoreError> {
+        let KeyRange { mut start, end } = table.clone().prefix();
+        while let Some(row) = self.reader.scan(&start, end.as_deref()).next() {
+            let name = row?.0.slice(table.len()..);
+            match names.from(&name).first().filter(|range| range.contains(&name)) {
+                None => return Ok(false),
+                Some(KeyRange { end: None, .. }) => break,
+                Some(KeyRange { end: Some(next), .. }) => start = table.clone().raw(next).bytes(),
+            }
+        }
+        Ok(true)
+    }
+
+    /// As [`View::scan_visible`], for the newest versions in a part of the keyspace.
+    pub(crate) fn visible_currents(
+        &self,
+        (kind, keyspace): (Kind, Keyspace),
+        range: &KeyRange,
+    ) -> impl Iterator<Item = Result<(Bytes, Current), StoreError>> + use<'_> {
+        let table = Key::of(Table::Current).u8(keyspace.byte());
+        let rows = self.scan_visible(kind, table, keyspace::current_range(keyspace, range));
+        rows.map(|row| row.and_then(|(key, row)| Ok((key.slice(2..), Current::decode(&row)?))))
+    }
+
+    /// The underlying rows.
+    #[must_use]
+    pub fn reader(&self) -> &Arc<dyn Reader> {
+        &self.reader
+    }
+
+    /// The position of the state.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn head(&self) -> Result<Head, StoreError> {
+        Ok(head::load(self.reader.as_ref())?.0)
+    }
+
+    /// The changes after a position that `filter` selects, in order, up to about `bytes_max`; a
+    /// single change may be larger. A revision is split only if it does not fit by itself. Skipped
+    /// history counts too, so the list may be empty although there is more. Rejected as compacted
+    /// if the changes after `after` are not kept.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn changes(
+        &self,
+        filter: &ChangeFilter,
+        after: ChangePlace,
+        bytes_max: usize,
+    ) -> Result<ChangeList, Error> {
+        history::changes(self.reader.as_ref(), &self.head()?, filter, after, bytes_max)
+    }
+
+    /// The rows that `filter` selects from the key `from` on, in order, up to about `bytes_max`; a
+    /// single row may be larger. Rows written after `since` are omitted.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn rows(
+        &self,
+        filter: &ChangeFilter,
+        from: &[u8],
+        since: Revision,
+        bytes_max: usize,
+    ) -> Result<RowList, StoreError> {
+        history::rows(self.reader.as_ref(), filter, from, since, bytes_max)
+    }
+
+    /// The version of a row that a change replaced; `None` if it is no longer kept.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn replaced(&self, change: &Change) -> Result<Option<KeyValue>, StoreError> {
+        keyspace::replaced(self.reader.as_ref(), change)
+    }
+
+    /// `cluster.v1.ClusterService/StateHash`; `node_id` is left 0. Reads the whole state.
+    ///
+    /// The hash covers every version of users' keys that compaction keeps at the revision, whether
+    /// or not the sweep has deleted the others. The full hash covers every row.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the refusal of a revision that was compacted
+    /// or is not applied yet.
+    pub fn state_hash(&self, revision: Revision) -> Result<StateHashResponse, Error> {
+        let head = self.head()?;
+        let compact = head.kv.compact_revision;
+        let revision = if revision.is_zero() { head.kv_revision() } else { revision };
+        read::check_revision(&head, Keyspace::User, revision)?;
+        Ok(StateHashResponse {
+            node_id: 0,
+            revision: revision.value(),
+            compact_revision: compact.value(),
+            hash: hex(&self.hash_keys(revision, compact)?),
+            applied_index: head.index.value(),
+            full_hash: self.hash_rows()?,
+        })
+    }
+
+    /// Hashes the keys at a revision, so that no compaction changes the result; zero is the newest.
+    /// Returns the hash, that revision, and the compact revision.
+    ///
+    /// # Errors
+    /// As [`View::state_hash`].
+    pub fn hash_of_keys(&self, at: Revision) -> Result<(u128, Revision, Revision), Error> {
+        let head = self.head()?;
+        let at = if at.is_zero() { head.kv_revision() } else { at };
+        read::check_revision(&head, Keyspace::User, at)?;
+        Ok((self.hash_keys(at, at)?.digest128(), at, head.kv.compact_revision))
+    }
+
+    /// Hashes the keys at the revision `base`, and the changes after it.
+    fn hash_keys(&self, upto: Revision, base: Revision) -> Result<Xxh3, StoreError> {
+        let (mut hash, reader, head) = (Xxh3::new(), self.reader.as_ref(), self.head()?);
+        let all = Bytes::from_static(&[0]);
+        let mut request = RangeRequest {
+            key: all.clone(),
+            range_end: all,
+            revision: base.value(),
+            ..Default::default()
+        };
+        while !base.is_zero() && !request.key.is_empty() {
+            let page = read::page(reader, &head, &request, &mut Budget::new(Limits::NONE));
+            let page =
+                catch_refusal(page)?.map_err(|refusal| StoreError::Failed(refusal.message))?;
+            page.kvs.iter().for_each(|kv| update(&mut hash, &[], &kv.encode_to_vec()));
+            request.key = page.next_key;
+        }
+        for row in keyspace::changes(reader, Keyspace::User, (base.next(), 0), upto) {
+            let row = row?;
+            update(&mut hash, &[row.kind.byte()], &row.kv()?.encode_to_vec());
+        }
+        Ok(hash)
+    }
+
+    fn hash_rows(&self) -> Result<String, StoreError> {
+        let mut hash = Xxh3::new();
+        for row in self.reader.scan(&[], None) {
+            let (key, value) = row?;
+            update(&mut hash, &key, &value);
+        }
+        Ok(hex(&hash))
+    }
+}
+
+/// Adds a row to the hash of a state.
+pub(crate) fn update(hash: &mut Xxh3, key: &[u8], value: &[u8]) {
+    for part in [key, value] {
+        hash.update(&(part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+}
+
+pub(crate) fn hex(hash: &Xxh3) -> String {
+    let mut text = String::with_capacity(32);
+    write!(text, "{:032x}", hash.digest128()).expect("a string takes everything");
+    text
+}
+
+#[cfg(test)]
+mod tests;

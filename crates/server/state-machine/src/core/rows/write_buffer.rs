@@ -1,0 +1,528 @@
+//! The write buffer of a run of entries: the store, overlaid with the changes of the run.
+//!
+//! Entries are applied one after the other and committed in one batch. Each *unit* of work is
+//! atomic, whether it handles timers or a command: a rejected one is rolled back. This file never
+//! writes to the store itself.
+
+mod overlay;
+mod touched;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use prost::Message;
+
+use self::{overlay::Overlay, touched::Touched};
+use crate::core::{
+    access::rights::{AuthHead, Rights},
+    budget::{Allowance, Budget},
+    effect::Keyspace,
+    request_id::{RequestKey, Requester, Requests},
+    rows::{
+        applied::Applied,
+        head::{self, Counters, Head, KvHead},
+        tables::{Fields, Key, Table},
+    },
+    settings::MachineConfig,
+};
+use quorate_proto::{
+    command::v1::{Origin, Outcome},
+    kv::v1::TxnResponse,
+};
+use quorate_raft::Entry;
+use quorate_store::{
+    Reader, Rows, StoreError,
+    changes::{Changes, Value},
+};
+use quorate_types::{LogIndex, LogTime, Position, Revision, Term};
+
+/// The changes of a smaller command may always share its memory, in bytes.
+const SHARED_COMMAND_BYTES_MAX: usize = 1 << 10;
+
+/// A run of entries that is being applied.
+pub(crate) struct WriteBuffer<'a> {
+    /// The entry's log time.
+    pub(crate) now: LogTime,
+    /// The entry's index.
+    pub(crate) index: LogIndex,
+    /// The entry's term.
+    pub(crate) term: Term,
+    /// The position of the state, including this run. Only `take_revision` changes
+    /// `revision`; appends of events change the position.
+    pub(crate) head: Head,
+    /// The internal counters.
+    pub(crate) counters: Counters,
+    /// The results so far. The effects of a rejected command are removed.
+    pub(crate) applied: Applied,
+    /// The settings of the state machine.
+    pub(crate) config: &'a MachineConfig,
+    /// The positions of the remembered requests; changed only through [`WriteBuffer::set_request`].
+    pub(crate) requests: Requests,
+    /// The remaining budget of the unit of work.
+    pub(crate) budget: Budget,
+    /// What the entry may still release of ended sessions.
+    pub(crate) allowance: Allowance,
+    /// The work that the entry has spent on removed events: for consumer groups and for prefixes.
+    pub(crate) removal_work: u64,
+    /// Whether the timer for leftover work created the entry, or it is treated that way.
+    pub(crate) timed: bool,
+    /// The approximate size of the run's rows and outcomes, in bytes.
+    pub(crate) weight: usize,
+    /// The caller of the command that is being applied; `None` for a node, and for timers.
+    pub(crate) rights: Option<Arc<Rights>>,
+    /// The changes of usage that are not written yet, by namespace (`core/tenant/usage.rs`).
+    pub(crate) growth: BTreeMap<Vec<u8>, Growth>,
+    /// What the unit's commit of a transaction did to keys. Its outcome omits that, but the audit
+    /// log needs it.
+    pub(crate) committed_keys: Option<TxnResponse>,
+    /// How many changes there were before the entry.
+    changes_before: usize,
+    store: &'a dyn Reader,
+    overlay: Overlay,
+    timers_moved: bool,
+    /// No timer is due before this time. It may be too early, never too late.
+    timers_from: Option<LogTime>,
+    unit: Unit,
+}
+
+/// The result of a run.
+pub(crate) struct Finished {
+    /// The batch to commit.
+    pub(crate) batch: Changes,
+    pub(crate) applied: Applied,
+    pub(crate) counters: Counters,
+    pub(crate) requests: Requests,
+    /// Whether a timer was set or cleared.
+    pub(crate) timers_moved: bool,
+    /// No timer is due before this time; `None` if no timer is set.
+    pub(crate) timers_from: Option<LogTime>,
+}
+
+/// The current unit of work, with the data to undo it.
+#[derive(Debug, Default)]
+struct Unit {
+    /// For each request that was remembered or forgotten, its previous position.
+    requests: Vec<(RequestKey, Option<u64>)>,
+    auth: AuthHead,
+    timers_from: Option<LogTime>,
+    revision: Revision,
+    compact_revision: Revision,
+    kv: KvHead,
+    position: Position,
+    notices: u64,
+    counters: Counters,
+    effects: [usize; 5],
+    /// The rows that changed in the newest revision of each counter; none before the first change.
+    touched: [Touched; 2],
+}
+
+/// How the usage of a namespace has changed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Growth {
+    pub(crate) bytes: i64,
+    pub(crate) keys: i64,
+    pub(crate) sessions: i64,
+    /// The bytes of replaced versions: of locks, instances and documents, and of keys.
+    pub(crate) replaced: [u64; 2],
+}
+
+impl core::fmt::Debug for WriteBuffer<'_> {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_struct("WriteBuffer").field("index", &self.index).field("head", &self.head).finish()
+    }
+}
+
+impl<'a> WriteBuffer<'a> {
+    /// Starts a run at the current head.
+    pub(crate) fn new(
+        store: &'a dyn Reader,
+        config: &'a MachineConfig,
+        head: Head,
+        counters: Counters,
+        requests: Requests,
+    ) -> Self {
+        Self {
+            requests,
+            budget: Budget::new(config.limits),
+            allowance: Allowance::default(),
+            removal_work: 0,
+            timed: false,
+            weight: 0,
+            rights: None,
+            growth: BTreeMap::new(),
+            committed_keys: None,
+            changes_before: 0,
+            now: head.time,
+            index: head.index,
+            term: head.term,
+            unit: Unit::default(),
+            head,
+            counters,
+            applied: Applied::default(),
+            config,
+            store,
+            overlay: Overlay::default(),
+            timers_moved: false,
+            timers_from: Some(LogTime::ZERO),
+        }
+    }
+
+    /// Sets the time before which no timer is due; `None` if no timer is set.
+    pub(crate) fn expect_timers_from(&mut self, next: Option<LogTime>) {
+        self.timers_from = next;
+    }
+
+    /// Reserves memory for the effects of so many entries.
+    pub(crate) fn reserve(&mut self, entries: usize) {
+        self.applied.outcomes.reserve(entries);
+        self.applied.changes.reserve(entries);
+    }
+
+    /// Starts an entry.
+    pub(crate) fn enter(&mut self, entry: &Entry) {
+        self.now = entry.time.max(self.now);
+        (self.index, self.term) = (entry.index, entry.term);
+        (self.head.index, self.head.term, self.head.time) = (entry.index, entry.term, self.now);
+        self.allowance = Allowance::new(self.config.limits.released);
+        self.removal_work = 0;
+        self.timed = false;
+        self.changes_before = self.applied.changes.len();
+    }
+
+    /// Starts a unit of work, whose changes are atomic and share a revision.
+    pub(crate) fn begin(&mut self) {
+        self.budget = Budget::new(self.config.limits);
+        self.committed_keys = None;
+        self.overlay.mark();
+        self.unit.effects = self.effects();
+        let (unit, head) = (&mut self.unit, &self.head);
+        unit.requests.clear();
+        unit.touched.iter_mut().for_each(Touched::clear);
+        (unit.timers_from, unit.counters) = (self.timers_from, self.counters);
+        (unit.revision, unit.compact_revision) = (head.revision, head.compact_revision);
+        (unit.kv, unit.position, unit.auth) = (head.kv, head.position, head.auth);
+        unit.notices = head.notices;
+    }
+
+    /// Undoes everything since [`WriteBuffer::begin`]. The unit stays open.
+    pub(crate) fn rollback(&mut self) {
+        let mut effects = self.unit.effects.into_iter().zip(self.effects());
+        assert!(effects.all(|(before, now)| before <= now), "earlier effects are never removed");
+        self.overlay.undo();
+        for (key, number) in core::mem::take(&mut self.unit.requests).into_iter().rev() {
+            self.requests.set(key, number);
+        }
+        self.head.revision = self.unit.revision;
+        self.head.compact_revision = self.unit.compact_revision;
+        (self.head.kv, self.head.auth) = (self.unit.kv, self.unit.auth);
+        self.growth.clear();
+        (self.head.position, self.head.notices) = (self.unit.position, self.unit.notices);
+        self.counters = self.unit.counters;
+        let [outcomes, parked, changes, events, sessions] = self.unit.effects;
+        self.applied.outcomes.truncate(outcomes);
+        self.applied.parked.truncate(parked);
+        self.applied.changes.truncate(changes);
+        self.applied.events.truncate(events);
+        self.applied.sessions.truncate(sessions);
+        self.unit.touched = Default::default();
+        self.timers_from = self.unit.timers_from;
+        self.requests.oldest.clear();
+    }
+
+    /// A number that no other entry of this cluster has, nor any entry of the cluster that it was
+    /// restored from. Ids are derived from it.
+    pub(crate) fn entry_number(&self) -> u64 {
+        self.counters.id_base + self.index.value()
+    }
+
+    /// Whether the state has reached a feature level, so that entries are applied by its rules.
+    pub(crate) const fn has_level(&self, level: u32) -> bool {
+        self.counters.format >= level
+    }
+
+    /// The user of the command that is being applied, and its namespace.
+    pub(crate) fn requester(&self) -> Requester {
+        self.rights.as_ref().map_or_else(Requester::default, |rights| Requester {
+            user: rights.actor().user_id,
+            window: rights.home().map_or(0, |home| home.number),
+        })
+    }
+
+    /// How many changes of the keyspace the entry has made.
+    pub(crate) fn change_count(&self) -> usize {
+        self.applied.changes.len() - self.changes_before
+    }
+
+    /// Copies the data of the unit's changes if they are a small part of their command.
+    /// They are slices of it, and the feed, which counts only their size, would keep all of it.
+    pub(crate) fn detach_from_command(&mut self, command_bytes: usize) {
+        if command_bytes <= SHARED_COMMAND_BYTES_MAX {
+            return;
+        }
+        let changes = &mut self.applied.changes[self.unit.effects[2]..];
+        let parts: Vec<&mut Bytes> =
+            changes.iter_mut().map(|change| &mut change.kv.value).collect();
+        if parts.iter().map(|part| part.len()).sum::<usize>() < command_bytes / 2 {
+            for part in parts {
+                *part = Bytes::copy_from_slice(part);
+            }
+        }
+    }
+
+    fn effects(&self) -> [usize; 5] {
+        let applied = &self.applied;
+        [
+            applied.outcomes.len(),
+            applied.parked.len(),
+            applied.changes.len(),
+            applied.events.len(),
+            applied.sessions.len(),
+        ]
+    }
+
+    /// Ends the run.
+    pub(crate) fn finish(mut self) -> Finished {
+        assert!(self.growth.is_empty(), "all changes of usage are written");
+        let row = head::encode(&self.head, &self.counters);
+        self.overlay.set(&head::key(), Value::Owned(row));
+        self.applied.head = self.head;
+        Finished {
+            batch: self.overlay.changes,
+            applied: self.applied,
+            counters: self.counters,
+            requests: self.requests,
+            timers_moved: self.timers_moved,
+            timers_from: self.timers_from,
+        }
+    }
+}
+
+/// Rows.
+impl WriteBuffer<'_> {
+    /// The value of a row.
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.overlay.changes.get(key).map_or_else(|| self.store.get(key), Ok)
+    }
+
+    /// The message in a row.
+    pub(crate) fn load<M: Message + Default>(&self, key: &[u8]) -> Result<Option<M>, StoreError> {
+        self.get(key)?.map(decode).transpose()
+    }
+
+    /// Writes a row.
+    pub(crate) fn put(&mut self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) {
+        self.set(key.as_ref(), Value::Owned(value.into()));
+    }
+
+    /// Writes a short row without an allocation.
+    pub(crate) fn put_copy(&mut self, key: impl AsRef<[u8]>, value: &[u8]) {
+        self.set(key.as_ref(), Value::Borrowed(value));
+    }
+
+    /// Writes a message into a row.
+    pub(crate) fn save<M: Message>(&mut self, key: impl AsRef<[u8]>, message: &M) {
+        self.put(key, message.encode_to_vec());
+    }
+
+    /// Deletes a row, present or not.
+    pub(crate) fn delete(&mut self, key: impl AsRef<[u8]>) {
+        self.set(key.as_ref(), Value::Deleted);
+    }
+
+    /// The rows from `start` (inclusive) to `end` (exclusive), ascending. Lazy: the first row
+    /// costs one step.
+    pub(crate) fn scan<'s>(&'s self, start: &[u8], end: Option<&[u8]>) -> Rows<'s> {
+        self.overlay.over(self.store.scan(start, end), start, end, false)
+    }
+
+    /// The same rows, descending.
+    pub(crate) fn scan_back<'s>(&'s self, start: &[u8], end: Option<&[u8]>) -> Rows<'s> {
+        self.overlay.over(self.store.scan_back(start, end), start, end, true)
+    }
+
+    /// The rows whose keys start with `prefix`, ascending.
+    pub(crate) fn scan_prefix(&self, prefix: Key) -> Rows<'_> {
+        let range = prefix.prefix();
+        self.scan(&range.start, range.end.as_deref())
+    }
+
+    /// Reads as many rows of a range as the entry may still release. Returns whether those are all.
+    pub(crate) fn scan_allowed<T>(
+        &mut self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        read: impl Fn(Bytes, Bytes) -> Result<T, StoreError>,
+    ) -> Result<(Vec<T>, bool), StoreError> {
+        let (mut rows, mut allowance, mut all) = (Vec::new(), self.allowance, true);
+        for row in self.scan(start, end) {
+            let (key, value) = row?;
+            all = allowance.take(key.len());
+            if !all {
+                break;
+            }
+            rows.push(read(key, value)?);
+        }
+        self.allowance = allowance;
+        Ok((rows, all))
+    }
+
+    /// Records the number under which a UUID is remembered; `None` if it is forgotten.
+    pub(crate) fn set_request(&mut self, key: RequestKey, number: Option<u64>) {
+        let before = self.requests.set(key, number);
+        self.unit.requests.push((key, before));
+    }
+
+    fn set(&mut self, key: &[u8], value: Value<'_>) {
+        self.weight += key.len() + value.bytes().map_or(0, <[u8]>::len);
+        self.overlay.set(key, value);
+    }
+}
+
+/// Revisions. All changes of a unit share one of each counter, which the first change takes, unless
+/// the unit ends it earlier ([`WriteBuffer::end_revision`]). Only a row that changes twice takes
+/// another revision. So (row, revision) identifies one version, and a lock that changes hands twice
+/// in one entry gets two tokens.
+impl WriteBuffer<'_> {
+    /// The revision of the unit's changes in a part, or the one that its first change would take.
+    pub(crate) fn next_revision(&self, keyspace: Keyspace) -> Revision {
+        let newest = self.head.revision_of(keyspace);
+        if self.unit.touched[Self::counter(keyspace)].is_empty() { newest.next() } else { newest }
+    }
+
+    /// The revision that a change of this row would take now.
+    pub(crate) fn revision_for(&self, keyspace: Keyspace, key: &[u8]) -> Revision {
+        if self.unit.touched[Self::counter(keyspace)].contains(keyspace, key) {
+            self.head.revision_of(keyspace).next()
+        } else {
+            self.next_revision(keyspace)
+        }
+    }
+
+    /// Takes the revision for a change of this row; returns it with the number of the change within
+    /// the revision.
+    pub(crate) fn take_revision(&mut self, keyspace: Keyspace, key: &[u8]) -> (Revision, u32) {
+        let revision = self.revision_for(keyspace, key);
+        if revision > self.head.revision_of(keyspace) {
+            self.head.set_revision(keyspace, revision);
+            self.end_revision(keyspace);
+        }
+        assert_eq!(revision, self.head.revision_of(keyspace), "a change has the newest revision");
+        let touched = &mut self.unit.touched[Self::counter(keyspace)];
+        let sub = touched.count();
+        touched.insert(keyspace, key);
+        (revision, sub)
+    }
+
+    /// Makes the unit's next change in a part take a new revision.
+    pub(crate) fn end_revision(&mut self, keyspace: Keyspace) {
+        self.unit.touched[Self::counter(keyspace)].clear();
+    }
+
+    fn counter(keyspace: Keyspace) -> usize {
+        usize::from(keyspace == Keyspace::User)
+    }
+}
+
+/// Calls and timers.
+impl WriteBuffer<'_> {
+    /// Completes a call; with sequence 0, no call waits.
+    pub(crate) fn complete(&mut self, origin: &Origin, outcome: impl Into<Outcome>) {
+        if origin.sequence != 0 {
+            let outcome = outcome.into();
+            self.weight += outcome.encoded_len();
+            self.applied.outcomes.push((*origin, outcome));
+        }
+    }
+
+    /// Sets a timer, which is handled at the first entry whose time is not before the
+    /// deadline. Setting the same timer twice has no further effect.
+    pub(crate) fn set_timer(&mut self, deadline: LogTime, kind: u8, key: &[u8]) {
+        self.timers_moved = true;
+        self.timers_from = Some(self.timers_from.map_or(deadline, |from| from.min(deadline)));
+        self.put(timer_key(deadline, kind, key), Bytes::new());
+    }
+
+    /// Clears a timer.
+    pub(crate) fn clear_timer(&mut self, deadline: LogTime, kind: u8, key: &[u8]) {
+        self.timers_moved = true;
+        self.delete(timer_key(deadline, kind, key));
+    }
+
+    /// The earliest timer that is due now; it stays until it is cleared.
+    pub(crate) fn due_timer(&mut self) -> Result<Option<Timer>, StoreError> {
+        let Some(from) = self.timers_from.filter(|from| *from <= self.now) else {
+            return Ok(None);
+        };
+        let first = first_timer(self, from)?;
+        self.timers_from = first.as_ref().map(|timer| timer.deadline);
+        Ok(first.filter(|timer| timer.deadline <= self.now))
+    }
+}
+
+/// A timer that is due.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Timer {
+    /// Its deadline.
+    pub(crate) deadline: LogTime,
+    /// Its kind, defined in `timers.rs`.
+    pub(crate) kind: u8,
+    /// Its key within the kind.
+    pub(crate) key: Bytes,
+}
+
+/// The earliest timer, given that none is due before `from`. The store keeps deleted rows for a
+/// while, and a search from the beginning would have to skip all of them.
+pub(crate) fn first_timer(reader: &dyn Reader, from: LogTime) -> Result<Option<Timer>, StoreError> {
+    let end = Key::of(Table::Timer).prefix().end;
+    let start = Key::of(Table::Timer).u64(from.as_millis());
+    let Some(row) = reader.scan(&start, end.as_deref()).next() else {
+        return Ok(None);
+    };
+    let (key, _) = row?;
+    let mut fields = Fields::of_key(&key);
+    let deadline = LogTime::from_millis(fields.u64()?);
+    let kind = fields.u8()?;
+    Ok(Some(Timer { deadline, kind, key: Bytes::copy_from_slice(fields.rest()) }))
+}
+
+fn timer_key(deadline: LogTime, kind: u8, key: &[u8]) -> Bytes {
+    Key::of(Table::Timer).u64(deadline.as_millis()).u8(kind).raw(key).bytes()
+}
+
+/// Decodes the message in a row; its bytes fields share the row's memory.
+pub(crate) fn decode<M: Message + Default>(row: Bytes) -> Result<M, StoreError> {
+    M::decode(row).map_err(|error| StoreError::Corrupt(format!("a row is malformed: {error}")))
+}
+
+/// Decodes text from a row or its key.
+pub(crate) fn text(bytes: &[u8]) -> Result<String, StoreError> {
+    let text = core::str::from_utf8(bytes);
+    text.map(str::to_owned)
+        .map_err(|error| StoreError::Corrupt(format!("a row is malformed: {error}")))
+}
+
+/// The message in a row of any reader.
+pub(crate) fn load<M: Message + Default>(
+    reader: &dyn Reader,
+    key: &[u8],
+) -> Result<Option<M>, StoreError> {
+    reader.get(key)?.map(decode).transpose()
+}
+
+/// Reads of the state work on a run as they do on a view.
+impl Reader for WriteBuffer<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        WriteBuffer::get(self, key)
+    }
+
+    fn scan<'s>(&'s self, start: &[u8], end: Option<&[u8]>) -> Rows<'s> {
+        WriteBuffer::scan(self, start, end)
+    }
+
+    fn scan_back<'s>(&'s self, start: &[u8], end: Option<&[u8]>) -> Rows<'s> {
+        WriteBuffer::scan_back(self, start, end)
+    }
+}
+
+#[cfg(test)]
+mod tests;

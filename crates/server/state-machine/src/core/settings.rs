@@ -1,0 +1,106 @@
+//! Settings of the state machine. They influence the result of entries, so only tests and the
+//! simulator change them: every real node uses the defaults, which belong to a feature level.
+
+use crate::core::level::FEATURE_LEVEL;
+use quorate_types::{Duration, LogIndex};
+
+const RETAINED_REVISIONS: u64 = 100_000;
+const REMEMBERED_REQUESTS: u64 = 500_000;
+const KEPT_DECISIONS: u64 = 500_000;
+const DECISION_WINDOW: Duration = Duration::from_secs(3_600);
+const HISTORY_WINDOW: Duration = Duration::from_secs(7 * 24 * 3_600);
+const UNFINISHED_MAX: u32 = 10_000;
+const LIMITS: Limits = Limits { keys: 20_000, bytes: 4 << 20, released: 512 };
+
+/// The settings of the state machine.
+#[derive(Clone, Debug)]
+pub struct MachineConfig {
+    /// How many revisions of history automatic compaction keeps; 0 disables it. For keys, a
+    /// command can change that.
+    pub retained_revisions: u64,
+    /// How much work one entry may do.
+    pub limits: Limits,
+    /// How many requests with a UUID are remembered at most.
+    pub remembered_requests: u64,
+    /// How many finished decisions of transactions are kept at most.
+    pub kept_decisions: u64,
+    /// How long a finished decision is kept, in log time.
+    pub decision_window: Duration,
+    /// How long the numbers of a session's dropped commits are kept at least, in log time, after
+    /// the session has ended and the last one was added. They are kept twice as long at most.
+    pub history_window: Duration,
+    /// The most unfinished branches of one resource.
+    pub unfinished_max: u32,
+    /// The highest feature level that the machine follows.
+    pub supported_level: u32,
+    /// A bug that stops the machine.
+    pub planted_panic: Option<PlantedPanic>,
+}
+
+impl Default for MachineConfig {
+    fn default() -> Self {
+        Self {
+            retained_revisions: RETAINED_REVISIONS,
+            limits: LIMITS,
+            remembered_requests: REMEMBERED_REQUESTS,
+            kept_decisions: KEPT_DECISIONS,
+            decision_window: DECISION_WINDOW,
+            history_window: HISTORY_WINDOW,
+            unfinished_max: UNFINISHED_MAX,
+            supported_level: FEATURE_LEVEL,
+            planted_panic: None,
+        }
+    }
+}
+
+/// Where the state machine panics on purpose, after it has changed rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PlantedPanic {
+    /// In a put of this key. The message quotes the key.
+    Put(String),
+    /// In a timer with this name, such as `lock-wait`.
+    Timer(String),
+    /// In the entry with this index, whatever it is.
+    Entry(LogIndex),
+    /// In the commit of a query whose output is refused, as in release 0.1.0.
+    RefusedOutput,
+}
+
+impl PlantedPanic {
+    /// How the message of such a panic begins.
+    pub const MESSAGE: &str = "a planted panic";
+
+    /// Reads `put:KEY`, `timer:NAME` or `entry:INDEX`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.split_once(':')? {
+            ("put", key) => Some(Self::Put(key.to_owned())),
+            ("timer", name) => Some(Self::Timer(name.to_owned())),
+            ("entry", index) => Some(Self::Entry(LogIndex::new(index.parse().ok()?))),
+            _ => None,
+        }
+    }
+}
+
+/// Limits for one entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The most keys that a command reads and changes; a key that is read and deleted counts twice.
+    pub keys: u64,
+    /// The most bytes of keys and values that a command reads.
+    pub bytes: u64,
+    /// The most locks, queue positions, instances and keys of ended sessions that one entry
+    /// releases. Later entries release the rest.
+    pub released: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        LIMITS
+    }
+}
+
+impl Limits {
+    /// For work that does not delay other nodes.
+    pub(crate) const NONE: Self = Self { keys: u64::MAX, bytes: u64::MAX, released: u64::MAX };
+}

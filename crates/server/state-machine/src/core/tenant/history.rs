@@ -1,0 +1,63 @@
+//! Bounds the replaced versions that one namespace keeps in the history.
+//!
+//! The history is retained by its number of revisions, so one key with large values could fill the
+//! disks. A namespace may keep as many bytes of replaced versions as its quota of bytes. At half of
+//! that, a timer compacts what is there then; at the limit, overwriting is refused until it has.
+
+use crate::core::{
+    effect::Keyspace,
+    rows::{tables::Fields, write_buffer::WriteBuffer},
+    tenant::rows::{History, NamespaceRow, namespace_key},
+    timers::HISTORY,
+};
+use quorate_store::StoreError;
+use quorate_types::{Duration, LogTime, Revision};
+
+/// The limit for smaller quotas, in bytes, so that ordinary updates cause no compaction.
+const HISTORY_BYTES_MIN: u64 = 64 << 20;
+
+/// How long the history stays before such a compaction, so that watches of others can catch up.
+const HISTORY_KEPT: Duration = Duration::from_secs(60);
+
+/// Adds replaced bytes in a part of the keyspace. Returns the limit if they exceed it.
+pub(crate) fn add(
+    buffer: &mut WriteBuffer<'_>,
+    (name, row): (&[u8], &mut NamespaceRow),
+    keyspace: Keyspace,
+    bytes: u64,
+) -> Option<u64> {
+    let limit = row.quotas.bytes.filter(|quota| *quota > 0)?.max(HISTORY_BYTES_MIN);
+    let (history, head) = (row.history(keyspace), &buffer.head);
+    let through = head.revision_of(keyspace).value();
+    if !history.is_due && history.older_through <= head.compact_revision_of(keyspace).value() {
+        *history = History { older: history.newer, older_through: through, ..History::default() };
+    }
+    history.newer += bytes;
+    let kept = history.older + history.newer;
+    if kept > limit / 2 && !history.is_due {
+        *history = History { older: kept, older_through: through, newer: 0, is_due: true };
+        let key = [&[keyspace.byte()], name].concat();
+        buffer.set_timer(buffer.now.after(HISTORY_KEPT), HISTORY, &key);
+    }
+    (kept > limit).then_some(limit)
+}
+
+/// Handles the timer.
+pub(crate) fn compact(
+    buffer: &mut WriteBuffer<'_>,
+    key: &[u8],
+    deadline: LogTime,
+) -> Result<(), StoreError> {
+    buffer.clear_timer(deadline, HISTORY, key);
+    let mut fields = Fields::of_value(key);
+    let (keyspace, name) = (Keyspace::from_byte(fields.u8()?)?, fields.rest());
+    let Some(mut row) = NamespaceRow::load(buffer, name)? else { return Ok(()) };
+    let history = row.history(keyspace);
+    if core::mem::take(&mut history.is_due) {
+        let through = Revision::new(history.older_through).min(buffer.head.revision_of(keyspace));
+        buffer.head.compact(keyspace, through.max(buffer.head.compact_revision_of(keyspace)));
+        add(buffer, (name, &mut row), keyspace, 0);
+        buffer.save(namespace_key(name), &row);
+    }
+    Ok(())
+}

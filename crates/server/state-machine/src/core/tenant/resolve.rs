@@ -1,0 +1,119 @@
+//! Reads the rights of a credential from the state: at most one user, 32 roles, and a namespace for
+//! each of their grants.
+
+use std::collections::BTreeSet;
+
+use crate::core::{
+    access::{
+        names::namespace_of,
+        rights::{Home, Rights, Standing},
+    },
+    rows::{
+        head::Head,
+        tables::miscounted,
+        view::View,
+        write_buffer::{load, text},
+    },
+    tenant::rows::{NamespaceRow, UserRow, identity_key, load_role, token_key},
+};
+use quorate_proto::{
+    auth::v1::{Grant, Kind, Secret},
+    command::v1::Actor,
+};
+use quorate_store::{Reader, StoreError};
+
+/// The rights of the caller that a command names.
+pub(crate) fn rights_of(
+    reader: &dyn Reader,
+    head: &Head,
+    actor: Actor,
+) -> Result<Rights, StoreError> {
+    let mut rights = Rights::default();
+    (rights.head, rights.actor, rights.time_offset) = (head.auth, actor, head.time_offset);
+    if actor.user_id == 0 {
+        return Ok(rights);
+    }
+    rights.standing = Standing::Unknown;
+    let Some(user) = UserRow::load(reader, actor.user_id)? else { return Ok(rights) };
+    if actor.credential_id != 0 {
+        let credential = user.credentials.iter().find(|it| it.id == actor.credential_id);
+        let Some(credential) = credential else { return Ok(rights) };
+        rights.expires = credential.expires();
+    }
+    let mut grants = Vec::new();
+    for role in &user.roles {
+        grants.extend(load_role(reader, role)?.ok_or_else(|| miscounted("roles"))?.grants);
+    }
+    rights.grant(&grants);
+    if !rights.is_administrator() {
+        rights.home = home(reader, &user.name, &grants)?;
+    }
+    (rights.standing, rights.user) = (Standing::Known, user.name);
+    Ok(rights)
+}
+
+fn home(reader: &dyn Reader, user: &str, grants: &[Grant]) -> Result<Option<Home>, StoreError> {
+    let granted: BTreeSet<_> =
+        grants.iter().filter_map(|grant| namespace_of(grant.kind(), &grant.name)).collect();
+    for name in namespace_of(Kind::Cluster, user.as_bytes()).into_iter().chain(granted) {
+        if let Some(row) = NamespaceRow::load(reader, name)? {
+            return Ok(Some(Home { name: text(name)?, number: row.number }));
+        }
+    }
+    Ok(None)
+}
+
+impl View {
+    /// The rights of the caller that a command names; the default is a caller without a credential.
+    ///
+    /// # Errors
+    /// If the store cannot be read; likewise the other lookups.
+    pub fn rights_of(&self, actor: Actor) -> Result<Rights, StoreError> {
+        rights_of(self.reader().as_ref(), &self.head()?, actor)
+    }
+
+    /// The rights of the token with this SHA-256 hash.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn rights_of_token(&self, sha256: &[u8]) -> Result<Rights, StoreError> {
+        self.rights_or(load(self.reader().as_ref(), &token_key(sha256))?, Standing::Unknown)
+    }
+
+    /// The rights of the first of a certificate's names that is bound to a user.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn rights_of_identities(&self, identities: &[String]) -> Result<Rights, StoreError> {
+        let find = |name: &String| load(self.reader().as_ref(), &identity_key(name)).transpose();
+        let actor = identities.iter().find_map(find).transpose()?;
+        let name = identities.first().cloned().unwrap_or_default();
+        self.rights_or(actor, Standing::Unbound(name))
+    }
+
+    /// The rights of a user as which a node acts, without a credential.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn rights_of_user(&self, name: &str) -> Result<Rights, StoreError> {
+        let user = UserRow::named(self.reader().as_ref(), name)?;
+        self.rights_or(user.map(|it| Actor { user_id: it.id, credential_id: 0 }), Standing::Unknown)
+    }
+
+    /// What is stored of the tokens of a user, even of expired ones. Only for a login; never show it.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn secrets_of(&self, user: &str) -> Result<Vec<Secret>, StoreError> {
+        let user = UserRow::named(self.reader().as_ref(), user)?.unwrap_or_default();
+        Ok(user.credentials.into_iter().filter_map(|it| it.secret).collect())
+    }
+
+    fn rights_or(&self, actor: Option<Actor>, otherwise: Standing) -> Result<Rights, StoreError> {
+        let mut rights = self.rights_of(actor.unwrap_or_default())?;
+        if actor.is_none() {
+            rights.standing = otherwise;
+        }
+        Ok(rights)
+    }
+}

@@ -1,0 +1,186 @@
+//! The rows of users, roles and namespaces.
+
+use bytes::Bytes;
+
+use crate::core::{
+    effect::Keyspace,
+    rows::{
+        tables::{Fields, Key, Table},
+        write_buffer::load,
+    },
+};
+use quorate_proto::auth::v1::{Namespace, Quotas, Role, Secret, Token, Usage, User};
+use quorate_store::{Reader, StoreError};
+use quorate_types::{Duration, LogTime};
+
+/// The name of the first user, and of the role that allows everything.
+pub(crate) const ADMIN: &str = "admin";
+
+/// A user with its credentials.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct UserRow {
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    #[prost(string, tag = "2")]
+    pub(crate) name: String,
+    /// In ascending order. Each exists.
+    #[prost(string, repeated, tag = "3")]
+    pub(crate) roles: Vec<String>,
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) credentials: Vec<CredentialRow>,
+}
+
+/// A token, or a name in certificates.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct CredentialRow {
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    /// Absent for an identity.
+    #[prost(message, optional, tag = "2")]
+    pub(crate) secret: Option<Secret>,
+    /// The identity, or the label of a token.
+    #[prost(string, tag = "3")]
+    pub(crate) text: String,
+    /// In milliseconds of log time; 0 for an identity.
+    #[prost(uint64, tag = "4")]
+    pub(crate) expires_ms: u64,
+}
+
+impl CredentialRow {
+    pub(crate) fn expires(&self) -> Option<LogTime> {
+        self.secret.as_ref().map(|_| LogTime::from_millis(self.expires_ms))
+    }
+
+    pub(crate) fn is_valid(&self, now: LogTime) -> bool {
+        self.expires().is_none_or(|expires| now < expires)
+    }
+
+    /// The row that leads from it to its user.
+    pub(crate) fn key(&self) -> Key {
+        self.secret.as_ref().map_or_else(|| identity_key(&self.text), |it| token_key(&it.sha256))
+    }
+
+    /// A token as it is shown. `offset` is how far log time is ahead of the time of day.
+    pub(crate) fn token(&self, offset: Duration) -> Option<Token> {
+        let expire_time = Some(self.expires()?.before(offset).to_timestamp());
+        Some(Token { token_id: self.id, label: self.text.clone(), expire_time })
+    }
+}
+
+impl UserRow {
+    pub(crate) fn load(reader: &dyn Reader, id: u64) -> Result<Option<Self>, StoreError> {
+        load(reader, &user_key(id))
+    }
+
+    pub(crate) fn named(reader: &dyn Reader, name: &str) -> Result<Option<Self>, StoreError> {
+        let Some(id) = reader.get(&user_name_key(name))? else { return Ok(None) };
+        Self::load(reader, Fields::of_value(&id).u64()?)
+    }
+
+    /// The user as it is shown, without secrets.
+    pub(crate) fn describe(&self, offset: Duration) -> User {
+        let identities = self.credentials.iter().filter(|it| it.secret.is_none());
+        User {
+            name: self.name.clone(),
+            roles: self.roles.clone(),
+            identities: identities.map(|it| it.text.clone()).collect(),
+            tokens: self.credentials.iter().filter_map(|it| it.token(offset)).collect(),
+        }
+    }
+}
+
+/// A namespace with its usage.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct NamespaceRow {
+    /// The smallest number from 1 that no other namespace had at its creation.
+    #[prost(uint32, tag = "1")]
+    pub(crate) number: u32,
+    #[prost(message, required, tag = "2")]
+    pub(crate) quotas: Quotas,
+    #[prost(message, required, tag = "3")]
+    pub(crate) usage: Usage,
+    /// While older data is counted: `usage` has only the rows before this key.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub(crate) counted_to: Option<Bytes>,
+    #[prost(message, required, tag = "5")]
+    pub(crate) kv_history: History,
+    #[prost(message, required, tag = "6")]
+    pub(crate) coordination_history: History,
+}
+
+/// At most how many bytes of a namespace's replaced versions one history keeps (`history.rs`).
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct History {
+    /// Those that were replaced up to the revision `older_through`.
+    #[prost(uint64, tag = "1")]
+    pub(crate) older: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) older_through: u64,
+    /// Those that were replaced later.
+    #[prost(uint64, tag = "3")]
+    pub(crate) newer: u64,
+    /// Whether a timer will compact the older ones.
+    #[prost(bool, tag = "4")]
+    pub(crate) is_due: bool,
+}
+
+impl NamespaceRow {
+    pub(crate) fn history(&mut self, keyspace: Keyspace) -> &mut History {
+        if keyspace == Keyspace::User {
+            &mut self.kv_history
+        } else {
+            &mut self.coordination_history
+        }
+    }
+
+    pub(crate) fn load(reader: &dyn Reader, name: &[u8]) -> Result<Option<Self>, StoreError> {
+        load(reader, &namespace_key(name))
+    }
+
+    pub(crate) fn describe(&self, name: &str) -> Namespace {
+        Namespace {
+            name: name.to_owned(),
+            quotas: Some(self.quotas),
+            usage: Some(self.usage),
+            counting: self.counted_to.is_some(),
+        }
+    }
+}
+
+pub(crate) fn load_role(reader: &dyn Reader, name: &str) -> Result<Option<Role>, StoreError> {
+    load(reader, &role_key(name))
+}
+
+pub(crate) fn user_key(id: u64) -> Key {
+    Key::of(Table::User).u64(id)
+}
+
+pub(crate) fn user_name_key(name: &str) -> Key {
+    Key::of(Table::UserName).raw(name.as_bytes())
+}
+
+pub(crate) fn token_key(sha256: &[u8]) -> Key {
+    Key::of(Table::Credential).u8(0).raw(sha256)
+}
+
+pub(crate) fn identity_key(identity: &str) -> Key {
+    Key::of(Table::Credential).u8(1).raw(identity.as_bytes())
+}
+
+/// The row that keeps the secret of a recovery from being used again.
+pub(crate) fn recovered_key(sha256: &[u8]) -> Key {
+    Key::of(Table::Credential).u8(2).raw(sha256)
+}
+
+pub(crate) fn role_key(name: &str) -> Key {
+    Key::of(Table::Role).raw(name.as_bytes())
+}
+
+/// The prefix of the rows that list the users of a role; their ids follow.
+pub(crate) fn members_key(role: &str) -> Key {
+    Key::of(Table::RoleMember).name(role.as_bytes())
+}
+
+pub(crate) fn namespace_key(name: &[u8]) -> Key {
+    Key::of(Table::Namespace).raw(name)
+}

@@ -1,0 +1,147 @@
+//! Redacts an event, and starts an erasure. Neither needs disk space or a quota.
+
+use super::rows::{ErasureRow, Erasures, erased_key, hash_of};
+use crate::{
+    core::{
+        command::{Command, client_request, done},
+        error::{Error, invalid},
+        rows::{block::StoredEvent, write_buffer::WriteBuffer},
+        timers::ERASURE,
+    },
+    event::{
+        limits::LimitsRow,
+        notices, retention,
+        span::span_at,
+        stream::{
+            StreamRow, check_stream, check_writable, erasure_running, load_stream, stream_key,
+        },
+        write::{Edit, rewrite},
+    },
+    group,
+};
+use quorate_proto::{
+    AUDIT_STREAM,
+    command::v1::{Origin, Outcome, Reason, Refusal},
+    event::v1::{
+        EraseStreamRequest, EraseStreamResponse, Erasure, ErasureState, RedactEventRequest,
+        RedactEventResponse,
+    },
+    refusal,
+};
+use quorate_store::StoreError;
+
+/// How many erasures are kept.
+const KEPT_MAX: u64 = 1_000;
+/// How many erasures may start from the oldest on that is not done.
+const RUNNING_MAX: u64 = 256;
+
+impl Command for RedactEventRequest {
+    client_request!(RedactEvent, needs_space: false, subject: stream);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_writable(&self.stream)?;
+        if self.version == 0 { Err(invalid("`version` is 0; the first is 1")) } else { Ok(()) }
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let (name, version) = (&self.stream, self.version);
+        let mut row = load_stream(buffer, name)?;
+        if version > row.trimmed && version <= row.version {
+            let span = span_at(buffer, &row, version)?;
+            let (block, position) = (span.block(buffer)?, span.position_of(version));
+            if let Some(event) = block.at(position) {
+                if !event.is_redacted() {
+                    let edit = |it: &StoredEvent| {
+                        if it.version == version { Edit::Redact } else { Edit::Keep }
+                    };
+                    rewrite(buffer, &mut row, &span, &block, edit)?;
+                    retention::save(buffer, name, &row)?;
+                    crate::event::removals::note_earlier(buffer)?;
+                    notices::note(buffer, name, version, true);
+                }
+                group::forget_reasons(buffer, name, position)?;
+                return done(RedactEventResponse { position });
+            }
+        }
+        let message = format!(
+            "stream \"{name}\" retains no event with version {version}: read the stream to see its \
+             versions"
+        );
+        Err(refusal(Reason::EventNotFound, message)
+            .with("stream", name)
+            .with("version", version)
+            .into())
+    }
+}
+
+impl Command for EraseStreamRequest {
+    client_request!(EraseStream, needs_space: false, subject: stream);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_stream(&self.stream)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let (name, stream_hash) = (&self.stream, hash_of(buffer, &self.stream)?);
+        let stream = buffer.load::<StreamRow>(&stream_key(name))?;
+        // A name can be erased again, after its remainders were removed.
+        if stream.is_none() && buffer.get(&erased_key(&stream_hash))?.is_none() {
+            return Err(retention::not_found(name).into());
+        }
+        let (mut stream, mut all) = (stream.unwrap_or_default(), Erasures::load(buffer)?);
+        if stream.erasure != 0 {
+            return Err(erasure_running(name, stream.erasure).into());
+        }
+        let id = all.last_id + 1;
+        if let Some(oldest) = all.running.first().filter(|oldest| id - **oldest >= RUNNING_MAX) {
+            let message = format!(
+                "erasure {oldest} is not done, and at most {RUNNING_MAX} run at once: wait, or \
+                 remove a member that is down"
+            );
+            return Err(refusal(Reason::ErasureRunning, message).with("erasure_id", oldest).into());
+        }
+        all.last_id = id;
+        all.running.push(id);
+        buffer.save(Erasures::key(), &all);
+        drop_erasure(buffer, id.saturating_sub(KEPT_MAX))?;
+        let erases_name = !stream.exists() && name != AUDIT_STREAM;
+        (stream.erasure, stream.is_name_erased) = (id, erases_name);
+        if erases_name {
+            LimitsRow::default().assign(&mut stream);
+            buffer.put_copy(erased_key(&stream_hash), &id.to_be_bytes());
+        }
+        retention::save(buffer, name, &stream)?;
+        let shown = Erasure {
+            erasure_id: id,
+            stream_hash,
+            state: ErasureState::Removing.into(),
+            erases_name,
+            start_time: Some(buffer.time_of_day().to_timestamp()),
+            ..Erasure::default()
+        };
+        let row = ErasureRow {
+            shown,
+            user: buffer.requester().user,
+            stream: name.clone(),
+            trimmed: stream.trimmed,
+            start_ms: buffer.now.as_millis(),
+            ..ErasureRow::default()
+        };
+        buffer.save(ErasureRow::key(id), &row);
+        let due = group::next_turn(buffer);
+        buffer.set_timer(due, ERASURE, &id.to_be_bytes());
+        done(EraseStreamResponse { erasure: Some(row.shown) })
+    }
+}
+
+/// Deletes the rows of an old erasure, if there is one with this id.
+fn drop_erasure(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError> {
+    if let Some(old) = buffer.load::<ErasureRow>(&ErasureRow::key(id))? {
+        let key = erased_key(&old.shown.stream_hash);
+        if buffer.get(&key)?.is_some_and(|last| last[..] == id.to_be_bytes()) {
+            buffer.delete(key);
+        }
+        buffer.delete(ErasureRow::key(id));
+    }
+    Ok(())
+}

@@ -1,0 +1,158 @@
+//! Tracks which members have purged their files, and ends the erasures that waited for them.
+//!
+//! Purges are numbered, and one covers all before it. A member reports the number that its state
+//! asked for when it began, so a report never counts for rows that were removed later.
+
+use super::rows::{ErasureRow, Erasures};
+use crate::{
+    auth::audit::{self, Record},
+    cluster::roster::Roster,
+    core::{
+        access::rights::Rights,
+        command::{Command, Properties, done},
+        error::{Error, invalid},
+        rows::{
+            tables::miscounted,
+            view::View,
+            write_buffer::{self, WriteBuffer},
+        },
+    },
+};
+use quorate_proto::{
+    auth::v1::Kind,
+    cluster::v1::MemberState,
+    command::v1::{Done, Origin, Outcome, Reason, Refusal, ReportPurge},
+    event::v1::{Erasure, ErasureState, Remainder},
+    refusal,
+};
+use quorate_store::StoreError;
+use quorate_types::{NodeId, Planted, planted};
+
+/// The members that have files. One that is leaving counts until it is retired.
+fn members(roster: &Roster) -> impl Iterator<Item = u64> {
+    roster.members().filter(|it| it.state() != MemberState::Reserved).map(|it| it.node_id)
+}
+
+impl Command for ReportPurge {
+    fn properties(&self) -> Properties<'_> {
+        Properties::INTERNAL
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        if self.node_id == 0 { Err(invalid("`node_id` must not be 0")) } else { Ok(()) }
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let (mut all, roster) = (Erasures::load(buffer)?, Roster::of(buffer)?);
+        if self.purge > all.purge {
+            let message = format!("`purge` is {}, but the last is {}", self.purge, all.purge);
+            return Err(invalid(message).into());
+        }
+        if self.purge > all.reported(self.node_id) {
+            all.reports.insert(self.node_id, self.purge);
+            all.reports.retain(|&node_id, _| roster.get(NodeId::new(node_id)).is_some());
+            buffer.save(Erasures::key(), &all);
+        }
+        finish_erasures(buffer, &roster)?;
+        done(Done {})
+    }
+}
+
+/// Ends the erasures whose purge all members have reported.
+pub(crate) fn finish_erasures(
+    buffer: &mut WriteBuffer<'_>,
+    roster: &Roster,
+) -> Result<(), StoreError> {
+    let mut all = Erasures::load(buffer)?;
+    let mut reports: Vec<u64> = members(roster).map(|node_id| all.reported(node_id)).collect();
+    reports.sort_unstable();
+    let skipped = if planted(Planted::ErasureSkipsMember) { reports.len().max(1) - 1 } else { 0 };
+    let Some(&purged) = reports.get(skipped / 2).filter(|purged| **purged > all.purged) else {
+        return Ok(());
+    };
+    all.purged = purged;
+    for id in core::mem::take(&mut all.running) {
+        let key = ErasureRow::key(id);
+        let mut row: ErasureRow = buffer.load(&key)?.ok_or_else(|| miscounted("erasures"))?;
+        if !row.is_purging() || row.purge > purged {
+            all.running.push(id);
+            continue;
+        }
+        row.shown.set_state(ErasureState::Done);
+        row.shown.end_time = Some(buffer.time_of_day().to_timestamp());
+        buffer.save(key, &row);
+        let detail = format!("erasure {id}");
+        audit::append(buffer, Record::new("FinishErasure", &row.shown.stream_hash, detail))?;
+    }
+    buffer.save(Erasures::key(), &all);
+    Ok(())
+}
+
+/// Forgets the reports in a restored state. The new cluster's members may have the same ids.
+pub(crate) fn forget_purges(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    let mut all = Erasures::load(buffer)?;
+    if !all.reports.is_empty() {
+        all.reports.clear();
+        buffer.save(Erasures::key(), &all);
+    }
+    Ok(())
+}
+
+/// Hides the name of an object, and what it leads to, from a caller that may not read it.
+fn restrict(remainder: &mut Remainder, rights: &Rights) {
+    let kind = match remainder.kind.as_str() {
+        "query" | "source" => Kind::Sql,
+        "group" => Kind::Group,
+        "role" => Kind::Cluster,
+        _ => return,
+    };
+    if !rights.may_read(kind, &remainder.name) {
+        remainder.name.clear();
+        remainder.detail = "you may not read it: ask an administrator".to_owned();
+    }
+}
+
+impl View {
+    /// The number of the purge that a member has to carry out and report; `None` if there is none.
+    /// Its files must then lose all that this view lacks. Reads one row.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn purge_due(&self, node_id: u64) -> Result<Option<u64>, StoreError> {
+        let all = Erasures::load(self.reader().as_ref())?;
+        Ok((all.purge > all.purged.max(all.reported(node_id))).then_some(all.purge))
+    }
+
+    /// How many erasures are not done.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn running_erasures(&self) -> Result<u64, StoreError> {
+        Ok(Erasures::load(self.reader().as_ref())?.running.len() as u64)
+    }
+
+    /// An erasure. A restricted [viewer](View::seen_by) finds only those that it has started.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the refusal of an unknown id.
+    pub fn erasure(&self, id: u64) -> Result<Erasure, Error> {
+        let (reader, viewer) = (self.reader(), self.viewer().filter(|it| it.is_restricted()));
+        let row = write_buffer::load::<ErasureRow>(reader.as_ref(), &ErasureRow::key(id))?;
+        let Some(mut row) = row.filter(|row| viewer.is_none_or(|it| it.owns(row.user))) else {
+            let message = format!(
+                "there is no erasure {id}: only the last 1,000 are kept, and a user sees only its own"
+            );
+            return Err(refusal(Reason::ErasureNotFound, message).with("erasure_id", id).into());
+        };
+        if row.shown.state() != ErasureState::Done {
+            let (all, roster) = (Erasures::load(reader.as_ref())?, self.roster()?);
+            let waits = |node_id: &u64| !row.is_purging() || all.reported(*node_id) < row.purge;
+            let waiting = members(&roster).filter(waits).collect();
+            row.shown.waiting_node_ids = waiting;
+        }
+        if let Some(rights) = viewer {
+            row.shown.remainders.iter_mut().for_each(|remainder| restrict(remainder, rights));
+        }
+        Ok(row.shown)
+    }
+}

@@ -1,0 +1,130 @@
+//! Lists the objects of users that name an erased stream or may have copied from it.
+//!
+//! Nothing here changes them: only their owners know whether they are still needed.
+
+use bytes::Bytes;
+
+use super::{
+    mentions::{contains, group_names, role_names},
+    rows::ErasureRow,
+};
+use crate::{
+    core::rows::{
+        tables::{Key, Table},
+        write_buffer::{WriteBuffer, decode},
+    },
+    event::limits::rule_key,
+    group,
+    sql::roster,
+};
+use quorate_proto::{
+    auth::v1::Role,
+    event::v1::Remainder,
+    sql::v1::{Definition, ObjectKind},
+};
+use quorate_store::StoreError;
+
+/// The longest list, without the item that reports the cut.
+const REMAINDERS_MAX: usize = 100;
+
+impl ErasureRow {
+    fn list(&mut self, kind: &str, name: &str, detail: &str) {
+        let masked = self.masked(name);
+        let hint = if masked == name { "" } else { "; the hash stands for the stream's name" };
+        let (kind, name, detail) = match self.shown.remainders.len() {
+            ..REMAINDERS_MAX => (kind, masked, format!("{detail}{hint}")),
+            REMAINDERS_MAX => {
+                ("more", String::new(), "remove these, and erase again for the rest".to_owned())
+            }
+            _ => return,
+        };
+        let remainder = Remainder { kind: kind.to_owned(), name, detail };
+        self.shown.remainders.push(remainder);
+    }
+
+    /// Another name, with the hash for each erased name in it that is not part of a longer word.
+    fn masked(&self, text: &str) -> String {
+        let (mut masked, mut from) = (String::new(), 0);
+        for (at, name) in text.match_indices(&self.stream).filter(|_| self.shown.erases_name) {
+            let end = at + name.len();
+            if !text[..at].ends_with(char::is_alphanumeric)
+                && !text[end..].starts_with(char::is_alphanumeric)
+            {
+                masked.extend([&text[from..at], self.shown.stream_hash.as_str()]);
+                from = end;
+            }
+        }
+        masked + &text[from..]
+    }
+}
+
+/// Lists all but roles. The limits of the catalog and of groups bound the work.
+pub(super) fn list_objects(
+    buffer: &mut WriteBuffer<'_>,
+    row: &mut ErasureRow,
+) -> Result<(), StoreError> {
+    let name = row.stream.clone();
+    group::spend_all(buffer);
+    let mut queries = roster::all(buffer)?;
+    let mut reached = vec![name.clone()];
+    while let Some(stream) = reached.pop() {
+        for query in queries.extract_if(.., |query| query.reads(&stream)) {
+            let outputs = Vec::from_iter(query.outputs().map(|it| format!("{:?}", row.masked(it))));
+            let detail = format!(
+                "its checkpoints and its output may have copies: drop it, then delete and erase {}",
+                outputs.join(" and ")
+            );
+            row.list("query", &query.name, &detail);
+            reached.extend(query.outputs().cloned());
+        }
+    }
+    if !row.shown.erases_name {
+        return Ok(());
+    }
+    for query in queries.iter().filter(|query| query.outputs().any(|output| *output == name)) {
+        row.list("query", &query.name, "it writes to the stream: drop it, then erase again");
+    }
+    let literal = format!("'{}'", name.replace('\'', "''"));
+    for stored in buffer.scan_prefix(Key::of(Table::Definition)) {
+        let it: Definition = decode(stored?.1)?;
+        if it.kind() == ObjectKind::Source && (it.name == name || it.sql.contains(&literal)) {
+            row.list("source", &it.name, "it names the stream: drop it, then erase again");
+        } else if it.temporaries.iter().any(|sql| sql.contains(&literal)) {
+            row.list("query", &it.name, "it names the stream: drop it, then erase again");
+        }
+    }
+    for group in group::all_settings(buffer)?.iter().filter(|group| group_names(group, &name)) {
+        row.list("group", &group.name, "it names the stream: delete it, then erase again");
+    }
+    if buffer.get(&rule_key(name.as_bytes()))?.is_some() {
+        row.list("prefix", &name, "a rule has the name: remove its limits, then erase again");
+    }
+    Ok(())
+}
+
+/// Lists a stored role if it has the name.
+pub(super) fn list_role(row: &mut ErasureRow, stored: Bytes) -> Result<(), StoreError> {
+    if contains(&stored, &row.stream) {
+        let role: Role = decode(stored)?;
+        if role_names(&role, &row.stream) {
+            row.list("role", &role.name, "a grant names the stream: remove it, then erase again");
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the name in the list of an earlier erasure, which has asked the user to erase this stream.
+pub(super) fn mask_remainders(
+    buffer: &mut WriteBuffer<'_>,
+    row: &ErasureRow,
+    (key, stored): (Bytes, Bytes),
+) -> Result<(), StoreError> {
+    let (mut other, name, hash) =
+        (decode::<ErasureRow>(stored)?, &row.stream, &row.shown.stream_hash);
+    for remainder in &mut other.shown.remainders {
+        remainder.name = row.masked(&remainder.name);
+        remainder.detail = remainder.detail.replace(&format!("{name:?}"), &format!("{hash:?}"));
+    }
+    buffer.save(key, &other);
+    Ok(())
+}

@@ -1,0 +1,188 @@
+//! The first phase of an erasure: removes from the state what the stream no longer retains, and the
+//! name of a deleted stream. A timer runs its stages; all erasures share the work of one entry.
+//!
+//! A stream whose name is being erased takes no events and no limits, so no stage has to return to
+//! rows that it has passed. Only the audit log still grows, which is why it comes last.
+
+use bytes::Bytes;
+
+use super::{
+    mentions::{audit_without, contains, outcome_names},
+    remainders::{list_objects, list_role, mask_remainders},
+    rows::{ErasureRow, Erasures, Stage},
+};
+use crate::{
+    core::{
+        rows::{
+            block::StoredEvent,
+            tables::{Fields, Key, Table, miscounted},
+            write_buffer::WriteBuffer,
+        },
+        timers::ERASURE,
+    },
+    dedup,
+    event::{
+        notices, prefixes, retention,
+        span::{Span, spans},
+        stream::{StreamRow, load_stream, stream_key},
+        write::{Edit, rewrite},
+    },
+    group::{self, is_spent, spend},
+    kafka, transaction,
+};
+use quorate_proto::{
+    AUDIT_STREAM,
+    command::v1::Outcome,
+    event::v1::{ErasureState, Event},
+};
+use quorate_store::StoreError;
+use quorate_types::{LogTime, Planted, planted};
+
+/// How many rows one scan reads.
+const SCANNED_MAX: usize = 32;
+
+/// Handles the timer of an erasure.
+pub(crate) fn continue_erasure(
+    buffer: &mut WriteBuffer<'_>,
+    timer: &[u8],
+    deadline: LogTime,
+) -> Result<(), StoreError> {
+    buffer.clear_timer(deadline, ERASURE, timer);
+    let (key, next) = (ErasureRow::key(Fields::of_value(timer).u64()?), group::next_turn(buffer));
+    let mut row: ErasureRow = buffer.load(&key)?.ok_or_else(|| miscounted("erasures"))?;
+    while !row.is_purging() && !is_spent(buffer) && run_stage(buffer, &mut row)? {
+        (row.next_key, row.next_number) = (Bytes::new(), 0);
+        // The later stages only remove the name.
+        let continues = row.shown.erases_name || row.stage() != Stage::Objects;
+        match row.stage().next(buffer.has_level(2)).filter(|_| continues) {
+            Some(next) => row.set_stage(next),
+            None => finish(buffer, &mut row)?,
+        }
+    }
+    if !row.is_purging() {
+        buffer.set_timer(next, ERASURE, timer);
+    }
+    buffer.save(key, &row);
+    Ok(())
+}
+
+/// Continues the current stage. Returns whether it is complete.
+fn run_stage(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool, StoreError> {
+    match row.stage() {
+        Stage::Events => Ok(load_stream(buffer, &row.stream)?.swept >= row.trimmed),
+        // The rows of a group that was deleted or moved may have keys of events too.
+        Stage::Groups => {
+            let cursor = (&mut row.next_key, &mut row.next_number);
+            Ok(group::drop_swept(buffer, &row.stream, cursor)? && !group::is_behind(buffer))
+        }
+        Stage::Objects => list_objects(buffer, row).map(|()| true),
+        Stage::Roles => visit(buffer, row, Table::Role),
+        Stage::Requests | Stage::Sequences if planted(Planted::ErasureKeepsOutcomes) => Ok(true),
+        Stage::Requests => visit(buffer, row, Table::Request),
+        Stage::Sequences => visit(buffer, row, Table::Sequence),
+        Stage::Decisions => visit(buffer, row, Table::Decision),
+        Stage::Erasures => visit(buffer, row, Table::Erasure),
+        Stage::Notices => {
+            let hash = &row.shown.stream_hash;
+            let next = notices::erase_name(buffer, &row.stream, hash, row.next_number)?;
+            group::spend_all(buffer);
+            row.next_number = next.unwrap_or_default();
+            Ok(next.is_none())
+        }
+        // The count of a new namespace and the pass of a prefix store the next stream's name.
+        Stage::Audit => Ok(mask_audit(buffer, row)?
+            && buffer.counters.counting_namespaces == 0
+            && !prefixes::is_next(buffer, &row.stream)?),
+    }
+}
+
+/// Continues a pass over a table whose rows may have the name. Returns whether it is complete.
+fn visit(
+    buffer: &mut WriteBuffer<'_>,
+    row: &mut ErasureRow,
+    table: Table,
+) -> Result<bool, StoreError> {
+    let (all, until) = (Key::of(table).prefix(), LogTime::from_millis(row.start_ms));
+    row.next_key = all.start.clone().max(row.next_key.clone());
+    while !is_spent(buffer) {
+        let rows = buffer.scan(&row.next_key, all.end.as_deref()).take(SCANNED_MAX);
+        let rows: Vec<(Bytes, Bytes)> = rows.collect::<Result<_, _>>()?;
+        if rows.is_empty() {
+            return Ok(true);
+        }
+        for (key, value) in rows {
+            spend(buffer, value.len());
+            row.next_key = [&key[..], &[0]].concat().into();
+            match table {
+                Table::Role => list_role(row, value)?,
+                Table::Request | Table::Sequence => {
+                    let unwanted = |outcome: &Outcome| outcome_names(outcome, &row.stream);
+                    row.next_key = dedup::drop_outcome(buffer, (key, value), until, &unwanted)?;
+                }
+                _ if !contains(&value, &row.stream) => {}
+                Table::Decision => {
+                    let names = (&*row.stream, &*row.shown.stream_hash);
+                    transaction::rename_stream_in_reason(buffer, (key, value), names)?;
+                }
+                _ => mask_remainders(buffer, row, (key, value))?,
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Continues to replace the name in the audit log. Returns whether it has reached the end.
+fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool, StoreError> {
+    let (name, hash) = (&row.stream, &row.shown.stream_hash);
+    let edit = |event: &StoredEvent| {
+        let data = audit_without(event.kind(), event.data().unwrap_or_default(), name, hash);
+        data.map_or(Edit::Keep, |data| {
+            Edit::Replace(Box::new(Event {
+                r#type: event.kind().to_owned(),
+                data: Some(data.into()),
+                content_type: "application/json".to_owned(),
+                ..Event::default()
+            }))
+        })
+    };
+    let before = load_stream(buffer, AUDIT_STREAM)?;
+    let (mut audit, mut is_complete) = (before.clone(), false);
+    while !is_complete && !is_spent(buffer) {
+        let next = spans(buffer, &audit, row.next_number.max(audit.swept) + 1).take(SCANNED_MAX);
+        let next: Vec<Span> = next.collect::<Result<_, _>>()?;
+        is_complete = next.len() < SCANNED_MAX;
+        for span in next {
+            let block = span.block(buffer)?;
+            spend(buffer, block.stored_bytes());
+            rewrite(buffer, &mut audit, &span, &block, edit)?;
+            row.next_number = span.last;
+        }
+    }
+    if audit != before {
+        retention::save(buffer, AUDIT_STREAM, &audit)?;
+    }
+    Ok(is_complete)
+}
+
+/// Releases the stream or deletes its row, and asks the members for a purge.
+fn finish(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<(), StoreError> {
+    let name = core::mem::take(&mut row.stream);
+    let mut stream = StreamRow::default();
+    if row.shown.erases_name {
+        kafka::erase(buffer, &name)?;
+        group::rewind(buffer, &name)?;
+        group::spend_all(buffer);
+    } else {
+        stream = StreamRow { erasure: 0, ..load_stream(buffer, &name)? };
+    }
+    retention::save(buffer, &name, &stream)?;
+    if stream == StreamRow::default() {
+        buffer.delete(stream_key(&name));
+    }
+    let mut all = Erasures::load(buffer)?;
+    all.purge += 1;
+    buffer.save(Erasures::key(), &all);
+    row.purge = all.purge;
+    row.shown.set_state(ErasureState::Purging);
+    Ok(())
+}

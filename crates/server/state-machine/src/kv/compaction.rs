@@ -1,0 +1,182 @@
+//! Compaction: discards the history up to a revision.
+//!
+//! Reads follow the compact revision at once. The rows behind it are deleted a few at each entry,
+//! in the order of the changes, so that no entry takes long and every node deletes the same rows.
+//! Each revision counter has its own compact revision and its own sweep.
+//!
+//! A watch of keys may start at the compact revision. So the sweep frees what the deletions of that
+//! revision replaced, but leaves their own small rows until the next compaction.
+
+use crate::core::{
+    command::{Command, client_request, done},
+    effect::{ChangeKind, Keyspace},
+    error::Error,
+    rows::{
+        head::{HISTORIES, Swept},
+        keyspace::{self, ChangeId},
+        read::{check_revision, compacted},
+        write_buffer::WriteBuffer,
+    },
+};
+use quorate_proto::{
+    command::v1::{Origin, Outcome, Refusal},
+    kv::v1::{CompactRequest, CompactResponse},
+};
+use quorate_store::StoreError;
+use quorate_types::{Planted, Revision, planted};
+
+/// How many changes an entry sweeps at least. Twice the number of its own changes is added, so that
+/// the sweep is faster than any writer.
+const SWEEP_STEPS: usize = 32;
+
+/// How many changes are swept by an entry that the timer for leftover work created. This frees the
+/// disk of an idle cluster, and of one whose disks are full.
+const SWEEP_STEPS_TIMED: usize = 512;
+
+/// The most bytes of changes, approximately, that an entry reads for the sweep.
+const SWEEP_BYTES: usize = 4 << 20;
+
+impl Command for CompactRequest {
+    client_request!(Compact, needs_space: false);
+
+    fn check(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let head = &mut buffer.head;
+        let keyspace = if self.coordination { Keyspace::Locks } else { Keyspace::User };
+        let newest = head.revision_of(keyspace);
+        let mut revision = Revision::new(self.revision);
+        if self.coordination && revision.is_zero() {
+            revision = newest;
+        } else if revision <= head.compact_revision_of(keyspace) {
+            return Err(compacted(head, keyspace, revision).into());
+        }
+        check_revision(head, keyspace, revision)?;
+        head.compact(keyspace, revision);
+        if planted(Planted::KvCompactionTakesLocks) {
+            head.compact_revision = revision.clamp(head.compact_revision, head.revision);
+        }
+        done(CompactResponse { revision: newest.value() })
+    }
+}
+
+/// Does the next step of automatic compaction and of the sweeps; runs after each entry.
+pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    for keyspace in HISTORIES {
+        let chosen = buffer.counters.retained.filter(|_| keyspace == Keyspace::User);
+        let retained = chosen.map_or(buffer.config.retained_revisions, |it| it.revisions);
+        let newest = buffer.head.revision_of(keyspace).value();
+        let kept = newest - buffer.head.compact_revision_of(keyspace).value();
+        // A tenth of slack keeps the compact revision from moving with every write.
+        if retained > 0 && kept > retained.saturating_add(retained / 10) {
+            buffer.head.compact(keyspace, Revision::new(newest - retained));
+        }
+        if lags(buffer, keyspace) {
+            sweep(buffer, keyspace)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether compacted changes are left to sweep.
+pub(crate) fn is_behind(buffer: &WriteBuffer<'_>) -> bool {
+    HISTORIES.into_iter().any(|keyspace| lags(buffer, keyspace))
+}
+
+/// Stops the node if the revisions of a counter contradict each other.
+pub(crate) fn check(buffer: &WriteBuffer<'_>) {
+    for keyspace in HISTORIES {
+        let compact = buffer.head.compact_revision_of(keyspace);
+        assert!(compact <= buffer.head.revision_of(keyspace), "only past revisions are compacted");
+        let swept = swept(buffer, keyspace).revision;
+        assert!(swept <= compact.value(), "only compacted revisions are swept");
+    }
+}
+
+/// Whether compacted changes of one counter are left to sweep.
+pub(crate) fn lags(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> bool {
+    swept(buffer, keyspace).revision < buffer.head.compact_revision_of(keyspace).value()
+}
+
+fn swept(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> Swept {
+    if keyspace == Keyspace::User { buffer.counters.kv_swept } else { buffer.counters.swept }
+}
+
+/// Deletes the versions that the next changes replaced. A change that created the current version
+/// of a row stays until it is replaced.
+fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreError> {
+    let least = if buffer.timed { SWEEP_STEPS_TIMED } else { SWEEP_STEPS };
+    let steps = least + 2 * buffer.change_count();
+    let of_keys = keyspace == Keyspace::User;
+    let mut through = buffer.head.compact_revision_of(keyspace);
+    let Swept { revision, changes } = swept(buffer, keyspace);
+    let mut left = buffer.counters.left_revision;
+    if of_keys && left != 0 {
+        if revision == left {
+            return sweep_left(buffer, steps);
+        }
+        through = Revision::new(left);
+    }
+    let from = (Revision::new(revision).next(), changes);
+    let mut swept = Swept { revision: through.value(), changes: 0 };
+    let (mut dead, mut pointers, mut bytes) = (Vec::with_capacity(steps), Vec::new(), 0);
+    let mut freed = 0;
+    for (step, row) in (1..).zip(keyspace::changes(buffer, keyspace, from, through)) {
+        let row = row?;
+        let ChangeId { revision, sub, .. } = row.id;
+        let replaced = (!row.replaced.revision.is_zero()).then_some(row.replaced);
+        let deletion = (row.kind == ChangeKind::Delete).then_some(row.id);
+        let stays = of_keys && revision == through && deletion.is_some();
+        let stays = stays && !planted(Planted::DeletionSweptAtCompactRevision);
+        if stays {
+            left = revision.value();
+        }
+        dead.extend(replaced.into_iter().chain(deletion.filter(|_| !stays)).map(ChangeId::key));
+        if row.has_waypoint {
+            let key = row.kv()?.key;
+            pointers.push(keyspace::waypoints(&key).u64(revision.value()).bytes());
+            freed += deletion.map_or(0, |_| keyspace::deletion_bytes(&key));
+        }
+        bytes += row.bytes();
+        if step == steps || bytes > SWEEP_BYTES {
+            swept = Swept { revision: revision.previous().value(), changes: sub + 1 };
+            break;
+        }
+    }
+    for key in dead.iter().map(|key| &key[..]).chain(pointers.iter().map(|key| &key[..])) {
+        buffer.delete(key);
+    }
+    if of_keys {
+        (buffer.counters.kv_swept, buffer.counters.left_revision) = (swept, left);
+        buffer.counters.deletion_bytes = buffer.counters.deletion_bytes.saturating_sub(freed);
+    } else {
+        buffer.counters.swept = swept;
+    }
+    Ok(())
+}
+
+/// Deletes the next rows of deletions that were left at an earlier compact revision.
+fn sweep_left(buffer: &mut WriteBuffer<'_>, steps: usize) -> Result<(), StoreError> {
+    let revision = Revision::new(buffer.counters.left_revision);
+    let from = (revision, buffer.counters.left_changes);
+    let (mut dead, mut bytes, mut next) = (Vec::new(), 0, (0, 0));
+    for (step, row) in (1..).zip(keyspace::changes(buffer, Keyspace::User, from, revision)) {
+        let row = row?;
+        dead.extend((row.kind == ChangeKind::Delete).then(|| row.id.key()));
+        bytes += row.bytes();
+        if step == steps || bytes > SWEEP_BYTES {
+            next = (revision.value(), row.id.sub + 1);
+            break;
+        }
+    }
+    dead.iter().for_each(|key| buffer.delete(key));
+    (buffer.counters.left_revision, buffer.counters.left_changes) = next;
+    Ok(())
+}
+
+#[cfg(test)]
+mod model;
+#[cfg(test)]
+mod tests;

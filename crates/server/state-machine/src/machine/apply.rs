@@ -1,0 +1,495 @@
+//! Applies log entries to the state, in one atomic batch for each run of entries.
+//!
+//! The same entries give the same state, byte for byte, however they are divided into runs. An
+//! entry that no version can decode changes nothing; one with an unknown command stops the machine,
+//! and so does one that panics (`failure.rs`).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::{
+    auth::audit,
+    core::{
+        command::{self, COMMAND_VERSION, Command, validate},
+        error::{Error, catch_refusal, invalid},
+        level::{self, FIRST_LEVEL},
+        request_id::Requests,
+        rows::{
+            applied::Applied,
+            head::{self, Counters, Head},
+            tables::is_miscounted,
+            write_buffer::{self, Finished, Timer, WriteBuffer},
+        },
+        settings::{MachineConfig, PlantedPanic},
+        tenant::{history, usage},
+        timers,
+    },
+    dedup, erasure,
+    event::{compact, prefixes, retention},
+    group, kafka,
+    kv::{self, compaction},
+    lock,
+    machine::{
+        caller::{self, Callers},
+        failure::{self, ApplyFailure, Panic, Work},
+        restore,
+    },
+    session::ending,
+    shard, sql, transaction,
+};
+use quorate_proto::command::v1::{self, Origin, Outcome, command::Op};
+use quorate_raft::{Entry, Payload};
+use quorate_store::{Store, StoreError};
+use quorate_types::{LogIndex, LogTime, Planted, planted};
+
+/// A run of entries ends early after about this many bytes of rows and outcomes.
+const RUN_BYTES_MAX: usize = 16 << 20;
+
+/// The most timers that one entry handles.
+const TIMERS_PER_ENTRY_MAX: usize = 64;
+
+/// Why entries were not applied. The stored state is that before the run.
+#[derive(Debug, thiserror::Error)]
+pub enum ApplyError {
+    /// The store failed.
+    #[error("the state cannot be stored, this node stops: {0}")]
+    Store(#[from] StoreError),
+    /// Other nodes may apply what this program would skip.
+    #[error(
+        "entry {index} has {part}, which this program does not know: start this node with a newer \
+         version of Quorate, and it continues there"
+    )]
+    Unknown {
+        /// The committed entry.
+        index: LogIndex,
+        /// What is unknown.
+        part: String,
+    },
+    /// The next entry panics. The state stays readable, so the node need not stop.
+    #[error("{0}")]
+    Failed(ApplyFailure),
+}
+
+/// The state machine.
+#[derive(Debug)]
+pub struct Machine {
+    store: Arc<dyn Store>,
+    config: MachineConfig,
+    head: Head,
+    counters: Counters,
+    requests: Requests,
+    callers: Callers,
+    next_timer: Option<LogTime>,
+    /// The entry that panicked; only those before it are still applied.
+    panicked: Option<(Entry, Panic)>,
+}
+
+impl Machine {
+    /// Opens the state in a store; an empty store is the state before the first entry.
+    ///
+    /// # Errors
+    /// If the store cannot be read or has an unknown format.
+    pub fn open(store: Arc<dyn Store>, config: MachineConfig) -> Result<Self, StoreError> {
+        let (head, counters) = head::load(store.as_ref())?;
+        if counters.format > config.supported_level {
+            return Err(StoreError::TooNew(level::too_old(
+                counters.format,
+                config.supported_level,
+            )));
+        }
+        let next_timer =
+            write_buffer::first_timer(store.as_ref(), LogTime::ZERO)?.map(|timer| timer.deadline);
+        let requests = dedup::load(store.as_ref())?;
+        Ok(Self {
+            store,
+            config,
+            head,
+            counters,
+            requests,
+            callers: Callers::default(),
+            next_timer,
+            panicked: None,
+        })
+    }
+
+    /// The position of the state in the log.
+    #[must_use]
+    pub fn head(&self) -> &Head {
+        &self.head
+    }
+
+    /// The store that holds the state.
+    #[must_use]
+    pub fn store(&self) -> &Arc<dyn Store> {
+        &self.store
+    }
+
+    /// When the next timer is due, as in [`Applied::next_timer`].
+    #[must_use]
+    pub fn next_timer(&self) -> Option<LogTime> {
+        self.next_timer
+    }
+
+    /// The feature level of the state; 0 before the founding.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        self.counters.format
+    }
+
+    /// Applies consecutive entries in one atomic batch. Entries at or below the head are skipped. A
+    /// run ends early if it becomes large, and before an entry that panics: [`Applied::head`] is its
+    /// end, and the caller applies the rest.
+    ///
+    /// # Errors
+    /// If the store fails or an entry is unknown: the node must stop. [`ApplyError::Failed`] if the
+    /// entry after the head panics, and then at every later call.
+    ///
+    /// # Panics
+    /// If an entry is missing between the head and the run.
+    pub fn apply(&mut self, entries: &[Entry]) -> Result<Applied, ApplyError> {
+        let first = entries.partition_point(|entry| entry.index <= self.head.index);
+        let mut entries = &entries[first..];
+        if let Some((failed, panic)) = &self.panicked {
+            if failed.index == self.head.index.next() {
+                return Err(ApplyError::Failed(panic.describe(failed, self.store.as_ref())));
+            }
+            entries = &entries[..entries.partition_point(|entry| entry.index < failed.index)];
+        }
+        if entries.is_empty() {
+            let (head, next_timer) = (self.head.clone(), self.next_timer());
+            return Ok(Applied {
+                head,
+                next_timer,
+                feature_level: self.feature_level(),
+                ..Applied::default()
+            });
+        }
+        let requests = core::mem::take(&mut self.requests);
+        let head = self.head.clone();
+        let mut buffer =
+            WriteBuffer::new(self.store.as_ref(), &self.config, head, self.counters, requests);
+        buffer.expect_timers_from(self.next_timer);
+        buffer.reserve(entries.len());
+        let is_gapless =
+            entries.iter().zip(1..).all(|(it, n)| it.index == self.head.index.forward(n));
+        assert!(is_gapless, "entries are applied without a gap");
+        let mut current = &entries[0];
+        let run = failure::catch(|| -> Result<Finished, ApplyError> {
+            for entry in entries {
+                current = entry;
+                apply_entry(&mut buffer, &mut self.callers, entry)
+                    .inspect_err(fail_if_miscounted)?;
+                if buffer.weight > RUN_BYTES_MAX {
+                    break;
+                }
+            }
+            Ok(buffer.finish())
+        });
+        let Finished { batch, mut applied, counters, requests, timers_moved, timers_from } =
+            match run {
+                Ok(finished) => finished?,
+                Err(panic) => {
+                    // The run has changed only these two, so its earlier entries can be applied again.
+                    self.requests = dedup::load(self.store.as_ref())?;
+                    self.callers = Callers::default();
+                    if planted(Planted::UnknownCommandSkipped) {
+                        let mut entries = entries.to_vec();
+                        entries[current.index.since(self.head.index) as usize - 1].payload =
+                            Payload::Noop;
+                        self.config.planted_panic = None;
+                        return self.apply(&entries);
+                    }
+                    self.panicked = Some((current.clone(), panic));
+                    return self.apply(entries);
+                }
+            };
+        assert!(applied.head.time >= self.head.time, "log time never goes back");
+        self.store.commit_changes(batch)?;
+        if timers_moved {
+            let timer = match timers_from {
+                Some(from) => write_buffer::first_timer(self.store.as_ref(), from)?,
+                None => None,
+            };
+            self.next_timer = timer.map(|timer| timer.deadline);
+        }
+        self.head = applied.head.clone();
+        self.counters = counters;
+        applied.feature_level = counters.format;
+        applied.next_timer = self.next_timer();
+        self.requests = requests;
+        Ok(applied)
+    }
+}
+
+/// A state that contradicts itself does so on every member, so it must not end the process either.
+fn fail_if_miscounted(error: &ApplyError) {
+    if let ApplyError::Store(error) = error
+        && is_miscounted(error)
+    {
+        tracing::error!(%error, "the state contradicts itself");
+        panic!("{error}");
+    }
+}
+
+fn apply_entry(
+    buffer: &mut WriteBuffer<'_>,
+    callers: &mut Callers,
+    entry: &Entry,
+) -> Result<(), ApplyError> {
+    buffer.enter(entry);
+    if buffer.counters.restored {
+        Work::Step("restore").begin();
+        match &entry.payload {
+            // These two carry the time of the backup, but the leap of revisions needs the current
+            // time.
+            Payload::Membership(founders) => {
+                buffer.head.membership = founders.clone();
+                return Ok(());
+            }
+            Payload::Noop => return Ok(()),
+            Payload::Command(_) => restore::leap(buffer)?,
+        }
+    }
+    buffer.begin();
+    Work::Step("timers").begin();
+    fire_timers(buffer)?;
+    Work::Step("usage").begin();
+    usage::settle(buffer)?;
+    buffer.begin();
+    Work::Payload.begin();
+    match &entry.payload {
+        Payload::Noop => {}
+        Payload::Membership(membership) => buffer.head.membership = membership.clone(),
+        Payload::Command(data) => apply_command(buffer, callers, data)?,
+    }
+    let is_planted = buffer.config.planted_panic == Some(PlantedPanic::Entry(entry.index));
+    assert!(!is_planted, "{}", PlantedPanic::MESSAGE);
+    if buffer.counters.ended_sessions > 0 {
+        Work::Step("ended-sessions").begin();
+        // It gets a revision of its own, because it is not part of the command.
+        buffer.begin();
+        ending::step(buffer)?;
+    }
+    Work::Step("shard-members").begin();
+    shard::follow_instances(buffer)?;
+    Work::Step("compaction").begin();
+    compaction::step(buffer)?;
+    kv::retention::keep_scheduling(buffer);
+    Work::Step("consumer-groups").begin();
+    group::sweep(buffer)?;
+    group::keep_counting(buffer);
+    Work::Step("decisions").begin();
+    transaction::drop_excess(buffer)?;
+    Work::Step("usage").begin();
+    usage::settle(buffer)?;
+    usage::keep_counting(buffer)?;
+    Work::Step("final-checks").begin();
+    timers::keep_working(buffer);
+    check_head(buffer);
+    Ok(())
+}
+
+/// Stops the node if the state contradicts itself, before it is stored.
+fn check_head(buffer: &WriteBuffer<'_>) {
+    compaction::check(buffer);
+    let counters = &buffer.counters;
+    assert!(counters.request_first <= counters.request_next, "remembered requests are numbered");
+}
+
+/// Handles the timers that are due at the entry's time, oldest first. The work of an entry is
+/// bounded: what is left over is due with the next one.
+fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    let mut has_passed = false;
+    for _ in 0..TIMERS_PER_ENTRY_MAX {
+        let Some(Timer { deadline, kind, key }) = buffer.due_timer()? else { break };
+        Work::Timer(kind).begin();
+        match kind {
+            timers::WAIT => lock::time_out(buffer, &key)?,
+            timers::LOCK_DELAY => lock::end_delay(buffer, &key)?,
+            timers::ADMIT => {
+                buffer.clear_timer(deadline, timers::ADMIT, &key);
+                lock::admit(buffer, &write_buffer::text(&key)?)?;
+            }
+            timers::AGE => retention::grow_old(buffer, &write_buffer::text(&key)?, deadline)?,
+            timers::SWEEP => retention::sweep(buffer, deadline)?,
+            timers::PREFIX_PASS => {
+                prefixes::continue_pass(buffer, &write_buffer::text(&key)?, deadline)?;
+            }
+            timers::KEY_COMPACTION => compact::step(buffer, &write_buffer::text(&key)?, deadline)?,
+            timers::ERASURE => erasure::continue_erasure(buffer, &key, deadline)?,
+            timers::GROUP => group::fall_due(buffer, &write_buffer::text(&key)?, deadline)?,
+            timers::GROUP_COUNT => group::count(buffer, &write_buffer::text(&key)?, deadline)?,
+            timers::QUERY_SWEEP => sql::sweep(buffer, &key, deadline)?,
+            timers::HISTORY => history::compact(buffer, &key, deadline)?,
+            timers::RETENTION => kv::retention::fall_due(buffer, &key, deadline)?,
+            timers::DECISIONS => transaction::drop_old(buffer, deadline)?,
+            timers::DECISION_HISTORY => transaction::age_history(buffer, &key, deadline)?,
+            timers::SHARD_PASS if has_passed => {
+                shard::postpone_pass(buffer, &write_buffer::text(&key)?)?;
+            }
+            timers::SHARD_PASS => {
+                has_passed = true;
+                shard::run_pass(buffer, &write_buffer::text(&key)?)?;
+            }
+            timers::SHARD_DEADLINE => shard::fall_due(buffer, &write_buffer::text(&key)?)?,
+            timers::PRODUCERS => kafka::expire_producers(buffer, deadline)?,
+            timers::KAFKA_GROUP => {
+                kafka::expire_group(buffer, &write_buffer::text(&key)?, deadline)?;
+            }
+            timers::WORK => {
+                buffer.clear_timer(deadline, timers::WORK, &[]);
+                (buffer.counters.work_due_ms, buffer.timed) = (0, true);
+            }
+            _ => {
+                return Err(StoreError::Corrupt(format!(
+                    "timer {deadline:?} is of the unknown kind {kind}"
+                )));
+            }
+        }
+        if let Some(PlantedPanic::Timer(name)) = &buffer.config.planted_panic {
+            assert!(name != timers::name(kind), "{}", PlantedPanic::MESSAGE);
+        }
+    }
+    Ok(())
+}
+
+fn apply_command(
+    buffer: &mut WriteBuffer<'_>,
+    callers: &mut Callers,
+    data: &Bytes,
+) -> Result<(), ApplyError> {
+    let command = match v1::Command::decode(data.clone()) {
+        Ok(command) => command,
+        Err(error) => {
+            tracing::error!(index = %buffer.index, %error, "malformed command skipped");
+            return Ok(());
+        }
+    };
+    let origin = command.origin.unwrap_or_default();
+    let op = match usable(buffer, data, command.op) {
+        Err(_) if planted(Planted::UnknownCommandSkipped) => None,
+        op => op.map_err(|part| ApplyError::Unknown { index: buffer.index, part })?,
+    };
+    let decision = match op {
+        _ if command.version != COMMAND_VERSION => {
+            Err(invalid(format!("unknown command version {}", command.version)))
+        }
+        None => Err(invalid("unknown command")),
+        Some(op) => {
+            buffer.rights = command.actor.map(|actor| callers.rights(buffer, actor)).transpose()?;
+            let decision = catch_refusal(decide(buffer, callers, &origin, &op))?;
+            buffer.rights = None;
+            decision
+        }
+    };
+    buffer.detach_from_command(data.len());
+    match decision {
+        Ok(Some(outcome)) => buffer.complete(&origin, outcome),
+        Ok(None) => {}
+        Err(refusal) => {
+            buffer.rollback();
+            buffer.complete(&origin, refusal);
+        }
+    }
+    Ok(())
+}
+
+/// The operation, unless it is above the state's level. Fails with what this program does not know.
+fn usable(buffer: &WriteBuffer<'_>, data: &[u8], op: Option<Op>) -> Result<Option<Op>, String> {
+    let raised = op.as_ref().and_then(level::level_set_by);
+    if let Some(level) = raised.filter(|level| *level > buffer.config.supported_level) {
+        return Err(format!("feature level {level}"));
+    }
+    let need = level::need(data)?;
+    Ok(op.filter(|_| need.op_level <= buffer.counters.format.max(FIRST_LEVEL)))
+}
+
+/// Executes a command, or repeats the answer if it was executed before. There is no outcome yet if
+/// the caller has to wait.
+fn decide(
+    buffer: &mut WriteBuffer<'_>,
+    callers: &mut Callers,
+    call: &Origin,
+    op: &Op,
+) -> Result<Option<Outcome>, Error> {
+    validate(op)?;
+    if let Op::CommitQuery(commit) = op {
+        // No client waits for a commit, so a query that may not continue is paused instead.
+        let decision =
+            caller::judge_query(buffer, callers, commit).and_then(|()| execute(buffer, call, op));
+        return sql::pause_if_refused(buffer, commit, catch_refusal(decision)?);
+    }
+    // Before the request id, so that a stored outcome goes only to a caller that is still allowed.
+    caller::judge(buffer, op)?;
+    let command = command::of(op);
+    let request_id = command.properties().request_id;
+    if request_id.is_empty() {
+        return execute(buffer, call, op);
+    }
+    let fingerprint = dedup::fingerprint(command);
+    match dedup::recall(buffer, request_id, fingerprint)? {
+        Some(_) if planted(Planted::RetryAppliedTwice) => {}
+        Some(answer) => return repeat(buffer, call, command, answer),
+        None if command.recognizes_itself() => {}
+        None => {
+            if let Some(refusal) = dedup::refuse_forgotten(buffer, request_id)? {
+                return Err(refusal.into());
+            }
+        }
+    }
+    let outcome = execute(buffer, call, op)?;
+    if let Some(outcome) = &outcome {
+        dedup::remember(buffer, (buffer.requester(), request_id), fingerprint, outcome)?;
+    }
+    Ok(outcome)
+}
+
+/// Executes a command within its budget and the quotas, and audits it.
+fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Option<Outcome>, Error> {
+    let (command, intervention) = (command::of(op), audit::intervention(buffer, op)?);
+    let adds_member = shard::adds_member(buffer, op)?;
+    let decision = catch_refusal(command.apply(buffer, call))?;
+    let bytes = match &decision {
+        Ok(Some(outcome)) => outcome.encoded_len(),
+        Ok(None) => {
+            assert!(command.cancellation(*call).is_some(), "a call that waits can be cancelled");
+            0
+        }
+        Err(_) => 0,
+    };
+    let outcome = buffer.budget.check(bytes).and(decision)?;
+    // A deletion may pass a lock to a waiter, but is never refused for that.
+    if let Some(exceeded) = usage::settle(buffer)?
+        && (command.properties().needs_space
+            || adds_member
+            || matches!(op, Op::SetStreamLimits(_) | Op::AlterTopic(_)))
+    {
+        return Err(exceeded.into());
+    }
+    if let Some(outcome) = outcome.as_ref().filter(|_| buffer.head.auth.version != 0) {
+        for record in audit::records(buffer, op, outcome).into_iter().chain(intervention) {
+            audit::append(buffer, record)?;
+        }
+    }
+    Ok(outcome)
+}
+
+/// Answers a retry like the first attempt, unless what that was granted has ended since. A session
+/// that was opened for the grant has its whole TTL from here on, as the answer states.
+fn repeat(
+    buffer: &mut WriteBuffer<'_>,
+    call: &Origin,
+    command: &dyn Command,
+    answer: Outcome,
+) -> Result<Option<Outcome>, Error> {
+    if planted(Planted::EndedGrantRepeated) {
+        return Ok(Some(answer));
+    }
+    command.confirm(buffer, call, &answer)?;
+    Ok(Some(answer))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,183 @@
+//! Compares what a request requires with the rights of its caller. This is the only place that
+//! denies a request.
+//!
+//! The requirements are checked in their order, and the first that fails is reported. Requests name
+//! the grant on an object before anything that depends on the object, so a denial never shows
+//! whether a forbidden object exists.
+
+use crate::{
+    core::{
+        access::{
+            names::Names,
+            requirement::{Requirement, Requires, Wanted},
+            rights::Rights,
+        },
+        error::{Error, catch_refusal},
+        rows::view::View,
+        tenant::rows::{UserRow, load_role},
+    },
+    group, kafka, lock, session, shard,
+    sql::roster,
+};
+use quorate_proto::{
+    auth::v1::{Access, Kind, Mode},
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_store::{Reader, StoreError};
+use quorate_types::{LogTime, SessionId};
+
+/// The result of judging a request.
+#[derive(Clone, Debug, PartialEq)]
+#[must_use]
+pub enum Verdict {
+    /// It may run.
+    Allowed,
+    /// It may run, but the mode `enforce` would deny it.
+    Observed(Refusal),
+    /// It must not run.
+    Denied(Refusal),
+}
+
+/// Judges a request at a log time.
+pub(crate) fn judge(
+    reader: &dyn Reader,
+    rights: &Rights,
+    request: &dyn Requires,
+    now: LogTime,
+) -> Result<Verdict, StoreError> {
+    let mut mode = rights.head.mode;
+    let applies = |mode| matches!(mode, Mode::Observe | Mode::Enforce);
+    let mut found =
+        if applies(mode) { rights.authenticate(now).map_err(Error::from) } else { Ok(()) };
+    request.requires(&mut |requirement| match requirement {
+        Requirement::AnyMode if rights.head.version == 0 => {
+            let message = "this cluster has no users: run `quorate auth init` first";
+            (mode, found) =
+                (Mode::Enforce, Err(refusal(Reason::AuthNotInitialized, message).into()));
+        }
+        Requirement::AnyMode => {
+            (mode, found) = (Mode::Enforce, rights.authenticate(now).map_err(Error::from))
+        }
+        Requirement::Node => {
+            let message = "only a node may propose this command";
+            (mode, found) = (Mode::Enforce, Err(refusal(Reason::PermissionDenied, message).into()));
+        }
+        _ if !applies(mode) || rights.is_administrator() || found.is_err() => {}
+        requirement => found = Judge { reader, rights }.check(&requirement),
+    });
+    Ok(match catch_refusal(found)? {
+        Ok(()) => Verdict::Allowed,
+        Err(refusal) if mode == Mode::Enforce => Verdict::Denied(refusal),
+        Err(refusal) => Verdict::Observed(refusal),
+    })
+}
+
+struct Judge<'a> {
+    reader: &'a dyn Reader,
+    rights: &'a Rights,
+}
+
+impl Judge<'_> {
+    fn check(&self, requirement: &Requirement<'_>) -> Result<(), Error> {
+        let Self { reader, rights } = *self;
+        match requirement {
+            Requirement::Grant(wanted) => Ok(rights.require(wanted)?),
+            Requirement::AnyWrite if rights.may_write_anything() => Ok(()),
+            Requirement::AnyWrite => Err(self
+                .denial("has no grant to write, which sessions and producers need: add one")
+                .into()),
+            Requirement::Session(id) if rights.head.mode == Mode::Observe => {
+                self.owner(SessionId::new(*id), || format!("did not open session {id}"))
+            }
+            Requirement::Session(_) => Ok(()),
+            Requirement::LockHolder { name, fencing_token } => {
+                let Some(session) = lock::holder(reader, name, *fencing_token)? else {
+                    return Ok(());
+                };
+                self.owner(session, || {
+                    format!("is not the holder of lock {name:?}: only that user can use its token")
+                })
+            }
+            Requirement::GroupInput(name) => match group::settings(reader, name)? {
+                Some(settings) => self.check_all(&settings),
+                None => Ok(()),
+            },
+            Requirement::QueryStreams(name) => match roster::find(reader, |it| it.name == *name)? {
+                Some(query) => self.check_all(&query.streams),
+                None => Ok(()),
+            },
+            Requirement::ShardService(name) => match shard::find_set(reader, name)? {
+                Some(set) => {
+                    let service = Names::exact(&set.service);
+                    Ok(rights.require(&Wanted::new(Access::Write, Kind::Service, service))?)
+                }
+                None => Ok(()),
+            },
+            Requirement::Partitions { access, topic, partition, writes: _ } => {
+                kafka::require_partitions(reader, rights, *access, (topic, *partition))
+            }
+            Requirement::Role(name) => self.role(name),
+            Requirement::User(name) => self.user(name),
+            Requirement::SelfOrManager(name) if name.is_empty() || *name == rights.user => Ok(()),
+            Requirement::SelfOrManager(name) => self.user(name),
+            Requirement::AnyMode | Requirement::Node => unreachable!("`judge` has handled it"),
+        }
+    }
+
+    fn check_all(&self, object: &dyn Requires) -> Result<(), Error> {
+        let mut found = Ok(());
+        object.requires(&mut |requirement| {
+            if found.is_ok() {
+                found = self.check(&requirement);
+            }
+        });
+        found
+    }
+
+    fn owner(&self, session: SessionId, fault: impl FnOnce() -> String) -> Result<(), Error> {
+        match session::user_of(self.reader, session)? {
+            Some(user) if !self.rights.owns(user) => Err(self.denial(&fault()).into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn manages(&self, name: &str) -> Result<(), Refusal> {
+        let namespace = name.split_once('/').map_or("", |(namespace, _)| &name[..=namespace.len()]);
+        self.rights.require(&Wanted::new(Access::Admin, Kind::Cluster, Names::prefix(namespace)))
+    }
+
+    fn role(&self, name: &str) -> Result<(), Error> {
+        self.manages(name)?;
+        let grants = load_role(self.reader, name)?.unwrap_or_default().grants;
+        Ok(grants.iter().try_for_each(|grant| self.rights.require(&Wanted::of(grant)))?)
+    }
+
+    fn user(&self, name: &str) -> Result<(), Error> {
+        self.manages(name)?;
+        for role in UserRow::named(self.reader, name)?.unwrap_or_default().roles {
+            self.role(&role)?;
+        }
+        Ok(())
+    }
+
+    fn denial(&self, fault: &str) -> Refusal {
+        let user = self.rights.user();
+        refusal(Reason::PermissionDenied, format!("user {user:?} {fault}")).with("user", user)
+    }
+}
+
+impl View {
+    /// Judges a request on this state, at a log time. `rights` should be of the same version.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn judge(
+        &self,
+        rights: &Rights,
+        request: &dyn Requires,
+        now: LogTime,
+    ) -> Result<Verdict, StoreError> {
+        judge(self.reader().as_ref(), rights, request, now)
+    }
+}

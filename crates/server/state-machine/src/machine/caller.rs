@@ -1,0 +1,76 @@
+//! Judges the caller of a command when it is applied, so that every node decides alike, with the
+//! permissions of that log index.
+
+use std::sync::Arc;
+
+use crate::{
+    core::{
+        access::{cache::RightsCache, requirement::Requires, rights::Rights},
+        error::Error,
+        rows::write_buffer::WriteBuffer,
+        tenant::resolve::rights_of,
+    },
+    machine::authorize::{self, Verdict},
+    sql::roster,
+};
+use quorate_proto::{
+    auth::v1::Mode,
+    command::v1::{Actor, CommitQuery, Reason, command::Op},
+    refusal,
+};
+use quorate_store::StoreError;
+
+/// The rights of recent callers.
+#[derive(Debug, Default)]
+pub(super) struct Callers(RightsCache<(u64, u64)>);
+
+impl Callers {
+    pub(super) fn rights(
+        &mut self,
+        buffer: &WriteBuffer<'_>,
+        actor: Actor,
+    ) -> Result<Arc<Rights>, StoreError> {
+        let key = (actor.user_id, actor.credential_id);
+        if let Some(rights) = self.0.get(&key, buffer.head.auth.version) {
+            return Ok(rights);
+        }
+        let rights = Arc::new(rights_of(buffer, &buffer.head, actor)?);
+        self.0.insert(key, &rights);
+        Ok(rights)
+    }
+}
+
+/// Judges the current command. A node's own command needs nothing.
+pub(super) fn judge(buffer: &WriteBuffer<'_>, op: &Op) -> Result<(), Error> {
+    buffer.rights.as_ref().map_or(Ok(()), |rights| enforce(buffer, rights, op))
+}
+
+/// Judges the commit of a persistent query as a call of the query's user.
+pub(super) fn judge_query(
+    buffer: &WriteBuffer<'_>,
+    callers: &mut Callers,
+    commit: &CommitQuery,
+) -> Result<(), Error> {
+    if buffer.rights.is_some() {
+        return judge(buffer, &Op::CommitQuery(CommitQuery::default()));
+    }
+    if buffer.head.auth.mode != Mode::Enforce {
+        return Ok(());
+    }
+    let Some(query) = roster::find(buffer, |query| query.id == commit.query_id)? else {
+        return Ok(());
+    };
+    let rights = callers.rights(buffer, Actor { user_id: query.user, credential_id: 0 })?;
+    if !rights.is_known() {
+        let message = "the query has no user: resume it as the user that is to run it";
+        return Err(refusal(Reason::PermissionDenied, message).into());
+    }
+    enforce(buffer, &rights, &query.streams)
+}
+
+fn enforce(buffer: &WriteBuffer<'_>, rights: &Rights, request: &dyn Requires) -> Result<(), Error> {
+    match authorize::judge(buffer, rights, request, buffer.now)? {
+        Verdict::Allowed | Verdict::Observed(_) => Ok(()),
+        Verdict::Denied(denial) => Err(denial.into()),
+    }
+}

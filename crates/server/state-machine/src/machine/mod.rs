@@ -1,0 +1,15 @@
+//! The top layer, which knows all areas: the loop that applies entries, and what spans the areas.
+
+mod apply;
+pub(crate) mod authorize;
+mod caller;
+mod failure;
+#[cfg(test)]
+mod handle_tests;
+#[cfg(test)]
+mod load_tests;
+pub(crate) mod restore;
+pub(crate) mod trace;
+
+pub use apply::{ApplyError, Machine};
+pub use failure::ApplyFailure;
