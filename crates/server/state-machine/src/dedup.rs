@@ -33,14 +33,17 @@ use crate::{
             write_buffer::{WriteBuffer, decode},
         },
     },
-    session,
+    session::{
+        self,
+        sequences::{low_water, raise_low_water, sequence_key},
+    },
 };
 use quorate_proto::{
     command::v1::{Outcome, Reason, Refusal},
     refusal,
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Duration, LogTime, Planted, SessionId, planted};
+use quorate_types::{Duration, LogTime, Planted, planted};
 
 /// The shortest time for which a UUID is remembered, in log time, unless too many others arrive.
 pub(crate) const REQUEST_WINDOW: Duration = Duration::from_secs(600);
@@ -298,24 +301,6 @@ pub(crate) fn drop_outcome(
     Ok([&key[..], &[0]].concat().into())
 }
 
-/// Forgets the outcomes of an ended session's sequence, as many as the entry may. Returns whether
-/// all are forgotten.
-pub(crate) fn forget_session(
-    buffer: &mut WriteBuffer<'_>,
-    session: SessionId,
-) -> Result<bool, StoreError> {
-    let start = sequence_key(session, low_water(buffer, session)?);
-    let end = Key::of(Table::Sequence).u64(session.value()).prefix().end;
-    let (keys, all) = buffer.scan_allowed(&start, end.as_deref(), |key, _| Ok(key))?;
-    for key in keys {
-        buffer.delete(key);
-    }
-    if all {
-        buffer.delete(low_water_key(session));
-    }
-    Ok(all)
-}
-
 /// Forgets the oldest UUIDs of a window that are too old or too many, and stores the window.
 fn forget_oldest(
     buffer: &mut WriteBuffer<'_>,
@@ -396,34 +381,6 @@ fn forget_number(
     Ok(Some(uuid))
 }
 
-fn low_water(buffer: &WriteBuffer<'_>, session: SessionId) -> Result<u64, StoreError> {
-    let row = buffer.get(&low_water_key(session))?;
-    row.map_or(Ok(0), |row| Fields::of_value(&row).u64())
-}
-
-/// Forgets the sequence numbers below a mark. A session has at most [`SEQUENCES_MAX`] open ids, so
-/// the work is bounded.
-fn raise_low_water(
-    buffer: &mut WriteBuffer<'_>,
-    session: SessionId,
-    mark: u64,
-) -> Result<(), StoreError> {
-    let before = low_water(buffer, session)?;
-    if mark <= before {
-        return Ok(());
-    }
-    // Below the previous mark there are only deleted rows, which the store would skip one by one.
-    let keys: Vec<Bytes> = buffer
-        .scan(&sequence_key(session, before), Some(&sequence_key(session, mark)))
-        .map(|row| row.map(|(key, _)| key))
-        .collect::<Result<_, _>>()?;
-    for key in keys {
-        buffer.delete(key);
-    }
-    buffer.put_copy(low_water_key(session), &mark.to_be_bytes());
-    Ok(())
-}
-
 /// The row of a request; `None` for a UUID that is not remembered.
 fn row_key(buffer: &WriteBuffer<'_>, id: RequestId) -> Option<Key> {
     match id {
@@ -436,14 +393,6 @@ fn row_key(buffer: &WriteBuffer<'_>, id: RequestId) -> Option<Key> {
 
 fn number_key(number: u64) -> Key {
     Key::of(Table::Request).u64(number)
-}
-
-fn sequence_key(session: SessionId, sequence: u64) -> Key {
-    Key::of(Table::Sequence).u64(session.value()).u64(sequence)
-}
-
-fn low_water_key(session: SessionId) -> Key {
-    Key::of(Table::LowWater).u64(session.value())
 }
 
 /// Compares the counters of remembered requests with their rows.

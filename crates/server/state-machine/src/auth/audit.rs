@@ -8,22 +8,23 @@ use core::fmt::Display;
 
 use crate::{
     core::{
+        audit::{Record, list, shown},
         command::{Command, Properties, done},
         error::{Error, invalid},
         rows::write_buffer::WriteBuffer,
     },
-    event, lock,
+    lock,
     session::{self, ending},
     transaction,
 };
 use quorate_proto::{
-    AUDIT_STREAM, NODE_SERVICE,
+    NODE_SERVICE,
     auth::v1::{Grant, Namespace, Token},
     command::v1::{
         Done, Origin, Outcome, RecordCall, Refusal, command::Op, limited_deletion,
         outcome::Result as Answer, record_call::Call,
     },
-    event::v1::{EraseStreamResponse, Event, StreamLimits},
+    event::v1::{EraseStreamResponse, StreamLimits},
     group::v1::{ParkedAction, SeekRequest},
     kv::v1::{
         DeleteRangeRequest, DeleteRangeResponse, TxnRequest, TxnResponse, request_op::Request,
@@ -34,52 +35,6 @@ use quorate_proto::{
 };
 use quorate_store::StoreError;
 use quorate_types::{Planted, planted};
-
-/// The user of an event that a node has caused.
-pub(crate) const NODE: &str = "node";
-
-/// The most bytes of a key in an event.
-const KEY_SHOWN_BYTES_MAX: usize = 256;
-
-/// What an event reports.
-pub(crate) struct Record {
-    /// The type of the event: the name of the call.
-    action: &'static str,
-    /// The name that the call concerns.
-    object: String,
-    /// The rest, for people.
-    detail: String,
-}
-
-impl Record {
-    pub(crate) fn new(action: &'static str, object: impl Display, detail: impl Display) -> Self {
-        Self { action, object: object.to_string(), detail: detail.to_string() }
-    }
-}
-
-/// Appends an event, if the cluster has users.
-pub(crate) fn append(buffer: &mut WriteBuffer<'_>, record: Record) -> Result<(), StoreError> {
-    if buffer.head.auth.version == 0 {
-        return Ok(());
-    }
-    let Record { action, object, detail } = record;
-    let (user, credential) = match &buffer.rights {
-        Some(rights) => (rights.user(), rights.actor().credential_id),
-        None => (NODE, 0),
-    };
-    let [user, object, detail] = [user, &object, &detail].map(serde_json::Value::from);
-    let time = buffer.time_of_day().to_timestamp();
-    let data = format!(
-        r#"{{"time":"{time}","user":{user},"credential_id":{credential},"action":"{action}","object":{object},"detail":{detail}}}"#
-    );
-    let event = Event {
-        r#type: action.to_owned(),
-        data: Some(data.into()),
-        content_type: "application/json".to_owned(),
-        ..Event::default()
-    };
-    event::append_own(buffer, AUDIT_STREAM, &event)
-}
 
 /// The record of a command with which an administrator, or that of a resource, is about to end
 /// something of another user.
@@ -418,20 +373,6 @@ fn deleted(request: &DeleteRangeRequest, response: &DeleteRangeResponse) -> Opti
         let detail = format!("{} keys before \"{}\"", response.deleted, shown(&request.range_end));
         Record::new("DeleteRange", shown(&request.key), detail)
     })
-}
-
-/// A key as text. A long one ends with `...`, because audit events count against no quota.
-fn shown(key: &[u8]) -> String {
-    let mut text =
-        core::str::from_utf8(key).map_or_else(|_| key.escape_ascii().to_string(), str::to_owned);
-    if text.len() > KEY_SHOWN_BYTES_MAX {
-        text.replace_range(text.floor_char_boundary(KEY_SHOWN_BYTES_MAX).., "...");
-    }
-    text
-}
-
-fn list(items: impl Iterator<Item = impl Display>) -> String {
-    items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 fn changes<T: Display>(added: &[&Vec<T>], removed: &[&Vec<T>]) -> String {

@@ -2,6 +2,7 @@
 
 mod admin;
 pub(crate) mod audit;
+pub(crate) mod counting;
 pub(crate) mod namespaces;
 mod read;
 mod requests;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::{
     auth::{
         admin::{changed, check_count, check_namespace, exists, not_found},
-        roles,
+        counting, roles,
     },
     core::{
         command::{Command, client_request},
@@ -14,10 +14,7 @@ use crate::{
             tables::{Fields, Key, Table},
             write_buffer::{WriteBuffer, decode, text},
         },
-        tenant::{
-            rows::{NamespaceRow, namespace_key, role_key},
-            usage,
-        },
+        tenant::rows::{NamespaceRow, namespace_key, role_key},
     },
 };
 use quorate_proto::{
@@ -75,7 +72,7 @@ impl Command for CreateNamespaceRequest {
             quotas: merge(DEFAULT_QUOTAS, self.quotas),
             ..NamespaceRow::default()
         };
-        usage::start_counting(buffer, name, &mut row)?;
+        counting::start_counting(buffer, name, &mut row)?;
         buffer.save(namespace_key(name.as_bytes()), &row);
         buffer.counters.namespaces += 1;
         let prefix = format!("{name}/");

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use crate::{
     auth::{
         admin::{admit_to_namespace, changed, check_count, check_name, exists, not_found},
-        audit::NODE,
         roles,
     },
     core::{
@@ -23,6 +22,7 @@ use crate::{
             user_name_key,
         },
     },
+    event::audit::NODE,
 };
 use quorate_proto::{
     auth::v1::{

@@ -8,11 +8,9 @@ use crate::{
         command::{Command, Properties, client_request, done},
         effect::Keyspace,
         error::{Error, invalid},
-        limits::too_many,
+        limits::{check_address, too_many},
         rows::write_buffer::{self, WriteBuffer},
     },
-    discovery::check_address,
-    erasure::finish_erasures,
 };
 use quorate_proto::{
     cluster::v1::{
@@ -390,7 +388,7 @@ impl Command for RetireMembers {
             }
         }
         roster.save(buffer);
-        finish_erasures(buffer, &roster)?;
+        buffer.observer.members_retired(buffer)?;
         done(Done {})
     }
 }

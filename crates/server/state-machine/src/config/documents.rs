@@ -8,21 +8,18 @@
 
 use prost::Message as _;
 
-use crate::{
-    core::{
-        command::{CHECKED, Command, Properties, client_request, done},
-        effect::Keyspace,
-        error::{Error, catch_refusal, invalid},
-        limits::{check_size, check_text},
-        rows::{
-            keyspace,
-            page::{page_size, page_start},
-            tables::{Key, Table, miscounted},
-            view::View,
-            write_buffer::{WriteBuffer, decode, load},
-        },
+use crate::core::{
+    command::{CHECKED, Command, Properties, client_request, done},
+    effect::Keyspace,
+    error::{Error, catch_refusal, invalid},
+    limits::{check_size, check_text},
+    rows::{
+        keyspace,
+        page::{page_size, page_start},
+        tables::{Key, Table, miscounted},
+        view::View,
+        write_buffer::{WriteBuffer, decode, load, read_number},
     },
-    event::stream::read_number,
 };
 use quorate_proto::{
     auth::v1::Kind,

@@ -130,3 +130,12 @@ impl From<Change> for KvEvent {
         Self { kind: kind.into(), kv: Some(kv), prev_kv: prev }
     }
 }
+
+/// Why a session ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum End {
+    /// Closed, or no longer needed.
+    Closed,
+    /// Not renewed in time.
+    Expired,
+}

@@ -116,3 +116,26 @@ pub(crate) fn too_large(what: &str, bytes: usize, limit: usize) -> Refusal {
         .with("bytes", bytes)
         .with("limit", limit)
 }
+
+/// The longest address, in bytes.
+pub(crate) const ADDRESS_BYTES_MAX: usize = 512;
+
+pub(crate) fn check_address(field: &str, address: &str) -> Result<(), Refusal> {
+    let good = address.len() <= ADDRESS_BYTES_MAX
+        && address.rsplit_once(':').is_some_and(|(host, port)| {
+            let bracketed = host.starts_with('[') && host.ends_with(']') && host.len() > 2;
+            let host_good = !host.is_empty()
+                && !host.contains(|c: char| c.is_whitespace() || c.is_control())
+                && (bracketed || !host.contains(':'));
+            let digits = port.bytes().all(|byte| byte.is_ascii_digit());
+            host_good && digits && port.parse::<u16>().is_ok_and(|port| port > 0)
+        });
+    if good {
+        return Ok(());
+    }
+    let message = format!(
+        "`{field}` is \"{}\"; it must be `host:port`, as 10.0.0.1:80 or [::1]:80",
+        address.escape_debug()
+    );
+    Err(invalid(message))
+}

@@ -4,6 +4,7 @@
 //! reads rights and counts usage in those rows.
 
 pub(crate) mod access;
+pub(crate) mod audit;
 pub(crate) mod budget;
 pub(crate) mod command;
 pub(crate) mod duration;

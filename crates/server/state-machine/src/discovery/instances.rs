@@ -18,9 +18,9 @@ use crate::{
     core::{
         command::{CHECKED, Command, Properties, client_request, done},
         duration,
-        effect::Keyspace,
+        effect::{End, Keyspace},
         error::{Error, grant_ended, invalid, session_not_found},
-        limits::{check_metadata, check_size, check_text},
+        limits::{ADDRESS_BYTES_MAX, check_address, check_metadata, check_size, check_text},
         rows::{
             keyspace,
             write_buffer::{self, WriteBuffer},
@@ -30,10 +30,7 @@ use crate::{
         maintenance::{self, CHOSEN_ID_PREFIX},
         probe,
     },
-    session::{
-        self, Kind,
-        ending::{self, End},
-    },
+    session::{self, Kind, ending},
 };
 use quorate_proto::{
     command::v1::{Done, Origin, Outcome, Reason, Refusal, ReportProbe, outcome::Result as Answer},
@@ -49,8 +46,6 @@ use quorate_types::{Duration, KeyRange, LogTime, Planted, SessionId, planted};
 
 /// The longest name of a service, instance or zone, in bytes.
 pub(super) const NAME_BYTES_MAX: usize = 256;
-/// The longest address, in bytes.
-const ADDRESS_BYTES_MAX: usize = 512;
 /// The largest weight.
 const WEIGHT_MAX: u32 = 65_535;
 /// The longest reason for a health, in bytes.
@@ -466,26 +461,6 @@ fn check_health(health: i32, detail: &str) -> Result<(), Refusal> {
              (HEALTH_CRITICAL)"
         ))),
     }
-}
-
-pub(crate) fn check_address(field: &str, address: &str) -> Result<(), Refusal> {
-    let good = address.len() <= ADDRESS_BYTES_MAX
-        && address.rsplit_once(':').is_some_and(|(host, port)| {
-            let bracketed = host.starts_with('[') && host.ends_with(']') && host.len() > 2;
-            let host_good = !host.is_empty()
-                && !host.contains(|c: char| c.is_whitespace() || c.is_control())
-                && (bracketed || !host.contains(':'));
-            let digits = port.bytes().all(|byte| byte.is_ascii_digit());
-            host_good && digits && port.parse::<u16>().is_ok_and(|port| port > 0)
-        });
-    if good {
-        return Ok(());
-    }
-    let message = format!(
-        "`{field}` is \"{}\"; it must be `host:port`, as 10.0.0.1:80 or [::1]:80",
-        address.escape_debug()
-    );
-    Err(invalid(message))
 }
 
 /// The TTL of the instance's own session; `None` if it is absent or 0.

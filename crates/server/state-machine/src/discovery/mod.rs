@@ -7,6 +7,6 @@ mod maintenance;
 mod probe;
 mod read;
 
-pub(crate) use instances::{check_address, remove_nodes, row_key as instance_key};
 pub use instances::{check_registration, decode_instance};
+pub(crate) use instances::{remove_nodes, row_key as instance_key};
 pub use read::validate_resolve;

@@ -6,7 +6,7 @@ use crate::{
         command::{Command, client_request, done},
         error::{Error, invalid},
         rows::{block::StoredEvent, write_buffer::WriteBuffer},
-        timers::ERASURE,
+        timers::TimerKind,
     },
     event::{
         limits::LimitsRow,
@@ -15,6 +15,7 @@ use crate::{
         stream::{
             StreamRow, check_stream, check_writable, erasure_running, load_stream, stream_key,
         },
+        sweep::next_turn,
         write::{Edit, rewrite},
     },
     group,
@@ -128,8 +129,8 @@ impl Command for EraseStreamRequest {
             ..ErasureRow::default()
         };
         buffer.save(ErasureRow::key(id), &row);
-        let due = group::next_turn(buffer);
-        buffer.set_timer(due, ERASURE, &id.to_be_bytes());
+        let due = next_turn(buffer);
+        buffer.set_timer(due, TimerKind::Erasure, &id.to_be_bytes());
         done(EraseStreamResponse { erasure: Some(row.shown) })
     }
 }

@@ -5,10 +5,10 @@
 
 use super::rows::{ErasureRow, Erasures};
 use crate::{
-    auth::audit::{self, Record},
     cluster::roster::Roster,
     core::{
         access::rights::Rights,
+        audit::Record,
         command::{Command, Properties, done},
         error::{Error, invalid},
         rows::{
@@ -17,6 +17,7 @@ use crate::{
             write_buffer::{self, WriteBuffer},
         },
     },
+    event::audit,
 };
 use quorate_proto::{
     auth::v1::Kind,

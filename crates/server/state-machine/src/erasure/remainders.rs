@@ -13,7 +13,7 @@ use crate::{
         tables::{Key, Table},
         write_buffer::{WriteBuffer, decode},
     },
-    event::limits::rule_key,
+    event::{limits::rule_key, sweep::spend_all},
     group,
     sql::roster,
 };
@@ -64,7 +64,7 @@ pub(super) fn list_objects(
     row: &mut ErasureRow,
 ) -> Result<(), StoreError> {
     let name = row.stream.clone();
-    group::spend_all(buffer);
+    spend_all(buffer);
     let mut queries = roster::all(buffer)?;
     let mut reached = vec![name.clone()];
     while let Some(stream) = reached.pop() {

@@ -18,17 +18,17 @@ use crate::{
             tables::{Fields, Key, Table, miscounted},
             write_buffer::WriteBuffer,
         },
-        timers::ERASURE,
+        timers::TimerKind,
     },
     dedup,
     event::{
         notices, prefixes, retention,
         span::{Span, spans},
         stream::{StreamRow, load_stream, stream_key},
+        sweep::{is_spent, next_turn, spend, spend_all},
         write::{Edit, rewrite},
     },
-    group::{self, is_spent, spend},
-    kafka, transaction,
+    group, kafka, transaction,
 };
 use quorate_proto::{
     AUDIT_STREAM,
@@ -47,8 +47,8 @@ pub(crate) fn continue_erasure(
     timer: &[u8],
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, ERASURE, timer);
-    let (key, next) = (ErasureRow::key(Fields::of_value(timer).u64()?), group::next_turn(buffer));
+    buffer.clear_timer(deadline, TimerKind::Erasure, timer);
+    let (key, next) = (ErasureRow::key(Fields::of_value(timer).u64()?), next_turn(buffer));
     let mut row: ErasureRow = buffer.load(&key)?.ok_or_else(|| miscounted("erasures"))?;
     while !row.is_purging() && !is_spent(buffer) && run_stage(buffer, &mut row)? {
         (row.next_key, row.next_number) = (Bytes::new(), 0);
@@ -60,7 +60,7 @@ pub(crate) fn continue_erasure(
         }
     }
     if !row.is_purging() {
-        buffer.set_timer(next, ERASURE, timer);
+        buffer.set_timer(next, TimerKind::Erasure, timer);
     }
     buffer.save(key, &row);
     Ok(())
@@ -85,7 +85,7 @@ fn run_stage(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool,
         Stage::Notices => {
             let hash = &row.shown.stream_hash;
             let next = notices::erase_name(buffer, &row.stream, hash, row.next_number)?;
-            group::spend_all(buffer);
+            spend_all(buffer);
             row.next_number = next.unwrap_or_default();
             Ok(next.is_none())
         }
@@ -171,7 +171,7 @@ fn finish(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<(), Stor
     if row.shown.erases_name {
         kafka::erase(buffer, &name)?;
         group::rewind(buffer, &name)?;
-        group::spend_all(buffer);
+        spend_all(buffer);
     } else {
         stream = StreamRow { erasure: 0, ..load_stream(buffer, &name)? };
     }

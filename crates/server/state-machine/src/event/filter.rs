@@ -3,6 +3,7 @@
 use crate::core::{
     error::invalid,
     limits::{STREAM_BYTES_MAX, TAG_BYTES_MAX, check_text, too_many},
+    rows::block::matches,
 };
 use quorate_proto::{
     command::v1::Refusal,
@@ -18,17 +19,6 @@ pub fn selects(filters: &[EventFilter], event: &RecordedEvent) -> bool {
     let RecordedEvent { stream, r#type, tags, .. } = event;
     let has_tag = |tag: &String| tags.contains(tag);
     filters.is_empty() || filters.iter().any(|filter| matches(filter, stream, r#type, has_tag))
-}
-
-pub(crate) fn matches(
-    filter: &EventFilter,
-    stream: &str,
-    kind: &str,
-    has_tag: impl Fn(&String) -> bool,
-) -> bool {
-    stream.starts_with(&filter.stream_prefix)
-        && (filter.types.is_empty() || filter.types.iter().any(|wanted| wanted == kind))
-        && filter.tags.iter().all(has_tag)
 }
 
 /// Whether the index of types and tags finds the events that match: each filter has one of them.

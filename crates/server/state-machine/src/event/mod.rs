@@ -1,6 +1,7 @@
 //! Event streams: appends, reads, the index of types and tags, and retention.
 
 pub(crate) mod append;
+pub(crate) mod audit;
 pub(crate) mod compact;
 pub(crate) mod conditions;
 pub(crate) mod cursor;
@@ -16,6 +17,7 @@ pub(crate) mod retention;
 pub(crate) mod span;
 pub(crate) mod start;
 pub(crate) mod stream;
+pub(crate) mod sweep;
 pub(crate) mod write;
 
 pub use append::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX};

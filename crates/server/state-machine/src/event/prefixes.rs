@@ -17,14 +17,14 @@ use crate::{
             write_buffer::{WriteBuffer, decode, text},
         },
         tenant::usage::check_share,
-        timers::PREFIX_PASS,
+        timers::TimerKind,
     },
     event::{
         limits::{LimitsRow, check_change, rule_key},
         retention::follow_rule,
         stream::{StreamRow, stream_key},
+        sweep::is_spent,
     },
-    group,
 };
 use quorate_proto::{
     auth::v1::Kind,
@@ -133,7 +133,7 @@ fn step(
         return Ok(false);
     };
     buffer.put_copy(pass_key(prefix), &next);
-    buffer.set_timer(buffer.now.after(STEP_INTERVAL), PREFIX_PASS, prefix.as_bytes());
+    buffer.set_timer(buffer.now.after(STEP_INTERVAL), TimerKind::PrefixPass, prefix.as_bytes());
     Ok(true)
 }
 
@@ -143,10 +143,10 @@ pub(crate) fn continue_pass(
     prefix: &str,
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, PREFIX_PASS, prefix.as_bytes());
+    buffer.clear_timer(deadline, TimerKind::PrefixPass, prefix.as_bytes());
     let start = buffer.get(&pass_key(prefix))?.expect("a pass with a timer has a row");
     // All passes share the work of an entry, and each of them advances.
-    let count_max = if group::is_spent(buffer) { 1 } else { STREAMS_PER_STEP };
+    let count_max = if is_spent(buffer) { 1 } else { STREAMS_PER_STEP };
     buffer.removal_work += STREAM_WORK * count_max as u64;
     step(buffer, prefix, &start, count_max).map(|_| ())
 }

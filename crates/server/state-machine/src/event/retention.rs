@@ -14,7 +14,7 @@ use crate::{
             view::View,
             write_buffer::{self, WriteBuffer},
         },
-        timers::{AGE, SWEEP},
+        timers::TimerKind,
     },
     event::{
         compact,
@@ -26,10 +26,9 @@ use crate::{
             StreamBounds, StreamRow, check_stream, check_writable, first_owing, owing_key,
             stream_key,
         },
+        sweep::{RemovalReport, is_spent},
         write::{Edit, rewrite},
     },
-    group::{self, Readers},
-    sql::inputs,
 };
 use quorate_proto::{
     auth::v1::Kind,
@@ -224,7 +223,7 @@ pub(crate) fn grow_old(
     name: &str,
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, AGE, name.as_bytes());
+    buffer.clear_timer(deadline, TimerKind::EventAge, name.as_bytes());
     let Some(mut row) = buffer.load::<StreamRow>(&stream_key(name))? else { return Ok(()) };
     if row.age_due_ms != deadline.as_millis() {
         return Ok(());
@@ -237,11 +236,11 @@ pub(crate) fn grow_old(
 
 /// Handles the timer of the sweep: deletes the rows of some removed events.
 pub(crate) fn sweep(buffer: &mut WriteBuffer<'_>, deadline: LogTime) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, SWEEP, &[]);
+    buffer.clear_timer(deadline, TimerKind::EventSweep, &[]);
     let mut left = SWEPT_PER_TIMER;
     while let Some(name) = first_owing(buffer)? {
-        if left == 0 || group::is_spent(buffer) {
-            buffer.set_timer(buffer.now.after(SWEEP_INTERVAL), SWEEP, &[]);
+        if left == 0 || is_spent(buffer) {
+            buffer.set_timer(buffer.now.after(SWEEP_INTERVAL), TimerKind::EventSweep, &[]);
             break;
         }
         let row = buffer.load::<StreamRow>(&stream_key(&name))?;
@@ -303,14 +302,14 @@ fn trim_to(
 ) -> Result<(), StoreError> {
     if version > row.trimmed {
         let span = span_at(buffer, row, version)?;
-        group::note_removal(buffer, name, row.trimmed + 1..=version)?;
+        let position = Position::new(span.position_of(version));
+        buffer.observer.events_trimmed(buffer, name, row.trimmed + 1..=version, position)?;
         row.bytes_trimmed = row.bytes_trimmed.max(span.bytes_through(buffer, version)?);
         row.trimmed = version;
         if buffer.has_level(2) {
-            row.trimmed_position = span.position_of(version);
+            row.trimmed_position = position.value();
         }
         removals::note(buffer, name, 0)?;
-        inputs::trimmed(buffer, name, Position::new(span.position_of(version)))?;
     }
     Ok(())
 }
@@ -318,7 +317,7 @@ fn trim_to(
 fn clear_age_timer(buffer: &mut WriteBuffer<'_>, name: &str, row: &mut StreamRow) {
     let due = core::mem::take(&mut row.age_due_ms);
     if due > 0 {
-        buffer.clear_timer(LogTime::from_millis(due), AGE, name.as_bytes());
+        buffer.clear_timer(LogTime::from_millis(due), TimerKind::EventAge, name.as_bytes());
     }
 }
 
@@ -336,7 +335,7 @@ fn arm_age_timer(
     let due =
         oldest.after(Duration::from_millis(limits.max_age_ms)).max(buffer.now.after(AGE_INTERVAL));
     row.age_due_ms = due.as_millis();
-    buffer.set_timer(due, AGE, name.as_bytes());
+    buffer.set_timer(due, TimerKind::EventAge, name.as_bytes());
     Ok(())
 }
 
@@ -357,8 +356,8 @@ fn sweep_blocks(
     row: &mut StreamRow,
     events_max: u64,
 ) -> Result<u64, StoreError> {
-    let (first, mut count, mut readers) = (row.swept + 1, 0, Readers::of(name));
-    let has_time = |buffer: &WriteBuffer<'_>, count| count < events_max && !group::is_spent(buffer);
+    let (first, mut count, mut report) = (row.swept + 1, 0, RemovalReport::default());
+    let has_time = |buffer: &WriteBuffer<'_>, count| count < events_max && !is_spent(buffer);
     while row.owes() && has_time(buffer, count) {
         let next = spans(buffer, row, row.swept + 1).next().transpose()?;
         let Some(span) = next.filter(|span| span.first() <= row.trimmed) else {
@@ -372,7 +371,7 @@ fn sweep_blocks(
                 through = event.version - 1;
                 break;
             }
-            readers.remove(buffer, &event)?;
+            report.add(buffer, &event)?;
             compact::forget(buffer, row, &event)?;
             count += 1;
         }
@@ -381,9 +380,9 @@ fn sweep_blocks(
         rewrite(buffer, row, &span, &block, edit)?;
         row.swept = through;
     }
-    readers.save(buffer)?;
+    report.finish(buffer)?;
     if row.swept >= first {
-        group::forget_removals(buffer, name, first..=row.swept)?;
+        buffer.observer.events_swept(buffer, name, first..=row.swept)?;
     }
     Ok(count)
 }
@@ -401,7 +400,7 @@ fn sweep_stream(
     match (owed, row.owes()) {
         (false, true) => {
             if first_owing(buffer)?.is_none() {
-                buffer.set_timer(buffer.now.after(SWEEP_INTERVAL), SWEEP, &[]);
+                buffer.set_timer(buffer.now.after(SWEEP_INTERVAL), TimerKind::EventSweep, &[]);
             }
             buffer.put(owing_key(name), bytes::Bytes::new());
         }

@@ -312,10 +312,6 @@ impl Lookup {
     }
 }
 
-pub(crate) fn read_number(value: &[u8]) -> Result<u64, StoreError> {
-    Fields::of_value(value).u64()
-}
-
 pub(crate) fn owing_key(name: &str) -> Key {
     Key::of(Table::StreamSweep).raw(name.as_bytes())
 }

@@ -11,7 +11,7 @@ use prost::Message as _;
 use crate::{
     core::{
         rows::write_buffer::{self, WriteBuffer},
-        timers::GROUP_COUNT,
+        timers::TimerKind,
     },
     event::{
         cursor::{Cursor, Selection, Step},
@@ -220,7 +220,7 @@ pub(crate) fn keep_counting(buffer: &mut WriteBuffer<'_>) {
     }
     counters.counting = true;
     let pause = if counters.counted_position == 0 { STEP_INTERVAL } else { ROUND_INTERVAL };
-    buffer.set_timer(buffer.now.after(pause), GROUP_COUNT, &[]);
+    buffer.set_timer(buffer.now.after(pause), TimerKind::GroupCount, &[]);
 }
 
 /// Handles the timer of a round: counts for the groups from this name on.
@@ -229,7 +229,7 @@ pub(crate) fn count(
     from: &str,
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, GROUP_COUNT, from.as_bytes());
+    buffer.clear_timer(deadline, TimerKind::GroupCount, from.as_bytes());
     let head = buffer.head.position;
     if from.is_empty() {
         buffer.counters.counted_position = head.value();
@@ -257,9 +257,11 @@ pub(crate) fn count(
         buffer.counters.counted_position = 0;
     }
     match next {
-        Some(name) => {
-            buffer.set_timer(buffer.now.after(STEP_INTERVAL), GROUP_COUNT, name.as_bytes())
-        }
+        Some(name) => buffer.set_timer(
+            buffer.now.after(STEP_INTERVAL),
+            TimerKind::GroupCount,
+            name.as_bytes(),
+        ),
         None => buffer.counters.counting = false,
     }
     Ok(())

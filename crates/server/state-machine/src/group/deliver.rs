@@ -9,7 +9,7 @@ use crate::{
         error::Error,
         limits::{check_text, too_many},
         rows::{tables::last_number, write_buffer::WriteBuffer},
-        timers::GROUP,
+        timers::TimerKind,
     },
     event::stream::{Lookup, Trims},
 };
@@ -164,7 +164,7 @@ pub(crate) fn fall_due(
     name: &str,
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, GROUP, name.as_bytes());
+    buffer.clear_timer(deadline, TimerKind::GroupDelivery, name.as_bytes());
     let Some(mut group) = Group::load(buffer, name)? else { return Ok(()) };
     if group.row.due_ms != deadline.as_millis() {
         return Ok(());

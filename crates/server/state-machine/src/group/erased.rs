@@ -4,12 +4,15 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    removed::{is_spent, names, spend},
+    removed::names,
     rows::{EntryRow, Group, GroupRow, List, group_key},
 };
-use crate::core::rows::{
-    tables::{last_number, miscounted},
-    write_buffer::{WriteBuffer, decode},
+use crate::{
+    core::rows::{
+        tables::{last_number, miscounted},
+        write_buffer::{WriteBuffer, decode},
+    },
+    event::sweep::{is_spent, spend},
 };
 use quorate_proto::group::v1::Group as Settings;
 use quorate_store::StoreError;

@@ -26,9 +26,7 @@ pub(crate) use erased::{all_settings, drop_swept, forget_reasons, rewind};
 pub use read::{Seen, Supply};
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) use recount::recount;
-pub(crate) use removed::{
-    Readers, forget_removals, is_spent, next_turn, note_removal, spend, spend_all,
-};
+pub(crate) use removed::{Readers, forget_removals, note_removal};
 pub(crate) use rows::settings;
 pub(crate) use settings::{is_behind, sweep};
 

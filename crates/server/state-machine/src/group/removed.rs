@@ -12,11 +12,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::core::rows::{
     block::StoredEvent,
     tables::{Fields, Key, Table, miscounted},
-    write_buffer::{self, WriteBuffer},
+    write_buffer::{self, RemovalObserver, WriteBuffer},
 };
 use quorate_proto::group::v1::Group as Settings;
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Duration, LogTime, Planted, planted};
+use quorate_types::{Planted, planted};
 
 use super::{
     backlog::settings_work,
@@ -77,29 +77,6 @@ fn removed_at(reader: &dyn Reader, stream: &str, version: u64) -> Result<u64, St
     Ok(if first <= version { entry } else { 0 })
 }
 
-/// Whether the entry must leave further removed events to a later one, because accounting for them
-/// in many groups has taken its share of work.
-pub(crate) const fn is_spent(buffer: &WriteBuffer<'_>) -> bool {
-    buffer.removal_work >= buffer.config.limits.keys
-}
-
-/// Counts towards that share one row or event that compaction or an erasure has read and may have
-/// changed. With the default limits, an entry handles 1,250 small ones, or 5 MB.
-pub(crate) const fn spend(buffer: &mut WriteBuffer<'_>, bytes: usize) {
-    buffer.removal_work = buffer.removal_work.saturating_add(16 + (bytes / 256) as u64);
-}
-
-/// Counts work that takes the whole share.
-pub(crate) fn spend_all(buffer: &mut WriteBuffer<'_>) {
-    buffer.removal_work = buffer.removal_work.max(buffer.config.limits.keys);
-}
-
-/// When work that starts now continues. If the share is already spent, it comes before the work that
-/// has spent it, so that none starves.
-pub(crate) fn next_turn(buffer: &WriteBuffer<'_>) -> LogTime {
-    buffer.now.after(Duration::from_millis(if is_spent(buffer) { 5 } else { 10 }))
-}
-
 impl Group {
     /// Passes a removed event that the group selects and has not taken in.
     pub(super) fn pass_removed(
@@ -148,11 +125,7 @@ impl Group {
 }
 
 /// The groups that may select events of a stream that is being swept.
-pub(crate) struct Readers<'a> {
-    stream: &'a str,
-    /// Loaded with the first event.
-    groups: Option<Vec<Reading>>,
-}
+pub(crate) struct Readers(Vec<Reading>);
 
 struct Reading {
     group: Group,
@@ -161,12 +134,8 @@ struct Reading {
     changed: bool,
 }
 
-impl<'a> Readers<'a> {
-    pub(crate) const fn of(stream: &'a str) -> Self {
-        Self { stream, groups: None }
-    }
-
-    fn load(buffer: &mut WriteBuffer<'_>, stream: &str) -> Result<Vec<Reading>, StoreError> {
+impl Readers {
+    pub(crate) fn load(buffer: &mut WriteBuffer<'_>, stream: &str) -> Result<Self, StoreError> {
         let mut groups = Vec::new();
         for name in names(buffer, stream, usize::MAX)? {
             let group = Group::load(buffer, &name)?.ok_or_else(|| miscounted("groups"))?;
@@ -174,32 +143,28 @@ impl<'a> Readers<'a> {
             buffer.removal_work += work;
             groups.push(Reading { group, work, changed: false });
         }
-        Ok(groups)
+        Ok(Self(groups))
     }
+}
 
-    /// Accounts for an event whose rows are about to be deleted.
-    pub(crate) fn remove(
+impl RemovalObserver for Readers {
+    fn event_removed(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
         event: &StoredEvent,
     ) -> Result<(), StoreError> {
-        let stream = self.stream;
-        let groups = match &mut self.groups {
-            Some(groups) => groups,
-            empty => empty.insert(Self::load(buffer, stream)?),
-        };
-        for Reading { group, work, changed } in groups {
+        for Reading { group, work, changed } in &mut self.0 {
             buffer.removal_work += *work;
             if event.is_selected(&group.row.settings.filters) {
-                *changed |= group.sweep(buffer, stream, event.version, event.position)?;
+                *changed |= group.sweep(buffer, event.stream(), event.version, event.position)?;
             }
         }
         Ok(())
     }
 
     /// Stores the groups that have changed.
-    pub(crate) fn save(self, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-        let mut changed = self.groups.into_iter().flatten().filter(|reading| reading.changed);
+    fn removal_ended(self: Box<Self>, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+        let mut changed = self.0.into_iter().filter(|reading| reading.changed);
         changed.try_for_each(|reading| reading.group.save(buffer))
     }
 }

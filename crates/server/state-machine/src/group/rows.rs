@@ -11,7 +11,7 @@ use crate::core::{
         tables::{Key, Table, last_number},
         write_buffer::{self, WriteBuffer},
     },
-    timers::GROUP,
+    timers::TimerKind,
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},
@@ -419,11 +419,11 @@ impl Group {
         if let Some(due) = due.filter(|due| set == 0 || *due < set) {
             let name = self.row.settings.name.as_bytes();
             if set > 0 {
-                buffer.clear_timer(LogTime::from_millis(set), GROUP, name);
+                buffer.clear_timer(LogTime::from_millis(set), TimerKind::GroupDelivery, name);
             }
             // What is left over from this entry is handled by another one.
             let due = LogTime::from_millis(due).max(buffer.now.after(Duration::from_millis(1)));
-            buffer.set_timer(due, GROUP, name);
+            buffer.set_timer(due, TimerKind::GroupDelivery, name);
             self.row.due_ms = due.as_millis();
         }
         buffer.save(group_key(&self.row.settings.name), &self.row);

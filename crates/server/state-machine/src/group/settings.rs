@@ -17,7 +17,7 @@ use crate::{
             write_buffer::{self, WriteBuffer},
         },
         tenant::usage::check_share,
-        timers::GROUP,
+        timers::TimerKind,
     },
     event::{
         filter::check_filters,
@@ -202,7 +202,11 @@ impl Command for DeleteRequest {
             return Err(not_found(&self.group).into());
         };
         if row.due_ms > 0 {
-            buffer.clear_timer(LogTime::from_millis(row.due_ms), GROUP, self.group.as_bytes());
+            buffer.clear_timer(
+                LogTime::from_millis(row.due_ms),
+                TimerKind::GroupDelivery,
+                self.group.as_bytes(),
+            );
         }
         buffer.delete(group_key(&self.group));
         buffer.delete(input_key(&row.settings));

@@ -14,7 +14,7 @@ use crate::{
         limits::{TAG_BYTES_MAX, check_size, too_many},
         rows::write_buffer::WriteBuffer,
         tenant::usage,
-        timers::{KAFKA_GROUP, WORK_INTERVAL},
+        timers::{TimerKind, WORK_INTERVAL},
     },
     kafka::{
         offsets,
@@ -112,7 +112,11 @@ impl Command for DeleteGroupRequest {
             let message = format!("group {name:?} has members: stop them first");
             return Err(refusal(Reason::GroupNotEmpty, message).with("group", name).into());
         }
-        buffer.clear_timer(LogTime::from_millis(row.due_ms), KAFKA_GROUP, name.as_bytes());
+        buffer.clear_timer(
+            LogTime::from_millis(row.due_ms),
+            TimerKind::KafkaGroup,
+            name.as_bytes(),
+        );
         delete(buffer, name)?;
         done(Done {})
     }
@@ -206,7 +210,7 @@ fn save(buffer: &mut WriteBuffer<'_>, mut row: GroupRow) -> Result<(), StoreErro
     if row.group.members.is_empty() && row.due_ms == 0 {
         let due = LogTime::from_millis(row.used_ms).after(KEPT_FOR);
         let due = due.max(buffer.now.after(WORK_INTERVAL));
-        buffer.set_timer(due, KAFKA_GROUP, row.group.name.as_bytes());
+        buffer.set_timer(due, TimerKind::KafkaGroup, row.group.name.as_bytes());
         row.due_ms = due.as_millis();
     }
     store(buffer, &row.group.name, group_key(&row.group.name), Some(row.encode_to_vec()))
@@ -223,7 +227,7 @@ pub(crate) fn expire_group(
     name: &str,
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, KAFKA_GROUP, name.as_bytes());
+    buffer.clear_timer(deadline, TimerKind::KafkaGroup, name.as_bytes());
     let Some(row) = buffer.load::<GroupRow>(&group_key(name))? else { return Ok(()) };
     let is_old = LogTime::from_millis(row.used_ms).after(KEPT_FOR) <= buffer.now;
     if is_old && row.group.members.is_empty() {

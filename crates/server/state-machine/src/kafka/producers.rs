@@ -14,7 +14,7 @@ use crate::{
             tables::{Fields, Key, Table, last_number},
             write_buffer::WriteBuffer,
         },
-        timers::{PRODUCERS, WORK_INTERVAL},
+        timers::{TimerKind, WORK_INTERVAL},
     },
     kafka::rows::load_stream,
 };
@@ -262,7 +262,7 @@ fn admit(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     }
     totals.count += 1;
     if !core::mem::replace(&mut totals.is_timed, true) {
-        buffer.set_timer(due(buffer.now.as_millis()), PRODUCERS, &[]);
+        buffer.set_timer(due(buffer.now.as_millis()), TimerKind::KafkaProducers, &[]);
     }
     buffer.save(totals_key(), &totals);
     Ok(())
@@ -309,13 +309,17 @@ pub(crate) fn expire_producers(
     buffer: &mut WriteBuffer<'_>,
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, PRODUCERS, &[]);
+    buffer.clear_timer(deadline, TimerKind::KafkaProducers, &[]);
     let (mut totals, mut left) = (totals(buffer)?, FORGOTTEN_PER_TIMER);
     totals.is_timed = false;
     while let Some(oldest) = oldest(buffer, &mut totals)? {
         let due = due(totals.oldest_ms);
         if left == 0 || due > buffer.now {
-            buffer.set_timer(due.max(buffer.now.after(WORK_INTERVAL)), PRODUCERS, &[]);
+            buffer.set_timer(
+                due.max(buffer.now.after(WORK_INTERVAL)),
+                TimerKind::KafkaProducers,
+                &[],
+            );
             totals.is_timed = true;
             break;
         }

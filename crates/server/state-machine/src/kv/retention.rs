@@ -17,7 +17,7 @@ use crate::core::{
         write_buffer::WriteBuffer,
     },
     settings::MachineConfig,
-    timers::RETENTION,
+    timers::TimerKind,
 };
 use quorate_proto::{
     command::v1::{Origin, Outcome, Refusal},
@@ -61,7 +61,7 @@ impl Command for SetRetentionRequest {
         // A tool that sets the same age again and again must not delay the compactions.
         if before.is_none_or(|it| (it.revisions, it.age_ms) != (revisions, age_ms)) {
             if let Some(it) = before.filter(|it| it.due_ms != 0) {
-                buffer.clear_timer(LogTime::from_millis(it.due_ms), RETENTION, &[]);
+                buffer.clear_timer(LogTime::from_millis(it.due_ms), TimerKind::KeyRetention, &[]);
             }
             let (set_by, scheduled) =
                 (buffer.entry_number(), buffer.head.kv.compact_revision.value());
@@ -106,7 +106,7 @@ pub(crate) fn keep_scheduling(buffer: &mut WriteBuffer<'_>) {
     {
         let due = buffer.now.after(Duration::from_millis(retained.age_ms / 10));
         retained.due_ms = due.as_millis();
-        buffer.set_timer(due, RETENTION, &[]);
+        buffer.set_timer(due, TimerKind::KeyRetention, &[]);
     }
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn fall_due(
     key: &[u8],
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, RETENTION, key);
+    buffer.clear_timer(deadline, TimerKind::KeyRetention, key);
     let (Some(retained), kv) = (&mut buffer.counters.retained, &mut buffer.head.kv) else {
         return Ok(());
     };
@@ -124,7 +124,7 @@ pub(crate) fn fall_due(
         (retained.scheduled, retained.due_ms) = (kv.revision.value(), 0);
         let key = [retained.set_by, retained.scheduled].map(u64::to_be_bytes).concat();
         let due = buffer.now.after(Duration::from_millis(retained.age_ms));
-        buffer.set_timer(due, RETENTION, &key);
+        buffer.set_timer(due, TimerKind::KeyRetention, &key);
         return Ok(());
     }
     let mut fields = Fields::of_value(key);

@@ -7,24 +7,19 @@ use core::cmp::Ordering;
 use std::vec;
 
 use bytes::Bytes;
-use prost::Message as _;
 
 use crate::{
-    View,
     core::{
         budget::Budget,
         command::{Command, Properties, done},
         effect::Keyspace,
-        error::{Error, catch_refusal, invalid},
+        error::{Error, invalid},
         limits::check_range,
-        request_id::Requests,
         rows::{
-            head,
             keyspace::{self, Current},
             read::{self, validate_range},
             write_buffer::WriteBuffer,
         },
-        settings::MachineConfig,
     },
     kv::{self, check_held_lock},
     lock,
@@ -240,27 +235,6 @@ fn execute(
 #[must_use]
 pub fn only_reads(request: &TxnRequest) -> bool {
     request.leaves().all(|leaf| matches!(leaf, Request::Range(_)))
-}
-
-impl View {
-    /// `kv.v1.KvService/Txn` for a request that [`only_reads`], with the same limits as in the log.
-    ///
-    /// # Errors
-    /// If the store cannot be read, or the refusal of the request.
-    ///
-    /// # Panics
-    /// If the request writes.
-    pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        assert!(only_reads(request), "a view does not change");
-        request.check()?;
-        let (config, reader) = (MachineConfig::default(), self.reader().as_ref());
-        let (head, counters) = head::load(reader)?;
-        let mut buffer = WriteBuffer::new(reader, &config, head, counters, Requests::default());
-        let decision = catch_refusal(txn(&mut buffer, request))?;
-        assert_eq!(buffer.weight, 0, "a transaction that only reads writes no row");
-        let bytes = decision.as_ref().map_or(0, TxnResponse::encoded_len);
-        Ok(buffer.budget.check(bytes).and(decision)?)
-    }
 }
 
 fn run(buffer: &mut WriteBuffer<'_>, op: &RequestOp, path: &mut Path) -> Result<Response, Error> {

@@ -15,9 +15,9 @@ use crate::{
         duration,
         effect::Keyspace,
         rows::{tables::miscounted, write_buffer::WriteBuffer},
-        timers::ADMIT,
+        timers::TimerKind,
     },
-    dedup, session, shard,
+    dedup, session,
 };
 use quorate_proto::{
     command::v1::{Outcome, Reason},
@@ -44,7 +44,7 @@ pub(super) fn hand_over(
         return Ok(());
     }
     buffer.delete_row(Keyspace::Locks, &hold.row(name))?;
-    shard::grant_ended(buffer, name)?;
+    buffer.observer.grant_ended(buffer, name)?;
     admit(buffer, name)
 }
 
@@ -67,7 +67,11 @@ pub(crate) fn admit(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), Stor
 
 /// Leaves [`admit`] to the next entry with a later time.
 pub(super) fn admit_later(buffer: &mut WriteBuffer<'_>, name: &str) {
-    buffer.set_timer(buffer.now.after(Duration::from_millis(1)), ADMIT, name.as_bytes());
+    buffer.set_timer(
+        buffer.now.after(Duration::from_millis(1)),
+        TimerKind::LockAdmission,
+        name.as_bytes(),
+    );
 }
 
 /// The waiter at the head of a queue, and the TTL that its grant will have.

@@ -13,7 +13,7 @@ use crate::{
             tables::{Fields, Key, Table},
             write_buffer::{self, WriteBuffer},
         },
-        timers::LOCK_DELAY,
+        timers::TimerKind,
     },
     session,
 };
@@ -276,7 +276,7 @@ pub(super) fn remove(
     let row = hold.row(name);
     buffer.delete(key(&row));
     if let Some(end) = hold.delay_end() {
-        buffer.clear_timer(end, LOCK_DELAY, &row);
+        buffer.clear_timer(end, TimerKind::LockDelay, &row);
     }
     if hold.mode() == Mode::Exclusive {
         return Ok(());

@@ -12,7 +12,7 @@ use crate::core::{
         tables::{Fields, Key, Table},
         write_buffer::{self, WriteBuffer},
     },
-    timers::WAIT,
+    timers::TimerKind,
 };
 use quorate_proto::command::v1::Origin;
 use quorate_store::StoreError;
@@ -247,7 +247,7 @@ pub(super) fn attach(
     deadline_ms: u64,
 ) {
     if let Some(deadline) = waiter.deadline() {
-        buffer.clear_timer(deadline, WAIT, &slot.timer_key());
+        buffer.clear_timer(deadline, TimerKind::LockWait, &slot.timer_key());
     }
     waiter.deadline_ms = deadline_ms;
     if let Some(old) = &waiter.caller.attachment {
@@ -259,7 +259,7 @@ pub(super) fn attach(
 
 fn save(buffer: &mut WriteBuffer<'_>, slot: &QueueSlot, waiter: &Waiter) {
     if let Some(deadline) = waiter.deadline() {
-        buffer.set_timer(deadline, WAIT, &slot.timer_key());
+        buffer.set_timer(deadline, TimerKind::LockWait, &slot.timer_key());
     }
     if let Some(call) = waiter.caller.attachment.as_ref().filter(|call| call.sequence != 0) {
         buffer.save(call_key(call), slot);
@@ -294,7 +294,7 @@ pub(super) fn remove(
         buffer.delete(call_key(call));
     }
     if let Some(deadline) = waiter.deadline() {
-        buffer.clear_timer(deadline, WAIT, &slot.timer_key());
+        buffer.clear_timer(deadline, TimerKind::LockWait, &slot.timer_key());
     }
     Sharing::count(buffer, &slot.name, waiter.mode(), |sharing| sharing.waiters -= 1)
 }

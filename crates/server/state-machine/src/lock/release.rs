@@ -14,18 +14,17 @@ use super::{
 use crate::{
     core::{
         command::{Command, Properties, client_request, done},
-        effect::Keyspace,
+        effect::{End, Keyspace},
         error::Error,
         limits::{OWNER_BYTES_MAX, check_text},
         rows::{
             tables::miscounted,
             write_buffer::{self, WriteBuffer},
         },
-        timers::LOCK_DELAY,
+        timers::TimerKind,
     },
     dedup,
-    session::ending::{self, End},
-    shard,
+    session::ending,
 };
 use quorate_proto::{
     command::v1::{CancelAcquire, Done, Origin, Outcome, Reason, Refusal},
@@ -235,9 +234,9 @@ fn revoke(buffer: &mut WriteBuffer<'_>, name: &str, mut hold: Hold) -> Result<()
     let end = buffer.now.after(Duration::from_millis(hold.delay_ms));
     hold.delay_end_ms = end.as_millis();
     holds::save(buffer, name, &hold);
-    buffer.set_timer(end, LOCK_DELAY, &row);
+    buffer.set_timer(end, TimerKind::LockDelay, &row);
     buffer.delete_row(Keyspace::Locks, &row)?;
-    shard::grant_ended(buffer, name)
+    buffer.observer.grant_ended(buffer, name)
 }
 
 /// Passes on the grant in a row, whose lock delay is over.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    auth::audit,
+    auth::{audit, counting},
     core::{
         command::{self, COMMAND_VERSION, Command, validate},
         error::{Error, catch_refusal, invalid},
@@ -20,21 +20,18 @@ use crate::{
             applied::Applied,
             head::{self, Counters, Head},
             tables::is_miscounted,
-            write_buffer::{self, Finished, Timer, WriteBuffer},
+            write_buffer::{self, Finished, WriteBuffer, timers::first_timer},
         },
         settings::{MachineConfig, PlantedPanic},
-        tenant::{history, usage},
-        timers,
+        tenant::usage,
     },
-    dedup, erasure,
-    event::{compact, prefixes, retention},
-    group, kafka,
+    dedup, event, group,
     kv::{self, compaction},
-    lock,
     machine::{
         caller::{self, Callers},
         failure::{self, ApplyFailure, Panic, Work},
-        restore,
+        reports::Areas,
+        restore, timers,
     },
     session::ending,
     shard, sql, transaction,
@@ -46,9 +43,6 @@ use quorate_types::{LogIndex, LogTime, Planted, planted};
 
 /// A run of entries ends early after about this many bytes of rows and outcomes.
 const RUN_BYTES_MAX: usize = 16 << 20;
-
-/// The most timers that one entry handles.
-const TIMERS_PER_ENTRY_MAX: usize = 64;
 
 /// Why entries were not applied. The stored state is that before the run.
 #[derive(Debug, thiserror::Error)]
@@ -99,8 +93,7 @@ impl Machine {
                 config.supported_level,
             )));
         }
-        let next_timer =
-            write_buffer::first_timer(store.as_ref(), LogTime::ZERO)?.map(|timer| timer.deadline);
+        let next_timer = first_timer(store.as_ref(), LogTime::ZERO)?.map(|timer| timer.deadline);
         let requests = dedup::load(store.as_ref())?;
         Ok(Self {
             store,
@@ -168,8 +161,13 @@ impl Machine {
         }
         let requests = core::mem::take(&mut self.requests);
         let head = self.head.clone();
-        let mut buffer =
-            WriteBuffer::new(self.store.as_ref(), &self.config, head, self.counters, requests);
+        let mut buffer = WriteBuffer::new(
+            self.store.as_ref(),
+            &self.config,
+            &Areas,
+            (head, self.counters),
+            requests,
+        );
         buffer.expect_timers_from(self.next_timer);
         buffer.reserve(entries.len());
         let is_gapless =
@@ -209,7 +207,7 @@ impl Machine {
         self.store.commit_changes(batch)?;
         if timers_moved {
             let timer = match timers_from {
-                Some(from) => write_buffer::first_timer(self.store.as_ref(), from)?,
+                Some(from) => first_timer(self.store.as_ref(), from)?,
                 None => None,
             };
             self.next_timer = timer.map(|timer| timer.deadline);
@@ -254,7 +252,7 @@ fn apply_entry(
     }
     buffer.begin();
     Work::Step("timers").begin();
-    fire_timers(buffer)?;
+    timers::fire(buffer)?;
     Work::Step("usage").begin();
     usage::settle(buffer)?;
     buffer.begin();
@@ -284,7 +282,7 @@ fn apply_entry(
     transaction::drop_excess(buffer)?;
     Work::Step("usage").begin();
     usage::settle(buffer)?;
-    usage::keep_counting(buffer)?;
+    counting::keep_counting(buffer)?;
     Work::Step("final-checks").begin();
     timers::keep_working(buffer);
     check_head(buffer);
@@ -296,63 +294,6 @@ fn check_head(buffer: &WriteBuffer<'_>) {
     compaction::check(buffer);
     let counters = &buffer.counters;
     assert!(counters.request_first <= counters.request_next, "remembered requests are numbered");
-}
-
-/// Handles the timers that are due at the entry's time, oldest first. The work of an entry is
-/// bounded: what is left over is due with the next one.
-fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    let mut has_passed = false;
-    for _ in 0..TIMERS_PER_ENTRY_MAX {
-        let Some(Timer { deadline, kind, key }) = buffer.due_timer()? else { break };
-        Work::Timer(kind).begin();
-        match kind {
-            timers::WAIT => lock::time_out(buffer, &key)?,
-            timers::LOCK_DELAY => lock::end_delay(buffer, &key)?,
-            timers::ADMIT => {
-                buffer.clear_timer(deadline, timers::ADMIT, &key);
-                lock::admit(buffer, &write_buffer::text(&key)?)?;
-            }
-            timers::AGE => retention::grow_old(buffer, &write_buffer::text(&key)?, deadline)?,
-            timers::SWEEP => retention::sweep(buffer, deadline)?,
-            timers::PREFIX_PASS => {
-                prefixes::continue_pass(buffer, &write_buffer::text(&key)?, deadline)?;
-            }
-            timers::KEY_COMPACTION => compact::step(buffer, &write_buffer::text(&key)?, deadline)?,
-            timers::ERASURE => erasure::continue_erasure(buffer, &key, deadline)?,
-            timers::GROUP => group::fall_due(buffer, &write_buffer::text(&key)?, deadline)?,
-            timers::GROUP_COUNT => group::count(buffer, &write_buffer::text(&key)?, deadline)?,
-            timers::QUERY_SWEEP => sql::sweep(buffer, &key, deadline)?,
-            timers::HISTORY => history::compact(buffer, &key, deadline)?,
-            timers::RETENTION => kv::retention::fall_due(buffer, &key, deadline)?,
-            timers::DECISIONS => transaction::drop_old(buffer, deadline)?,
-            timers::DECISION_HISTORY => transaction::age_history(buffer, &key, deadline)?,
-            timers::SHARD_PASS if has_passed => {
-                shard::postpone_pass(buffer, &write_buffer::text(&key)?)?;
-            }
-            timers::SHARD_PASS => {
-                has_passed = true;
-                shard::run_pass(buffer, &write_buffer::text(&key)?)?;
-            }
-            timers::SHARD_DEADLINE => shard::fall_due(buffer, &write_buffer::text(&key)?)?,
-            timers::PRODUCERS => kafka::expire_producers(buffer, deadline)?,
-            timers::KAFKA_GROUP => {
-                kafka::expire_group(buffer, &write_buffer::text(&key)?, deadline)?;
-            }
-            timers::WORK => {
-                buffer.clear_timer(deadline, timers::WORK, &[]);
-                (buffer.counters.work_due_ms, buffer.timed) = (0, true);
-            }
-            _ => {
-                return Err(StoreError::Corrupt(format!(
-                    "timer {deadline:?} is of the unknown kind {kind}"
-                )));
-            }
-        }
-        if let Some(PlantedPanic::Timer(name)) = &buffer.config.planted_panic {
-            assert!(name != timers::name(kind), "{}", PlantedPanic::MESSAGE);
-        }
-    }
-    Ok(())
 }
 
 fn apply_command(
@@ -470,7 +411,7 @@ fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Optio
     }
     if let Some(outcome) = outcome.as_ref().filter(|_| buffer.head.auth.version != 0) {
         for record in audit::records(buffer, op, outcome).into_iter().chain(intervention) {
-            audit::append(buffer, record)?;
+            event::audit::append(buffer, record)?;
         }
     }
     Ok(outcome)

@@ -14,7 +14,7 @@ use std::{
 use prost::Message as _;
 
 use crate::core::{
-    access::rights::ANONYMOUS, settings::PlantedPanic, tenant::rows::UserRow, timers,
+    access::rights::ANONYMOUS, settings::PlantedPanic, tenant::rows::UserRow, timers::TimerKind,
 };
 use quorate_proto::command::v1::Command;
 use quorate_raft::{Entry, Payload};
@@ -59,7 +59,7 @@ pub(super) enum Work {
     /// Its command, or its other payload.
     Payload,
     /// A timer of this kind that was due before it.
-    Timer(u8),
+    Timer(TimerKind),
     /// Background work with this name.
     Step(&'static str),
 }
@@ -120,7 +120,7 @@ impl Panic {
     /// Describes the panic of an entry. `state` is the state before it.
     pub(super) fn describe(&self, entry: &Entry, state: &dyn Reader) -> ApplyFailure {
         let work = match (self.work, &entry.payload) {
-            (Work::Timer(kind), _) => format!("the timer {}", timers::name(kind)),
+            (Work::Timer(kind), _) => format!("the timer {}", kind.name()),
             (Work::Step(name), _) => format!("the background work {name}"),
             (Work::Payload, Payload::Noop) => "the first entry of a term".to_owned(),
             (Work::Payload, Payload::Membership(_)) => "a change of the members".to_owned(),

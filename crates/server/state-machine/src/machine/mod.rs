@@ -8,7 +8,10 @@ mod failure;
 mod handle_tests;
 #[cfg(test)]
 mod load_tests;
+mod read_txn;
+pub(crate) mod reports;
 pub(crate) mod restore;
+mod timers;
 pub(crate) mod trace;
 
 pub use apply::{ApplyError, Machine};

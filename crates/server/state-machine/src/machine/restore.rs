@@ -7,10 +7,11 @@
 //! leap past them. Positions of events have no gaps and continue.
 
 use crate::{
-    auth::audit::{self, Record},
     cluster,
     core::{
+        audit::Record,
         budget::Allowance,
+        effect::End,
         rows::{
             head::{self, HISTORIES, Head},
             tables::{Fields, Key, Table},
@@ -19,11 +20,11 @@ use crate::{
         settings::MachineConfig,
         tenant::usage,
     },
-    dedup, discovery, erasure, lock,
-    session::{
-        self, Kind, SessionRow,
-        ending::{self, End},
-    },
+    dedup, discovery, erasure,
+    event::audit,
+    lock,
+    machine::reports::Areas,
+    session::{self, Kind, SessionRow, ending},
     shard,
     sql::roster,
 };
@@ -48,7 +49,7 @@ pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreErro
     let (head, counters) = head::load(store)?;
     let config = MachineConfig::default();
     let requests = dedup::load(store)?;
-    let mut buffer = WriteBuffer::new(store, &config, head, counters, requests);
+    let mut buffer = WriteBuffer::new(store, &config, &Areas, (head, counters), requests);
     buffer.begin();
     // No call waits for this, so all work is done at once.
     (buffer.allowance, buffer.timed) = (Allowance::unlimited(), true);

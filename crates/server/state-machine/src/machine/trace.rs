@@ -7,20 +7,23 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use crate::core::{
-    command,
-    effect::Keyspace,
-    error::catch_refusal,
-    request_id::Requests,
-    rows::{
-        block::Block,
-        head,
-        keyspace::ChangeRow,
-        tables::{Fields, Table, last_number},
-        view::View,
-        write_buffer::WriteBuffer,
+use crate::{
+    core::{
+        command,
+        effect::Keyspace,
+        error::catch_refusal,
+        request_id::Requests,
+        rows::{
+            block::Block,
+            head,
+            keyspace::ChangeRow,
+            tables::{Fields, Table, last_number},
+            view::View,
+            write_buffer::WriteBuffer,
+        },
+        settings::MachineConfig,
     },
-    settings::MachineConfig,
+    machine::reports::Areas,
 };
 use quorate_proto::{
     auth::v1::Kind,
@@ -103,7 +106,8 @@ impl View {
     ) -> Result<Vec<(Object, Use)>, StoreError> {
         let (head, counters) = head::load(self.reader().as_ref())?;
         let reader = Recording { reader: self.reader().as_ref(), rows: Mutex::default() };
-        let mut buffer = WriteBuffer::new(&reader, config, head, counters, Requests::default());
+        let mut buffer =
+            WriteBuffer::new(&reader, config, &Areas, (head, counters), Requests::default());
         buffer.enter(entry);
         buffer.begin();
         if catch_refusal(command::of(op).apply(&mut buffer, call))?.is_err() {

@@ -19,7 +19,7 @@ use crate::{
     core::{
         budget::Allowance,
         command::{Command, Properties, client_request, done},
-        effect::{Keyspace, SessionEffect},
+        effect::{End, Keyspace, SessionEffect},
         error::{Error, invalid, session_not_found},
         request_id::check_is_uuid,
         rows::{
@@ -30,8 +30,7 @@ use crate::{
             write_buffer::{self, WriteBuffer},
         },
     },
-    dedup, lock,
-    session::{self, lease},
+    session::{self, lease, sequences},
 };
 use quorate_proto::{
     command::v1::{Done, ExpireSessions, Origin, Outcome, Refusal},
@@ -43,15 +42,6 @@ use quorate_types::{KeyRange, Planted, SessionId, planted};
 /// The part of an entry's allowance for sessions that ended earlier is one in this many, unless a
 /// timer created the entry. This keeps the delay for writers small.
 const SHARE_OF_WRITERS: u64 = 16;
-
-/// Why a session ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
-    /// Closed, or no longer needed.
-    Closed,
-    /// Not renewed in time.
-    Expired,
-}
 
 /// Closes a session of any kind and releases everything bound to it. Clients cannot see or close
 /// the session of a node's own registration.
@@ -254,9 +244,9 @@ fn take_stage(
         STAGES.get(stage).ok_or_else(|| StoreError::Corrupt("a stage is not known".to_owned()))?;
     let why = if row.expired { End::Expired } else { End::Closed };
     match *stage {
-        Stage::Queues => lock::leave_queues(buffer, session, why),
+        Stage::Queues => buffer.observer.waiter_ended(buffer, session, why),
         Stage::Rows(keyspace) => release_rows(buffer, session, why, keyspace, &mut row.after),
-        Stage::Requests => dedup::forget_session(buffer, session),
+        Stage::Requests => sequences::forget_all(buffer, session),
     }
 }
 
@@ -283,7 +273,7 @@ fn release_rows(
         buffer.scan_allowed(&start, range.end.as_deref(), |key, _| Ok(key.slice(prefix..)))?;
     for key in &keys {
         if keyspace == Keyspace::Locks {
-            lock::release_ended(buffer, key, why)?;
+            buffer.observer.holder_ended(buffer, key, why)?;
         } else {
             buffer.delete_row(keyspace, key)?;
         }

@@ -4,6 +4,7 @@ pub(crate) mod ending;
 pub(crate) mod lease;
 mod lifecycle;
 mod read;
+pub(crate) mod sequences;
 
 pub(crate) use lifecycle::{
     Kind, SessionRow, WAITING_TTL, exists, is_hidden, key, load, load_own, remove, restart,

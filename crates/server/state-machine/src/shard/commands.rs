@@ -11,15 +11,14 @@ use super::{
 use crate::{
     core::{
         command::{CHECKED, Command, Properties, client_request, done},
-        effect::Keyspace,
+        effect::{End, Keyspace},
         error::{Error, invalid, session_not_found},
         limits::{check_text, too_many},
         rows::{keyspace, write_buffer::WriteBuffer},
         tenant::usage::check_share,
     },
     discovery::instance_key,
-    lock,
-    session::{self, ending::End},
+    lock, session,
 };
 use quorate_proto::{
     command::v1::{Origin, Outcome, Reason, Refusal, command::Op},

@@ -6,9 +6,11 @@ use super::{
     settings::millis,
 };
 use crate::{
-    core::rows::{tables::miscounted, write_buffer::WriteBuffer},
+    core::{
+        effect::End,
+        rows::{tables::miscounted, write_buffer::WriteBuffer},
+    },
     lock,
-    session::ending::End,
 };
 use quorate_proto::{
     shard::v1::{ShardSet, shard::State},

@@ -13,11 +13,10 @@ use super::{
 };
 use crate::{
     core::{
-        effect::Keyspace,
+        effect::{End, Keyspace},
         rows::{tables::miscounted, write_buffer::WriteBuffer},
     },
     lock,
-    session::ending::End,
 };
 use quorate_proto::{
     shard::v1::{ShardSet, member, shard::State},

@@ -13,7 +13,7 @@ use crate::core::{
         tables::{Fields, Key, Table},
         write_buffer::WriteBuffer,
     },
-    timers::{SHARD_DEADLINE, SHARD_PASS},
+    timers::TimerKind,
 };
 use quorate_proto::{SHARD_PREFIX, shard::v1::shard::State};
 use quorate_store::StoreError;
@@ -33,7 +33,7 @@ pub(super) fn request_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<()
     }
     control.pass_ms = next_turn(buffer)?.max(buffer.now.as_millis().saturating_add(PASS_DELAY_MS));
     set_next_turn(buffer, control.pass_ms.saturating_add(turn_length(control)));
-    buffer.set_timer(LogTime::from_millis(control.pass_ms), SHARD_PASS, set.as_bytes());
+    buffer.set_timer(LogTime::from_millis(control.pass_ms), TimerKind::ShardPass, set.as_bytes());
     control.save(buffer, set);
     Ok(())
 }
@@ -66,7 +66,7 @@ pub(super) fn cancel_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<(),
 /// Clears the timer of a set's pending pass.
 pub(super) fn clear_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<(), StoreError> {
     let control = Control::load(buffer, set)?;
-    buffer.clear_timer(LogTime::from_millis(control.pass_ms), SHARD_PASS, set.as_bytes());
+    buffer.clear_timer(LogTime::from_millis(control.pass_ms), TimerKind::ShardPass, set.as_bytes());
     Control { pass_ms: 0, ..control }.save(buffer, set);
     Ok(())
 }
@@ -87,9 +87,17 @@ pub(super) fn set_deadline(
     if control.deadline_ms == deadline_ms {
         return Ok(());
     }
-    buffer.clear_timer(LogTime::from_millis(control.deadline_ms), SHARD_DEADLINE, set.as_bytes());
+    buffer.clear_timer(
+        LogTime::from_millis(control.deadline_ms),
+        TimerKind::ShardDeadline,
+        set.as_bytes(),
+    );
     if deadline_ms != 0 {
-        buffer.set_timer(LogTime::from_millis(deadline_ms), SHARD_DEADLINE, set.as_bytes());
+        buffer.set_timer(
+            LogTime::from_millis(deadline_ms),
+            TimerKind::ShardDeadline,
+            set.as_bytes(),
+        );
     }
     Control { deadline_ms, ..control }.save(buffer, set);
     Ok(())

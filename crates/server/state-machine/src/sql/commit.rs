@@ -19,7 +19,7 @@ use crate::core::{
         write_buffer::{self, WriteBuffer},
     },
     settings::PlantedPanic,
-    timers::QUERY_SWEEP,
+    timers::TimerKind,
 };
 use quorate_proto::{
     command::v1::{CommitQuery, Done, Origin, Outcome, Refusal},
@@ -251,7 +251,11 @@ pub(super) fn remove(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreE
 fn discard(buffer: &mut WriteBuffer<'_>, id: u64, chunks: Range<u64>) {
     if !chunks.is_empty() {
         let key = [id, chunks.start, chunks.end].map(u64::to_be_bytes);
-        buffer.set_timer(buffer.now.after(SWEEP_INTERVAL), QUERY_SWEEP, key.as_flattened());
+        buffer.set_timer(
+            buffer.now.after(SWEEP_INTERVAL),
+            TimerKind::QuerySweep,
+            key.as_flattened(),
+        );
     }
 }
 
@@ -261,7 +265,7 @@ pub(crate) fn sweep(
     key: &[u8],
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, QUERY_SWEEP, key);
+    buffer.clear_timer(deadline, TimerKind::QuerySweep, key);
     let mut fields = Fields::of_value(key);
     let (id, from, to) = (fields.u64()?, fields.u64()?, fields.u64()?);
     let rest = to.min(from.saturating_add(SWEPT_PER_TIMER));

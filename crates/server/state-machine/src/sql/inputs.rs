@@ -6,13 +6,10 @@
 use std::collections::BTreeSet;
 
 use super::roster::{Assignment, Roster};
-use crate::{
-    core::rows::{
-        tables::{Key, Table},
-        view::View,
-        write_buffer::WriteBuffer,
-    },
-    event::stream::read_number,
+use crate::core::rows::{
+    tables::{Key, Table},
+    view::View,
+    write_buffer::{WriteBuffer, read_number},
 };
 use quorate_store::{Reader, StoreError};
 use quorate_types::Position;

@@ -6,14 +6,12 @@ use bytes::Bytes;
 
 use crate::{
     Keyspace, View,
-    core::{
-        rows::{
-            head::{self, Counters, Counts},
-            keyspace::LeaseSize,
-            tables::{Fields, Key, Table},
-            write_buffer::{decode, text},
-        },
-        tenant::usage,
+    auth::counting,
+    core::rows::{
+        head::{self, Counters, Counts},
+        keyspace::LeaseSize,
+        tables::{Fields, Key, Table},
+        write_buffer::{decode, text},
     },
     dedup,
     event::{
@@ -45,7 +43,7 @@ impl View {
         kafka::recount(&recount)?;
         lock::recount(&recount)?;
         transaction::recount(&recount)?;
-        usage::recount(&recount)
+        counting::recount(&recount)
     }
 }
 

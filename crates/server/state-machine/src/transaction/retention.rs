@@ -13,7 +13,7 @@ use crate::{
             tables::{Fields, Key, Table, last_number, miscounted},
             write_buffer::WriteBuffer,
         },
-        timers::{DECISION_HISTORY, DECISIONS, WORK_INTERVAL},
+        timers::{TimerKind, WORK_INTERVAL},
     },
     session,
 };
@@ -66,7 +66,11 @@ pub(super) fn finished(buffer: &mut WriteBuffer<'_>, id: TransactionId, decision
     buffer.counters.decisions.next += 1;
     if !buffer.counters.decisions.is_timed {
         buffer.counters.decisions.is_timed = true;
-        buffer.set_timer(buffer.now.after(buffer.config.decision_window), DECISIONS, &[]);
+        buffer.set_timer(
+            buffer.now.after(buffer.config.decision_window),
+            TimerKind::DecisionAge,
+            &[],
+        );
     }
 }
 
@@ -83,7 +87,7 @@ pub(crate) fn drop_excess(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError
 
 /// Handles the timer: drops the decisions that were kept long enough.
 pub(crate) fn drop_old(buffer: &mut WriteBuffer<'_>, deadline: LogTime) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, DECISIONS, &[]);
+    buffer.clear_timer(deadline, TimerKind::DecisionAge, &[]);
     let mut next = buffer.now.after(WORK_INTERVAL);
     for _ in 0..DROPPED_PER_TIMER {
         if buffer.counters.decisions.first == buffer.counters.decisions.next {
@@ -98,7 +102,7 @@ pub(crate) fn drop_old(buffer: &mut WriteBuffer<'_>, deadline: LogTime) -> Resul
         }
         drop_oldest(buffer, &row)?;
     }
-    buffer.set_timer(next, DECISIONS, &[]);
+    buffer.set_timer(next, TimerKind::DecisionAge, &[]);
     Ok(())
 }
 
@@ -120,7 +124,11 @@ fn drop_oldest(buffer: &mut WriteBuffer<'_>, row: &FinishedRow) -> Result<(), St
         if !row.is_committed && session::load(buffer, id.session)?.is_none() {
             return Ok(());
         }
-        buffer.set_timer(buffer.now.after(buffer.config.history_window), DECISION_HISTORY, &key);
+        buffer.set_timer(
+            buffer.now.after(buffer.config.history_window),
+            TimerKind::DecisionHistory,
+            &key,
+        );
     }
     let mut history = HistoryRow { user: row.user, is_idle: false, ..history.unwrap_or_default() };
     if row.is_committed && !planted(Planted::ForgottenCommitRolledBack) {
@@ -156,7 +164,7 @@ pub(crate) fn age_history(
     key: &[u8],
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, DECISION_HISTORY, key);
+    buffer.clear_timer(deadline, TimerKind::DecisionHistory, key);
     let mut row: HistoryRow =
         buffer.load(key)?.ok_or_else(|| miscounted("histories of decisions"))?;
     if row.is_idle {
@@ -165,6 +173,10 @@ pub(crate) fn age_history(
     }
     row.is_idle = session::load(buffer, SessionId::new(last_number(key)?))?.is_none();
     buffer.save(key, &row);
-    buffer.set_timer(buffer.now.after(buffer.config.history_window), DECISION_HISTORY, key);
+    buffer.set_timer(
+        buffer.now.after(buffer.config.history_window),
+        TimerKind::DecisionHistory,
+        key,
+    );
     Ok(())
 }

@@ -15,10 +15,7 @@ use prost::{
 use prost_types::Timestamp;
 use uuid::Uuid;
 
-use crate::{
-    core::rows::tables::{Key, Table, last_number},
-    event::filter::matches,
-};
+use crate::core::rows::tables::{Key, Table, last_number};
 use quorate_proto::event::v1::{Event, EventFilter, RecordedEvent};
 use quorate_store::{Reader, StoreError};
 use quorate_types::{LogTime, Planted, planted};
@@ -484,6 +481,17 @@ fn field<'a>(bytes: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
 fn values(mut bytes: &[u8], number: u32) -> impl Iterator<Item = &[u8]> + Clone {
     let fields = core::iter::from_fn(move || field(&mut bytes));
     fields.filter_map(move |(it, value)| (it == number).then_some(value))
+}
+
+pub(crate) fn matches(
+    filter: &EventFilter,
+    stream: &str,
+    kind: &str,
+    has_tag: impl Fn(&String) -> bool,
+) -> bool {
+    stream.starts_with(&filter.stream_prefix)
+        && (filter.types.is_empty() || filter.types.iter().any(|wanted| wanted == kind))
+        && filter.tags.iter().all(has_tag)
 }
 
 #[cfg(test)]

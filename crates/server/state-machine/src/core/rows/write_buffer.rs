@@ -5,8 +5,10 @@
 //! writes to the store itself.
 
 mod overlay;
+pub(crate) mod timers;
 mod touched;
 
+use core::ops::RangeInclusive;
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
@@ -16,12 +18,13 @@ use self::{overlay::Overlay, touched::Touched};
 use crate::core::{
     access::rights::{AuthHead, Rights},
     budget::{Allowance, Budget},
-    effect::Keyspace,
+    effect::{End, Keyspace},
     request_id::{RequestKey, Requester, Requests},
     rows::{
         applied::Applied,
+        block::StoredEvent,
         head::{self, Counters, Head, KvHead},
-        tables::{Fields, Key, Table},
+        tables::{Fields, Key},
     },
     settings::MachineConfig,
 };
@@ -34,7 +37,7 @@ use quorate_store::{
     Reader, Rows, StoreError,
     changes::{Changes, Value},
 };
-use quorate_types::{LogIndex, LogTime, Position, Revision, Term};
+use quorate_types::{LogIndex, LogTime, Position, Revision, SessionId, Term};
 
 /// The changes of a smaller command may always share its memory, in bytes.
 const SHARED_COMMAND_BYTES_MAX: usize = 1 << 10;
@@ -56,6 +59,8 @@ pub(crate) struct WriteBuffer<'a> {
     pub(crate) applied: Applied,
     /// The settings of the state machine.
     pub(crate) config: &'a MachineConfig,
+    /// Receives what one area reports to others.
+    pub(crate) observer: &'static dyn Observer,
     /// The positions of the remembered requests; changed only through [`WriteBuffer::set_request`].
     pub(crate) requests: Requests,
     /// The remaining budget of the unit of work.
@@ -137,8 +142,8 @@ impl<'a> WriteBuffer<'a> {
     pub(crate) fn new(
         store: &'a dyn Reader,
         config: &'a MachineConfig,
-        head: Head,
-        counters: Counters,
+        observer: &'static dyn Observer,
+        (head, counters): (Head, Counters),
         requests: Requests,
     ) -> Self {
         Self {
@@ -160,6 +165,7 @@ impl<'a> WriteBuffer<'a> {
             counters,
             applied: Applied::default(),
             config,
+            observer,
             store,
             overlay: Overlay::default(),
             timers_moved: false,
@@ -433,60 +439,6 @@ impl WriteBuffer<'_> {
             self.applied.outcomes.push((*origin, outcome));
         }
     }
-
-    /// Sets a timer, which is handled at the first entry whose time is not before the
-    /// deadline. Setting the same timer twice has no further effect.
-    pub(crate) fn set_timer(&mut self, deadline: LogTime, kind: u8, key: &[u8]) {
-        self.timers_moved = true;
-        self.timers_from = Some(self.timers_from.map_or(deadline, |from| from.min(deadline)));
-        self.put(timer_key(deadline, kind, key), Bytes::new());
-    }
-
-    /// Clears a timer.
-    pub(crate) fn clear_timer(&mut self, deadline: LogTime, kind: u8, key: &[u8]) {
-        self.timers_moved = true;
-        self.delete(timer_key(deadline, kind, key));
-    }
-
-    /// The earliest timer that is due now; it stays until it is cleared.
-    pub(crate) fn due_timer(&mut self) -> Result<Option<Timer>, StoreError> {
-        let Some(from) = self.timers_from.filter(|from| *from <= self.now) else {
-            return Ok(None);
-        };
-        let first = first_timer(self, from)?;
-        self.timers_from = first.as_ref().map(|timer| timer.deadline);
-        Ok(first.filter(|timer| timer.deadline <= self.now))
-    }
-}
-
-/// A timer that is due.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Timer {
-    /// Its deadline.
-    pub(crate) deadline: LogTime,
-    /// Its kind, defined in `timers.rs`.
-    pub(crate) kind: u8,
-    /// Its key within the kind.
-    pub(crate) key: Bytes,
-}
-
-/// The earliest timer, given that none is due before `from`. The store keeps deleted rows for a
-/// while, and a search from the beginning would have to skip all of them.
-pub(crate) fn first_timer(reader: &dyn Reader, from: LogTime) -> Result<Option<Timer>, StoreError> {
-    let end = Key::of(Table::Timer).prefix().end;
-    let start = Key::of(Table::Timer).u64(from.as_millis());
-    let Some(row) = reader.scan(&start, end.as_deref()).next() else {
-        return Ok(None);
-    };
-    let (key, _) = row?;
-    let mut fields = Fields::of_key(&key);
-    let deadline = LogTime::from_millis(fields.u64()?);
-    let kind = fields.u8()?;
-    Ok(Some(Timer { deadline, kind, key: Bytes::copy_from_slice(fields.rest()) }))
-}
-
-fn timer_key(deadline: LogTime, kind: u8, key: &[u8]) -> Bytes {
-    Key::of(Table::Timer).u64(deadline.as_millis()).u8(kind).raw(key).bytes()
 }
 
 /// Decodes the message in a row; its bytes fields share the row's memory.
@@ -522,6 +474,73 @@ impl Reader for WriteBuffer<'_> {
     fn scan_back<'s>(&'s self, start: &[u8], end: Option<&[u8]>) -> Rows<'s> {
         WriteBuffer::scan_back(self, start, end)
     }
+}
+
+pub(crate) fn read_number(value: &[u8]) -> Result<u64, StoreError> {
+    Fields::of_value(value).u64()
+}
+
+/// Receives what a lower area reports, so that it need not know the higher areas that must follow.
+///
+/// A report is handled at once, in the same unit of work. `machine/reports.rs` passes each on.
+pub(crate) trait Observer: Sync {
+    /// A session that may wait for locks has ended. Returns whether all its waits have ended too;
+    /// otherwise a later entry reports it again.
+    fn waiter_ended(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        session: SessionId,
+        why: End,
+    ) -> Result<bool, StoreError>;
+
+    /// The session that holds the grant in this row has ended.
+    fn holder_ended(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        row: &[u8],
+        why: End,
+    ) -> Result<(), StoreError>;
+
+    /// A grant of this lock has ended, and no waiter has taken its place.
+    fn grant_ended(&self, buffer: &mut WriteBuffer<'_>, lock: &str) -> Result<(), StoreError>;
+
+    /// Members have left the roster.
+    fn members_retired(&self, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError>;
+
+    /// Readers no longer see these versions of a stream, the last of which has this position.
+    fn events_trimmed(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        stream: &str,
+        versions: RangeInclusive<u64>,
+        last: Position,
+    ) -> Result<(), StoreError>;
+
+    /// A step begins to remove the rows of events. The result receives each of them.
+    fn removal_began(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        stream: &str,
+    ) -> Result<Box<dyn RemovalObserver>, StoreError>;
+
+    /// The rows of these trimmed versions are gone.
+    fn events_swept(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        stream: &str,
+        versions: RangeInclusive<u64>,
+    ) -> Result<(), StoreError>;
+}
+
+/// Receives the events that one step removes from one stream.
+pub(crate) trait RemovalObserver {
+    fn event_removed(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        event: &StoredEvent,
+    ) -> Result<(), StoreError>;
+
+    fn removal_ended(self: Box<Self>, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError>;
 }
 
 #[cfg(test)]

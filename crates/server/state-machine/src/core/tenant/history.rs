@@ -8,7 +8,7 @@ use crate::core::{
     effect::Keyspace,
     rows::{tables::Fields, write_buffer::WriteBuffer},
     tenant::rows::{History, NamespaceRow, namespace_key},
-    timers::HISTORY,
+    timers::TimerKind,
 };
 use quorate_store::StoreError;
 use quorate_types::{Duration, LogTime, Revision};
@@ -37,7 +37,7 @@ pub(crate) fn add(
     if kept > limit / 2 && !history.is_due {
         *history = History { older: kept, older_through: through, newer: 0, is_due: true };
         let key = [&[keyspace.byte()], name].concat();
-        buffer.set_timer(buffer.now.after(HISTORY_KEPT), HISTORY, &key);
+        buffer.set_timer(buffer.now.after(HISTORY_KEPT), TimerKind::NamespaceHistory, &key);
     }
     (kept > limit).then_some(limit)
 }
@@ -48,7 +48,7 @@ pub(crate) fn compact(
     key: &[u8],
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, HISTORY, key);
+    buffer.clear_timer(deadline, TimerKind::NamespaceHistory, key);
     let mut fields = Fields::of_value(key);
     let (keyspace, name) = (Keyspace::from_byte(fields.u8()?)?, fields.rest());
     let Some(mut row) = NamespaceRow::load(buffer, name)? else { return Ok(()) };

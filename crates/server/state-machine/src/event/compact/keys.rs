@@ -12,7 +12,7 @@ use crate::{
             tables::{Fields, Key, Table, last_number},
             write_buffer::WriteBuffer,
         },
-        timers::KEY_COMPACTION,
+        timers::TimerKind,
     },
     event::{limits::LimitsRow, span::span_at, stream::StreamRow},
 };
@@ -184,10 +184,10 @@ pub(super) fn set_timer(
 ) {
     let before = core::mem::take(&mut row.compaction_due_ms);
     if before > 0 {
-        buffer.clear_timer(LogTime::from_millis(before), KEY_COMPACTION, name.as_bytes());
+        buffer.clear_timer(LogTime::from_millis(before), TimerKind::KeyCompaction, name.as_bytes());
     }
     if let Some(due) = due {
         row.compaction_due_ms = due.as_millis();
-        buffer.set_timer(due, KEY_COMPACTION, name.as_bytes());
+        buffer.set_timer(due, TimerKind::KeyCompaction, name.as_bytes());
     }
 }

@@ -4,16 +4,16 @@ use super::keys::{self, Mark, ROUND_INTERVAL_MIN};
 use crate::{
     core::{
         rows::{block::StoredEvent, tables::miscounted, write_buffer::WriteBuffer},
-        timers::KEY_COMPACTION,
+        timers::TimerKind,
     },
     event::{
         limits::LimitsRow,
         removals, retention,
         span::span_at,
         stream::{StreamRow, load_stream},
+        sweep::{RemovalReport, is_spent, next_turn, spend},
         write::{Edit, rewrite},
     },
-    group::{Readers, is_spent, next_turn, spend},
 };
 use quorate_store::StoreError;
 use quorate_types::LogTime;
@@ -29,7 +29,7 @@ pub(crate) fn step(
     name: &str,
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, KEY_COMPACTION, name.as_bytes());
+    buffer.clear_timer(deadline, TimerKind::KeyCompaction, name.as_bytes());
     let mut row = load_stream(buffer, name)?;
     if core::mem::take(&mut row.compaction_due_ms) != deadline.as_millis() {
         return Ok(());
@@ -56,12 +56,11 @@ fn advance(
         return Ok(false);
     }
     row.is_removing = true;
-    let (mut readers, stored) = (Readers::of(name), row.events_stored);
+    let (mut report, stored) = (RemovalReport::default(), row.events_stored);
     // A tombstone must outlast the events that it supersedes, or their key would come back.
-    let is_done = remove(buffer, row, &mut readers, Mark::Superseded, limits)?
-        && (row.first_superseded > 0
-            || remove(buffer, row, &mut readers, Mark::Tombstone, limits)?);
-    readers.save(buffer)?;
+    let is_done = remove(buffer, row, &mut report, Mark::Superseded, limits)?
+        && (row.first_superseded > 0 || remove(buffer, row, &mut report, Mark::Tombstone, limits)?);
+    report.finish(buffer)?;
     if row.events_stored < stored {
         removals::note(buffer, name, 0)?;
     }
@@ -99,7 +98,7 @@ fn pass(
 fn remove(
     buffer: &mut WriteBuffer<'_>,
     row: &mut StreamRow,
-    readers: &mut Readers<'_>,
+    report: &mut RemovalReport,
     mark: Mark,
     limits: LimitsRow,
 ) -> Result<bool, StoreError> {
@@ -119,7 +118,7 @@ fn remove(
                 break;
             }
             let event = block.at(span.position_of(version)).ok_or_else(|| miscounted("events"))?;
-            readers.remove(buffer, &event)?;
+            report.add(buffer, &event)?;
             keys::forget(buffer, row, &event)?;
             spend(buffer, 0);
             removed.push(version);

@@ -8,10 +8,8 @@ use uuid::Uuid;
 use super::*;
 use crate::{
     Block, Selection,
-    core::{
-        duration,
-        rows::tables::{Key, Table, last_number},
-    },
+    core::duration,
+    core::rows::tables::{Key, Table, last_number},
     testing::Harness,
 };
 use quorate_proto::{

@@ -9,7 +9,7 @@ use crate::{
     ApplyError, ApplyFailure, Machine, MachineConfig, PlantedPanic,
     core::{
         rows::tables::{Key, Table},
-        timers,
+        timers::TimerKind,
     },
     testing::{Harness, MapStore},
 };
@@ -96,7 +96,7 @@ fn a_failure_of_a_timer_is_not_blamed_on_the_command() {
 #[test]
 fn a_state_that_contradicts_itself_fails_like_a_panic() {
     let mut h = Harness::new();
-    let timer = Key::of(Table::Timer).u64(1).u8(timers::ERASURE).u64(7);
+    let timer = Key::of(Table::Timer).u64(1).u8(TimerKind::Erasure as u8).u64(7);
     h.store.commit(Batch { rows: [(timer.bytes(), Some(Default::default()))].into() }).unwrap();
     h.machine = Machine::open(Arc::<MapStore>::clone(&h.store), config("")).unwrap();
     let failure = failure(h.try_apply(Payload::Noop));

@@ -10,9 +10,11 @@ use crate::{
         rows::{
             head::{Counters, Head},
             tables::{Key, Table},
-            write_buffer::{WriteBuffer, first_timer},
+            write_buffer::{WriteBuffer, timers::first_timer},
         },
+        timers::TimerKind,
     },
+    machine::reports::Areas,
     testing::MapStore,
 };
 use quorate_store::{Batch, Reader, Store as _};
@@ -39,7 +41,7 @@ proptest! {
         };
         store.commit(batch(&below)).unwrap();
         let config = MachineConfig::default();
-        let mut buffer = WriteBuffer::new(&store, &config, Head::default(), Counters::default(), Requests::default());
+        let mut buffer = WriteBuffer::new(&store, &config, &Areas, (Head::default(), Counters::default()), Requests::default());
         let write = |buffer: &mut WriteBuffer<'_>, rows: &Rows| {
             for (k, v) in rows {
                 match v {
@@ -84,8 +86,8 @@ fn a_unit_shares_a_revision_and_a_key_that_changes_twice_takes_another() {
     let mut buffer = WriteBuffer::new(
         &store,
         &config,
-        Head::default(),
-        Counters::default(),
+        &Areas,
+        (Head::default(), Counters::default()),
         Requests::default(),
     );
     let keyspace = Keyspace::Locks;
@@ -124,8 +126,8 @@ fn a_row_is_listed_under_the_session_that_it_is_bound_to_now() {
     let mut buffer = WriteBuffer::new(
         &store,
         &config,
-        Head::default(),
-        Counters::default(),
+        &Areas,
+        (Head::default(), Counters::default()),
         Requests::default(),
     );
     let (one, two) = (SessionId::new(1), SessionId::new(2));
@@ -155,19 +157,22 @@ fn timers_fall_due_in_the_order_of_their_deadlines() {
     let mut buffer = WriteBuffer::new(
         &store,
         &config,
-        Head::default(),
-        Counters::default(),
+        &Areas,
+        (Head::default(), Counters::default()),
         Requests::default(),
     );
     let at = LogTime::from_millis;
-    buffer.set_timer(at(20), 1, b"b");
-    buffer.set_timer(at(10), 2, b"a");
+    buffer.set_timer(at(20), TimerKind::LockWait, b"b");
+    buffer.set_timer(at(10), TimerKind::EventAge, b"a");
     buffer.now = at(9);
     assert_eq!(buffer.due_timer().unwrap(), None);
     buffer.now = at(10);
     let timer = buffer.due_timer().unwrap().unwrap();
-    assert_eq!((timer.deadline, timer.kind, timer.key.as_ref()), (at(10), 2, &b"a"[..]));
-    buffer.clear_timer(at(10), 2, b"a");
+    assert_eq!(
+        (timer.deadline, timer.kind, timer.key.as_ref()),
+        (at(10), TimerKind::EventAge as u8, &b"a"[..])
+    );
+    buffer.clear_timer(at(10), TimerKind::EventAge, b"a");
     assert_eq!(buffer.due_timer().unwrap(), None);
     assert_eq!(first_timer(&buffer, LogTime::ZERO).unwrap().unwrap().deadline, at(20));
 }

@@ -1,0 +1,152 @@
+//! Counts the data that a new namespace already has, a part in each entry.
+//!
+//! Meanwhile, a change counts only if its row is behind that count (`core/tenant/usage.rs`).
+
+use bytes::Bytes;
+
+use crate::{
+    core::{
+        access::names::namespace_of,
+        effect::Keyspace,
+        rows::{
+            keyspace::{Current, current_key},
+            tables::{Fields, Key, Table, miscounted},
+            write_buffer::{WriteBuffer, decode, text},
+        },
+        tenant::rows::{NamespaceRow, namespace_key},
+    },
+    event::stream::{StreamRow, stream_key},
+};
+use quorate_proto::{
+    ELECTION_PREFIX, SHARD_PREFIX,
+    auth::v1::{Kind, Usage},
+};
+use quorate_store::{Reader, StoreError};
+use quorate_types::KeyRange;
+
+/// How many older rows an entry counts.
+const COUNTED_PER_ENTRY: usize = 64;
+
+/// How many are counted when a namespace is created, and by an entry for leftover work.
+const COUNTED_PER_TIMER: usize = 2_048;
+
+/// The row that lists a namespace while its older data is counted.
+pub(crate) fn counting_key(name: &str) -> Key {
+    Key::of(Table::NamespaceCount).raw(name.as_bytes())
+}
+
+/// Continues to count older data; runs after each entry.
+pub(crate) fn keep_counting(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    if buffer.counters.counting_namespaces == 0 {
+        return Ok(());
+    }
+    let first = buffer.scan_prefix(counting_key("")).next();
+    let (key, _) = first.ok_or_else(|| miscounted("namespaces"))??;
+    let name = text(Fields::of_key(&key).rest())?;
+    let row = NamespaceRow::load(buffer, name.as_bytes())?;
+    let mut row = row.ok_or_else(|| miscounted("namespaces"))?;
+    let rows_max = if buffer.timed { COUNTED_PER_TIMER } else { COUNTED_PER_ENTRY };
+    count(buffer, &name, &mut row, rows_max)?;
+    if row.counted_to.is_none() {
+        buffer.delete(key);
+        buffer.counters.counting_namespaces -= 1;
+    }
+    buffer.save(namespace_key(name.as_bytes()), &row);
+    Ok(())
+}
+
+/// Counts the first rows of a new namespace.
+pub(crate) fn start_counting(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    row: &mut NamespaceRow,
+) -> Result<(), StoreError> {
+    count(buffer, name, row, COUNTED_PER_TIMER)?;
+    if row.counted_to.is_some() {
+        buffer.put(counting_key(name), Bytes::new());
+        buffer.counters.counting_namespaces += 1;
+    }
+    Ok(())
+}
+
+/// Adds the next rows to the usage, in the order of their keys.
+fn count(
+    reader: &dyn Reader,
+    name: &str,
+    row: &mut NamespaceRow,
+    mut rows_max: usize,
+) -> Result<(), StoreError> {
+    let prefix = format!("{name}/");
+    let mut prefixes = [
+        current_key(Keyspace::User, prefix.as_bytes()),
+        current_key(Keyspace::Locks, prefix.as_bytes()),
+        current_key(Keyspace::Locks, format!("{ELECTION_PREFIX}{prefix}").as_bytes()),
+        current_key(Keyspace::Locks, format!("{SHARD_PREFIX}{prefix}").as_bytes()),
+        current_key(Keyspace::Shards, prefix.as_bytes()),
+        current_key(Keyspace::Instances, prefix.as_bytes()),
+        Key::of(Table::Maintenance).raw(prefix.as_bytes()).bytes(),
+        stream_key(&prefix).bytes(),
+        Key::of(Table::DocumentBytes).raw(prefix.as_bytes()).bytes(),
+        Key::of(Table::KafkaTopic).raw(prefix.as_bytes()).bytes(),
+        Key::of(Table::KafkaGroup).raw(prefix.as_bytes()).bytes(),
+        Key::of(Table::KafkaOffsets).raw(prefix.as_bytes()).bytes(),
+    ];
+    prefixes.sort();
+    let from = row.counted_to.take().unwrap_or_default();
+    for range in prefixes.map(|prefix| KeyRange::prefix(&prefix)) {
+        let range = KeyRange { start: range.start.max(from.clone()), ..range };
+        if range.is_empty() {
+            continue;
+        }
+        for stored in reader.scan(&range.start, range.end.as_deref()) {
+            let (key, value) = stored?;
+            if rows_max == 0 {
+                row.counted_to = Some(key);
+                return Ok(());
+            }
+            rows_max -= 1;
+            // The locks of a shard set with the namespace's own name have its prefix too.
+            let lock = key.strip_prefix(&[Table::Current as u8, Keyspace::Locks.byte()]);
+            if lock.is_none_or(|lock| namespace_of(Kind::Lock, lock).is_some()) {
+                add(&mut row.usage, &key, value)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn add(usage: &mut Usage, key: &[u8], value: Bytes) -> Result<(), StoreError> {
+    usage.keys += u64::from(key.starts_with(&current_key(Keyspace::User, b"")));
+    usage.bytes += match key[0] {
+        table if table == Table::Current as u8 => u64::from(Current::decode(&value)?.bytes),
+        table if table == Table::Maintenance as u8 => value.len() as u64,
+        table if table == Table::Stream as u8 => decode::<StreamRow>(value)?.usage(&key[1..]),
+        table if table == Table::DocumentBytes as u8 => Fields::of_value(&value).u64()?,
+        // The rows of Kafka's topics and groups.
+        _ => (key.len() + value.len()) as u64,
+    };
+    Ok(())
+}
+
+/// Compares the usage of each namespace with what a new one would count.
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) fn recount(recount: &crate::testing::Recount<'_>) -> Result<(), StoreError> {
+    let sessions = recount.rows(Key::of(Table::Session))?.into_iter().map(|(_, row)| decode(row));
+    let sessions = sessions.collect::<Result<Vec<crate::session::SessionRow>, _>>()?;
+    for (key, row) in recount.rows(namespace_key(b""))? {
+        let (name, stored) = (text(&key[1..])?, decode::<NamespaceRow>(row)?);
+        let own = sessions.iter().filter(|session| session.namespace == name).count();
+        recount.equal(&format!("the sessions of {name:?}"), stored.usage.sessions, own as u64)?;
+        if stored.counted_to.is_none() {
+            let mut new = NamespaceRow::default();
+            count(recount.reader, &name, &mut new, usize::MAX)?;
+            recount.equal(&format!("the keys of {name:?}"), stored.usage.keys, new.usage.keys)?;
+            recount.equal(
+                &format!("the bytes of {name:?}"),
+                stored.usage.bytes,
+                new.usage.bytes,
+            )?;
+        }
+    }
+    Ok(())
+}

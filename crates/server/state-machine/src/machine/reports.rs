@@ -1,0 +1,73 @@
+//! Passes the reports of lower areas to the higher areas that must follow them.
+
+use core::ops::RangeInclusive;
+
+use crate::{
+    cluster::roster::Roster,
+    core::{
+        effect::End,
+        rows::write_buffer::{Observer, RemovalObserver, WriteBuffer},
+    },
+    erasure, group, lock, shard, sql,
+};
+use quorate_store::StoreError;
+use quorate_types::{Position, SessionId};
+
+/// All areas, as the observer of each.
+pub(crate) struct Areas;
+
+impl Observer for Areas {
+    fn waiter_ended(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        session: SessionId,
+        why: End,
+    ) -> Result<bool, StoreError> {
+        lock::leave_queues(buffer, session, why)
+    }
+
+    fn holder_ended(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        row: &[u8],
+        why: End,
+    ) -> Result<(), StoreError> {
+        lock::release_ended(buffer, row, why)
+    }
+
+    fn grant_ended(&self, buffer: &mut WriteBuffer<'_>, lock: &str) -> Result<(), StoreError> {
+        shard::grant_ended(buffer, lock)
+    }
+
+    fn members_retired(&self, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+        erasure::finish_erasures(buffer, &Roster::of(buffer)?)
+    }
+
+    fn events_trimmed(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        stream: &str,
+        versions: RangeInclusive<u64>,
+        last: Position,
+    ) -> Result<(), StoreError> {
+        group::note_removal(buffer, stream, versions)?;
+        sql::inputs::trimmed(buffer, stream, last)
+    }
+
+    fn removal_began(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        stream: &str,
+    ) -> Result<Box<dyn RemovalObserver>, StoreError> {
+        Ok(Box::new(group::Readers::load(buffer, stream)?))
+    }
+
+    fn events_swept(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        stream: &str,
+        versions: RangeInclusive<u64>,
+    ) -> Result<(), StoreError> {
+        group::forget_removals(buffer, stream, versions)
+    }
+}

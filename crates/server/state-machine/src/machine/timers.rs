@@ -1,0 +1,91 @@
+//! Passes each timer that is due to its area.
+
+use crate::{
+    core::{
+        rows::write_buffer::{self, WriteBuffer, timers::Timer},
+        settings::PlantedPanic,
+        tenant::history,
+        timers::{TimerKind, WORK_INTERVAL},
+    },
+    erasure,
+    event::{compact, prefixes, retention},
+    group, kafka,
+    kv::{self, compaction},
+    lock,
+    machine::failure::{self, Work},
+    shard, sql, transaction,
+};
+use quorate_store::StoreError;
+
+/// The most timers that one entry handles.
+const TIMERS_PER_ENTRY_MAX: usize = 64;
+
+/// Handles the timers that are due at the entry's time, oldest first. The work of an entry is
+/// bounded: what is left over is due with the next one.
+pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    let mut has_passed = false;
+    for _ in 0..TIMERS_PER_ENTRY_MAX {
+        let Some(Timer { deadline, kind, key }) = buffer.due_timer()? else { break };
+        let kind = TimerKind::from_byte(kind).ok_or_else(|| {
+            StoreError::Corrupt(format!("timer {deadline:?} is of the unknown kind {kind}"))
+        })?;
+        let name = || write_buffer::text(&key);
+        Work::Timer(kind).begin();
+        match kind {
+            TimerKind::LockWait => lock::time_out(buffer, &key)?,
+            TimerKind::LockDelay => lock::end_delay(buffer, &key)?,
+            TimerKind::LockAdmission => {
+                buffer.clear_timer(deadline, TimerKind::LockAdmission, &key);
+                lock::admit(buffer, &name()?)?;
+            }
+            TimerKind::EventAge => retention::grow_old(buffer, &name()?, deadline)?,
+            TimerKind::EventSweep => retention::sweep(buffer, deadline)?,
+            TimerKind::PrefixPass => {
+                prefixes::continue_pass(buffer, &name()?, deadline)?;
+            }
+            TimerKind::KeyCompaction => compact::step(buffer, &name()?, deadline)?,
+            TimerKind::Erasure => erasure::continue_erasure(buffer, &key, deadline)?,
+            TimerKind::GroupDelivery => group::fall_due(buffer, &name()?, deadline)?,
+            TimerKind::GroupCount => group::count(buffer, &name()?, deadline)?,
+            TimerKind::QuerySweep => sql::sweep(buffer, &key, deadline)?,
+            TimerKind::NamespaceHistory => history::compact(buffer, &key, deadline)?,
+            TimerKind::KeyRetention => kv::retention::fall_due(buffer, &key, deadline)?,
+            TimerKind::DecisionAge => transaction::drop_old(buffer, deadline)?,
+            TimerKind::DecisionHistory => transaction::age_history(buffer, &key, deadline)?,
+            TimerKind::ShardPass if has_passed => {
+                shard::postpone_pass(buffer, &name()?)?;
+            }
+            TimerKind::ShardPass => {
+                has_passed = true;
+                shard::run_pass(buffer, &name()?)?;
+            }
+            TimerKind::ShardDeadline => shard::fall_due(buffer, &name()?)?,
+            TimerKind::KafkaProducers => kafka::expire_producers(buffer, deadline)?,
+            TimerKind::KafkaGroup => {
+                kafka::expire_group(buffer, &name()?, deadline)?;
+            }
+            TimerKind::LeftoverWork => {
+                buffer.clear_timer(deadline, TimerKind::LeftoverWork, &[]);
+                (buffer.counters.work_due_ms, buffer.timed) = (0, true);
+            }
+        }
+        if let Some(PlantedPanic::Timer(name)) = &buffer.config.planted_panic {
+            assert!(name != kind.name(), "{}", PlantedPanic::MESSAGE);
+        }
+    }
+    Ok(())
+}
+
+/// Runs after each entry: while there is leftover work, a timer makes sure that another entry
+/// comes.
+pub(super) fn keep_working(buffer: &mut WriteBuffer<'_>) {
+    let left = buffer.counters.ended_sessions > 0
+        || buffer.counters.counting_namespaces > 0
+        || compaction::is_behind(buffer)
+        || group::is_behind(buffer);
+    if left && buffer.counters.work_due_ms == 0 {
+        let due = buffer.now.after(WORK_INTERVAL);
+        buffer.set_timer(due, TimerKind::LeftoverWork, &[]);
+        buffer.counters.work_due_ms = due.as_millis();
+    }
+}
