@@ -3,10 +3,17 @@
 //! The generated code is part of the repository, so that programs with only the client need no
 //! compiler for protos.
 
-use std::{error::Error, fmt::Write as _, fs, path::Path};
+#[path = "generate/lists.rs"]
+mod lists;
+#[path = "generate/options.rs"]
+mod options;
+
+use std::{error::Error, fs, path::Path};
 
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
+
+use options::{Reason, Rpc};
 
 const AREAS: [&str; 17] = [
     "auth",
@@ -31,13 +38,19 @@ const AREAS: [&str; 17] = [
 /// Other projects' protocols: their folders in `proto/`, in the order of [`COMMITTED`].
 const FOREIGN: [&str; 3] = ["etcd", "flagd", "xds"];
 
-/// The folders of the committed code: of our protocol, then of the others.
-pub(crate) const COMMITTED: [&str; 4] = [
+/// The folders of the committed code: of our protocol, of the others, and of the server's lists.
+pub(crate) const COMMITTED: [&str; 6] = [
     "crates/base/proto/generated",
     "crates/base/etcd-proto/generated",
     "crates/server/flagd/generated",
     "crates/server/xds/generated",
+    "crates/server/api/generated",
+    "crates/server/grpc/generated",
 ];
+
+/// The files that only declare options. The descriptors omit them: `prost-types` drops the options
+/// anyway, also in the reflection service, and clients of that service would have to fetch them.
+const OPTIONS: [&str; 2] = ["quorate/options/v1/options.proto", "google/protobuf/descriptor.proto"];
 
 /// The command that renews the committed code.
 const UPDATE: &str = "UPDATE_EXPECT=1 cargo test -p quorate-proto --test generated";
@@ -45,13 +58,34 @@ const UPDATE: &str = "UPDATE_EXPECT=1 cargo test -p quorate-proto --test generat
 /// Compiles the protos of a repository into the empty folder `fresh`, and compares the result with
 /// the committed code. With `renew`, it replaces that code.
 pub(crate) fn check(root: &Path, fresh: &Path, renew: bool) -> Result<(), Box<dyn Error>> {
-    let (protos, native) = (root.join("proto"), fresh.join("native"));
-    let files = AREAS.map(|area| format!("quorate/{area}/v1/{area}.proto"));
-    let descriptors = protox::compile(files, [&protos])?;
-    let unary = unary(&descriptors)?;
+    let protos = root.join("proto");
+    let [native, api, grpc] = ["native", "api", "grpc"].map(|name| fresh.join(name));
+    let mut compiler = protox::Compiler::new([&protos])?;
+    compiler.include_imports(true).include_source_info(true);
+    compiler.open_files(AREAS.map(|area| format!("quorate/{area}/v1/{area}.proto")))?;
+    let pool = compiler.descriptor_pool();
+    let rpcs = Rpc::all(&pool)?;
+    for (folder, name, code) in [
+        (&native, "unary.rs", lists::requests(&rpcs)),
+        (&native, "commands.rs", lists::commands(&pool)),
+        (&native, "reasons.rs", lists::reasons(&Reason::all(&pool)?)),
+        (&api, "changes.rs", lists::changes(&pool, &rpcs)?),
+        (&api, "reads.rs", lists::reads(&rpcs)),
+        (&grpc, "methods.rs", lists::methods(&rpcs)),
+        (&grpc, "services.rs", lists::services(&rpcs)),
+    ] {
+        fs::create_dir_all(folder)?;
+        fs::write(folder.join(name), format!("// @generated from proto/ by: {UPDATE}\n{code}"))?;
+    }
+    let mut descriptors = compiler.file_descriptor_set();
+    descriptors.file.retain(|file| !OPTIONS.contains(&file.name()));
+    for file in &mut descriptors.file {
+        file.dependency.retain(|import| !OPTIONS.contains(&import.as_str()));
+    }
     generate(descriptors, &native)?;
-    fs::write(native.join("unary.rs"), unary)?;
-    compare(&native, &root.join(COMMITTED[0]), renew)?;
+    for (folder, committed) in [(native, COMMITTED[0]), (api, COMMITTED[4]), (grpc, COMMITTED[5])] {
+        compare(&folder, &root.join(committed), renew)?;
+    }
 
     for (name, committed) in FOREIGN.iter().zip(&COMMITTED[1..]) {
         let mut files = Vec::new();
@@ -99,32 +133,4 @@ fn generate(descriptors: FileDescriptorSet, folder: &Path) -> Result<(), Box<dyn
         .out_dir(folder)
         .compile_fds_with_config(descriptors, config)?;
     Ok(())
-}
-
-/// An implementation of `Unary` for the request of each unary method.
-fn unary(descriptors: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
-    let mut code = String::new();
-    for file in descriptors.file.iter().filter(|file| file.package().starts_with("quorate.")) {
-        for service in &file.service {
-            let of = format!("{}.{}", file.package(), service.name());
-            for method in &service.method {
-                if method.client_streaming() || method.server_streaming() {
-                    continue;
-                }
-                let (request, response) = (path(method.input_type()), path(method.output_type()));
-                let name = method.name();
-                writeln!(code, "impl Unary for {request} {{")?;
-                writeln!(code, "    type Response = {response};")?;
-                writeln!(code, "    const METHOD: Method = Method {{")?;
-                writeln!(code, "        service: {of:?}, name: {name:?}, path: \"/{of}/{name}\",")?;
-                writeln!(code, "    }};\n}}")?;
-            }
-        }
-    }
-    Ok(code)
-}
-
-/// The Rust path of a message of ours.
-fn path(message: &str) -> String {
-    message.replacen(".quorate", "crate", 1).replace('.', "::")
 }

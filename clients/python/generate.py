@@ -1,15 +1,37 @@
-"""Generates the stubs of the public protos. `bash .ci/python generate` runs it with the pinned tools."""
+"""Generates the stubs of the public protos, and the sets of reasons. Run: `bash .ci/python generate`."""
 
 import re
+import runpy
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
+
 HERE = Path(__file__).resolve().parent
 PROTO = HERE.parent.parent / "proto"
 GENERATED = HERE / "src/quorate/generated"
 INTERNAL = {"command", "raft"}
+
+
+def protoc(*arguments: str) -> None:
+    """Runs the compiler of the pinned tools."""
+    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", f"-I{PROTO}", *arguments], check=True)
+
+
+def reasons(stubs: Path) -> str:
+    """Returns a module with a set of reasons for each finality, because `command.proto` has no stubs."""
+    options = runpy.run_path(str(stubs / "quorate/options/v1/options_pb2.py"))
+    protoc(f"--descriptor_set_out={stubs / 'command.bin'}", str(PROTO / "quorate/command/v1/command.proto"))
+    command = FileDescriptorSet.FromString((stubs / "command.bin").read_bytes()).file[0]
+    values = next(enum.value for enum in command.enum_type if enum.name == "Reason")
+    finalities = {value.name: value.options.Extensions[options["refusal"]].finality for value in values}
+    text = '"""The reasons by their finality in `options.proto`. Generated; do not edit."""\n\n'
+    for finality, number in options["Refusal"].Finality.items()[1:]:
+        names = [name.removeprefix("REASON_") for name in finalities if finalities[name] == number]
+        text += f"{finality} = frozenset({names})\n"
+    return text
 
 
 def generate() -> dict[str, str]:
@@ -21,10 +43,11 @@ def generate() -> dict[str, str]:
         for kind in ("mypy", "mypy_grpc"):
             plugin = Path(sys.executable).with_name(f"protoc-gen-{kind}")
             flags += [f"--plugin={plugin}", f"--{kind}_out=quiet:{folder}"]
-        subprocess.run([sys.executable, "-m", "grpc_tools.protoc", f"-I{PROTO}", *flags, *protos], check=True)
+        protoc(*flags, *protos)
         for path in Path(folder).rglob("*.py*"):
             # Only the Python modules move. The names in the descriptors stay those of the protos.
             files[path.name] = re.sub(r"quorate\.\w+\.v1(?= import |\.\w+_pb2)", "quorate.generated", path.read_text())
+        files["reasons.py"] = reasons(Path(folder))
     return files
 
 

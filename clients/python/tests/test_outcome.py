@@ -3,6 +3,7 @@
 import time
 import uuid
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -10,8 +11,9 @@ import grpc
 import pytest
 
 import quorate
-from quorate import _nodes, _status, errors
+from quorate import _core, _nodes, _status, errors, pb
 
+ROOT = Path(__file__).parents[3]
 BROKEN = errors.OutcomeUnknown("the connection broke", code=grpc.StatusCode.UNAVAILABLE)
 NO_QUORUM = errors.Unavailable(reason="NO_QUORUM")
 NO_SPACE = errors.ResourceExhausted(reason="NO_SPACE")
@@ -87,3 +89,18 @@ def test_a_rejected_client_certificate_is_named() -> None:
     failure = Mock(code=lambda: grpc.StatusCode.UNAVAILABLE, trailing_metadata=tuple)
     failure.details.return_value = "Unwrap failed (TSI_DATA_CORRUPTED)"
     assert "client certificate" in str(_status.from_rpc(failure))
+
+
+def test_the_rules_match_the_vectors_that_rust_shares() -> None:
+    vectors = (ROOT / "proto/quorate/options/v1/vectors.txt").read_text()
+    for verdict, *words in (line.split() for line in vectors.splitlines() if not line.startswith("#")):
+        if verdict == "faults":
+            assert words == [code.name for code in grpc.StatusCode if _status.is_fault(errors.QuorateError(code=code))]
+        else:
+            error = errors.QuorateError(reason=words[0], metadata=dict(fact.split("=") for fact in words[1:]))
+            assert _status.settles_earlier_attempts(error) == (verdict == "settles"), words
+
+
+def test_the_options_of_a_method_decide_whether_it_is_repeated() -> None:
+    requests = [pb.transaction.ResolveRequest(), pb.kv.PutRequest(), pb.auth.InitRequest(), pb.group.FetchRequest()]
+    assert [_core.method_of(request)[1] for request in requests] == ["read", "write", "write", "once"]

@@ -14,6 +14,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar
 
+from google.protobuf.descriptor_pb2 import MethodOptions
 from google.protobuf.message import Message
 
 from ._nodes import Node, Nodes
@@ -22,15 +23,13 @@ from ._settings import Settings
 from ._status import Code, is_fault, is_transient, settles_earlier_attempts
 from ._values import RequestIds, duration, now, seconds
 from .errors import Compacted, OutcomeUnknown, QuorateError, Unavailable
+from .generated import options_pb2
 
 R = TypeVar("R", bound=Message)
 
 # A read changes nothing. A write takes effect at most once, even if it is sent several times.
 Effect = Literal["read", "write", "once"]
 
-_READS = ("Can", "Describe", "Effective", "Get", "List", "Observe", "Resolve", "StateHash", "Status")
-# These have no request id, because a repetition does no harm.
-_REPEATABLE = ("Abort", "Commit", "Extend", "Finish", "KeepAlive", "RegisterResource", "Renew", "Report")
 _IDS_MAX = 4
 # Another node is asked too if there is no response in this share of the remaining time.
 _SILENT_SHARE = 1 / 4
@@ -50,13 +49,15 @@ def _method(descriptor: Any) -> tuple[str, Effect, Any]:
     for service in descriptor.file.services_by_name.values():
         for method in service.methods:
             if method.input_type.full_name == descriptor.full_name:
-                effect: Effect = "once"
-                if "request_id" in descriptor.fields_by_name or method.name in _REPEATABLE:
-                    effect = "write"
-                elif "stale" in descriptor.fields_by_name or method.name.startswith(_READS):
-                    effect = "read"
-                return f"/{service.full_name}/{method.name}", effect, method
+                return f"/{service.full_name}/{method.name}", _effect(method.GetOptions()), method
     raise TypeError(f"{descriptor.full_name} is no request")
+
+
+def _effect(options: MethodOptions) -> Effect:
+    if options.idempotency_level == MethodOptions.NO_SIDE_EFFECTS:
+        return "read"
+    has_id = options.Extensions[options_pb2.method].repeat == options_pb2.Method.WITH_ID
+    return "write" if has_id or options.idempotency_level == MethodOptions.IDEMPOTENT else "once"
 
 
 def backoff(failures: int) -> float:

@@ -9,6 +9,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 
 from . import errors
 from .errors import OutcomeUnknown, QuorateError, Unavailable
+from .generated import reasons
 
 Code = grpc.StatusCode
 
@@ -48,21 +49,6 @@ _BY_CODE: dict[grpc.StatusCode, type[QuorateError]] = {
     Code.UNAUTHENTICATED: errors.Unauthenticated,
     Code.UNIMPLEMENTED: errors.Refused,
 }
-# These refusals never reverse, or the cluster remembers them under the request id.
-_FINAL = {
-    "COMPACTED",
-    "GRANT_ENDED",
-    "INVALID_ARGUMENT",
-    "PUT_STREAM_GAP",
-    "REQUEST_ID_REUSED",
-    "RESULT_NOT_KEPT",
-    "TRIMMED",
-    "WAIT_CANCELLED",
-    "WRONG_FENCING_TOKEN",
-    "WRONG_IDENTITY",
-}
-# After these, a late grant or registration is never renewed, so it expires.
-_EXPIRING = {"INSTANCE_REPLACED", "LOCK_HELD", "PERMITS_DIFFER"}
 DENIALS = (errors.Unauthenticated, errors.PermissionDenied)
 
 
@@ -105,12 +91,12 @@ def from_rpc(failure: Any) -> QuorateError:
 
 def is_transient(error: QuorateError) -> bool:
     """Whether another attempt may succeed."""
-    return isinstance(error, Unavailable | OutcomeUnknown) or error.reason in ("OVERLOADED", "RATE_LIMITED")
+    return isinstance(error, Unavailable | OutcomeUnknown) or error.reason in reasons.TRANSIENT
 
 
 def is_fault(error: QuorateError) -> bool:
     """Whether the node has failed in a way that waiting does not fix, as with an unreadable disk."""
-    return not error.reason and error.code in (Code.INTERNAL, Code.UNKNOWN, Code.DATA_LOSS)
+    return not error.reason and error.code in (Code.CANCELLED, Code.UNKNOWN, Code.INTERNAL, Code.DATA_LOSS)
 
 
 def settles_earlier_attempts(error: QuorateError) -> bool:
@@ -127,7 +113,6 @@ def settles_earlier_attempts(error: QuorateError) -> bool:
         expected, actual = facts.get("expected", ""), facts.get("actual_version", "")
         return expected.isdigit() and actual.isdigit() and 0 < int(expected) < int(actual)
     if error.reason:
-        # What is missing may be created, and what exists may be deleted.
-        return error.reason in _FINAL or error.reason in _EXPIRING
+        return error.reason in reasons.FINAL | reasons.EXPIRING | reasons.DONE
     # Permissions and quotas are checked before the request id is.
     return not isinstance(error, (errors.ResourceExhausted, *DENIALS))

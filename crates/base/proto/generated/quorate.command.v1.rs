@@ -1423,179 +1423,179 @@ impl ::prost::Name for Done {
         "/quorate.command.v1.Done".into()
     }
 }
-/// Why a request was refused. The services map each reason to a gRPC status.
+/// Why a request was refused. docs/reference/errors.md lists the gRPC code and the metadata of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Reason {
     /// Never used.
     Unspecified = 0,
-    /// The request is malformed: INVALID_ARGUMENT.
+    /// The request is malformed.
     InvalidArgument = 1,
-    /// A request id was reused for a different request: INVALID_ARGUMENT.
+    /// A request id was reused for a different request.
     RequestIdReused = 2,
-    /// A revision was compacted: OUT_OF_RANGE.
+    /// A revision was compacted.
     Compacted = 3,
-    /// A revision or position does not exist yet: OUT_OF_RANGE.
+    /// A revision or position does not exist yet.
     FutureRevision = 4,
-    /// The session has ended or never existed: NOT_FOUND.
+    /// The session has ended or never existed.
     SessionNotFound = 5,
-    /// A put keeps a part of a key that does not exist: NOT_FOUND.
+    /// A put keeps a part of a key that does not exist.
     KeyNotFound = 36,
-    /// A lease has this id: ALREADY_EXISTS.
+    /// A lease has this id.
     LeaseExists = 37,
-    /// The lock has another holder: FAILED_PRECONDITION.
+    /// The lock has another holder.
     LockHeld = 6,
-    /// The lock is not held with this token: FAILED_PRECONDITION.
+    /// The lock is not held with this token.
     WrongFencingToken = 7,
-    /// The waiter was removed from the queue: CANCELLED.
+    /// The waiter was removed from the queue.
     WaitCancelled = 8,
-    /// The instance does not exist: NOT_FOUND.
+    /// The instance does not exist.
     InstanceNotFound = 9,
-    /// The instance's id belongs to another registration: FAILED_PRECONDITION.
+    /// The instance's id belongs to another registration.
     InstanceReplaced = 47,
-    /// The stream does not exist: NOT_FOUND.
+    /// The stream does not exist.
     StreamNotFound = 10,
-    /// The stream is not at the expected version: ABORTED.
+    /// The stream is not at the expected version.
     WrongExpectedVersion = 11,
-    /// An event id exists in the stream, and the request is no retry: ALREADY_EXISTS.
+    /// An event id exists in the stream, and the request is no retry.
     EventIdExists = 12,
-    /// This node is not the leader and cannot reach it: UNAVAILABLE.
+    /// This node is not the leader and cannot reach it.
     NotLeader = 13,
-    /// There is no leader with a quorum: UNAVAILABLE.
+    /// There is no leader with a quorum.
     NoQuorum = 14,
-    /// The request was proposed, and its outcome is unknown: UNKNOWN.
+    /// The request was proposed, and its outcome is unknown.
     OutcomeUnknown = 15,
-    /// A queue is full: RESOURCE_EXHAUSTED.
+    /// A queue is full.
     Overloaded = 16,
-    /// The deadline expired and the outcome is unknown: DEADLINE_EXCEEDED.
+    /// The deadline expired and the outcome is unknown.
     DeadlineExceeded = 17,
-    /// The node is shutting down: UNAVAILABLE.
+    /// The node is shutting down.
     Draining = 18,
-    /// The target of a leadership transfer is not a voter: FAILED_PRECONDITION.
+    /// The target of a leadership transfer is not a voter.
     NotAVoter = 19,
-    /// The target did not take over leadership: ABORTED.
+    /// The target did not take over leadership.
     TransferAborted = 20,
-    /// The session expired while its request was retried: FAILED_PRECONDITION.
+    /// The session expired while its request was retried.
     SessionExpired = 21,
-    /// A node came back with another disk, or belongs to another cluster: FAILED_PRECONDITION.
+    /// A node came back with another disk, or belongs to another cluster.
     WrongIdentity = 22,
-    /// The sequence number is below the session's low-water mark: FAILED_PRECONDITION.
+    /// The sequence number is below the session's low-water mark.
     SequenceForgotten = 23,
-    /// The value, request or result is too large: INVALID_ARGUMENT.
+    /// The value, request or result is too large.
     TooLarge = 24,
-    /// A put of the put stream is missing, or the stream is unknown: FAILED_PRECONDITION.
+    /// A put of the put stream is missing, or the stream is unknown.
     PutStreamGap = 25,
-    /// These events of the stream were deleted: OUT_OF_RANGE.
+    /// These events of the stream were deleted.
     Trimmed = 26,
-    /// A node's disk is nearly full, or its index of keys is full: RESOURCE_EXHAUSTED.
+    /// A node's disk is nearly full, or its index of keys is full.
     NoSpace = 27,
-    /// The grant of an earlier attempt has ended since: FAILED_PRECONDITION.
+    /// The grant of an earlier attempt has ended since.
     GrantEnded = 28,
-    /// The request id is too old to tell whether the request was applied: FAILED_PRECONDITION.
+    /// The request id is too old to tell whether the request was applied.
     RequestForgotten = 29,
-    /// An earlier attempt succeeded, but its result was not kept: ALREADY_EXISTS.
+    /// An earlier attempt succeeded, but its result was not kept.
     ResultNotKept = 30,
-    /// There is no majority of nodes whose clocks agree: FAILED_PRECONDITION.
+    /// There is no majority of nodes whose clocks agree.
     ClocksDiffer = 31,
-    /// An event matches the condition of an append: ABORTED.
+    /// An event matches the condition of an append.
     EventMatches = 32,
-    /// The document does not exist, or this version of it is not kept: NOT_FOUND.
+    /// The document does not exist, or this version of it is not kept.
     ConfigNotFound = 40,
-    /// The document does not parse or violates its schema, or the schema is invalid: INVALID_ARGUMENT.
+    /// The document does not parse or violates its schema, or the schema is invalid.
     InvalidConfig = 41,
-    /// The document is not at the expected version: ABORTED.
+    /// The document is not at the expected version.
     WrongConfigVersion = 42,
-    /// The document's schema changed while a new version was validated: ABORTED.
+    /// The document's schema changed while a new version was validated.
     SchemaChanged = 43,
-    /// The consumer group does not exist: NOT_FOUND.
+    /// The consumer group does not exist.
     GroupNotFound = 33,
-    /// There is a consumer group with this name and other settings: ALREADY_EXISTS.
+    /// There is a consumer group with this name and other settings.
     GroupExists = 34,
-    /// The lock is in use with another number of permits: FAILED_PRECONDITION.
+    /// The lock is in use with another number of permits.
     PermitsDiffer = 35,
-    /// The request needs a higher feature level than the cluster has: FAILED_PRECONDITION.
+    /// The request needs a higher feature level than the cluster has.
     FeatureLevelTooLow = 80,
-    /// The SQL statement is wrong: INVALID_ARGUMENT.
+    /// The SQL statement is wrong.
     InvalidSql = 50,
-    /// A source, view or query with this name exists: ALREADY_EXISTS.
+    /// A source, view or query with this name exists.
     DefinitionExists = 51,
-    /// The source, view or query does not exist: NOT_FOUND.
+    /// The source, view or query does not exist.
     DefinitionNotFound = 52,
-    /// A view or query reads the source or view: FAILED_PRECONDITION.
+    /// A view or query reads the source or view.
     DefinitionInUse = 53,
-    /// Something that the statement refers to changed while it was checked: ABORTED.
+    /// Something that the statement refers to changed while it was checked.
     CatalogChanged = 54,
-    /// There are too many sources, views or queries: FAILED_PRECONDITION.
+    /// There are too many sources, views or queries.
     CatalogFull = 55,
-    /// The query cannot process an event: FAILED_PRECONDITION.
+    /// The query cannot process an event.
     QueryFailed = 56,
-    /// The query exceeds its limit of state, memory or work: FAILED_PRECONDITION.
+    /// The query exceeds its limit of state, memory or work.
     QueryLimit = 57,
-    /// No member has this id: NOT_FOUND.
+    /// No member has this id.
     MemberNotFound = 60,
-    /// The id was used before, or a member has the address: ALREADY_EXISTS.
+    /// The id was used before, or a member has the address.
     MemberExists = 61,
-    /// The change of members is not possible now: FAILED_PRECONDITION.
+    /// The change of members is not possible now.
     MembershipConflict = 62,
-    /// The node failed, as on a damaged disk. The status has no details: INTERNAL.
+    /// The node failed, as on a damaged disk. The status has no details.
     Internal = 81,
-    /// The call has no valid credential: UNAUTHENTICATED.
+    /// The call has no valid credential.
     Unauthenticated = 90,
-    /// The user lacks a grant: PERMISSION_DENIED.
+    /// The user lacks a grant.
     PermissionDenied = 91,
-    /// A namespace would exceed a quota or its share of a limit: RESOURCE_EXHAUSTED.
+    /// A namespace would exceed a quota or its share of a limit.
     QuotaExceeded = 92,
-    /// A namespace has used its writes per second on this node: RESOURCE_EXHAUSTED.
+    /// A namespace has used its writes per second on this node.
     RateLimited = 93,
-    /// The cluster has no users yet: FAILED_PRECONDITION.
+    /// The cluster has no users yet.
     AuthNotInitialized = 94,
-    /// The user, role, token, identity, grant or namespace does not exist: NOT_FOUND.
+    /// The user, role, token, identity, grant or namespace does not exist.
     AuthObjectNotFound = 95,
-    /// It exists already: ALREADY_EXISTS.
+    /// It exists already.
     AuthObjectExists = 96,
-    /// The role or namespace is in use: FAILED_PRECONDITION.
+    /// The role or namespace is in use.
     AuthObjectInUse = 97,
-    /// No administrator with a valid credential would remain: FAILED_PRECONDITION.
+    /// No administrator with a valid credential would remain.
     LastAdministrator = 98,
-    /// The transaction does not exist for this caller: NOT_FOUND.
+    /// The transaction does not exist for this caller.
     TransactionNotFound = 120,
-    /// No database is registered under this name: NOT_FOUND.
+    /// No database is registered under this name.
     ResourceNotFound = 121,
-    /// The name is registered for another database: FAILED_PRECONDITION.
+    /// The name is registered for another database.
     WrongResource = 122,
-    /// The database has unfinished branches: FAILED_PRECONDITION.
+    /// The database has unfinished branches.
     ResourceInUse = 123,
-    /// The shard set does not exist: NOT_FOUND.
+    /// The shard set does not exist.
     ShardSetNotFound = 130,
-    /// A shard set has this name and another service or number of shards: ALREADY_EXISTS.
+    /// A shard set has this name and another service or number of shards.
     ShardSetExists = 131,
-    /// The shard set has members or held shards: FAILED_PRECONDITION.
+    /// The shard set has members or held shards.
     ShardSetInUse = 132,
-    /// There are too many shard sets or members: FAILED_PRECONDITION.
+    /// There are too many shard sets or members.
     ShardLimit = 133,
-    /// The stream does not retain the event: NOT_FOUND.
+    /// The stream does not retain the event.
     EventNotFound = 140,
-    /// There is no such erasure: NOT_FOUND.
+    /// There is no such erasure.
     ErasureNotFound = 141,
-    /// The stream is being erased, or too many are: FAILED_PRECONDITION.
+    /// The stream is being erased, or too many are.
     ErasureRunning = 142,
-    /// There is no such topic or partition: NOT_FOUND.
+    /// There is no such topic or partition.
     TopicNotFound = 143,
-    /// The topic exists: ALREADY_EXISTS.
+    /// The topic exists.
     TopicExists = 144,
-    /// A batch does not follow its producer's last one: ABORTED.
+    /// A batch does not follow its producer's last one.
     OutOfSequence = 145,
-    /// The partition does not know the producer: FAILED_PRECONDITION.
+    /// The partition does not know the producer.
     UnknownProducer = 146,
-    /// The producer has a newer epoch: FAILED_PRECONDITION.
+    /// The producer has a newer epoch.
     ProducerFenced = 147,
-    /// A Kafka group has another generation or revision: ABORTED.
+    /// A Kafka group has another generation or revision.
     WrongGeneration = 148,
-    /// A Kafka group has no such member: NOT_FOUND.
+    /// A Kafka group has no such member.
     UnknownMember = 149,
-    /// A Kafka group has members: FAILED_PRECONDITION.
+    /// A Kafka group has members.
     GroupNotEmpty = 150,
-    /// The members of a Kafka group have no assignments yet: ABORTED.
+    /// The members of a Kafka group have no assignments yet.
     Rebalancing = 151,
 }
 impl Reason {

@@ -21,7 +21,7 @@ pub use partition::{
     KAFKA_ADDRESS_KEY, RECORD_TYPE, TYPE_HEADER, is_legal_topic, partition_stream,
 };
 pub use trace_parent::{MalformedTraceParent, TRACEPARENT, TraceParent};
-pub use unary::{Method, Unary};
+pub use unary::{Effect, Method, Unary};
 
 /// The metadata key of the leader's client address, `host:port`, in responses. Absent if the
 /// answering node knows no leader.

@@ -1,4 +1,4 @@
-//! Converts refusals to gRPC statuses. This is the only place that maps a [`Reason`] to a code.
+//! Converts refusals to gRPC statuses. The options of each [`Reason`] give its code and finality.
 //!
 //! Every Quorate status but INTERNAL has an `ErrorInfo` of domain `quorate`, whose reason is the enum's name
 //! without its prefix, and a `RetryInfo` if a retry makes sense (AIP-193). UNAVAILABLE means
@@ -6,7 +6,7 @@
 //! proposal is never UNAVAILABLE. `docs/reference/errors.md` documents this mapping.
 
 use core::time::Duration;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
@@ -25,116 +25,87 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 /// The maximum length of a metadata value in a status, in bytes.
 const METADATA_BYTES_MAX: usize = 1024;
 
-/// The gRPC code of a reason.
-#[must_use]
-pub const fn code(reason: Reason) -> Code {
-    match reason {
-        Reason::InvalidArgument
-        | Reason::InvalidConfig
-        | Reason::InvalidSql
-        | Reason::RequestIdReused
-        | Reason::TooLarge => Code::InvalidArgument,
-        Reason::Compacted | Reason::FutureRevision | Reason::Trimmed => Code::OutOfRange,
-        Reason::SessionNotFound
-        | Reason::KeyNotFound
-        | Reason::InstanceNotFound
-        | Reason::ConfigNotFound
-        | Reason::DefinitionNotFound
-        | Reason::MemberNotFound
-        | Reason::StreamNotFound
-        | Reason::AuthObjectNotFound
-        | Reason::TransactionNotFound
-        | Reason::ResourceNotFound
-        | Reason::ShardSetNotFound
-        | Reason::EventNotFound
-        | Reason::ErasureNotFound
-        | Reason::TopicNotFound
-        | Reason::UnknownMember
-        | Reason::GroupNotFound => Code::NotFound,
-        Reason::LockHeld
-        | Reason::PermitsDiffer
-        | Reason::InstanceReplaced
-        | Reason::WrongFencingToken
-        | Reason::NotAVoter
-        | Reason::SessionExpired
-        | Reason::WrongIdentity
-        | Reason::SequenceForgotten
-        | Reason::RequestForgotten
-        | Reason::GrantEnded
-        | Reason::PutStreamGap
-        | Reason::DefinitionInUse
-        | Reason::CatalogFull
-        | Reason::FeatureLevelTooLow
-        | Reason::QueryFailed
-        | Reason::QueryLimit
-        | Reason::MembershipConflict
-        | Reason::AuthNotInitialized
-        | Reason::AuthObjectInUse
-        | Reason::LastAdministrator
-        | Reason::WrongResource
-        | Reason::ResourceInUse
-        | Reason::ShardSetInUse
-        | Reason::ShardLimit
-        | Reason::ErasureRunning
-        | Reason::UnknownProducer
-        | Reason::ProducerFenced
-        | Reason::GroupNotEmpty
-        | Reason::ClocksDiffer => Code::FailedPrecondition,
-        Reason::WaitCancelled => Code::Cancelled,
-        Reason::WrongExpectedVersion
-        | Reason::WrongConfigVersion
-        | Reason::SchemaChanged
-        | Reason::OutOfSequence
-        | Reason::WrongGeneration
-        | Reason::Rebalancing
-        | Reason::CatalogChanged
-        | Reason::EventMatches
-        | Reason::TransferAborted => Code::Aborted,
-        Reason::EventIdExists
-        | Reason::GroupExists
-        | Reason::LeaseExists
-        | Reason::DefinitionExists
-        | Reason::MemberExists
-        | Reason::AuthObjectExists
-        | Reason::ShardSetExists
-        | Reason::TopicExists
-        | Reason::ResultNotKept => Code::AlreadyExists,
-        Reason::NotLeader | Reason::NoQuorum | Reason::Draining => Code::Unavailable,
-        Reason::Overloaded | Reason::NoSpace | Reason::QuotaExceeded | Reason::RateLimited => {
-            Code::ResourceExhausted
-        }
-        Reason::Unauthenticated => Code::Unauthenticated,
-        Reason::PermissionDenied => Code::PermissionDenied,
-        Reason::DeadlineExceeded => Code::DeadlineExceeded,
-        Reason::Internal => Code::Internal,
-        Reason::OutcomeUnknown | Reason::Unspecified => Code::Unknown,
-    }
+/// What a refusal proves about its change, of which earlier attempts may still be in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finality {
+    /// No attempt has taken effect, and none will.
+    Final,
+    /// `Final` or `Reversible`, depending on the metadata; [`is_final`] decides.
+    Conditional,
+    /// An earlier attempt may get a grant or registration. It has ended, or expires without renewals.
+    Expiring,
+    /// An earlier attempt has taken effect.
+    Done,
+    /// Only this attempt had no effect: the state may change, or the request id was not checked.
+    Reversible,
+    /// This attempt was not proposed, and another one may succeed soon.
+    Transient,
+    /// This attempt may have taken effect.
+    InDoubt,
 }
 
-/// How long to wait before a retry; `None` if retrying the same request makes no sense or is not
-/// safe without a request id.
-#[must_use]
-pub const fn retry_delay(reason: Reason) -> Option<Duration> {
-    match reason {
-        // Another node responds immediately; an election takes less than a second.
-        Reason::Draining => Some(Duration::from_millis(50)),
-        Reason::NotLeader => Some(Duration::from_millis(100)),
-        Reason::Overloaded | Reason::RateLimited => Some(Duration::from_millis(200)),
-        Reason::NoQuorum => Some(Duration::from_millis(500)),
-        // An operator must free space first.
-        Reason::NoSpace => Some(Duration::from_secs(5)),
-        _ => None,
-    }
+macro_rules! reasons {
+    ($($reason:ident => $code:ident, $finality:ident, $retry_after_ms:literal;)*) => {
+        /// The gRPC code of a reason.
+        #[must_use]
+        pub const fn code(reason: Reason) -> Code {
+            match reason { $(Reason::$reason => Code::$code,)* }
+        }
+
+        /// What a refusal with this reason proves.
+        #[must_use]
+        pub const fn finality(reason: Reason) -> Finality {
+            match reason { $(Reason::$reason => Finality::$finality,)* }
+        }
+
+        /// How long to wait before a retry; `None` if retrying the same request makes no sense or is
+        /// not safe without a request id.
+        #[must_use]
+        pub const fn retry_delay(reason: Reason) -> Option<Duration> {
+            let millis = match reason { $(Reason::$reason => $retry_after_ms,)* };
+            if millis == 0 { None } else { Some(Duration::from_millis(millis)) }
+        }
+    };
 }
+
+include!("../generated/reasons.rs");
 
 /// Whether the outcome of a request is unknown after a refusal with this reason. All other
 /// refusals are definite: the request is never applied later.
 #[must_use]
 pub const fn is_outcome_unknown(reason: Reason) -> bool {
-    matches!(
-        reason,
-        Reason::OutcomeUnknown | Reason::DeadlineExceeded | Reason::Internal | Reason::Unspecified
-    )
+    matches!(finality(reason), Finality::InDoubt)
+}
+
+/// Whether a refusal proves that no attempt of its change has taken effect, and that none will.
+#[must_use]
+pub fn is_final(reason: Reason, metadata: &BTreeMap<String, String>) -> bool {
+    if finality(reason) != Finality::Conditional {
+        return finality(reason) == Finality::Final;
+    }
+    let number = |key| metadata.get(key).and_then(|text: &String| text.parse::<u64>().ok());
+    match reason {
+        // The work of a request depends on the state, but its own size does not.
+        Reason::TooLarge => metadata.get("exceeded").or(metadata.get("lease_id")).is_none(),
+        // Unlike the id of a session, that of a lease may be used again.
+        Reason::SessionNotFound => !metadata.contains_key("lease_id"),
+        // An old version never becomes current again, but a deleted stream matches 0.
+        Reason::WrongExpectedVersion => number("expected")
+            .is_some_and(|expected| expected > 0 && Some(expected) < number("actual_version")),
+        _ => false,
+    }
+}
+
+/// Whether a client reports this refusal even if the outcome of an earlier attempt is unknown.
+#[must_use]
+pub fn settles_earlier_attempts(reason: Reason, metadata: &BTreeMap<String, String>) -> bool {
+    is_final(reason, metadata) || matches!(finality(reason), Finality::Expiring | Finality::Done)
+}
+
+/// Whether a status with this code and without a reason shows that the node or a proxy is broken.
+#[must_use]
+pub const fn is_fault(code: Code) -> bool {
+    matches!(code, Code::Cancelled | Code::Unknown | Code::Internal | Code::DataLoss)
 }
 
 /// A reason's name on the wire: `NOT_LEADER`.
@@ -263,23 +234,24 @@ mod tests {
     }
 
     #[test]
-    fn the_codes_are_those_of_the_proto() {
-        let proto = include_str!("../../../../proto/quorate/command/v1/command.proto");
-        let mut comment = "";
-        let mut seen = 0;
-        for line in proto.lines().map(str::trim) {
-            if line.starts_with("//") {
-                comment = line;
-            } else if let Some((name, _)) = line.split_once(" = ")
-                && let Some(reason) = Reason::from_str_name(name)
-                && !matches!(reason, Reason::Unspecified | Reason::Internal)
-            {
-                let written = comment.rsplit([' ', ':']).next().unwrap().trim_end_matches('.');
-                assert_eq!(written, code_name(code(reason)), "{reason:?}");
-                seen += 1;
+    fn the_rules_of_clients_match_the_vectors_that_python_shares() {
+        let vectors = include_str!("../../../../proto/quorate/options/v1/vectors.txt");
+        for line in vectors.lines().filter(|line| !line.starts_with('#')) {
+            let words = Vec::from_iter(line.split(' '));
+            if words[0] == "faults" {
+                let faults = (0..=16).map(Code::from_i32).filter(|code| is_fault(*code));
+                assert_eq!(words[1..], Vec::from_iter(faults.map(code_name)));
+                continue;
             }
+            let facts = words[2..].iter().filter_map(|fact| fact.split_once('='));
+            let metadata = facts.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+            let settles = settles_earlier_attempts(reason_of(words[1]).unwrap(), &metadata);
+            assert_eq!(settles, words[0] == "settles", "{line}");
         }
-        assert_eq!(seen, reasons().count());
+        for reason in reasons().filter(|reason| finality(*reason) == Finality::Conditional) {
+            let case = format!("\nsettles {} ", reason_name(reason));
+            assert!(vectors.contains(&case), "{reason:?} needs its condition in vectors.txt");
+        }
     }
 
     #[test]

@@ -7,9 +7,12 @@ pub trait Unary: prost::Message {
 
     /// The method.
     const METHOD: Method;
+
+    /// The field `request_id`; `None` if the message has no such field.
+    fn request_id_mut(&mut self) -> Option<&mut String>;
 }
 
-/// The name of a method.
+/// The name of a method, and whether it may be repeated.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Method {
     /// The service, such as `quorate.kv.v1.KvService`.
@@ -18,6 +21,19 @@ pub struct Method {
     pub name: &'static str,
     /// The path in a request: `/quorate.kv.v1.KvService/Range`.
     pub path: &'static str,
+    /// The effect of a call. It assumes that a request with a field for an id has an id.
+    pub effect: Effect,
+}
+
+/// The effect of a call, which determines whether it can be repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// It changes nothing.
+    Read,
+    /// It changes something, but at most once, even if it is sent several times.
+    Write,
+    /// It may take effect twice if it is sent twice.
+    Once,
 }
 
 include!("../generated/unary.rs");

@@ -51,7 +51,7 @@ impl Auth {
     /// # Errors
     /// ALREADY_EXISTS if the cluster has users.
     pub async fn init(&self, request: pb::InitRequest) -> Result<pb::InitResponse, Error> {
-        self.client.write(request).await
+        self.client.call(request).await
     }
 
     /// Returns the mode and the caller's user. Needs no credential.
@@ -59,7 +59,7 @@ impl Auth {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node could answer.
     pub async fn status(&self, request: pb::StatusRequest) -> Result<pb::StatusResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Returns whether a user's grants allow an access, and which grant does.
@@ -67,7 +67,7 @@ impl Auth {
     /// # Errors
     /// NOT_FOUND if there is no such user.
     pub async fn can(&self, request: pb::CanRequest) -> Result<pb::CanResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Returns one page of the users that the caller manages.
@@ -78,7 +78,7 @@ impl Auth {
         &self,
         request: pb::ListUsersRequest,
     ) -> Result<pb::ListUsersResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Returns one page of the roles that the caller manages.
@@ -89,7 +89,7 @@ impl Auth {
         &self,
         request: pb::ListRolesRequest,
     ) -> Result<pb::ListRolesResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Returns one page of the caller's namespaces, with their usage.
@@ -100,7 +100,7 @@ impl Auth {
         &self,
         request: pb::ListNamespacesRequest,
     ) -> Result<pb::ListNamespacesResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Sets whether grants are enforced.
@@ -111,7 +111,7 @@ impl Auth {
         &self,
         request: pb::SetModeRequest,
     ) -> Result<pb::SetModeResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Creates a user.
@@ -122,7 +122,7 @@ impl Auth {
         &self,
         request: pb::CreateUserRequest,
     ) -> Result<pb::CreateUserResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Changes a user's roles and identities.
@@ -133,7 +133,7 @@ impl Auth {
         &self,
         request: pb::UpdateUserRequest,
     ) -> Result<pb::UpdateUserResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Deletes a user with its credentials.
@@ -144,7 +144,7 @@ impl Auth {
         &self,
         request: pb::DeleteUserRequest,
     ) -> Result<pb::DeleteUserResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Adds a token to a user. Send its [`Token::secret`](crate::Token::secret).
@@ -155,7 +155,7 @@ impl Auth {
         &self,
         request: pb::CreateTokenRequest,
     ) -> Result<pb::CreateTokenResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Removes a token, and ends its streams and waiting calls.
@@ -166,7 +166,7 @@ impl Auth {
         &self,
         request: pb::RevokeTokenRequest,
     ) -> Result<pb::RevokeTokenResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Creates a role.
@@ -177,7 +177,7 @@ impl Auth {
         &self,
         request: pb::CreateRoleRequest,
     ) -> Result<pb::CreateRoleResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Changes a role's grants.
@@ -188,7 +188,7 @@ impl Auth {
         &self,
         request: pb::UpdateRoleRequest,
     ) -> Result<pb::UpdateRoleResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Deletes a role.
@@ -199,7 +199,7 @@ impl Auth {
         &self,
         request: pb::DeleteRoleRequest,
     ) -> Result<pb::DeleteRoleResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Creates a namespace with its roles `reader`, `writer` and `admin`.
@@ -210,7 +210,7 @@ impl Auth {
         &self,
         request: pb::CreateNamespaceRequest,
     ) -> Result<pb::CreateNamespaceResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Changes a namespace's quotas.
@@ -221,7 +221,7 @@ impl Auth {
         &self,
         request: pb::UpdateNamespaceRequest,
     ) -> Result<pb::UpdateNamespaceResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Deletes a namespace with its roles.
@@ -232,6 +232,6 @@ impl Auth {
         &self,
         request: pb::DeleteNamespaceRequest,
     ) -> Result<pb::DeleteNamespaceResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 }

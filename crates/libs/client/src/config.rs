@@ -46,7 +46,7 @@ impl Configs {
     /// document is not at the expected version; DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE
     /// if nothing was proposed.
     pub async fn publish(&self, request: PublishRequest) -> Result<PublishResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Publishes the content of an earlier version again.
@@ -56,7 +56,7 @@ impl Configs {
     /// # Errors
     /// NOT_FOUND if that version is not kept; otherwise as [`Configs::publish`].
     pub async fn rollback(&self, request: RollbackRequest) -> Result<RollbackResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Deletes a document with its history and schema.
@@ -66,7 +66,7 @@ impl Configs {
     /// # Errors
     /// NOT_FOUND if there is no such document; otherwise as [`Configs::publish`].
     pub async fn delete(&self, request: DeleteRequest) -> Result<DeleteResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Reads one version of a document; a name alone means the newest.
@@ -76,7 +76,7 @@ impl Configs {
     /// # Errors
     /// NOT_FOUND if there is no such document or version; otherwise as [`Configs::list`].
     pub async fn get(&self, request: impl Into<GetRequest>) -> Result<GetResponse, Error> {
-        self.client.read::<GetRequest>(request.into()).await
+        self.client.call::<GetRequest>(request.into()).await
     }
 
     /// Describes the last 100 versions of a document, newest first.
@@ -86,7 +86,7 @@ impl Configs {
     /// # Errors
     /// As [`Configs::get`].
     pub async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Lists one page of the documents.
@@ -96,7 +96,7 @@ impl Configs {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn list(&self, request: ListRequest) -> Result<ListResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Returns the settings of the node that answers. To choose the node, build a client with one
@@ -107,7 +107,7 @@ impl Configs {
     /// # Errors
     /// As [`Configs::list`].
     pub async fn effective(&self) -> Result<EffectiveResponse, Error> {
-        self.client.read(EffectiveRequest {}).await
+        self.client.call(EffectiveRequest {}).await
     }
 
     /// Streams the current documents, then each change. After an interruption, it continues with the

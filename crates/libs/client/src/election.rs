@@ -72,7 +72,7 @@ impl Elections {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn leader(&self, name: impl Into<String>) -> Result<LeaderResponse, Error> {
-        self.client.read(LeaderRequest { name: name.into(), stale: false }).await
+        self.client.call(LeaderRequest { name: name.into(), stale: false }).await
     }
 
     /// Streams the current state, then each change of the leader or its value. After an
@@ -89,7 +89,7 @@ impl Elections {
     /// # Errors
     /// FAILED_PRECONDITION (WRONG_FENCING_TOKEN) if the token is not the leader's.
     pub async fn proclaim(&self, request: ProclaimRequest) -> Result<ProclaimResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Ends the leadership with a token; see [`Leadership::resign`]. Not cancel-safe, as
@@ -98,7 +98,7 @@ impl Elections {
     /// # Errors
     /// As [`Elections::proclaim`].
     pub async fn resign(&self, request: ResignRequest) -> Result<ResignResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 }
 

@@ -17,7 +17,10 @@ use quorate_balance::NotConnected;
 use quorate_net::Fault;
 use quorate_proto::{
     command::v1::Reason,
-    status::{ERROR_DOMAIN, reason_name, reason_of},
+    status::{
+        ERROR_DOMAIN, Finality, finality, is_fault, reason_name, reason_of,
+        settles_earlier_attempts,
+    },
 };
 use quorate_resilience::layers::{NotSent, REFUSAL_DOMAIN};
 use quorate_types::Duration;
@@ -152,40 +155,16 @@ impl Error {
     /// Whether a node failed instead of refusing: it, or a proxy before it, is broken. Other nodes
     /// may work.
     pub(crate) fn is_fault(&self) -> bool {
-        let faults = [Code::Internal, Code::Unknown, Code::DataLoss, Code::Cancelled];
-        self.reason.is_empty() && faults.contains(&self.code) && self.standing == Standing::Unknown
+        self.reason.is_empty() && is_fault(self.code) && self.standing == Standing::Unknown
     }
 
     /// Whether a refusal proves that earlier attempts of the same change had no effect and will
     /// have none. Not if the node did not check for them, or if its answer may no longer be true
     /// when a delayed attempt arrives.
     pub(crate) fn settles_earlier_attempts(&self) -> bool {
-        let number = |fact| self.fact(fact).and_then(|text| text.parse::<u64>().ok());
         match self.reason() {
-            Some(
-                Reason::InvalidArgument
-                | Reason::RequestIdReused
-                | Reason::ResultNotKept
-                | Reason::Compacted
-                | Reason::Trimmed
-                | Reason::WrongFencingToken
-                | Reason::WrongIdentity
-                | Reason::GrantEnded
-                | Reason::WaitCancelled
-                | Reason::PutStreamGap,
-            ) => true,
-            // A late grant or registration is never renewed, so it expires.
-            Some(Reason::LockHeld | Reason::PermitsDiffer | Reason::InstanceReplaced) => true,
-            // The work of a request depends on the state, but its own size does not.
-            Some(Reason::TooLarge) => self.fact("exceeded").or(self.fact("lease_id")).is_none(),
-            // Unlike the id of a session, that of a lease may be used again.
-            Some(Reason::SessionNotFound) => self.fact("lease_id").is_none(),
-            // An old version never becomes current again, but a deleted stream matches 0.
-            Some(Reason::WrongExpectedVersion) => number("expected")
-                .is_some_and(|expected| expected > 0 && Some(expected) < number("actual_version")),
-            // What is missing may be created, and what exists may be deleted. Permissions and
-            // quotas are checked before the request id is.
-            Some(_) => false,
+            Some(reason) => settles_earlier_attempts(reason, &self.metadata),
+            // Permissions and quotas are checked before the request id is.
             None => self.code != Code::ResourceExhausted && !self.is_denied(),
         }
     }
@@ -374,20 +353,14 @@ fn standing(status: &Status, reason: Option<&str>) -> Standing {
         let never_left = caused_by::<ConnectError>(status) || caused_by::<NotSent>(status);
         return if never_left { Standing::NotProposed } else { Standing::Unknown };
     }
-    match (status.code(), reason.and_then(reason_of)) {
+    match (status.code(), reason.and_then(reason_of).map(finality)) {
         (Code::Unavailable, _) if reason.is_some() => Standing::NotProposed,
-        (Code::ResourceExhausted, Some(Reason::Overloaded | Reason::RateLimited)) => {
-            Standing::NotProposed
-        }
+        (Code::ResourceExhausted, Some(Finality::Transient)) => Standing::NotProposed,
         (Code::Unavailable | Code::DeadlineExceeded, _) => Standing::Unknown,
-        (Code::Unknown, Some(Reason::OutcomeUnknown)) => Standing::Unknown,
-        (_, Some(Reason::ResultNotKept)) => Standing::Done,
+        (Code::Unknown, Some(Finality::InDoubt)) => Standing::Unknown,
+        (_, Some(Finality::Done)) => Standing::Done,
         // The connection failed before or during the response.
-        (Code::Unknown | Code::Internal | Code::DataLoss | Code::Cancelled, _)
-            if reason.is_none() =>
-        {
-            Standing::Unknown
-        }
+        (code, _) if reason.is_none() && is_fault(code) => Standing::Unknown,
         _ => Standing::Refused,
     }
 }

@@ -75,7 +75,7 @@ impl Events {
     /// the ids exist in it; DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if nothing was
     /// proposed.
     pub async fn append(&self, request: impl Into<AppendRequest>) -> Result<AppendResponse, Error> {
-        self.client.change::<AppendRequest>(request.into()).await
+        self.client.call::<AppendRequest>(request.into()).await
     }
 
     /// Reads the existing events. Connects at the first [`Resuming::next`].
@@ -123,7 +123,7 @@ impl Events {
         &self,
         request: ListStreamsRequest,
     ) -> Result<ListStreamsResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Describes a stream and its limits, even if it was deleted.
@@ -136,7 +136,7 @@ impl Events {
         &self,
         request: DescribeStreamRequest,
     ) -> Result<DescribeStreamResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Sets the retention limits of a stream; an unset limit stays unchanged, 0 removes it.
@@ -150,7 +150,7 @@ impl Events {
         &self,
         request: SetStreamLimitsRequest,
     ) -> Result<SetStreamLimitsResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Sets the retention limits of each existing and future stream with a prefix, unless it has limits
@@ -165,7 +165,7 @@ impl Events {
         &self,
         request: SetPrefixLimitsRequest,
     ) -> Result<SetPrefixLimitsResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Lists the prefixes that have limits.
@@ -178,7 +178,7 @@ impl Events {
         &self,
         request: ListPrefixLimitsRequest,
     ) -> Result<ListPrefixLimitsResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Deletes a stream's events before a given version or position.
@@ -192,7 +192,7 @@ impl Events {
         &self,
         request: TrimStreamRequest,
     ) -> Result<TrimStreamResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Deletes all events of a stream, and its limits.
@@ -206,7 +206,7 @@ impl Events {
         &self,
         request: DeleteStreamRequest,
     ) -> Result<DeleteStreamResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Removes the data, metadata and headers of one event. [`Events::erase_stream`] then removes them
@@ -221,7 +221,7 @@ impl Events {
         &self,
         request: RedactEventRequest,
     ) -> Result<RedactEventResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Starts to remove from the files of all members what a stream no longer retains, and its name if
@@ -236,7 +236,7 @@ impl Events {
         &self,
         request: EraseStreamRequest,
     ) -> Result<EraseStreamResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Reports how far an erasure is, the members that it waits for, and what it leaves alone.
@@ -249,7 +249,7 @@ impl Events {
         &self,
         request: DescribeErasureRequest,
     ) -> Result<DescribeErasureResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// The version of a stream's last event, or the position of the last event of all streams.

@@ -78,7 +78,7 @@ impl Groups {
     /// is after the next event or was removed, or if `from_time` is in the future; DEADLINE_EXCEEDED
     /// with an unknown outcome; UNAVAILABLE if nothing was proposed.
     pub async fn create(&self, request: impl Into<CreateRequest>) -> Result<CreateResponse, Error> {
-        self.client.change::<CreateRequest>(request.into()).await
+        self.client.call::<CreateRequest>(request.into()).await
     }
 
     /// The settings and the progress of a group.
@@ -88,7 +88,7 @@ impl Groups {
     /// # Errors
     /// NOT_FOUND if there is no such group; otherwise as [`Groups::list`].
     pub async fn describe(&self, request: DescribeRequest) -> Result<DescribeResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Changes the timeout or the attempts of a group. It keeps its position and its parked events.
@@ -98,7 +98,7 @@ impl Groups {
     /// # Errors
     /// INVALID_ARGUMENT if no setting is given; otherwise as [`Groups::delete`].
     pub async fn update(&self, request: UpdateRequest) -> Result<UpdateResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Moves a group to a version, a position or a time. It forgets its open and parked events, so
@@ -109,7 +109,7 @@ impl Groups {
     /// # Errors
     /// As [`Groups::delete`].
     pub async fn seek(&self, request: SeekRequest) -> Result<SeekResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Deletes a group and its parked events.
@@ -119,7 +119,7 @@ impl Groups {
     /// # Errors
     /// NOT_FOUND if there is no such group; otherwise as [`Groups::create`].
     pub async fn delete(&self, request: DeleteRequest) -> Result<DeleteResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Lists one page of the groups with their progress.
@@ -129,7 +129,7 @@ impl Groups {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn list(&self, request: ListRequest) -> Result<ListResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Fetches events for a consumer once; [`Consumer::fetch`] waits until there are some.
@@ -164,7 +164,7 @@ impl Groups {
     /// # Errors
     /// As [`Groups::delete`].
     pub async fn settle(&self, request: SettleRequest) -> Result<SettleResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Starts the `ack_timeout` of deliveries again. The response names those that were not extended.
@@ -174,7 +174,7 @@ impl Groups {
     /// # Errors
     /// As [`Groups::delete`].
     pub async fn extend(&self, request: ExtendRequest) -> Result<ExtendResponse, Error> {
-        self.client.write(request).await
+        self.client.call(request).await
     }
 
     /// Lists one page of the parked events of a group.
@@ -187,7 +187,7 @@ impl Groups {
         &self,
         request: ListParkedRequest,
     ) -> Result<ListParkedResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Delivers parked events again, or drops them.
@@ -200,7 +200,7 @@ impl Groups {
         &self,
         request: SettleParkedRequest,
     ) -> Result<SettleParkedResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 }
 

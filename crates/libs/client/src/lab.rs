@@ -2,10 +2,7 @@
 //!
 //! Each node applies faults to its own links, disk and clock. Choose it with [`Client::at`].
 
-use crate::{
-    Client, Error,
-    call::{Limit, router::Effect},
-};
+use crate::{Client, Error};
 use quorate_proto::lab::v1::{
     AddLinkFaultRequest, AddLinkFaultResponse, AddNodeFaultRequest, AddNodeFaultResponse,
     ClearLinkFaultsRequest, ClearLinkFaultsResponse, ClearNodeFaultsRequest,
@@ -44,8 +41,7 @@ impl Lab {
         let lease = prost_types::Duration::try_from(lease)
             .map_err(|_| Error::invalid("lease must be between 1ms and 10min"))?;
         let request = AddLinkFaultRequest { fault: Some(fault), lease: Some(lease) };
-        let limit = Limit::Within(self.client.timeout());
-        self.client.call(Effect::Once, limit, &request).await
+        self.client.call(request).await
     }
 
     /// The node's active faults, and the effects of all faults since it started.
@@ -55,7 +51,7 @@ impl Lab {
     /// # Errors
     /// UNIMPLEMENTED if the node was started without `--lab`.
     pub async fn link_faults(&self) -> Result<ListLinkFaultsResponse, Error> {
-        self.client.read(ListLinkFaultsRequest {}).await
+        self.client.call(ListLinkFaultsRequest {}).await
     }
 
     /// Removes these faults from the node, or all if the list is empty.
@@ -69,7 +65,7 @@ impl Lab {
         fault_ids: &[u64],
     ) -> Result<ClearLinkFaultsResponse, Error> {
         let request = ClearLinkFaultsRequest { fault_ids: fault_ids.to_vec() };
-        self.client.write(request).await
+        self.client.call(request).await
     }
 
     /// Slows the node's disk down or offsets its clock; otherwise as [`Self::add_link_fault`].
@@ -84,7 +80,7 @@ impl Lab {
         lease: Duration,
     ) -> Result<AddNodeFaultResponse, Error> {
         let request = AddNodeFaultRequest { fault: Some(fault), lease: lease.try_into().ok() };
-        self.client.call(Effect::Once, Limit::Within(self.client.timeout()), &request).await
+        self.client.call(request).await
     }
 
     /// Removes these faults of the node's disk and clock, or all if the list is empty.
@@ -97,6 +93,6 @@ impl Lab {
         &self,
         fault_ids: &[u64],
     ) -> Result<ClearNodeFaultsResponse, Error> {
-        self.client.write(ClearNodeFaultsRequest { fault_ids: fault_ids.to_vec() }).await
+        self.client.call(ClearNodeFaultsRequest { fault_ids: fault_ids.to_vec() }).await
     }
 }

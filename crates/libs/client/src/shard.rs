@@ -48,7 +48,7 @@ impl Shards {
     /// there are too many sets; DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if nothing
     /// was proposed.
     pub async fn define(&self, request: DefineRequest) -> Result<DefineResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Deletes a set. Not cancel-safe, like [`Shards::define`].
@@ -56,7 +56,7 @@ impl Shards {
     /// # Errors
     /// FAILED_PRECONDITION while a member is present or a shard is held.
     pub async fn delete(&self, request: DeleteRequest) -> Result<DeleteResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Makes an instance a member. Not cancel-safe, like [`Shards::define`].
@@ -65,7 +65,7 @@ impl Shards {
     /// NOT_FOUND if the instance or the session does not exist; FAILED_PRECONDITION if the instance
     /// has another session, or the set is full.
     pub async fn join(&self, request: JoinRequest) -> Result<JoinResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Reports steps of moves. Not cancel-safe; repeating it is harmless.
@@ -73,7 +73,7 @@ impl Shards {
     /// # Errors
     /// INVALID_ARGUMENT for more than 256 steps.
     pub async fn report(&self, request: ReportRequest) -> Result<ReportResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Pins a shard to a member, or removes the pin. Not cancel-safe, like [`Shards::define`].
@@ -81,7 +81,7 @@ impl Shards {
     /// # Errors
     /// NOT_FOUND if the instance is no member.
     pub async fn pin(&self, request: PinRequest) -> Result<PinResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Returns a set with its members and a page of its shards. Cancel-safe.
@@ -89,7 +89,7 @@ impl Shards {
     /// # Errors
     /// As [`Shards::list`].
     pub async fn describe(&self, request: DescribeRequest) -> Result<DescribeResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Returns a page of the sets. Cancel-safe.
@@ -97,7 +97,7 @@ impl Shards {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn list(&self, request: ListRequest) -> Result<ListResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Streams a set, its members and its shards: a snapshot, then each change. After an

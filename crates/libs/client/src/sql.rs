@@ -22,14 +22,16 @@ use crate::{
     call::{
         ANSWER_BYTES_MAX, Attempts, Limit,
         resume::{Disposition, Resume, Resuming},
-        router::Effect,
         stack::Node,
     },
 };
-use quorate_proto::sql::v1::{
-    ChangeKind, ExecuteRequest, ExecuteResponse, Header, ListDefinitionsRequest,
-    ListDefinitionsResponse, ListQueriesRequest, ListQueriesResponse, Progress, Row, Rows,
-    Temporaries, execute_response::Part, sql_service_client::SqlServiceClient,
+use quorate_proto::{
+    Effect,
+    sql::v1::{
+        ChangeKind, ExecuteRequest, ExecuteResponse, Header, ListDefinitionsRequest,
+        ListDefinitionsResponse, ListQueriesRequest, ListQueriesResponse, Progress, Row, Rows,
+        Temporaries, execute_response::Part, sql_service_client::SqlServiceClient,
+    },
 };
 
 /// Every statement that changes something has one of these words.
@@ -79,7 +81,7 @@ impl Client {
         &self,
         request: ListDefinitionsRequest,
     ) -> Result<ListDefinitionsResponse, Error> {
-        self.read(request).await
+        self.call(request).await
     }
 
     /// Lists one page of the persistent queries, with their status.
@@ -92,7 +94,7 @@ impl Client {
         &self,
         request: ListQueriesRequest,
     ) -> Result<ListQueriesResponse, Error> {
-        self.read(request).await
+        self.call(request).await
     }
 
     async fn open_sql(&self, request: ExecuteRequest) -> Result<SqlResult, Error> {

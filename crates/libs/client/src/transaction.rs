@@ -86,7 +86,7 @@ impl Transactions {
     /// Those of [`Kv::txn`](crate::Kv::txn) and [`Events::append`](crate::Events::append);
     /// ALREADY_EXISTS if the id of an event exists.
     pub async fn write(&self, request: impl Into<WriteRequest>) -> Result<WriteResponse, Error> {
-        self.client.change::<WriteRequest>(request.into()).await
+        self.client.call::<WriteRequest>(request.into()).await
     }
 
     /// Commits a transaction unless it is decided, and returns its state.
@@ -97,7 +97,7 @@ impl Transactions {
     /// No error is a decision, because a delayed attempt can still succeed. Call
     /// [`Transactions::abort`] then, and follow its response.
     pub async fn commit(&self, request: CommitRequest) -> Result<CommitResponse, Error> {
-        self.client.write(request).await
+        self.client.call(request).await
     }
 
     /// Aborts a transaction unless it is decided, and returns its state: COMMITTED if it is too late.
@@ -108,7 +108,7 @@ impl Transactions {
     /// NOT_FOUND if it belongs to another user; DEADLINE_EXCEEDED with an unknown outcome;
     /// UNAVAILABLE if nothing was proposed.
     pub async fn abort(&self, request: AbortRequest) -> Result<AbortResponse, Error> {
-        self.client.write(request).await
+        self.client.call(request).await
     }
 
     /// Returns what to do with prepared branches. Without branches, it only checks the resource.
@@ -119,7 +119,7 @@ impl Transactions {
     /// NOT_FOUND if the resource is not registered; FAILED_PRECONDITION if it is registered with
     /// another id; otherwise as [`Transactions::list`].
     pub async fn resolve(&self, request: ResolveRequest) -> Result<ResolveResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Records that branches of committed transactions are no longer prepared. After a retry, the
@@ -130,7 +130,7 @@ impl Transactions {
     /// # Errors
     /// As [`Transactions::resolve`]; DEADLINE_EXCEEDED with an unknown outcome.
     pub async fn finish(&self, request: FinishRequest) -> Result<FinishResponse, Error> {
-        self.client.write(request).await
+        self.client.call(request).await
     }
 
     /// Records a resolver's scan, and the branches that it had to leave prepared.
@@ -140,7 +140,7 @@ impl Transactions {
     /// # Errors
     /// As [`Transactions::finish`].
     pub async fn report(&self, request: ReportRequest) -> Result<ReportResponse, Error> {
-        self.client.write(request).await
+        self.client.call(request).await
     }
 
     /// Lists one page of the branches in doubt.
@@ -150,7 +150,7 @@ impl Transactions {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn list(&self, request: ListRequest) -> Result<ListResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Describes a transaction.
@@ -160,7 +160,7 @@ impl Transactions {
     /// # Errors
     /// NOT_FOUND if the caller may see nothing of it; otherwise as [`Transactions::list`].
     pub async fn describe(&self, request: DescribeRequest) -> Result<DescribeResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Binds a resource's name to the id in its database. After a retry, `created` may be false.
@@ -174,7 +174,7 @@ impl Transactions {
         &self,
         request: RegisterResourceRequest,
     ) -> Result<RegisterResourceResponse, Error> {
-        self.client.write(request).await
+        self.client.call(request).await
     }
 
     /// Deletes the registration of a resource. With `force`, call it until `remaining_count` is 0.
@@ -188,7 +188,7 @@ impl Transactions {
         &self,
         request: DeleteResourceRequest,
     ) -> Result<DeleteResourceResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Lists one page of the resources.
@@ -201,6 +201,6 @@ impl Transactions {
         &self,
         request: ListResourcesRequest,
     ) -> Result<ListResourcesResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 }

@@ -21,8 +21,8 @@ pub trait Change: Unary {
 }
 
 macro_rules! changes {
-    ($($area:ident::$request:ident => $command:ident,)*) => {
-        $(impl Change for quorate_proto::$area::v1::$request {
+    ($($request:ty => $command:ident,)*) => {
+        $(impl Change for $request {
             fn into_command(self) -> Op {
                 Op::$command(self.into())
             }
@@ -35,71 +35,7 @@ macro_rules! changes {
     };
 }
 
-changes! {
-    kv::PutRequest => Put,
-    kv::DeleteRangeRequest => DeleteRange,
-    kv::TxnRequest => Txn,
-    kv::CompactRequest => Compact,
-    kv::SetRetentionRequest => SetRetention,
-    kv::SkipRevisionsRequest => SkipRevisions,
-    lock::AcquireRequest => Acquire,
-    lock::ReleaseRequest => Release,
-    lock::BreakRequest => BreakLock,
-    election::ProclaimRequest => Proclaim,
-    session::OpenSessionRequest => OpenSession,
-    session::CloseSessionRequest => CloseSession,
-    discovery::RegisterRequest => Register,
-    discovery::DeregisterRequest => Deregister,
-    discovery::SetInstanceStateRequest => SetInstanceState,
-    discovery::SetInstanceHealthRequest => SetInstanceHealth,
-    event::AppendRequest => Append,
-    event::SetStreamLimitsRequest => SetStreamLimits,
-    event::SetPrefixLimitsRequest => SetPrefixLimits,
-    event::TrimStreamRequest => TrimStream,
-    event::DeleteStreamRequest => DeleteStream,
-    event::RedactEventRequest => RedactEvent,
-    event::EraseStreamRequest => EraseStream,
-    group::CreateRequest => CreateGroup,
-    group::UpdateRequest => UpdateGroup,
-    group::SeekRequest => SeekGroup,
-    group::DeleteRequest => DeleteGroup,
-    group::SettleRequest => Settle,
-    group::ExtendRequest => Extend,
-    group::SettleParkedRequest => SettleParked,
-    config::PublishRequest => PublishConfig,
-    config::RollbackRequest => RollbackConfig,
-    config::DeleteRequest => DeleteConfig,
-    cluster::AddMemberRequest => AddMember,
-    cluster::RemoveMemberRequest => RemoveMember,
-    cluster::ReplaceMemberRequest => ReplaceMember,
-    cluster::PromoteMemberRequest => PromoteMember,
-    cluster::SetPriorityRequest => SetPriority,
-    auth::InitRequest => InitAuth,
-    auth::SetModeRequest => SetAuthMode,
-    auth::CreateUserRequest => CreateUser,
-    auth::UpdateUserRequest => UpdateUser,
-    auth::DeleteUserRequest => DeleteUser,
-    auth::CreateTokenRequest => CreateToken,
-    auth::RevokeTokenRequest => RevokeToken,
-    auth::CreateRoleRequest => CreateRole,
-    auth::UpdateRoleRequest => UpdateRole,
-    auth::DeleteRoleRequest => DeleteRole,
-    auth::CreateNamespaceRequest => CreateNamespace,
-    auth::UpdateNamespaceRequest => UpdateNamespace,
-    auth::DeleteNamespaceRequest => DeleteNamespace,
-    transaction::WriteRequest => Write,
-    transaction::CommitRequest => CommitTransaction,
-    transaction::AbortRequest => AbortTransaction,
-    transaction::FinishRequest => FinishBranches,
-    transaction::ReportRequest => ReportScan,
-    transaction::RegisterResourceRequest => RegisterResource,
-    transaction::DeleteResourceRequest => DeleteResource,
-    shard::DefineRequest => DefineShards,
-    shard::DeleteRequest => DeleteShards,
-    shard::JoinRequest => JoinShards,
-    shard::ReportRequest => ReportShards,
-    shard::PinRequest => PinShard,
-}
+include!("../generated/changes.rs");
 
 /// The response to a request whose command has returned this.
 pub(crate) fn response_to<C: Change>(result: outcome::Result) -> Result<C::Response, Refusal> {

@@ -16,7 +16,7 @@ use quorate_replica::Needs;
 use quorate_state_machine::{Requires, View};
 use quorate_types::{Duration, NodeId};
 
-/// A request that is answered from one view of the state. Each has a row in the table below.
+/// A request that is answered from one view of the state.
 pub trait Read: Unary<Response: 'static> + Listed + Requires + Default + 'static {
     /// Checks the request before the state is read.
     ///
@@ -41,13 +41,13 @@ pub trait Read: Unary<Response: 'static> + Listed + Requires + Default + 'static
     fn complete(_response: &mut Self::Response, _api: &Api) {}
 }
 
-/// A request with a row in the table of reads.
+/// A request in the generated list of reads.
 pub trait Listed {
     /// Whether the caller accepts this node's state without a check that it is current.
     fn is_stale(&self) -> bool;
 }
 
-/// A request has the field `stale`, unless its row says that it is always linearizable.
+/// A request without the field `stale` is always linearizable.
 macro_rules! is_stale {
     ($request:expr) => {
         $request.stale
@@ -58,8 +58,8 @@ macro_rules! is_stale {
 }
 
 macro_rules! reads {
-    ($($area:ident::$request:ident $(: $always:tt)?,)*) => {
-        $(impl Listed for quorate_proto::$area::v1::$request {
+    ($($request:ty $(: $always:tt)?,)*) => {
+        $(impl Listed for $request {
             fn is_stale(&self) -> bool {
                 is_stale!(self $(, $always)?)
             }
@@ -67,8 +67,8 @@ macro_rules! reads {
 
         impl Api {
             async fn read_named(&self, name: &str, request: Bytes, call: Call) -> Result<Bytes, Refusal> {
-                $(if name == quorate_proto::$area::v1::$request::METHOD.path {
-                    return Box::pin(self.read_encoded::<quorate_proto::$area::v1::$request>(request, call)).await;
+                $(if name == <$request>::METHOD.path {
+                    return Box::pin(self.read_encoded::<$request>(request, call)).await;
                 })*
                 Err(invalid(format!("{name:.200?} is not a read that can be forwarded")))
             }
@@ -76,42 +76,7 @@ macro_rules! reads {
     };
 }
 
-reads! {
-    auth::CanRequest,
-    auth::ListNamespacesRequest,
-    auth::ListRolesRequest,
-    auth::ListUsersRequest,
-    auth::StatusRequest,
-    cluster::ListMembersRequest,
-    config::GetRequest,
-    config::HistoryRequest,
-    config::ListRequest,
-    discovery::ListMaintenanceRequest,
-    discovery::ListServicesRequest,
-    discovery::ResolveRequest,
-    election::LeaderRequest,
-    event::DescribeErasureRequest,
-    event::DescribeStreamRequest,
-    event::ListPrefixLimitsRequest,
-    event::ListStreamsRequest,
-    group::DescribeRequest,
-    group::ListParkedRequest,
-    group::ListRequest,
-    kv::GetRetentionRequest,
-    kv::RangeRequest,
-    lock::DescribeRequest,
-    lock::ListRequest,
-    session::DescribeRequest,
-    session::ListRequest,
-    shard::DescribeRequest,
-    shard::ListRequest,
-    sql::ListDefinitionsRequest,
-    sql::ListQueriesRequest,
-    transaction::DescribeRequest,
-    transaction::ListRequest,
-    transaction::ListResourcesRequest,
-    transaction::ResolveRequest: linearizable,
-}
+include!("../generated/reads.rs");
 
 /// Any read that another node forwards.
 static FORWARDED: Operation =

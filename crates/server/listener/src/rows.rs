@@ -29,6 +29,16 @@ pub const fn wait(path: &'static str, class: Class, permission: Permission) -> O
     Operation::new(path, Kind::Wait, class, permission)
 }
 
+/// The same, but a drain ends it at once.
+#[must_use]
+pub const fn interruptible_wait(
+    path: &'static str,
+    class: Class,
+    permission: Permission,
+) -> Operation {
+    Operation { completes: false, ..wait(path, class, permission) }
+}
+
 /// A stream that follows the state.
 #[must_use]
 pub const fn stream(path: &'static str, class: Class, permission: Permission) -> Operation {

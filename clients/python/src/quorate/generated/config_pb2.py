@@ -23,55 +23,72 @@ _sym_db = _symbol_database.Default()
 
 
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
+from quorate.generated import options_pb2 as quorate_dot_options_dot_v1_dot_options__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1equorate/config/v1/config.proto\x12\x11quorate.config.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8d\x02\n\x08\x44ocument\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12)\n\x06\x66ormat\x18\x03 \x01(\x0e\x32\x19.quorate.config.v1.Format\x12\x0f\n\x07\x63ontent\x18\x04 \x01(\t\x12\x0e\n\x06schema\x18\x05 \x01(\t\x12\x0e\n\x06\x61uthor\x18\x06 \x01(\t\x12\x0f\n\x07\x63omment\x18\x07 \x01(\t\x12\x30\n\x0cpublish_time\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08revision\x18\t \x01(\x04\x12\x17\n\x0fschema_revision\x18\n \x01(\x04\x12\x18\n\x10restored_version\x18\x0b \x01(\x04\"\xe3\x01\n\x0ePublishRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12)\n\x06\x66ormat\x18\x02 \x01(\x0e\x32\x19.quorate.config.v1.Format\x12\x0f\n\x07\x63ontent\x18\x03 \x01(\t\x12\x13\n\x06schema\x18\x04 \x01(\tH\x00\x88\x01\x01\x12\x1d\n\x10\x65xpected_version\x18\x05 \x01(\x04H\x01\x88\x01\x01\x12\x0e\n\x06\x61uthor\x18\x06 \x01(\t\x12\x0f\n\x07\x63omment\x18\x07 \x01(\t\x12\x12\n\nrequest_id\x18\x08 \x01(\tB\t\n\x07_schemaB\x13\n\x11_expected_version\"G\n\x0fPublishResponse\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x11\n\tunchanged\x18\x03 \x01(\x08\"\xae\x01\n\x0fRollbackRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x13\n\x0bwith_schema\x18\x03 \x01(\x08\x12\x1d\n\x10\x65xpected_version\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x0e\n\x06\x61uthor\x18\x05 \x01(\t\x12\x0f\n\x07\x63omment\x18\x06 \x01(\t\x12\x12\n\nrequest_id\x18\x07 \x01(\tB\x13\n\x11_expected_version\"H\n\x10RollbackResponse\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x11\n\tunchanged\x18\x03 \x01(\x08\"e\n\rDeleteRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x1d\n\x10\x65xpected_version\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x12\n\nrequest_id\x18\x03 \x01(\tB\x13\n\x11_expected_version\"\"\n\x0e\x44\x65leteResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\":\n\nGetRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\r\n\x05stale\x18\x03 \x01(\x08\"<\n\x0bGetResponse\x12-\n\x08\x64ocument\x18\x01 \x01(\x0b\x32\x1b.quorate.config.v1.Document\"-\n\x0eHistoryRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05stale\x18\x02 \x01(\x08\"@\n\x0fHistoryResponse\x12-\n\x08versions\x18\x01 \x03(\x0b\x32\x1b.quorate.config.v1.Document\"S\n\x0bListRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\r\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\r\n\x05stale\x18\x04 \x01(\x08\"W\n\x0cListResponse\x12.\n\tdocuments\x18\x01 \x03(\x0b\x32\x1b.quorate.config.v1.Document\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\",\n\x0cWatchRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06prefix\x18\x02 \x01(\x08\"{\n\rWatchResponse\x12\x30\n\x06\x65vents\x18\x01 \x03(\x0b\x32 .quorate.config.v1.DocumentEvent\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x11\n\tcaught_up\x18\x03 \x01(\x08\x12\x13\n\x0b\x66\x65ll_behind\x18\x04 \x01(\x08\"O\n\rDocumentEvent\x12-\n\x08\x64ocument\x18\x01 \x01(\x0b\x32\x1b.quorate.config.v1.Document\x12\x0f\n\x07\x64\x65leted\x18\x02 \x01(\x08\"\x12\n\x10\x45\x66\x66\x65\x63tiveRequest\"a\n\x11\x45\x66\x66\x65\x63tiveResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12,\n\x08settings\x18\x02 \x03(\x0b\x32\x1a.quorate.config.v1.Setting\x12\r\n\x05\x65rror\x18\x03 \x01(\t\"x\n\x07Setting\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x12\n\nreloadable\x18\x04 \x01(\x08\x12\x1a\n\rpending_value\x18\x05 \x01(\tH\x00\x88\x01\x01\x42\x10\n\x0e_pending_value*d\n\x06\x46ormat\x12\x16\n\x12\x46ORMAT_UNSPECIFIED\x10\x00\x12\x0f\n\x0b\x46ORMAT_TEXT\x10\x01\x12\x0f\n\x0b\x46ORMAT_JSON\x10\x02\x12\x0f\n\x0b\x46ORMAT_TOML\x10\x03\x12\x0f\n\x0b\x46ORMAT_YAML\x10\x04\x32\x8c\x05\n\rConfigService\x12P\n\x07Publish\x12!.quorate.config.v1.PublishRequest\x1a\".quorate.config.v1.PublishResponse\x12S\n\x08Rollback\x12\".quorate.config.v1.RollbackRequest\x1a#.quorate.config.v1.RollbackResponse\x12M\n\x06\x44\x65lete\x12 .quorate.config.v1.DeleteRequest\x1a!.quorate.config.v1.DeleteResponse\x12\x44\n\x03Get\x12\x1d.quorate.config.v1.GetRequest\x1a\x1e.quorate.config.v1.GetResponse\x12P\n\x07History\x12!.quorate.config.v1.HistoryRequest\x1a\".quorate.config.v1.HistoryResponse\x12G\n\x04List\x12\x1e.quorate.config.v1.ListRequest\x1a\x1f.quorate.config.v1.ListResponse\x12L\n\x05Watch\x12\x1f.quorate.config.v1.WatchRequest\x1a .quorate.config.v1.WatchResponse0\x01\x12V\n\tEffective\x12#.quorate.config.v1.EffectiveRequest\x1a$.quorate.config.v1.EffectiveResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1equorate/config/v1/config.proto\x12\x11quorate.config.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a quorate/options/v1/options.proto\"\x8d\x02\n\x08\x44ocument\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12)\n\x06\x66ormat\x18\x03 \x01(\x0e\x32\x19.quorate.config.v1.Format\x12\x0f\n\x07\x63ontent\x18\x04 \x01(\t\x12\x0e\n\x06schema\x18\x05 \x01(\t\x12\x0e\n\x06\x61uthor\x18\x06 \x01(\t\x12\x0f\n\x07\x63omment\x18\x07 \x01(\t\x12\x30\n\x0cpublish_time\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08revision\x18\t \x01(\x04\x12\x17\n\x0fschema_revision\x18\n \x01(\x04\x12\x18\n\x10restored_version\x18\x0b \x01(\x04\"\xe3\x01\n\x0ePublishRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12)\n\x06\x66ormat\x18\x02 \x01(\x0e\x32\x19.quorate.config.v1.Format\x12\x0f\n\x07\x63ontent\x18\x03 \x01(\t\x12\x13\n\x06schema\x18\x04 \x01(\tH\x00\x88\x01\x01\x12\x1d\n\x10\x65xpected_version\x18\x05 \x01(\x04H\x01\x88\x01\x01\x12\x0e\n\x06\x61uthor\x18\x06 \x01(\t\x12\x0f\n\x07\x63omment\x18\x07 \x01(\t\x12\x12\n\nrequest_id\x18\x08 \x01(\tB\t\n\x07_schemaB\x13\n\x11_expected_version\"G\n\x0fPublishResponse\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x11\n\tunchanged\x18\x03 \x01(\x08\"\xae\x01\n\x0fRollbackRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x13\n\x0bwith_schema\x18\x03 \x01(\x08\x12\x1d\n\x10\x65xpected_version\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x0e\n\x06\x61uthor\x18\x05 \x01(\t\x12\x0f\n\x07\x63omment\x18\x06 \x01(\t\x12\x12\n\nrequest_id\x18\x07 \x01(\tB\x13\n\x11_expected_version\"H\n\x10RollbackResponse\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x11\n\tunchanged\x18\x03 \x01(\x08\"e\n\rDeleteRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x1d\n\x10\x65xpected_version\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x12\n\nrequest_id\x18\x03 \x01(\tB\x13\n\x11_expected_version\"\"\n\x0e\x44\x65leteResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\":\n\nGetRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\r\n\x05stale\x18\x03 \x01(\x08\"<\n\x0bGetResponse\x12-\n\x08\x64ocument\x18\x01 \x01(\x0b\x32\x1b.quorate.config.v1.Document\"-\n\x0eHistoryRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05stale\x18\x02 \x01(\x08\"@\n\x0fHistoryResponse\x12-\n\x08versions\x18\x01 \x03(\x0b\x32\x1b.quorate.config.v1.Document\"S\n\x0bListRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\r\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\r\n\x05stale\x18\x04 \x01(\x08\"W\n\x0cListResponse\x12.\n\tdocuments\x18\x01 \x03(\x0b\x32\x1b.quorate.config.v1.Document\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\",\n\x0cWatchRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06prefix\x18\x02 \x01(\x08\"{\n\rWatchResponse\x12\x30\n\x06\x65vents\x18\x01 \x03(\x0b\x32 .quorate.config.v1.DocumentEvent\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x11\n\tcaught_up\x18\x03 \x01(\x08\x12\x13\n\x0b\x66\x65ll_behind\x18\x04 \x01(\x08\"O\n\rDocumentEvent\x12-\n\x08\x64ocument\x18\x01 \x01(\x0b\x32\x1b.quorate.config.v1.Document\x12\x0f\n\x07\x64\x65leted\x18\x02 \x01(\x08\"\x12\n\x10\x45\x66\x66\x65\x63tiveRequest\"a\n\x11\x45\x66\x66\x65\x63tiveResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12,\n\x08settings\x18\x02 \x03(\x0b\x32\x1a.quorate.config.v1.Setting\x12\r\n\x05\x65rror\x18\x03 \x01(\t\"x\n\x07Setting\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x12\n\nreloadable\x18\x04 \x01(\x08\x12\x1a\n\rpending_value\x18\x05 \x01(\tH\x00\x88\x01\x01\x42\x10\n\x0e_pending_value*d\n\x06\x46ormat\x12\x16\n\x12\x46ORMAT_UNSPECIFIED\x10\x00\x12\x0f\n\x0b\x46ORMAT_TEXT\x10\x01\x12\x0f\n\x0b\x46ORMAT_JSON\x10\x02\x12\x0f\n\x0b\x46ORMAT_TOML\x10\x03\x12\x0f\n\x0b\x46ORMAT_YAML\x10\x04\x32\x83\x06\n\rConfigService\x12^\n\x07Publish\x12!.quorate.config.v1.PublishRequest\x1a\".quorate.config.v1.PublishResponse\"\x0c\xfa\xb4&\x08\x08\x02\x10\x03\x18\x01 \x01\x12\x61\n\x08Rollback\x12\".quorate.config.v1.RollbackRequest\x1a#.quorate.config.v1.RollbackResponse\"\x0c\xfa\xb4&\x08\x08\x02\x10\x03\x18\x01 \x01\x12[\n\x06\x44\x65lete\x12 .quorate.config.v1.DeleteRequest\x1a!.quorate.config.v1.DeleteResponse\"\x0c\xfa\xb4&\x08\x08\x02\x10\x03\x18\x01 \x01\x12S\n\x03Get\x12\x1d.quorate.config.v1.GetRequest\x1a\x1e.quorate.config.v1.GetResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x03\x18\x01\x12_\n\x07History\x12!.quorate.config.v1.HistoryRequest\x1a\".quorate.config.v1.HistoryResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x04\x18\x01\x12V\n\x04List\x12\x1e.quorate.config.v1.ListRequest\x1a\x1f.quorate.config.v1.ListResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x04\x18\x01\x12[\n\x05Watch\x12\x1f.quorate.config.v1.WatchRequest\x1a .quorate.config.v1.WatchResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x05\x10\x03\x18\x01\x30\x01\x12g\n\tEffective\x12#.quorate.config.v1.EffectiveRequest\x1a$.quorate.config.v1.EffectiveResponse\"\x0f\x90\x02\x01\xfa\xb4&\x08\x08\x01\x10\x02\x18\x03(\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quorate.generated.config_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_FORMAT']._serialized_start=1953
-  _globals['_FORMAT']._serialized_end=2053
-  _globals['_DOCUMENT']._serialized_start=87
-  _globals['_DOCUMENT']._serialized_end=356
-  _globals['_PUBLISHREQUEST']._serialized_start=359
-  _globals['_PUBLISHREQUEST']._serialized_end=586
-  _globals['_PUBLISHRESPONSE']._serialized_start=588
-  _globals['_PUBLISHRESPONSE']._serialized_end=659
-  _globals['_ROLLBACKREQUEST']._serialized_start=662
-  _globals['_ROLLBACKREQUEST']._serialized_end=836
-  _globals['_ROLLBACKRESPONSE']._serialized_start=838
-  _globals['_ROLLBACKRESPONSE']._serialized_end=910
-  _globals['_DELETEREQUEST']._serialized_start=912
-  _globals['_DELETEREQUEST']._serialized_end=1013
-  _globals['_DELETERESPONSE']._serialized_start=1015
-  _globals['_DELETERESPONSE']._serialized_end=1049
-  _globals['_GETREQUEST']._serialized_start=1051
-  _globals['_GETREQUEST']._serialized_end=1109
-  _globals['_GETRESPONSE']._serialized_start=1111
-  _globals['_GETRESPONSE']._serialized_end=1171
-  _globals['_HISTORYREQUEST']._serialized_start=1173
-  _globals['_HISTORYREQUEST']._serialized_end=1218
-  _globals['_HISTORYRESPONSE']._serialized_start=1220
-  _globals['_HISTORYRESPONSE']._serialized_end=1284
-  _globals['_LISTREQUEST']._serialized_start=1286
-  _globals['_LISTREQUEST']._serialized_end=1369
-  _globals['_LISTRESPONSE']._serialized_start=1371
-  _globals['_LISTRESPONSE']._serialized_end=1458
-  _globals['_WATCHREQUEST']._serialized_start=1460
-  _globals['_WATCHREQUEST']._serialized_end=1504
-  _globals['_WATCHRESPONSE']._serialized_start=1506
-  _globals['_WATCHRESPONSE']._serialized_end=1629
-  _globals['_DOCUMENTEVENT']._serialized_start=1631
-  _globals['_DOCUMENTEVENT']._serialized_end=1710
-  _globals['_EFFECTIVEREQUEST']._serialized_start=1712
-  _globals['_EFFECTIVEREQUEST']._serialized_end=1730
-  _globals['_EFFECTIVERESPONSE']._serialized_start=1732
-  _globals['_EFFECTIVERESPONSE']._serialized_end=1829
-  _globals['_SETTING']._serialized_start=1831
-  _globals['_SETTING']._serialized_end=1951
-  _globals['_CONFIGSERVICE']._serialized_start=2056
-  _globals['_CONFIGSERVICE']._serialized_end=2708
+  _globals['_CONFIGSERVICE'].methods_by_name['Publish']._loaded_options = None
+  _globals['_CONFIGSERVICE'].methods_by_name['Publish']._serialized_options = b'\372\264&\010\010\002\020\003\030\001 \001'
+  _globals['_CONFIGSERVICE'].methods_by_name['Rollback']._loaded_options = None
+  _globals['_CONFIGSERVICE'].methods_by_name['Rollback']._serialized_options = b'\372\264&\010\010\002\020\003\030\001 \001'
+  _globals['_CONFIGSERVICE'].methods_by_name['Delete']._loaded_options = None
+  _globals['_CONFIGSERVICE'].methods_by_name['Delete']._serialized_options = b'\372\264&\010\010\002\020\003\030\001 \001'
+  _globals['_CONFIGSERVICE'].methods_by_name['Get']._loaded_options = None
+  _globals['_CONFIGSERVICE'].methods_by_name['Get']._serialized_options = b'\220\002\001\372\264&\006\010\001\020\003\030\001'
+  _globals['_CONFIGSERVICE'].methods_by_name['History']._loaded_options = None
+  _globals['_CONFIGSERVICE'].methods_by_name['History']._serialized_options = b'\220\002\001\372\264&\006\010\001\020\004\030\001'
+  _globals['_CONFIGSERVICE'].methods_by_name['List']._loaded_options = None
+  _globals['_CONFIGSERVICE'].methods_by_name['List']._serialized_options = b'\220\002\001\372\264&\006\010\001\020\004\030\001'
+  _globals['_CONFIGSERVICE'].methods_by_name['Watch']._loaded_options = None
+  _globals['_CONFIGSERVICE'].methods_by_name['Watch']._serialized_options = b'\220\002\001\372\264&\006\010\005\020\003\030\001'
+  _globals['_CONFIGSERVICE'].methods_by_name['Effective']._loaded_options = None
+  _globals['_CONFIGSERVICE'].methods_by_name['Effective']._serialized_options = b'\220\002\001\372\264&\010\010\001\020\002\030\003(\001'
+  _globals['_FORMAT']._serialized_start=1987
+  _globals['_FORMAT']._serialized_end=2087
+  _globals['_DOCUMENT']._serialized_start=121
+  _globals['_DOCUMENT']._serialized_end=390
+  _globals['_PUBLISHREQUEST']._serialized_start=393
+  _globals['_PUBLISHREQUEST']._serialized_end=620
+  _globals['_PUBLISHRESPONSE']._serialized_start=622
+  _globals['_PUBLISHRESPONSE']._serialized_end=693
+  _globals['_ROLLBACKREQUEST']._serialized_start=696
+  _globals['_ROLLBACKREQUEST']._serialized_end=870
+  _globals['_ROLLBACKRESPONSE']._serialized_start=872
+  _globals['_ROLLBACKRESPONSE']._serialized_end=944
+  _globals['_DELETEREQUEST']._serialized_start=946
+  _globals['_DELETEREQUEST']._serialized_end=1047
+  _globals['_DELETERESPONSE']._serialized_start=1049
+  _globals['_DELETERESPONSE']._serialized_end=1083
+  _globals['_GETREQUEST']._serialized_start=1085
+  _globals['_GETREQUEST']._serialized_end=1143
+  _globals['_GETRESPONSE']._serialized_start=1145
+  _globals['_GETRESPONSE']._serialized_end=1205
+  _globals['_HISTORYREQUEST']._serialized_start=1207
+  _globals['_HISTORYREQUEST']._serialized_end=1252
+  _globals['_HISTORYRESPONSE']._serialized_start=1254
+  _globals['_HISTORYRESPONSE']._serialized_end=1318
+  _globals['_LISTREQUEST']._serialized_start=1320
+  _globals['_LISTREQUEST']._serialized_end=1403
+  _globals['_LISTRESPONSE']._serialized_start=1405
+  _globals['_LISTRESPONSE']._serialized_end=1492
+  _globals['_WATCHREQUEST']._serialized_start=1494
+  _globals['_WATCHREQUEST']._serialized_end=1538
+  _globals['_WATCHRESPONSE']._serialized_start=1540
+  _globals['_WATCHRESPONSE']._serialized_end=1663
+  _globals['_DOCUMENTEVENT']._serialized_start=1665
+  _globals['_DOCUMENTEVENT']._serialized_end=1744
+  _globals['_EFFECTIVEREQUEST']._serialized_start=1746
+  _globals['_EFFECTIVEREQUEST']._serialized_end=1764
+  _globals['_EFFECTIVERESPONSE']._serialized_start=1766
+  _globals['_EFFECTIVERESPONSE']._serialized_end=1863
+  _globals['_SETTING']._serialized_start=1865
+  _globals['_SETTING']._serialized_end=1985
+  _globals['_CONFIGSERVICE']._serialized_start=2090
+  _globals['_CONFIGSERVICE']._serialized_end=2861
 # @@protoc_insertion_point(module_scope)

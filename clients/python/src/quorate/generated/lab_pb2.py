@@ -23,49 +23,60 @@ _sym_db = _symbol_database.Default()
 
 
 from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
+from quorate.generated import options_pb2 as quorate_dot_options_dot_v1_dot_options__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18quorate/lab/v1/lab.proto\x12\x0equorate.lab.v1\x1a\x1egoogle/protobuf/duration.proto\"\x98\x02\n\tLinkFault\x12\x0f\n\x07peer_id\x18\x01 \x01(\x04\x12,\n\tdirection\x18\x02 \x01(\x0e\x32\x19.quorate.lab.v1.Direction\x12*\n\x05kinds\x18\x03 \x03(\x0e\x32\x1b.quorate.lab.v1.MessageKind\x12\x0c\n\x04\x64rop\x18\x04 \x01(\x01\x12(\n\x05\x64\x65lay\x18\x05 \x01(\x0b\x32\x19.google.protobuf.Duration\x12)\n\x06jitter\x18\x06 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x11\n\tduplicate\x18\x07 \x01(\x01\x12\x0f\n\x07reorder\x18\x08 \x01(\x01\x12\x0b\n\x03\x63ut\x18\t \x01(\x08\x12\x0c\n\x04seed\x18\n \x01(\x04\"i\n\x13\x41\x64\x64LinkFaultRequest\x12(\n\x05\x66\x61ult\x18\x01 \x01(\x0b\x32\x19.quorate.lab.v1.LinkFault\x12(\n\x05lease\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\"9\n\x14\x41\x64\x64LinkFaultResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x10\n\x08\x66\x61ult_id\x18\x02 \x01(\x04\"\x17\n\x15ListLinkFaultsRequest\"\x8a\x01\n\x16ListLinkFaultsResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12/\n\x06\x66\x61ults\x18\x02 \x03(\x0b\x32\x1f.quorate.lab.v1.ActiveLinkFault\x12.\n\x06\x63ounts\x18\x03 \x03(\x0b\x32\x1e.quorate.lab.v1.LinkFaultCount\"{\n\x0f\x41\x63tiveLinkFault\x12\x10\n\x08\x66\x61ult_id\x18\x01 \x01(\x04\x12(\n\x05\x66\x61ult\x18\x02 \x01(\x0b\x32\x19.quorate.lab.v1.LinkFault\x12,\n\tremaining\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\"\xd0\x01\n\x0eLinkFaultCount\x12\x0f\n\x07peer_id\x18\x01 \x01(\x04\x12,\n\tdirection\x18\x02 \x01(\x0e\x32\x19.quorate.lab.v1.Direction\x12)\n\x04kind\x18\x03 \x01(\x0e\x32\x1b.quorate.lab.v1.MessageKind\x12\x0f\n\x07\x64ropped\x18\x04 \x01(\x04\x12\x0f\n\x07\x64\x65layed\x18\x05 \x01(\x04\x12\x12\n\nduplicated\x18\x06 \x01(\x04\x12\x11\n\treordered\x18\x07 \x01(\x04\x12\x0b\n\x03\x63ut\x18\x08 \x01(\x04\"+\n\x16\x43learLinkFaultsRequest\x12\x11\n\tfault_ids\x18\x01 \x03(\x04\";\n\x17\x43learLinkFaultsResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x0f\n\x07\x63leared\x18\x02 \x01(\x04\"H\n\tNodeFault\x12\x15\n\rsync_delay_ms\x18\x01 \x01(\x04\x12\x17\n\x0f\x63lock_offset_ms\x18\x02 \x01(\x03\x12\x0b\n\x03tag\x18\x03 \x01(\x04\"{\n\x0f\x41\x63tiveNodeFault\x12\x10\n\x08\x66\x61ult_id\x18\x01 \x01(\x04\x12(\n\x05\x66\x61ult\x18\x02 \x01(\x0b\x32\x19.quorate.lab.v1.NodeFault\x12,\n\tremaining\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\"i\n\x13\x41\x64\x64NodeFaultRequest\x12(\n\x05\x66\x61ult\x18\x01 \x01(\x0b\x32\x19.quorate.lab.v1.NodeFault\x12(\n\x05lease\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\"9\n\x14\x41\x64\x64NodeFaultResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x10\n\x08\x66\x61ult_id\x18\x02 \x01(\x04\"+\n\x16\x43learNodeFaultsRequest\x12\x11\n\tfault_ids\x18\x01 \x03(\x04\";\n\x17\x43learNodeFaultsResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x0f\n\x07\x63leared\x18\x02 \x01(\x04*V\n\tDirection\x12\x19\n\x15\x44IRECTION_UNSPECIFIED\x10\x00\x12\x15\n\x11\x44IRECTION_TO_PEER\x10\x01\x12\x17\n\x13\x44IRECTION_FROM_PEER\x10\x02*\x85\x03\n\x0bMessageKind\x12\x1c\n\x18MESSAGE_KIND_UNSPECIFIED\x10\x00\x12\x18\n\x14MESSAGE_KIND_CONTROL\x10\x01\x12\x15\n\x11MESSAGE_KIND_VOTE\x10\x02\x12\x1c\n\x18MESSAGE_KIND_VOTE_ANSWER\x10\x03\x12\x1a\n\x16MESSAGE_KIND_HEARTBEAT\x10\x04\x12!\n\x1dMESSAGE_KIND_HEARTBEAT_ANSWER\x10\x05\x12\x17\n\x13MESSAGE_KIND_APPEND\x10\x06\x12\x1e\n\x1aMESSAGE_KIND_APPEND_ANSWER\x10\x07\x12\x19\n\x15MESSAGE_KIND_TRANSFER\x10\x08\x12\x18\n\x14MESSAGE_KIND_FORWARD\x10\t\x12\x1f\n\x1bMESSAGE_KIND_FORWARD_ANSWER\x10\n\x12\x19\n\x15MESSAGE_KIND_SNAPSHOT\x10\x0b\x12 \n\x1cMESSAGE_KIND_SNAPSHOT_ANSWER\x10\x0c\x32\xeb\x03\n\nLabService\x12Y\n\x0c\x41\x64\x64LinkFault\x12#.quorate.lab.v1.AddLinkFaultRequest\x1a$.quorate.lab.v1.AddLinkFaultResponse\x12_\n\x0eListLinkFaults\x12%.quorate.lab.v1.ListLinkFaultsRequest\x1a&.quorate.lab.v1.ListLinkFaultsResponse\x12\x62\n\x0f\x43learLinkFaults\x12&.quorate.lab.v1.ClearLinkFaultsRequest\x1a\'.quorate.lab.v1.ClearLinkFaultsResponse\x12Y\n\x0c\x41\x64\x64NodeFault\x12#.quorate.lab.v1.AddNodeFaultRequest\x1a$.quorate.lab.v1.AddNodeFaultResponse\x12\x62\n\x0f\x43learNodeFaults\x12&.quorate.lab.v1.ClearNodeFaultsRequest\x1a\'.quorate.lab.v1.ClearNodeFaultsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18quorate/lab/v1/lab.proto\x12\x0equorate.lab.v1\x1a\x1egoogle/protobuf/duration.proto\x1a quorate/options/v1/options.proto\"\x98\x02\n\tLinkFault\x12\x0f\n\x07peer_id\x18\x01 \x01(\x04\x12,\n\tdirection\x18\x02 \x01(\x0e\x32\x19.quorate.lab.v1.Direction\x12*\n\x05kinds\x18\x03 \x03(\x0e\x32\x1b.quorate.lab.v1.MessageKind\x12\x0c\n\x04\x64rop\x18\x04 \x01(\x01\x12(\n\x05\x64\x65lay\x18\x05 \x01(\x0b\x32\x19.google.protobuf.Duration\x12)\n\x06jitter\x18\x06 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x11\n\tduplicate\x18\x07 \x01(\x01\x12\x0f\n\x07reorder\x18\x08 \x01(\x01\x12\x0b\n\x03\x63ut\x18\t \x01(\x08\x12\x0c\n\x04seed\x18\n \x01(\x04\"i\n\x13\x41\x64\x64LinkFaultRequest\x12(\n\x05\x66\x61ult\x18\x01 \x01(\x0b\x32\x19.quorate.lab.v1.LinkFault\x12(\n\x05lease\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\"9\n\x14\x41\x64\x64LinkFaultResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x10\n\x08\x66\x61ult_id\x18\x02 \x01(\x04\"\x17\n\x15ListLinkFaultsRequest\"\x8a\x01\n\x16ListLinkFaultsResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12/\n\x06\x66\x61ults\x18\x02 \x03(\x0b\x32\x1f.quorate.lab.v1.ActiveLinkFault\x12.\n\x06\x63ounts\x18\x03 \x03(\x0b\x32\x1e.quorate.lab.v1.LinkFaultCount\"{\n\x0f\x41\x63tiveLinkFault\x12\x10\n\x08\x66\x61ult_id\x18\x01 \x01(\x04\x12(\n\x05\x66\x61ult\x18\x02 \x01(\x0b\x32\x19.quorate.lab.v1.LinkFault\x12,\n\tremaining\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\"\xd0\x01\n\x0eLinkFaultCount\x12\x0f\n\x07peer_id\x18\x01 \x01(\x04\x12,\n\tdirection\x18\x02 \x01(\x0e\x32\x19.quorate.lab.v1.Direction\x12)\n\x04kind\x18\x03 \x01(\x0e\x32\x1b.quorate.lab.v1.MessageKind\x12\x0f\n\x07\x64ropped\x18\x04 \x01(\x04\x12\x0f\n\x07\x64\x65layed\x18\x05 \x01(\x04\x12\x12\n\nduplicated\x18\x06 \x01(\x04\x12\x11\n\treordered\x18\x07 \x01(\x04\x12\x0b\n\x03\x63ut\x18\x08 \x01(\x04\"+\n\x16\x43learLinkFaultsRequest\x12\x11\n\tfault_ids\x18\x01 \x03(\x04\";\n\x17\x43learLinkFaultsResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x0f\n\x07\x63leared\x18\x02 \x01(\x04\"H\n\tNodeFault\x12\x15\n\rsync_delay_ms\x18\x01 \x01(\x04\x12\x17\n\x0f\x63lock_offset_ms\x18\x02 \x01(\x03\x12\x0b\n\x03tag\x18\x03 \x01(\x04\"{\n\x0f\x41\x63tiveNodeFault\x12\x10\n\x08\x66\x61ult_id\x18\x01 \x01(\x04\x12(\n\x05\x66\x61ult\x18\x02 \x01(\x0b\x32\x19.quorate.lab.v1.NodeFault\x12,\n\tremaining\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\"i\n\x13\x41\x64\x64NodeFaultRequest\x12(\n\x05\x66\x61ult\x18\x01 \x01(\x0b\x32\x19.quorate.lab.v1.NodeFault\x12(\n\x05lease\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\"9\n\x14\x41\x64\x64NodeFaultResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x10\n\x08\x66\x61ult_id\x18\x02 \x01(\x04\"+\n\x16\x43learNodeFaultsRequest\x12\x11\n\tfault_ids\x18\x01 \x03(\x04\";\n\x17\x43learNodeFaultsResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x0f\n\x07\x63leared\x18\x02 \x01(\x04*V\n\tDirection\x12\x19\n\x15\x44IRECTION_UNSPECIFIED\x10\x00\x12\x15\n\x11\x44IRECTION_TO_PEER\x10\x01\x12\x17\n\x13\x44IRECTION_FROM_PEER\x10\x02*\x85\x03\n\x0bMessageKind\x12\x1c\n\x18MESSAGE_KIND_UNSPECIFIED\x10\x00\x12\x18\n\x14MESSAGE_KIND_CONTROL\x10\x01\x12\x15\n\x11MESSAGE_KIND_VOTE\x10\x02\x12\x1c\n\x18MESSAGE_KIND_VOTE_ANSWER\x10\x03\x12\x1a\n\x16MESSAGE_KIND_HEARTBEAT\x10\x04\x12!\n\x1dMESSAGE_KIND_HEARTBEAT_ANSWER\x10\x05\x12\x17\n\x13MESSAGE_KIND_APPEND\x10\x06\x12\x1e\n\x1aMESSAGE_KIND_APPEND_ANSWER\x10\x07\x12\x19\n\x15MESSAGE_KIND_TRANSFER\x10\x08\x12\x18\n\x14MESSAGE_KIND_FORWARD\x10\t\x12\x1f\n\x1bMESSAGE_KIND_FORWARD_ANSWER\x10\n\x12\x19\n\x15MESSAGE_KIND_SNAPSHOT\x10\x0b\x12 \n\x1cMESSAGE_KIND_SNAPSHOT_ANSWER\x10\x0c\x32\xaa\x04\n\nLabService\x12\x65\n\x0c\x41\x64\x64LinkFault\x12#.quorate.lab.v1.AddLinkFaultRequest\x1a$.quorate.lab.v1.AddLinkFaultResponse\"\n\xfa\xb4&\x06\x08\t\x18\x05 \x02\x12l\n\x0eListLinkFaults\x12%.quorate.lab.v1.ListLinkFaultsRequest\x1a&.quorate.lab.v1.ListLinkFaultsResponse\"\x0b\x90\x02\x01\xfa\xb4&\x04\x08\t\x18\x05\x12o\n\x0f\x43learLinkFaults\x12&.quorate.lab.v1.ClearLinkFaultsRequest\x1a\'.quorate.lab.v1.ClearLinkFaultsResponse\"\x0b\x90\x02\x02\xfa\xb4&\x04\x08\t\x18\x05\x12\x65\n\x0c\x41\x64\x64NodeFault\x12#.quorate.lab.v1.AddNodeFaultRequest\x1a$.quorate.lab.v1.AddNodeFaultResponse\"\n\xfa\xb4&\x06\x08\t\x18\x05 \x02\x12o\n\x0f\x43learNodeFaults\x12&.quorate.lab.v1.ClearNodeFaultsRequest\x1a\'.quorate.lab.v1.ClearNodeFaultsResponse\"\x0b\x90\x02\x02\xfa\xb4&\x04\x08\t\x18\x05\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quorate.generated.lab_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_DIRECTION']._serialized_start=1604
-  _globals['_DIRECTION']._serialized_end=1690
-  _globals['_MESSAGEKIND']._serialized_start=1693
-  _globals['_MESSAGEKIND']._serialized_end=2082
-  _globals['_LINKFAULT']._serialized_start=77
-  _globals['_LINKFAULT']._serialized_end=357
-  _globals['_ADDLINKFAULTREQUEST']._serialized_start=359
-  _globals['_ADDLINKFAULTREQUEST']._serialized_end=464
-  _globals['_ADDLINKFAULTRESPONSE']._serialized_start=466
-  _globals['_ADDLINKFAULTRESPONSE']._serialized_end=523
-  _globals['_LISTLINKFAULTSREQUEST']._serialized_start=525
-  _globals['_LISTLINKFAULTSREQUEST']._serialized_end=548
-  _globals['_LISTLINKFAULTSRESPONSE']._serialized_start=551
-  _globals['_LISTLINKFAULTSRESPONSE']._serialized_end=689
-  _globals['_ACTIVELINKFAULT']._serialized_start=691
-  _globals['_ACTIVELINKFAULT']._serialized_end=814
-  _globals['_LINKFAULTCOUNT']._serialized_start=817
-  _globals['_LINKFAULTCOUNT']._serialized_end=1025
-  _globals['_CLEARLINKFAULTSREQUEST']._serialized_start=1027
-  _globals['_CLEARLINKFAULTSREQUEST']._serialized_end=1070
-  _globals['_CLEARLINKFAULTSRESPONSE']._serialized_start=1072
-  _globals['_CLEARLINKFAULTSRESPONSE']._serialized_end=1131
-  _globals['_NODEFAULT']._serialized_start=1133
-  _globals['_NODEFAULT']._serialized_end=1205
-  _globals['_ACTIVENODEFAULT']._serialized_start=1207
-  _globals['_ACTIVENODEFAULT']._serialized_end=1330
-  _globals['_ADDNODEFAULTREQUEST']._serialized_start=1332
-  _globals['_ADDNODEFAULTREQUEST']._serialized_end=1437
-  _globals['_ADDNODEFAULTRESPONSE']._serialized_start=1439
-  _globals['_ADDNODEFAULTRESPONSE']._serialized_end=1496
-  _globals['_CLEARNODEFAULTSREQUEST']._serialized_start=1498
-  _globals['_CLEARNODEFAULTSREQUEST']._serialized_end=1541
-  _globals['_CLEARNODEFAULTSRESPONSE']._serialized_start=1543
-  _globals['_CLEARNODEFAULTSRESPONSE']._serialized_end=1602
-  _globals['_LABSERVICE']._serialized_start=2085
-  _globals['_LABSERVICE']._serialized_end=2576
+  _globals['_LABSERVICE'].methods_by_name['AddLinkFault']._loaded_options = None
+  _globals['_LABSERVICE'].methods_by_name['AddLinkFault']._serialized_options = b'\372\264&\006\010\t\030\005 \002'
+  _globals['_LABSERVICE'].methods_by_name['ListLinkFaults']._loaded_options = None
+  _globals['_LABSERVICE'].methods_by_name['ListLinkFaults']._serialized_options = b'\220\002\001\372\264&\004\010\t\030\005'
+  _globals['_LABSERVICE'].methods_by_name['ClearLinkFaults']._loaded_options = None
+  _globals['_LABSERVICE'].methods_by_name['ClearLinkFaults']._serialized_options = b'\220\002\002\372\264&\004\010\t\030\005'
+  _globals['_LABSERVICE'].methods_by_name['AddNodeFault']._loaded_options = None
+  _globals['_LABSERVICE'].methods_by_name['AddNodeFault']._serialized_options = b'\372\264&\006\010\t\030\005 \002'
+  _globals['_LABSERVICE'].methods_by_name['ClearNodeFaults']._loaded_options = None
+  _globals['_LABSERVICE'].methods_by_name['ClearNodeFaults']._serialized_options = b'\220\002\002\372\264&\004\010\t\030\005'
+  _globals['_DIRECTION']._serialized_start=1638
+  _globals['_DIRECTION']._serialized_end=1724
+  _globals['_MESSAGEKIND']._serialized_start=1727
+  _globals['_MESSAGEKIND']._serialized_end=2116
+  _globals['_LINKFAULT']._serialized_start=111
+  _globals['_LINKFAULT']._serialized_end=391
+  _globals['_ADDLINKFAULTREQUEST']._serialized_start=393
+  _globals['_ADDLINKFAULTREQUEST']._serialized_end=498
+  _globals['_ADDLINKFAULTRESPONSE']._serialized_start=500
+  _globals['_ADDLINKFAULTRESPONSE']._serialized_end=557
+  _globals['_LISTLINKFAULTSREQUEST']._serialized_start=559
+  _globals['_LISTLINKFAULTSREQUEST']._serialized_end=582
+  _globals['_LISTLINKFAULTSRESPONSE']._serialized_start=585
+  _globals['_LISTLINKFAULTSRESPONSE']._serialized_end=723
+  _globals['_ACTIVELINKFAULT']._serialized_start=725
+  _globals['_ACTIVELINKFAULT']._serialized_end=848
+  _globals['_LINKFAULTCOUNT']._serialized_start=851
+  _globals['_LINKFAULTCOUNT']._serialized_end=1059
+  _globals['_CLEARLINKFAULTSREQUEST']._serialized_start=1061
+  _globals['_CLEARLINKFAULTSREQUEST']._serialized_end=1104
+  _globals['_CLEARLINKFAULTSRESPONSE']._serialized_start=1106
+  _globals['_CLEARLINKFAULTSRESPONSE']._serialized_end=1165
+  _globals['_NODEFAULT']._serialized_start=1167
+  _globals['_NODEFAULT']._serialized_end=1239
+  _globals['_ACTIVENODEFAULT']._serialized_start=1241
+  _globals['_ACTIVENODEFAULT']._serialized_end=1364
+  _globals['_ADDNODEFAULTREQUEST']._serialized_start=1366
+  _globals['_ADDNODEFAULTREQUEST']._serialized_end=1471
+  _globals['_ADDNODEFAULTRESPONSE']._serialized_start=1473
+  _globals['_ADDNODEFAULTRESPONSE']._serialized_end=1530
+  _globals['_CLEARNODEFAULTSREQUEST']._serialized_start=1532
+  _globals['_CLEARNODEFAULTSREQUEST']._serialized_end=1575
+  _globals['_CLEARNODEFAULTSRESPONSE']._serialized_start=1577
+  _globals['_CLEARNODEFAULTSRESPONSE']._serialized_end=1636
+  _globals['_LABSERVICE']._serialized_start=2119
+  _globals['_LABSERVICE']._serialized_end=2673
 # @@protoc_insertion_point(module_scope)

@@ -24,55 +24,70 @@ _sym_db = _symbol_database.Default()
 
 from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
+from quorate.generated import options_pb2 as quorate_dot_options_dot_v1_dot_options__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aquorate/lock/v1/lock.proto\x12\x0fquorate.lock.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x85\x02\n\x0e\x41\x63quireRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12&\n\x03ttl\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\'\n\x04wait\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x12\n\nsession_id\x18\x04 \x01(\x04\x12\r\n\x05owner\x18\x05 \x01(\t\x12\x12\n\nrequest_id\x18\x06 \x01(\t\x12\x0e\n\x06shared\x18\x07 \x01(\x08\x12\x0f\n\x07permits\x18\x08 \x01(\r\x12-\n\nlock_delay\x18\t \x01(\x0b\x32\x19.google.protobuf.Duration\x12\r\n\x05value\x18\n \x01(\t\"\x84\x01\n\x0f\x41\x63quireResponse\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\x12\n\nsession_id\x18\x03 \x01(\x04\x12&\n\x03ttl\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x10\n\x08revision\x18\x05 \x01(\x04\"3\n\x0cRenewRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\"\\\n\rRenewResponse\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12&\n\x03ttl\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\"I\n\x0eReleaseRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"#\n\x0fReleaseResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"\x83\x01\n\x0c\x42reakRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x10\n\x08operator\x18\x04 \x01(\t\x12\x12\n\nrequest_id\x18\x05 \x01(\t\x12\x12\n\nskip_delay\x18\x06 \x01(\x08J\x04\x08\x0f\x10\x10\"h\n\rBreakResponse\x12\x16\n\x0e\x66\x65ncing_tokens\x18\x01 \x03(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12-\n\nlock_delay\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\"\xfb\x01\n\x06Holder\x12\r\n\x05owner\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\x12\n\nsession_id\x18\x03 \x01(\x04\x12&\n\x03ttl\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x30\n\x0c\x61\x63quire_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06shared\x18\x06 \x01(\x08\x12\x0f\n\x07permits\x18\x07 \x01(\r\x12-\n\nlock_delay\x18\x08 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\r\n\x05value\x18\t \x01(\t\"b\n\x0c\x44\x65layedGrant\x12\r\n\x05owner\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12,\n\x08\x65nd_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\x90\x01\n\x06Waiter\x12\r\n\x05owner\x18\x01 \x01(\t\x12\x12\n\nsession_id\x18\x02 \x01(\x04\x12\x30\n\x0c\x65nqueue_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08position\x18\x04 \x01(\r\x12\x0e\n\x06shared\x18\x05 \x01(\x08\x12\x0f\n\x07permits\x18\x06 \x01(\r\"\xf2\x01\n\x04Lock\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\'\n\x06holder\x18\x02 \x01(\x0b\x32\x17.quorate.lock.v1.Holder\x12(\n\x07waiters\x18\x03 \x03(\x0b\x32\x17.quorate.lock.v1.Waiter\x12\x14\n\x0cwaiter_count\x18\x04 \x01(\x04\x12.\n\rother_holders\x18\x05 \x03(\x0b\x32\x17.quorate.lock.v1.Holder\x12.\n\x07\x64\x65layed\x18\x06 \x03(\x0b\x32\x1d.quorate.lock.v1.DelayedGrant\x12\x13\n\x0bgrant_count\x18\x07 \x01(\r\"D\n\x0f\x44\x65scribeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05stale\x18\x02 \x01(\x08\x12\x14\n\x0cwaiter_owner\x18\x03 \x01(\t\"I\n\x10\x44\x65scribeResponse\x12#\n\x04lock\x18\x01 \x01(\x0b\x32\x15.quorate.lock.v1.Lock\x12\x10\n\x08revision\x18\x02 \x01(\x04\"S\n\x0bListRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\r\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\r\n\x05stale\x18\x04 \x01(\x08\"_\n\x0cListResponse\x12$\n\x05locks\x18\x01 \x03(\x0b\x32\x15.quorate.lock.v1.Lock\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x04\",\n\x0cWatchRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06prefix\x18\x02 \x01(\x08\"\xc0\x01\n\tLockEvent\x12-\n\x04kind\x18\x01 \x01(\x0e\x32\x1f.quorate.lock.v1.LockEvent.Kind\x12#\n\x04lock\x18\x02 \x01(\x0b\x32\x15.quorate.lock.v1.Lock\x12\x10\n\x08revision\x18\x03 \x01(\x04\"M\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\x10\n\x0cKIND_GRANTED\x10\x01\x12\x0e\n\nKIND_FREED\x10\x02\x12\r\n\tKIND_LEFT\x10\x03\"u\n\rWatchResponse\x12*\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x1a.quorate.lock.v1.LockEvent\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x11\n\tcaught_up\x18\x03 \x01(\x08\x12\x13\n\x0b\x66\x65ll_behind\x18\x04 \x01(\x08\x32\x99\x04\n\x0bLockService\x12L\n\x07\x41\x63quire\x12\x1f.quorate.lock.v1.AcquireRequest\x1a .quorate.lock.v1.AcquireResponse\x12\x46\n\x05Renew\x12\x1d.quorate.lock.v1.RenewRequest\x1a\x1e.quorate.lock.v1.RenewResponse\x12L\n\x07Release\x12\x1f.quorate.lock.v1.ReleaseRequest\x1a .quorate.lock.v1.ReleaseResponse\x12\x46\n\x05\x42reak\x12\x1d.quorate.lock.v1.BreakRequest\x1a\x1e.quorate.lock.v1.BreakResponse\x12O\n\x08\x44\x65scribe\x12 .quorate.lock.v1.DescribeRequest\x1a!.quorate.lock.v1.DescribeResponse\x12\x43\n\x04List\x12\x1c.quorate.lock.v1.ListRequest\x1a\x1d.quorate.lock.v1.ListResponse\x12H\n\x05Watch\x12\x1d.quorate.lock.v1.WatchRequest\x1a\x1e.quorate.lock.v1.WatchResponse0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aquorate/lock/v1/lock.proto\x12\x0fquorate.lock.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a quorate/options/v1/options.proto\"\x85\x02\n\x0e\x41\x63quireRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12&\n\x03ttl\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\'\n\x04wait\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x12\n\nsession_id\x18\x04 \x01(\x04\x12\r\n\x05owner\x18\x05 \x01(\t\x12\x12\n\nrequest_id\x18\x06 \x01(\t\x12\x0e\n\x06shared\x18\x07 \x01(\x08\x12\x0f\n\x07permits\x18\x08 \x01(\r\x12-\n\nlock_delay\x18\t \x01(\x0b\x32\x19.google.protobuf.Duration\x12\r\n\x05value\x18\n \x01(\t\"\x84\x01\n\x0f\x41\x63quireResponse\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\x12\n\nsession_id\x18\x03 \x01(\x04\x12&\n\x03ttl\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x10\n\x08revision\x18\x05 \x01(\x04\"3\n\x0cRenewRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\"\\\n\rRenewResponse\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12&\n\x03ttl\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\"I\n\x0eReleaseRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"#\n\x0fReleaseResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"\x83\x01\n\x0c\x42reakRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x10\n\x08operator\x18\x04 \x01(\t\x12\x12\n\nrequest_id\x18\x05 \x01(\t\x12\x12\n\nskip_delay\x18\x06 \x01(\x08J\x04\x08\x0f\x10\x10\"h\n\rBreakResponse\x12\x16\n\x0e\x66\x65ncing_tokens\x18\x01 \x03(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12-\n\nlock_delay\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\"\xfb\x01\n\x06Holder\x12\r\n\x05owner\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\x12\n\nsession_id\x18\x03 \x01(\x04\x12&\n\x03ttl\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x30\n\x0c\x61\x63quire_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06shared\x18\x06 \x01(\x08\x12\x0f\n\x07permits\x18\x07 \x01(\r\x12-\n\nlock_delay\x18\x08 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\r\n\x05value\x18\t \x01(\t\"b\n\x0c\x44\x65layedGrant\x12\r\n\x05owner\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12,\n\x08\x65nd_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\x90\x01\n\x06Waiter\x12\r\n\x05owner\x18\x01 \x01(\t\x12\x12\n\nsession_id\x18\x02 \x01(\x04\x12\x30\n\x0c\x65nqueue_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08position\x18\x04 \x01(\r\x12\x0e\n\x06shared\x18\x05 \x01(\x08\x12\x0f\n\x07permits\x18\x06 \x01(\r\"\xf2\x01\n\x04Lock\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\'\n\x06holder\x18\x02 \x01(\x0b\x32\x17.quorate.lock.v1.Holder\x12(\n\x07waiters\x18\x03 \x03(\x0b\x32\x17.quorate.lock.v1.Waiter\x12\x14\n\x0cwaiter_count\x18\x04 \x01(\x04\x12.\n\rother_holders\x18\x05 \x03(\x0b\x32\x17.quorate.lock.v1.Holder\x12.\n\x07\x64\x65layed\x18\x06 \x03(\x0b\x32\x1d.quorate.lock.v1.DelayedGrant\x12\x13\n\x0bgrant_count\x18\x07 \x01(\r\"D\n\x0f\x44\x65scribeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05stale\x18\x02 \x01(\x08\x12\x14\n\x0cwaiter_owner\x18\x03 \x01(\t\"I\n\x10\x44\x65scribeResponse\x12#\n\x04lock\x18\x01 \x01(\x0b\x32\x15.quorate.lock.v1.Lock\x12\x10\n\x08revision\x18\x02 \x01(\x04\"S\n\x0bListRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\r\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\r\n\x05stale\x18\x04 \x01(\x08\"_\n\x0cListResponse\x12$\n\x05locks\x18\x01 \x03(\x0b\x32\x15.quorate.lock.v1.Lock\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x04\",\n\x0cWatchRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06prefix\x18\x02 \x01(\x08\"\xc0\x01\n\tLockEvent\x12-\n\x04kind\x18\x01 \x01(\x0e\x32\x1f.quorate.lock.v1.LockEvent.Kind\x12#\n\x04lock\x18\x02 \x01(\x0b\x32\x15.quorate.lock.v1.Lock\x12\x10\n\x08revision\x18\x03 \x01(\x04\"M\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\x10\n\x0cKIND_GRANTED\x10\x01\x12\x0e\n\nKIND_FREED\x10\x02\x12\r\n\tKIND_LEFT\x10\x03\"u\n\rWatchResponse\x12*\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x1a.quorate.lock.v1.LockEvent\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x11\n\tcaught_up\x18\x03 \x01(\x08\x12\x13\n\x0b\x66\x65ll_behind\x18\x04 \x01(\x08\x32\x81\x05\n\x0bLockService\x12Z\n\x07\x41\x63quire\x12\x1f.quorate.lock.v1.AcquireRequest\x1a .quorate.lock.v1.AcquireResponse\"\x0c\xfa\xb4&\x08\x08\x03\x10\x02\x18\x01 \x01\x12W\n\x05Renew\x12\x1d.quorate.lock.v1.RenewRequest\x1a\x1e.quorate.lock.v1.RenewResponse\"\x0f\x90\x02\x02\xfa\xb4&\x08\x08\x02\x10\x01\x18\x01(\x01\x12Z\n\x07Release\x12\x1f.quorate.lock.v1.ReleaseRequest\x1a .quorate.lock.v1.ReleaseResponse\"\x0c\xfa\xb4&\x08\x08\x02\x10\x02\x18\x01 \x01\x12T\n\x05\x42reak\x12\x1d.quorate.lock.v1.BreakRequest\x1a\x1e.quorate.lock.v1.BreakResponse\"\x0c\xfa\xb4&\x08\x08\x02\x10\x02\x18\x01 \x01\x12^\n\x08\x44\x65scribe\x12 .quorate.lock.v1.DescribeRequest\x1a!.quorate.lock.v1.DescribeResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x03\x18\x01\x12R\n\x04List\x12\x1c.quorate.lock.v1.ListRequest\x1a\x1d.quorate.lock.v1.ListResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x04\x18\x01\x12W\n\x05Watch\x12\x1d.quorate.lock.v1.WatchRequest\x1a\x1e.quorate.lock.v1.WatchResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x05\x10\x03\x18\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quorate.generated.lock_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_ACQUIREREQUEST']._serialized_start=113
-  _globals['_ACQUIREREQUEST']._serialized_end=374
-  _globals['_ACQUIRERESPONSE']._serialized_start=377
-  _globals['_ACQUIRERESPONSE']._serialized_end=509
-  _globals['_RENEWREQUEST']._serialized_start=511
-  _globals['_RENEWREQUEST']._serialized_end=562
-  _globals['_RENEWRESPONSE']._serialized_start=564
-  _globals['_RENEWRESPONSE']._serialized_end=656
-  _globals['_RELEASEREQUEST']._serialized_start=658
-  _globals['_RELEASEREQUEST']._serialized_end=731
-  _globals['_RELEASERESPONSE']._serialized_start=733
-  _globals['_RELEASERESPONSE']._serialized_end=768
-  _globals['_BREAKREQUEST']._serialized_start=771
-  _globals['_BREAKREQUEST']._serialized_end=902
-  _globals['_BREAKRESPONSE']._serialized_start=904
-  _globals['_BREAKRESPONSE']._serialized_end=1008
-  _globals['_HOLDER']._serialized_start=1011
-  _globals['_HOLDER']._serialized_end=1262
-  _globals['_DELAYEDGRANT']._serialized_start=1264
-  _globals['_DELAYEDGRANT']._serialized_end=1362
-  _globals['_WAITER']._serialized_start=1365
-  _globals['_WAITER']._serialized_end=1509
-  _globals['_LOCK']._serialized_start=1512
-  _globals['_LOCK']._serialized_end=1754
-  _globals['_DESCRIBEREQUEST']._serialized_start=1756
-  _globals['_DESCRIBEREQUEST']._serialized_end=1824
-  _globals['_DESCRIBERESPONSE']._serialized_start=1826
-  _globals['_DESCRIBERESPONSE']._serialized_end=1899
-  _globals['_LISTREQUEST']._serialized_start=1901
-  _globals['_LISTREQUEST']._serialized_end=1984
-  _globals['_LISTRESPONSE']._serialized_start=1986
-  _globals['_LISTRESPONSE']._serialized_end=2081
-  _globals['_WATCHREQUEST']._serialized_start=2083
-  _globals['_WATCHREQUEST']._serialized_end=2127
-  _globals['_LOCKEVENT']._serialized_start=2130
-  _globals['_LOCKEVENT']._serialized_end=2322
-  _globals['_LOCKEVENT_KIND']._serialized_start=2245
-  _globals['_LOCKEVENT_KIND']._serialized_end=2322
-  _globals['_WATCHRESPONSE']._serialized_start=2324
-  _globals['_WATCHRESPONSE']._serialized_end=2441
-  _globals['_LOCKSERVICE']._serialized_start=2444
-  _globals['_LOCKSERVICE']._serialized_end=2981
+  _globals['_LOCKSERVICE'].methods_by_name['Acquire']._loaded_options = None
+  _globals['_LOCKSERVICE'].methods_by_name['Acquire']._serialized_options = b'\372\264&\010\010\003\020\002\030\001 \001'
+  _globals['_LOCKSERVICE'].methods_by_name['Renew']._loaded_options = None
+  _globals['_LOCKSERVICE'].methods_by_name['Renew']._serialized_options = b'\220\002\002\372\264&\010\010\002\020\001\030\001(\001'
+  _globals['_LOCKSERVICE'].methods_by_name['Release']._loaded_options = None
+  _globals['_LOCKSERVICE'].methods_by_name['Release']._serialized_options = b'\372\264&\010\010\002\020\002\030\001 \001'
+  _globals['_LOCKSERVICE'].methods_by_name['Break']._loaded_options = None
+  _globals['_LOCKSERVICE'].methods_by_name['Break']._serialized_options = b'\372\264&\010\010\002\020\002\030\001 \001'
+  _globals['_LOCKSERVICE'].methods_by_name['Describe']._loaded_options = None
+  _globals['_LOCKSERVICE'].methods_by_name['Describe']._serialized_options = b'\220\002\001\372\264&\006\010\001\020\003\030\001'
+  _globals['_LOCKSERVICE'].methods_by_name['List']._loaded_options = None
+  _globals['_LOCKSERVICE'].methods_by_name['List']._serialized_options = b'\220\002\001\372\264&\006\010\001\020\004\030\001'
+  _globals['_LOCKSERVICE'].methods_by_name['Watch']._loaded_options = None
+  _globals['_LOCKSERVICE'].methods_by_name['Watch']._serialized_options = b'\220\002\001\372\264&\006\010\005\020\003\030\001'
+  _globals['_ACQUIREREQUEST']._serialized_start=147
+  _globals['_ACQUIREREQUEST']._serialized_end=408
+  _globals['_ACQUIRERESPONSE']._serialized_start=411
+  _globals['_ACQUIRERESPONSE']._serialized_end=543
+  _globals['_RENEWREQUEST']._serialized_start=545
+  _globals['_RENEWREQUEST']._serialized_end=596
+  _globals['_RENEWRESPONSE']._serialized_start=598
+  _globals['_RENEWRESPONSE']._serialized_end=690
+  _globals['_RELEASEREQUEST']._serialized_start=692
+  _globals['_RELEASEREQUEST']._serialized_end=765
+  _globals['_RELEASERESPONSE']._serialized_start=767
+  _globals['_RELEASERESPONSE']._serialized_end=802
+  _globals['_BREAKREQUEST']._serialized_start=805
+  _globals['_BREAKREQUEST']._serialized_end=936
+  _globals['_BREAKRESPONSE']._serialized_start=938
+  _globals['_BREAKRESPONSE']._serialized_end=1042
+  _globals['_HOLDER']._serialized_start=1045
+  _globals['_HOLDER']._serialized_end=1296
+  _globals['_DELAYEDGRANT']._serialized_start=1298
+  _globals['_DELAYEDGRANT']._serialized_end=1396
+  _globals['_WAITER']._serialized_start=1399
+  _globals['_WAITER']._serialized_end=1543
+  _globals['_LOCK']._serialized_start=1546
+  _globals['_LOCK']._serialized_end=1788
+  _globals['_DESCRIBEREQUEST']._serialized_start=1790
+  _globals['_DESCRIBEREQUEST']._serialized_end=1858
+  _globals['_DESCRIBERESPONSE']._serialized_start=1860
+  _globals['_DESCRIBERESPONSE']._serialized_end=1933
+  _globals['_LISTREQUEST']._serialized_start=1935
+  _globals['_LISTREQUEST']._serialized_end=2018
+  _globals['_LISTRESPONSE']._serialized_start=2020
+  _globals['_LISTRESPONSE']._serialized_end=2115
+  _globals['_WATCHREQUEST']._serialized_start=2117
+  _globals['_WATCHREQUEST']._serialized_end=2161
+  _globals['_LOCKEVENT']._serialized_start=2164
+  _globals['_LOCKEVENT']._serialized_end=2356
+  _globals['_LOCKEVENT_KIND']._serialized_start=2279
+  _globals['_LOCKEVENT_KIND']._serialized_end=2356
+  _globals['_WATCHRESPONSE']._serialized_start=2358
+  _globals['_WATCHRESPONSE']._serialized_end=2475
+  _globals['_LOCKSERVICE']._serialized_start=2478
+  _globals['_LOCKSERVICE']._serialized_end=3119
 # @@protoc_insertion_point(module_scope)

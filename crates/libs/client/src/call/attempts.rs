@@ -26,13 +26,12 @@ use crate::{
     call::{
         outcome::{Cause, Verdict, decide, settles_both},
         raw,
-        router::Effect,
         stack::{JUDGED_MIN, Node, judged_after, leave, unjudged},
     },
 };
 use quorate_balance::Picked;
 use quorate_net::Fault;
-use quorate_proto::{Method, TRACEPARENT, Unary, command::v1::Reason};
+use quorate_proto::{Effect, Method, TRACEPARENT, Unary, command::v1::Reason};
 use quorate_resilience::{
     layers::{
         Repeatable, circuit_breaker::CIRCUIT_OPEN, concurrency_limit::Permit, hang::TimeLimit,
@@ -89,40 +88,21 @@ impl Limit {
 }
 
 impl Client {
-    pub(crate) async fn read<Q: Unary>(&self, request: Q) -> Result<Q::Response, Error> {
-        self.call(Effect::Read, Limit::Within(self.timeout), &request).await
-    }
-
-    pub(crate) async fn write<Q: Unary>(&self, request: Q) -> Result<Q::Response, Error> {
-        self.call(Effect::Write, Limit::Within(self.timeout), &request).await
-    }
-
-    pub(crate) async fn call<Q: Unary>(
-        &self,
-        effect: Effect,
-        limit: Limit,
-        request: &Q,
-    ) -> Result<Q::Response, Error> {
-        self.call_method(Q::METHOD, effect, limit, request).await
-    }
-
-    /// Calls a method that `Unary` does not describe.
+    /// Sends a request as it is, without drawing a request id.
     pub(crate) async fn call_method<R: prost::Message + Default>(
         &self,
         method: Method,
-        effect: Effect,
         limit: Limit,
         request: &impl prost::Message,
     ) -> Result<R, Error> {
         let request = Bytes::from(request.encode_to_vec());
-        self.call_encoded(method, effect, limit, &mut || request.clone()).await
+        self.call_encoded(method, limit, &mut || request.clone()).await
     }
 
     /// Calls a method whose request may wait. A repeated attempt waits only for the
     /// rest of that time, so that it ends before the call's deadline.
     pub(crate) async fn call_waiting<Q: Unary>(
         &self,
-        effect: Effect,
         limit: Limit,
         request: &mut Q,
         wait: Wait<Q>,
@@ -139,13 +119,12 @@ impl Client {
             sending(request);
             Bytes::from(request.encode_to_vec())
         };
-        self.call_encoded(Q::METHOD, effect, limit, &mut encode).await
+        self.call_encoded(Q::METHOD, limit, &mut encode).await
     }
 
     async fn call_encoded<R: prost::Message + Default>(
         &self,
         method: Method,
-        effect: Effect,
         limit: Limit,
         request: &mut Encode<'_>,
     ) -> Result<R, Error> {
@@ -155,7 +134,7 @@ impl Client {
                 .map_err(|error| Status::internal(format!("malformed response: {error}")))?;
             Ok(())
         };
-        self.exchange(effect, limit, method, request, &mut take).await?;
+        self.exchange(limit, method, request, &mut take).await?;
         Ok(answer)
     }
 
@@ -164,25 +143,23 @@ impl Client {
     /// The future is boxed so that it is compiled once, and not for each message in each program.
     fn exchange<'a>(
         &'a self,
-        effect: Effect,
         limit: Limit,
         method: Method,
         request: &'a mut Encode<'a>,
         take: &'a mut Take<'a>,
     ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>> {
-        Box::pin(self.attempts(effect, limit, method, request, take))
+        Box::pin(self.attempts(limit, method, request, take))
     }
 
     async fn attempts(
         &self,
-        effect: Effect,
         limit: Limit,
         method: Method,
         encode: &mut Encode<'_>,
         take: &mut Take<'_>,
     ) -> Result<(), Error> {
         self.retries.called();
-        let mut attempts = Attempts::new(self, effect, limit);
+        let mut attempts = Attempts::new(self, method.effect, limit);
         loop {
             let began = Instant::now();
             let (place, node) = match self.place_and_node(&attempts).await {

@@ -7,7 +7,8 @@
 
 use tonic::Code;
 
-use crate::{Error, call::router::Effect};
+use crate::Error;
+use quorate_proto::Effect;
 
 /// Why a decision is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,8 +19,9 @@ use tonic::{Status, Streaming};
 
 use crate::{
     Client, Error,
-    call::{Attempts, Limit, router::Effect, stack::Node},
+    call::{Attempts, Limit, stack::Node},
 };
+use quorate_proto::Effect;
 use quorate_resilience::layers::BoxFuture;
 
 /// What to do with a response.

@@ -12,7 +12,7 @@ use tokio::{sync::watch, time::timeout};
 use tonic::{Status, metadata::MetadataMap};
 
 use quorate_balance::{Balancer, BalancerBuilder, Endpoint, Hints, Picked, Resolver};
-use quorate_proto::LEADER_KEY;
+use quorate_proto::{Effect, LEADER_KEY};
 use quorate_types::Duration;
 
 /// The maximum number of known nodes, including those named in refusals.
@@ -20,17 +20,6 @@ const NODES_MAX: usize = 64;
 
 /// How long a call waits for the connection to a leader that it has just learned about.
 const REACH_LIMIT: Duration = Duration::from_millis(100);
-
-/// The effect of a call, which determines whether it can be repeated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
-    /// It changes nothing.
-    Read,
-    /// It changes something, but at most once, even if it is sent several times.
-    Write,
-    /// It may take effect twice if it is sent twice.
-    Once,
-}
 
 /// Chooses the node for each call of a client and its clones.
 #[derive(Debug)]

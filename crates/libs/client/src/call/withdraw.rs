@@ -16,13 +16,14 @@ use tokio::{
 
 use crate::{
     Client, Error,
-    call::{Limit, Wait, change::Identified, router::Effect},
+    call::{Limit, Wait},
 };
+use quorate_proto::Unary;
 use quorate_resilience::layers::BoxFuture;
 use quorate_types::Duration;
 
 /// A request whose response is something that the caller must release.
-pub(crate) trait Withdraw: Identified + Clone + Send + Sync + 'static {
+pub(crate) trait Withdraw: Unary + Clone + Send + Sync + 'static {
     /// The field that limits its wait.
     const WAIT: Wait<Self> = |_| None;
 
@@ -46,7 +47,7 @@ pub(crate) trait Withdraw: Identified + Clone + Send + Sync + 'static {
 }
 
 impl Client {
-    /// As [`Client::change_within`]. The request is withdrawn if this future is dropped, or if its
+    /// As [`Client::call_within`]. The request is withdrawn if this future is dropped, or if its
     /// outcome is unknown.
     pub(crate) async fn change_or_withdraw<Q: Withdraw>(
         &self,
@@ -59,14 +60,14 @@ impl Client {
             let _ = timeout(self.timeout / 2, self.withdrawals.ended(&subject)).await;
             limit = limit.after(began.elapsed());
         }
-        let has_own_id = !request.request_id_mut().is_empty();
+        let has_own_id = request.request_id_mut().is_some_and(|id| !id.is_empty());
         let mut call = InFlight { client: self, runtime: Handle::current(), sent: None };
         let mut note = |request: &Q| {
             if !has_own_id {
                 call.sent = Some(request.clone());
             }
         };
-        let result = self.change_within(limit, request, Q::WAIT, &mut note).await;
+        let result = self.call_within(limit, request, Q::WAIT, &mut note).await;
         if !result.as_ref().is_err_and(Error::outcome_unknown) {
             call.sent = None;
         }
@@ -93,7 +94,7 @@ impl<Q: Withdraw> Drop for InFlight<'_, Q> {
                 return;
             }
             let limit = Limit::Waiting(client.timeout);
-            let withdrawn = match client.call(Effect::Write, limit, &request).await {
+            let withdrawn = match client.call_method(Q::METHOD, limit, &request).await {
                 Ok(granted) => request.release(granted, &client).await,
                 Err(error) => Err(error),
             };

@@ -7,7 +7,7 @@ use tonic::Streaming;
 
 use crate::{
     Client, Error,
-    call::{Attempts, Limit, router::Effect, stack::Node},
+    call::{Attempts, Limit, stack::Node},
 };
 use quorate_proto::cluster::v1::{
     SaveSnapshotRequest, SaveSnapshotResponse, cluster_service_client::ClusterServiceClient,
@@ -31,7 +31,7 @@ impl fmt::Debug for SnapshotParts {
 impl SnapshotParts {
     pub(crate) async fn open(client: &Client, request: SaveSnapshotRequest) -> Result<Self, Error> {
         let limit = Limit::Within(client.timeout());
-        let mut attempts = Attempts::new(client, Effect::Read, limit);
+        let mut attempts = Attempts::new(client, SaveSnapshotRequest::METHOD.effect, limit);
         let deadline = Instant::now() + client.timeout();
         loop {
             let started = Instant::now();

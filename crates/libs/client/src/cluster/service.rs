@@ -1,9 +1,6 @@
 //! Status and administration of the cluster.
 
-use crate::{
-    Client, Error, SnapshotParts,
-    call::{Limit, router::Effect},
-};
+use crate::{Client, Error, SnapshotParts, call::Limit};
 use quorate_proto::cluster::v1::{
     AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse, ObserveRequest,
     ObserveResponse, PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest,
@@ -35,7 +32,7 @@ impl ClusterAdmin {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn status(&self, request: StatusRequest) -> Result<StatusResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Samples the activity of the node that answers; choose it with [`Client::at`]. Works without a
@@ -46,7 +43,7 @@ impl ClusterAdmin {
     /// # Errors
     /// UNIMPLEMENTED from older releases; UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn observe(&self, request: ObserveRequest) -> Result<ObserveResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Lists the members, with the progress of their changes.
@@ -56,7 +53,7 @@ impl ClusterAdmin {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED without a quorum, unless the request is `stale`.
     pub async fn members(&self, request: ListMembersRequest) -> Result<ListMembersResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Reserves an id for a node that will join. Quorums do not change until it has caught up.
@@ -67,7 +64,7 @@ impl ClusterAdmin {
     /// ALREADY_EXISTS if the id was ever used or a member has the address; FAILED_PRECONDITION above
     /// 9 voters or 32 members.
     pub async fn add_member(&self, request: AddMemberRequest) -> Result<AddMemberResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Starts to remove a member permanently. It is removed once [`Self::members`] omits it.
@@ -81,7 +78,7 @@ impl ClusterAdmin {
         &self,
         request: RemoveMemberRequest,
     ) -> Result<RemoveMemberResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Reserves an id for the successor of a member, which takes the member's vote once it has joined
@@ -95,7 +92,7 @@ impl ClusterAdmin {
         &self,
         request: ReplaceMemberRequest,
     ) -> Result<ReplaceMemberResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Lets a learner become a voter once it has caught up.
@@ -108,7 +105,7 @@ impl ClusterAdmin {
         &self,
         request: PromoteMemberRequest,
     ) -> Result<PromoteMemberResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Sets a member's priority: a healthy voter takes over from a leader with a lower one.
@@ -121,7 +118,7 @@ impl ClusterAdmin {
         &self,
         request: SetPriorityRequest,
     ) -> Result<SetPriorityResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Returns a hash of the state of the node that answers. To choose the node, build a client
@@ -132,7 +129,7 @@ impl ClusterAdmin {
     /// # Errors
     /// OUT_OF_RANGE for a revision that was compacted or is not applied yet.
     pub async fn state_hash(&self, request: StateHashRequest) -> Result<StateHashResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Compares the states of all members and returns the differences. Takes at least a minute per
@@ -145,7 +142,7 @@ impl ClusterAdmin {
     pub async fn scrub(&self, request: ScrubRequest) -> Result<ScrubResponse, Error> {
         let limit =
             Limit::Outage { first: self.client.timeout(), established: self.client.timeout() };
-        self.client.call(Effect::Write, limit, &request).await
+        self.client.call_within(limit, request, |_| None, &mut |_| ()).await
     }
 
     /// Streams a snapshot of the state of the node that answers. Not retried after it has begun;
@@ -174,8 +171,7 @@ impl ClusterAdmin {
         &self,
         request: TransferLeadershipRequest,
     ) -> Result<TransferLeadershipResponse, Error> {
-        let limit = Limit::Within(self.client.timeout());
-        self.client.call(Effect::Once, limit, &request).await
+        self.client.call(request).await
     }
 
     /// Repairs log time that is ahead of the nodes' clocks; changes nothing if it is correct.
@@ -189,7 +185,6 @@ impl ClusterAdmin {
         &self,
         request: RepairTimeRequest,
     ) -> Result<RepairTimeResponse, Error> {
-        let limit = Limit::Within(self.client.timeout());
-        self.client.call(Effect::Once, limit, &request).await
+        self.client.call(request).await
     }
 }

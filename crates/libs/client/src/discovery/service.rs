@@ -100,7 +100,7 @@ impl Discovery {
                 .change_or_withdraw(Limit::Within(self.client.timeout), request)
                 .await;
         }
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Extends an instance by its TTL. Count the response's `ttl` from before the call.
@@ -111,7 +111,7 @@ impl Discovery {
     /// # Errors
     /// NOT_FOUND if it does not exist.
     pub async fn renew(&self, request: RenewRequest) -> Result<RenewResponse, Error> {
-        self.client.write(request).await
+        self.client.call(request).await
     }
 
     /// Removes an instance.
@@ -124,7 +124,7 @@ impl Discovery {
         &self,
         request: DeregisterRequest,
     ) -> Result<DeregisterResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Sets whether an instance accepts new calls, and changes nothing else.
@@ -140,7 +140,7 @@ impl Discovery {
         &self,
         request: SetInstanceStateRequest,
     ) -> Result<SetInstanceStateResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Reports the health of an instance that checks itself.
@@ -154,7 +154,7 @@ impl Discovery {
         &self,
         request: SetInstanceHealthRequest,
     ) -> Result<SetInstanceHealthResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Returns a page of the instances of a service that match the filters.
@@ -164,7 +164,7 @@ impl Discovery {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn resolve(&self, request: ResolveRequest) -> Result<ResolveResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Returns all pages of [`Discovery::resolve`] as one, with the revision of the first. Later
@@ -195,7 +195,7 @@ impl Discovery {
         &self,
         request: ListServicesRequest,
     ) -> Result<ListServicesResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Returns a page of the instance ids that operators have put into maintenance, registered or not.
@@ -208,7 +208,7 @@ impl Discovery {
         &self,
         request: ListMaintenanceRequest,
     ) -> Result<ListMaintenanceResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Streams the instances of a service: first the current ones, then each change. After an
@@ -274,7 +274,7 @@ impl Withdraw for RegisterRequest {
         let mut request = ResolveRequest { service: self.service.clone(), ..Default::default() };
         while !self.instance_id.is_empty() {
             // Without an answer it is left to expire.
-            let Ok(page) = client.read(request.clone()).await else { return true };
+            let Ok(page) = client.call(request.clone()).await else { return true };
             if let Some(listed) =
                 page.instances.iter().find(|it| it.instance_id == self.instance_id)
             {

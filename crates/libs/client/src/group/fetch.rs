@@ -17,7 +17,7 @@ use tokio::{
 use super::Groups;
 use crate::{
     Error,
-    call::{Limit, router::Effect, withdraw::Continued},
+    call::{Limit, withdraw::Continued},
     client::bounded,
 };
 use quorate_proto::group::v1::{Action, Delivery, FetchRequest, FetchResponse};
@@ -40,9 +40,7 @@ impl Groups {
             (request.group.clone(), self.client.clone(), self.client.clone());
         let call = async move {
             let limit = Limit::Waiting(client.timeout + wait);
-            client
-                .call_waiting(Effect::Once, limit, &mut request, |it| it.wait.as_mut(), &mut |_| ())
-                .await
+            client.call_waiting(limit, &mut request, |it| it.wait.as_mut(), &mut |_| ()).await
         };
         let hand_back = |fetched: Result<FetchResponse, Error>| async move {
             let Some(FetchResponse { deliveries }) =

@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use crate::{
     Client, Error,
-    call::{Attempts, Limit, router::Effect},
+    call::{Attempts, Limit},
 };
 use quorate_balance::Picked;
 use quorate_proto::kv::v1::{
@@ -368,8 +368,9 @@ impl Carrier {
         let mut limit = Limit::Outage { first: client.timeout, established: client.patience };
         loop {
             let (started, before) = (Instant::now(), self.acknowledged());
-            let attempts =
-                outage.get_or_insert_with(|| Attempts::new(&client, Effect::Write, limit));
+            let attempts = outage.get_or_insert_with(|| {
+                Attempts::new(&client, PutStreamRequest::METHOD.effect, limit)
+            });
             let node = match client.pick(attempts).await {
                 Ok(node) => node,
                 Err(error) => {
@@ -382,8 +383,9 @@ impl Carrier {
                 limit = Limit::Outage { first: client.patience, established: client.patience };
                 outage = None;
             }
-            let attempts =
-                outage.get_or_insert_with(|| Attempts::new(&client, Effect::Write, limit));
+            let attempts = outage.get_or_insert_with(|| {
+                Attempts::new(&client, PutStreamRequest::METHOD.effect, limit)
+            });
             let since = if self.acknowledged() > before { started } else { Instant::now() };
             attempts.failed(Some(node.address()), since, error).await?;
         }

@@ -125,7 +125,7 @@ impl Kv {
     /// OUT_OF_RANGE for a revision that was compacted or does not exist yet; DEADLINE_EXCEEDED;
     /// UNAVAILABLE if no node accepted the request in time.
     pub async fn range(&self, request: impl Into<RangeRequest>) -> Result<RangeResponse, Error> {
-        self.client.read::<RangeRequest>(request.into()).await
+        self.client.call::<RangeRequest>(request.into()).await
     }
 
     /// Writes one key.
@@ -137,7 +137,7 @@ impl Kv {
     /// key to keep does not exist; DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if
     /// nothing was proposed.
     pub async fn put(&self, request: impl Into<PutRequest>) -> Result<PutResponse, Error> {
-        self.client.change::<PutRequest>(request.into()).await
+        self.client.call::<PutRequest>(request.into()).await
     }
 
     /// Opens a stream of puts, for bulk writes. Must be called within a tokio runtime; connects in
@@ -162,7 +162,7 @@ impl Kv {
         &self,
         request: impl Into<DeleteRangeRequest>,
     ) -> Result<DeleteRangeResponse, Error> {
-        self.client.change::<DeleteRangeRequest>(request.into()).await
+        self.client.call::<DeleteRangeRequest>(request.into()).await
     }
 
     /// Executes a transaction.
@@ -172,7 +172,7 @@ impl Kv {
     /// # Errors
     /// As [`Kv::put`]; INVALID_ARGUMENT for an invalid transaction.
     pub async fn txn(&self, request: impl Into<TxnRequest>) -> Result<TxnResponse, Error> {
-        self.client.change::<TxnRequest>(request.into()).await
+        self.client.call::<TxnRequest>(request.into()).await
     }
 
     /// Discards the history of keys up to a revision, or with `coordination` that of locks, instances
@@ -183,7 +183,7 @@ impl Kv {
     /// # Errors
     /// OUT_OF_RANGE for a revision that is already compacted or does not exist yet.
     pub async fn compact(&self, request: CompactRequest) -> Result<CompactResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Returns how much history of keys the cluster keeps, and how much it has.
@@ -193,7 +193,7 @@ impl Kv {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node could answer.
     pub async fn retention(&self) -> Result<GetRetentionResponse, Error> {
-        self.client.read(GetRetentionRequest::default()).await
+        self.client.call(GetRetentionRequest::default()).await
     }
 
     /// Sets how much history of keys the cluster keeps. Without a limit, it is kept until
@@ -205,7 +205,7 @@ impl Kv {
     /// INVALID_ARGUMENT for 0 revisions, or an age outside of 1 s to 10 years.
     pub async fn set_retention(&self, retention: Retention) -> Result<(), Error> {
         let request = SetRetentionRequest { retention: Some(retention), ..Default::default() };
-        self.client.change(request).await.map(drop)
+        self.client.call(request).await.map(drop)
     }
 
     /// Raises the revision to this one and discards the history of all keys, unless the store has
@@ -217,7 +217,7 @@ impl Kv {
     /// INVALID_ARGUMENT for a revision above 2^62.
     pub async fn skip_revisions(&self, to: Revision) -> Result<Revision, Error> {
         let request = SkipRevisionsRequest { revision: to.value(), ..Default::default() };
-        Ok(Revision::new(self.client.change(request).await?.revision))
+        Ok(Revision::new(self.client.call(request).await?.revision))
     }
 
     /// Streams the changes of keys. Without a start revision, it delivers every change that is made

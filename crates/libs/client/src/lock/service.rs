@@ -107,7 +107,7 @@ impl Locks {
     /// # Errors
     /// FAILED_PRECONDITION if the lock is not held with this token.
     pub async fn renew(&self, request: RenewRequest) -> Result<RenewResponse, Error> {
-        self.client.write(request).await
+        self.client.call(request).await
     }
 
     /// Releases a held lock.
@@ -117,7 +117,7 @@ impl Locks {
     /// # Errors
     /// FAILED_PRECONDITION if the lock is not held with this token.
     pub async fn release(&self, request: ReleaseRequest) -> Result<ReleaseResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Takes a lock from one holder or from all; every node logs it. The holders notice at their
@@ -128,7 +128,7 @@ impl Locks {
     /// # Errors
     /// FAILED_PRECONDITION if the lock has no holder, or is not held with the given token.
     pub async fn break_lock(&self, request: BreakRequest) -> Result<BreakResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Describes one lock.
@@ -138,7 +138,7 @@ impl Locks {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn describe(&self, request: DescribeRequest) -> Result<DescribeResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Lists one page of the held locks.
@@ -148,7 +148,7 @@ impl Locks {
     /// # Errors
     /// As [`Locks::describe`].
     pub async fn list(&self, request: ListRequest) -> Result<ListResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Streams changes of holders: first the current holders, then each change. After an

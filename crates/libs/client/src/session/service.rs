@@ -2,10 +2,9 @@
 
 use crate::{
     Client, Error, SessionGuard, SessionRequest,
-    call::{Limit, router::Effect, withdraw::Withdraw},
+    call::{Limit, withdraw::Withdraw},
 };
 use quorate_proto::{
-    Method,
     command::v1::Reason,
     refusal,
     session::v1::{
@@ -99,8 +98,9 @@ impl Sessions {
     pub async fn keep_alive(&self, session: SessionId) -> Result<KeepAliveResponse, Error> {
         let request = KeepAliveRequest { session_id: session.value() };
         let limit = Limit::Within(self.client.timeout());
+        // A stream with one renewal looks like a unary call.
         let answer: KeepAliveResponse =
-            self.client.call_method(KEEP_ALIVE, Effect::Write, limit, &request).await?;
+            self.client.call_method(KeepAliveRequest::METHOD, limit, &request).await?;
         if answer.expired {
             let message = format!("session {session} has expired or was closed; open a new one");
             let gone = refusal(Reason::SessionNotFound, message).with("session_id", session);
@@ -116,7 +116,7 @@ impl Sessions {
     /// # Errors
     /// NOT_FOUND if the session does not exist.
     pub async fn close(&self, request: CloseSessionRequest) -> Result<CloseSessionResponse, Error> {
-        self.client.change(request).await
+        self.client.call(request).await
     }
 
     /// Returns one page of the open sessions, with the number of objects that are bound to each.
@@ -126,7 +126,7 @@ impl Sessions {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node could answer.
     pub async fn list(&self, request: ListRequest) -> Result<ListResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 
     /// Returns one session or lease and what is bound to it, and on request its remaining time.
@@ -136,7 +136,7 @@ impl Sessions {
     /// # Errors
     /// NOT_FOUND if the session does not exist; otherwise as [`Sessions::list`].
     pub async fn describe(&self, request: DescribeRequest) -> Result<DescribeResponse, Error> {
-        self.client.read(request).await
+        self.client.call(request).await
     }
 }
 
@@ -150,10 +150,3 @@ impl Withdraw for OpenSessionRequest {
         client.sessions().close(request).await.map(drop)
     }
 }
-
-/// A stream with one renewal looks like a unary call.
-const KEEP_ALIVE: Method = Method {
-    service: "quorate.session.v1.SessionService",
-    name: "KeepAlive",
-    path: "/quorate.session.v1.SessionService/KeepAlive",
-};

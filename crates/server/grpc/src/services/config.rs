@@ -6,12 +6,6 @@ use quorate_proto::config::v1::{self as pb, config_service_server::ConfigService
 service! {
     ConfigService
     unary {
-        publish(pb::PublishRequest) => change,
-        rollback(pb::RollbackRequest) => change,
-        delete(pb::DeleteRequest) => change,
-        get(pb::GetRequest) => read,
-        history(pb::HistoryRequest) => read,
-        list(pb::ListRequest) => read,
         effective(pb::EffectiveRequest) => settings,
     }
     watches {

@@ -11,9 +11,7 @@ service! {
     unary {
         campaign(pb::CampaignRequest) => campaign,
         renew(pb::RenewRequest) => renew_leadership,
-        proclaim(pb::ProclaimRequest) => change,
         resign(pb::ResignRequest) => resign,
-        leader(pb::LeaderRequest) => read,
     }
     watches {}
 

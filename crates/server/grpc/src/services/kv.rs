@@ -8,16 +8,7 @@ use quorate_proto::kv::v1::{self as pb, kv_service_server::KvService};
 
 service! {
     KvService
-    unary {
-        range(pb::RangeRequest) => read,
-        put(pb::PutRequest) => change,
-        delete_range(pb::DeleteRangeRequest) => change,
-        txn(pb::TxnRequest) => change,
-        compact(pb::CompactRequest) => change,
-        set_retention(pb::SetRetentionRequest) => change,
-        get_retention(pb::GetRetentionRequest) => read,
-        skip_revisions(pb::SkipRevisionsRequest) => change,
-    }
+    unary {}
     watches {
         watch(pb::WatchRequest) => WatchStream,
     }

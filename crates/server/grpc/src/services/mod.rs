@@ -1,4 +1,5 @@
-//! One file for each service. A row names an RPC, its request, and the method of the request layer.
+//! One file for each service. It lists the streams, and the unary RPCs with the option `own_handler`:
+//! a row names an RPC, its request, and the method of the request layer. Other rows are generated.
 
 mod auth;
 mod cluster;

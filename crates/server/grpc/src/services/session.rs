@@ -9,9 +9,6 @@ use quorate_proto::session::v1::{self as pb, session_service_server::SessionServ
 service! {
     SessionService
     unary {
-        open_session(pb::OpenSessionRequest) => change,
-        close_session(pb::CloseSessionRequest) => change,
-        list(pb::ListRequest) => read,
         describe(pb::DescribeRequest) => describe_session,
     }
     watches {}

@@ -5,10 +5,7 @@ use quorate_proto::sql::v1::{self as pb, sql_service_server::SqlService};
 
 service! {
     SqlService
-    unary {
-        list_definitions(pb::ListDefinitionsRequest) => read,
-        list_queries(pb::ListQueriesRequest) => read,
-    }
+    unary {}
     watches {
         execute(pb::ExecuteRequest) => ExecuteStream,
     }

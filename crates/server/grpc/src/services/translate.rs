@@ -20,7 +20,7 @@ pub(super) fn responses<R: Message + 'static>(updates: Updates<R>) -> Response<R
 
 /// Implements a generated service. Each unary RPC calls a method of [`Api`], and each watch
 /// [`Api::watch`]. Further items are copied.
-macro_rules! service {
+macro_rules! implement {
     (
         $service:ident
         unary { $($rpc:ident($request:ty) => $method:ident,)* }
@@ -52,4 +52,8 @@ macro_rules! service {
         }
     };
 }
+pub(super) use implement;
+
+// `service!` calls `implement!` with the generated unary RPCs in addition to its own.
+include!("../../generated/services.rs");
 pub(super) use service;
