@@ -1,16 +1,18 @@
 //! Simulated clients: each executes its intents one after the other, retries at another node with
 //! the same request id if a node refuses or does not respond, and records its observations.
 //!
-//! They follow the rules of the client library: a refusal after an attempt with an unknown outcome
-//! is unknown too.
+//! They use the client library's rule, so the checkers test it: after an attempt with an unknown
+//! outcome, only a final refusal is recorded as one.
 
 use crate::{
     checker,
     history::{Answer, Call, Outcome},
     invariants::Broken,
 };
-use quorate_proto::command::v1::{
-    Command, Origin, Outcome as Applied, Reason, Refusal, command, outcome,
+use quorate_proto::{
+    command::v1::{Command, Origin, Outcome as Applied, Reason, Refusal, command, outcome},
+    refusal,
+    status::{Finality, finality, is_final, reason_name},
 };
 use quorate_raft::RoleKind;
 use quorate_replica::{
@@ -380,8 +382,7 @@ impl World {
     fn renew_lock(&mut self, node: usize, at: Attempt, view: &View, lock: &str, token: u64) {
         let session = view.lock_session(lock, token).expect("memory is readable");
         if session.is_none() {
-            let reason = "WRONG_FENCING_TOKEN".to_owned();
-            return self.answered(at, Outcome::Refused { reason, actual: None });
+            return self.refused(at, &refusal(Reason::WrongFencingToken, "the lock is not held"));
         }
         let open = self.clients.clients[at.client].open.as_mut().expect("it is open");
         open.renewing = true;
@@ -417,22 +418,21 @@ impl World {
         if (open.id, open.attempt) != (at.call, at.attempt) {
             return;
         }
-        match refusal.reason() {
-            Reason::NotLeader
-            | Reason::NoQuorum
-            | Reason::Overloaded
-            | Reason::Draining
-            | Reason::NoSpace => self.elsewhere(at.client),
-            Reason::OutcomeUnknown | Reason::DeadlineExceeded => {
+        let reason = reason_name(refusal.reason()).to_owned();
+        match (refusal.reason(), finality(refusal.reason())) {
+            (Reason::NoSpace, _) | (_, Finality::Transient) => self.elsewhere(at.client),
+            (_, Finality::InDoubt) => {
                 open.doubtful = true;
                 self.elsewhere(at.client);
             }
-            Reason::RequestForgotten if !open.doubtful => self.draw_again(at.client),
-            reason => {
-                let reason = reason.as_str_name().trim_start_matches("REASON_").to_owned();
+            (Reason::RequestForgotten, _) if !open.doubtful => self.draw_again(at.client),
+            _ if open.doubtful && !is_final(refusal.reason(), &refusal.metadata) => {
+                self.finish(at.client, Outcome::Unknown { reason });
+            }
+            _ => {
                 let actual = refusal.metadata.get("actual_version");
                 let actual = actual.and_then(|actual| actual.parse().ok());
-                self.answered(at, Outcome::Refused { reason, actual });
+                self.finish(at.client, Outcome::Refused { reason, actual });
             }
         }
     }
@@ -442,11 +442,6 @@ impl World {
         if (open.id, open.attempt) != (at.call, at.attempt) {
             return;
         }
-        // A refusal only applies to the last attempt.
-        let outcome = match outcome {
-            Outcome::Refused { reason, .. } if open.doubtful => Outcome::Unknown { reason },
-            outcome => outcome,
-        };
         self.finish(at.client, outcome);
     }
 
