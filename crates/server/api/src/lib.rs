@@ -50,6 +50,7 @@ pub use node::{Api, ApiOptions, ProbePolicy};
 pub use operation::{Class, Kind, Operation, Permission};
 pub use peers::{Peers, Pending};
 pub use read::Read;
+pub use retry::RETRY_TIMEOUT;
 pub use watch::Watch;
 
 pub use quorate_proto::command::v1::Refusal;

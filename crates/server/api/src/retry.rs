@@ -24,8 +24,9 @@ use quorate_proto::{
 use quorate_state_machine::only_reads;
 use quorate_types::Duration;
 
-/// The time for all attempts. It is that of etcd, whose clients rely on an answer by then.
-const PATIENCE: Duration = Duration::from_secs(7);
+/// The time for all attempts of a change whose caller cannot retry it safely. It is that of etcd,
+/// whose clients rely on an answer by then.
+pub const RETRY_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The pause before a retry; doubled each time.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -82,7 +83,7 @@ impl Api {
         if request_id(&mut op).is_none() {
             return self.execute(op, call).await;
         }
-        let limit = Instant::now() + PATIENCE;
+        let limit = Instant::now() + RETRY_TIMEOUT;
         let deadline = call.deadline.map_or(limit, |deadline| deadline.min(limit));
         call.deadline = Some(deadline);
         let mut id = draw_id(self.node.wall().as_millis());

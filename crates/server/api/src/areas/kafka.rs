@@ -15,6 +15,7 @@ use crate::{
     node::{Api, answer},
     operation::Permission,
     peers::Pending,
+    retry::RETRY_TIMEOUT,
 };
 use quorate_proto::{
     KAFKA_ADDRESS_KEY, NODE_SERVICE,
@@ -45,9 +46,6 @@ const SHORT_EVENTS_MAX: u64 = 256;
 
 /// How long a node tries to catch up before it answers from its own state, or gives up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
-
-/// The time limit of a command that the node proposes for itself.
-const OWN_PATIENCE: Duration = Duration::from_secs(7);
 
 /// The nodes that serve Kafka's clients, as this node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -395,7 +393,7 @@ impl Api {
             Some(call) => Some(self.propose(op, call).await?),
             None => {
                 machine::validate(&op)?;
-                self.node.propose(op, Some(Instant::now() + OWN_PATIENCE)).await?.result
+                self.node.propose(op, Some(Instant::now() + RETRY_TIMEOUT)).await?.result
             }
         };
         match result {
@@ -410,7 +408,7 @@ impl Api {
     /// # Errors
     /// `NO_QUORUM` or `DEADLINE_EXCEEDED`.
     pub async fn kafka_load_group(&self, name: &str) -> Result<Option<(Group, u64)>, Refusal> {
-        self.barrier(Some(Instant::now() + OWN_PATIENCE)).await?;
+        self.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
         answer(self.node.view().kafka_group(name))
     }
 
@@ -419,7 +417,7 @@ impl Api {
     /// # Errors
     /// As [`Api::kafka_load_group`].
     pub async fn kafka_occupied_groups(&self, limit: usize) -> Result<Vec<String>, Refusal> {
-        self.barrier(Some(Instant::now() + OWN_PATIENCE)).await?;
+        self.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
         let read = move |view: &View| answer(view.occupied_kafka_groups(limit));
         self.reads.run(self.node.view(), read).await
     }

@@ -23,7 +23,7 @@ use super::{
     shares::Shares,
 };
 use crate::errors::Code;
-use quorate_api::{Api, Call, Refusal};
+use quorate_api::{Api, Call, RETRY_TIMEOUT, Refusal};
 use quorate_proto::{command::v1::Reason, kafka::v1::Group};
 use quorate_runtime::Clock;
 use quorate_types::Duration;
@@ -34,8 +34,6 @@ const GROUPS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
 /// The most requests that wait for a group's task.
 const QUEUED_MAX: usize = 1_024;
-/// The time limit of a save.
-const SAVE_PATIENCE: Duration = Duration::from_secs(7);
 /// How often a node without requests checks whether it coordinates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -218,7 +216,7 @@ impl Task {
             let ready = coordinator.step(clock.now(), ticket, input);
             if let Some(save) = ready.save {
                 if let Some(call) = &mut call {
-                    call.deadline = Some(Instant::now() + SAVE_PATIENCE);
+                    call.deadline = Some(Instant::now() + RETRY_TIMEOUT);
                 }
                 coordinator.saved(api.kafka_save_group(save, call.as_ref()).await?);
             }
