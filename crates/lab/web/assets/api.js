@@ -15,7 +15,12 @@ async function send(method, path, body, signal) {
   const answer = await response.json().catch(() => null);
   if (answer?.needs_token) askForToken(answer.error);
   // An answer of another form comes from a proxy, which may have forwarded the call.
-  const facts = { status: response.status, needsToken: answer?.needs_token, certain: typeof answer?.error === 'string' && !answer.outcome_unknown };
+  const facts = {
+    status: response.status,
+    reason: answer?.reason,
+    needsToken: answer?.needs_token,
+    certain: typeof answer?.error === 'string' && !answer.outcome_unknown,
+  };
   throw Object.assign(new Error(answer?.error ?? `The server answered with status ${response.status}.`), facts);
 }
 

@@ -59,7 +59,7 @@ const keys = {
       let revision = cursor;
       while (rows.length < SHORT_PAGE) {
         const answer = await call(RANGE, { key: btoa(key), revision }).catch((error) => {
-          if (!/compacted/.test(error.message)) throw error;
+          if (error.reason !== 'COMPACTED') throw error;
         });
         if (!answer) return { rows, note: 'Older versions were compacted' };
         const [kv] = answer.kvs ?? [];

@@ -30,13 +30,21 @@ pub(crate) type Answer = Result<Response, Failure>;
 pub(crate) struct Failure {
     status: StatusCode,
     why: String,
+    /// The reason of the cluster's refusal, such as `COMPACTED`; empty if there is none.
+    reason: String,
     needs_token: bool,
     outcome_unknown: bool,
 }
 
 impl Failure {
     pub(crate) fn new(status: StatusCode, why: impl Display) -> Self {
-        Self { status, why: why.to_string(), needs_token: false, outcome_unknown: false }
+        Self {
+            status,
+            why: why.to_string(),
+            reason: String::new(),
+            needs_token: false,
+            outcome_unknown: false,
+        }
     }
 
     /// The viewer has no valid token. The status is not 401, after which browsers forget the login.
@@ -57,8 +65,15 @@ impl Failure {
         Self { outcome_unknown, ..self }
     }
 
+    pub(crate) fn with_reason(self, reason: &str) -> Self {
+        Self { reason: reason.to_owned(), ..self }
+    }
+
     pub(crate) fn to_json(&self) -> String {
         let mut body = serde_json::json!({ "error": self.why });
+        if !self.reason.is_empty() {
+            body["reason"] = self.reason.as_str().into();
+        }
         if self.needs_token {
             body["needs_token"] = true.into();
         }

@@ -186,7 +186,9 @@ impl From<Error> for Failure {
             Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::BAD_GATEWAY,
         };
-        Self::new(status, error.message()).with_unknown_outcome(error.outcome_unknown())
+        Self::new(status, error.message())
+            .with_reason(error.reason_name())
+            .with_unknown_outcome(error.outcome_unknown())
     }
 }
 
@@ -200,6 +202,13 @@ mod tests {
             let failure = Failure::from(Error::from(tonic::Status::new(code, "why")));
             assert_eq!(failure.to_json().contains(r#""outcome_unknown":true"#), unknown);
         }
+    }
+
+    #[test]
+    fn a_refusal_reaches_the_page_with_its_reason() {
+        let refusal = quorate_proto::refusal(quorate_client::Reason::Compacted, "why");
+        let failure = Failure::from(Error::from(tonic::Status::from(refusal)));
+        assert!(failure.to_json().contains(r#""reason":"COMPACTED""#));
     }
 
     #[tokio::test(start_paused = true)]
