@@ -1,4 +1,6 @@
-//! An admitted call: who makes it, until when, and what it holds of the node's resources.
+//! A call: who makes it, until when, and what it holds of the node's resources.
+//!
+//! It is an [`AdmittedCall`] before its caller is authenticated, and a [`Call`] afterwards.
 
 use std::sync::Arc;
 
@@ -10,22 +12,55 @@ use crate::{
         quotas::Quotas,
     },
     auth::{denials::Label, guard::CallGuard, principal::Principal},
-    operation::{Kind, Operation},
+    operation::{Kind, Operation, Permission},
 };
 use quorate_net::{Caller, Permit, Share};
 use quorate_proto::command::v1::Refusal;
 use quorate_resilience::layers::concurrency_limit::Permit as Slot;
 use quorate_state_machine::Rights;
 
-/// A call that [`Admission`](crate::Admission) has admitted.
+/// A call that [`Admission`](crate::Admission) has admitted. The request layer does nothing for it
+/// until [`Api::authenticate`](crate::Api::authenticate) has made a [`Call`] of it:
+///
+/// ```
+/// # use {quorate_api::*, quorate_proto::kv::v1::PutRequest};
+/// # async fn put(api: &Api, admitted: AdmittedCall) -> Result<(), Refusal> {
+/// api.change(PutRequest::default(), api.authenticate(admitted).await?).await?;
+/// # Ok(()) }
+/// ```
+///
+/// ```compile_fail,E0308
+/// # use {quorate_api::*, quorate_proto::kv::v1::PutRequest};
+/// # async fn put(api: &Api, admitted: AdmittedCall) -> Result<(), Refusal> {
+/// api.change(PutRequest::default(), admitted).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+pub struct AdmittedCall(pub(crate) Call);
+
+impl AdmittedCall {
+    /// What is called.
+    #[must_use]
+    pub const fn operation(&self) -> &'static Operation {
+        self.0.operation
+    }
+
+    /// Authenticates the call without a node, which is possible only if its operation is public.
+    #[must_use]
+    pub fn authenticate_public(self) -> Option<Call> {
+        (self.0.operation.permission == Permission::Public).then_some(self.0)
+    }
+}
+
+/// An authenticated call. A front end cannot change its caller or its operation.
 #[derive(Clone, Debug)]
 pub struct Call {
     /// What is called.
-    pub operation: &'static Operation,
+    pub(crate) operation: &'static Operation,
     /// Who calls.
-    pub principal: Principal,
+    pub(crate) principal: Principal,
     /// The deadline of the response; `None` is unlimited.
-    pub deadline: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
     /// The permit for this kind of call; a stream holds it until it ends.
     pub(crate) permit: Option<Arc<Permit>>,
     /// The client's connection, which has quotas of its own.
@@ -42,6 +77,17 @@ pub struct Call {
 }
 
 impl Call {
+    /// The deadline of the response; `None` is unlimited.
+    #[must_use]
+    pub const fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// Changes the deadline of the call's further steps. That of its [`Ticket`](crate::Ticket) stays.
+    pub const fn set_deadline(&mut self, deadline: Option<Instant>) {
+        self.deadline = deadline;
+    }
+
     /// Whether others cannot read the call: it uses TLS, or comes from this machine.
     #[must_use]
     pub fn is_confidential(&self) -> bool {

@@ -1,8 +1,8 @@
 //! The request layer: everything that a call needs between its protocol and the replica.
 //!
 //! A front end describes a call and its credential as an [`Arrival`], and passes it to
-//! [`Admission::admit`] and the resulting [`Call`] to [`Api::authenticate`]. It then asks for a
-//! [change](Api::change), a [read](Api::read) or a [watch](Api::watch), inside [`Ticket::run`].
+//! [`Admission::admit`] and the [`AdmittedCall`] to [`Api::authenticate`]. With that [`Call`] it asks
+//! for a [change](Api::change), a [read](Api::read) or a [watch](Api::watch), inside [`Ticket::run`].
 //! Permissions, quotas, overload control, deadlines, memory accounting, forwarding and the drain
 //! happen here, once for all protocols.
 //! Every failure is a [`Refusal`], which the front end translates. This crate knows no transport,
@@ -42,7 +42,7 @@ pub use areas::{
     subscriber::{ServiceReader, ServiceState, Subscriber},
 };
 pub use auth::principal::Principal;
-pub use call::Call;
+pub use call::{AdmittedCall, Call};
 pub use change::Change;
 pub use documents::traffic;
 pub use forward::{FORWARDED_BYTES_MAX, PeerAnswer, PeerReads};

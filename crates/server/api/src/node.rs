@@ -69,7 +69,7 @@ pub struct ApiOptions {
 
 /// The request layer of a node. All its front ends share one.
 ///
-/// Each method takes a request and the [`Call`] that [`Api::admission`] has admitted for it, and
+/// Each method takes a request and the [`Call`] that [`Api::authenticate`] has returned for it, and
 /// judges the request by the permissions of its caller.
 #[derive(Debug)]
 pub struct Api {

@@ -124,13 +124,13 @@ impl Api {
                 "a forwarded read has at most {FORWARDED_BYTES_MAX} bytes"
             )));
         }
-        let (mut call, ticket) = self.admission().admit(Arrival {
+        let (admitted, ticket) = self.admission().admit(Arrival {
             operation: &FORWARDED,
             principal: Principal::Forwarded(from, client.into()),
             connection: None,
             timeout: Some(timeout),
         })?;
-        self.authenticate(&mut call).await?;
+        let call = self.authenticate(admitted).await?;
         ticket.run(Box::pin(self.read_named(name, request, call)), is_rejection).await?
     }
 

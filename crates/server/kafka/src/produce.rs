@@ -120,7 +120,7 @@ impl Batches {
         topic: &str,
         (partition, records): &(i32, Bytes),
     ) -> Result<(), Failure> {
-        if call.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+        if call.deadline().is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(Failure::new(Code::REQUEST_TIMED_OUT, "the request's time has passed"));
         }
         let topic = context.topic(topic)?;
@@ -173,7 +173,7 @@ pub(crate) async fn answer(
         _ => Err(Failure::new(Code::INVALID_REQUIRED_ACKS, format!("acks is {acks}: use all"))),
     };
     if let Ok(call) = &mut call {
-        call.deadline = call.deadline.map(|deadline| deadline.min(Instant::now() + timeout));
+        call.set_deadline(call.deadline().map(|deadline| deadline.min(Instant::now() + timeout)));
     }
     let mut batches = Batches::default();
     for (topic, partitions) in &topics {

@@ -224,8 +224,8 @@ async fn admitted(
             timeout: (row.operation.kind != Kind::Wait).then_some(DEADLINE),
         });
         let retry = match admitted.map_err(Refusal::from) {
-            Ok((mut call, ticket)) => {
-                api.authenticate(&mut call).await?;
+            Ok((admitted, ticket)) => {
+                let call = api.authenticate(admitted).await?;
                 if !(is_produce && header.is_paced) {
                     return Ok((call, ticket, false));
                 }

@@ -24,7 +24,7 @@ use crate::{
     protocol::{Protocol, too_large},
     shape::Scanner,
 };
-use quorate_api::{Call, Kind, Memory, Refusal, Ticket, deadline_exceeded};
+use quorate_api::{AdmittedCall, Kind, Memory, Refusal, Ticket, deadline_exceeded};
 use quorate_net::Permit;
 use quorate_resilience::layers::{BoxFuture, Due, deadline};
 
@@ -44,11 +44,11 @@ pub(crate) struct Buffers {
 }
 
 impl Buffers {
-    pub(crate) fn of(protocol: &'static Protocol, call: &Call, ticket: &Ticket) -> Self {
+    pub(crate) fn of(protocol: &'static Protocol, call: &AdmittedCall, ticket: &Ticket) -> Self {
         Self {
             protocol,
-            memory: Memory::of(call),
-            kind: call.operation.kind,
+            memory: Memory::of_admitted(call),
+            kind: call.operation().kind,
             due: ticket.deadline().map(Due::at),
         }
     }

@@ -142,7 +142,7 @@ impl Requests {
             connection: Some(connection),
             timeout: timeout_in(request.headers()),
         });
-        let (mut call, mut ticket) = match admitted {
+        let (admitted, mut ticket) = match admitted {
             Ok(admitted) => admitted,
             Err(rejection) => {
                 let response = self.reject(rejection);
@@ -153,16 +153,17 @@ impl Requests {
         let parent =
             request.headers().get(TRACEPARENT).and_then(|text| text.to_str().ok()?.parse().ok());
         let mut open = Open::new(&self.reporters, measured, &request, parent);
-        let buffers = Buffers::of(protocol, &call, &ticket);
+        let buffers = Buffers::of(protocol, &admitted, &ticket);
         let (mut request, held) = buffers.count_request(request);
         // No task of the request layer holds the permit of such a stream, so the response does.
         let permit = ticket.permit().filter(|_| operation.kind.is_exempt());
         let this = Arc::clone(self);
         Box::pin(async move {
             let serve = async {
-                if let Some(api) = &this.api {
-                    api.authenticate(&mut call).await.map_err(protocol.status)?;
-                }
+                let mut call = match &this.api {
+                    Some(api) => api.authenticate(admitted).await.map_err(protocol.status)?,
+                    None => admitted.authenticate_public().expect("a test's rows are public"),
+                };
                 if matches!(operation.kind, Kind::Read | Kind::Change) {
                     let received = ticket.receive(&mut call, request.body_mut().receive());
                     received.await.map_err(protocol.status)??;

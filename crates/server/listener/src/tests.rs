@@ -1,4 +1,4 @@
-//! A protocol for the tests, with a native RPC of each kind.
+//! A protocol for the tests, with a native RPC of each kind. All are public, so they need no node.
 
 use tonic::Status;
 
@@ -7,10 +7,7 @@ use crate::{
     rows::{change, exempt, exempt_stream, read, renewal_stream, stream, wait},
     shape::NATIVE_PROTOS,
 };
-use quorate_api::{
-    Class, Kind,
-    Permission::{OfRequest, Public},
-};
+use quorate_api::{Class, Kind, Permission::Public};
 use quorate_proto::status::from_refusal;
 
 pub(crate) const RANGE: &str = "/quorate.kv.v1.KvService/Range";
@@ -25,12 +22,12 @@ pub(crate) const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/Server
 
 pub(crate) static PROTOCOL: Protocol = Protocol {
     operations: &[
-        read(RANGE, Class::Keys, OfRequest),
-        change(PUT, Class::Keys, OfRequest),
-        stream(WATCH, Class::Keys, OfRequest),
-        wait(ACQUIRE, Class::Locks, OfRequest),
-        change(RENEW, Class::Sessions, OfRequest),
-        renewal_stream(KEEP_ALIVE, Class::Sessions, OfRequest),
+        read(RANGE, Class::Keys, Public),
+        change(PUT, Class::Keys, Public),
+        stream(WATCH, Class::Keys, Public),
+        wait(ACQUIRE, Class::Locks, Public),
+        change(RENEW, Class::Sessions, Public),
+        renewal_stream(KEEP_ALIVE, Class::Sessions, Public),
         exempt(CHECK, Public),
         exempt_stream(HEALTH_WATCH, Kind::HealthWatch, Public),
         exempt_stream(REFLECTION, Kind::Exempt, Public),

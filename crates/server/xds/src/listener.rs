@@ -20,17 +20,13 @@ use crate::{
     },
     stream::Session,
 };
-use quorate_api::{
-    Api, Class, Kind, Operation,
-    Permission::{OfRequest, Public},
-    Principal,
-};
+use quorate_api::{Api, Class, Kind, Operation, Permission::Public};
 use quorate_health::Health;
 use quorate_listener::{
     Answer, Handler, Listener, Protocol, Protos, Reporters, Requests, Responses, Services, parts,
     rows, streamed,
 };
-use quorate_net::{Caller, token_sha256};
+use quorate_net::Caller;
 use quorate_proto::status::from_refusal;
 use quorate_types::Duration;
 
@@ -51,9 +47,6 @@ static METHODS: &[Operation] = &[
     rows::exempt("/grpc.health.v1.Health/List", Public),
     rows::exempt_stream("/grpc.health.v1.Health/Watch", Kind::HealthWatch, Public),
 ];
-
-/// The row of a stream from its first request on.
-static WITH_CREDENTIAL: Operation = rows::stream(PATH, Class::Keys, OfRequest);
 
 static PROTOS: Protos = Protos::new(include_bytes!("../generated/descriptors.bin"));
 
@@ -113,7 +106,7 @@ impl AggregatedDiscoveryService for Ads {
         &self,
         request: Request<Streaming<DiscoveryRequest>>,
     ) -> Result<Response<Self::StreamAggregatedResourcesStream>, Status> {
-        let (mut call, mut requests) = parts(request);
+        let (call, mut requests) = parts(request);
         let first = timeout(FIRST_REQUEST_LIMIT, requests.message()).await.unwrap_or(Ok(None));
         let Some(mut first) = first? else {
             let message = format!("the stream had no request within {FIRST_REQUEST_LIMIT:?}");
@@ -122,17 +115,7 @@ impl AggregatedDiscoveryService for Ads {
         let mut node = first.node.take().unwrap_or_default();
         let token = node.metadata.take().and_then(|mut it| it.fields.remove(TOKEN_FIELD));
         let token = token.unwrap_or_default().string_value;
-        // Like a header, it takes the place of a certificate.
-        if !token.is_empty()
-            && matches!(call.principal, Principal::Anonymous | Principal::Certificate(_))
-        {
-            call.principal = match call.is_confidential() {
-                true => Principal::Token(token_sha256(token.trim().as_bytes())),
-                false => Principal::ExposedToken,
-            };
-        }
-        call.operation = &WITH_CREDENTIAL;
-        self.api.authenticate(&mut call).await?;
+        let call = self.api.authenticate_stream(call, &token).await?;
         let hub = Arc::clone(&self.hub);
         let updates = self.api.subscriber(call, move |subscriber, queue| {
             Session::new(subscriber, hub, node).run(first, requests, queue)

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     auth::principal::Principal,
-    call::Call,
+    call::{AdmittedCall, Call},
     operation::{Class, Kind, Operation},
 };
 use quorate_metrics::Metrics;
@@ -89,7 +89,7 @@ impl Admission {
     ///
     /// # Errors
     /// `DRAINING`, `NO_QUORUM` or `OVERLOADED`.
-    pub fn admit(&self, arrival: Arrival) -> Result<(Call, Ticket), Rejection> {
+    pub fn admit(&self, arrival: Arrival) -> Result<(AdmittedCall, Ticket), Rejection> {
         let Arrival { operation, principal, connection, timeout } = arrival;
         let Operation { kind, class, needs, .. } = *operation;
         let overload =
@@ -134,7 +134,7 @@ impl Admission {
             share: None,
             guard: None,
         };
-        Ok((call, ticket))
+        Ok((AdmittedCall(call), ticket))
     }
 
     /// Waits until a front end must close a connection, because it keeps memory that others wait for

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::quotas::Quotas;
 use crate::{
-    call::Call,
+    call::{AdmittedCall, Call},
     operation::{Class, Kind, Operation},
 };
 use quorate_net::{Caller, Permit, Share};
@@ -35,6 +35,12 @@ impl Memory {
     #[must_use]
     pub fn of(call: &Call) -> Self {
         Self::new(Arc::clone(&call.quotas), call.connection.clone(), call.operation)
+    }
+
+    /// The same before the caller is authenticated.
+    #[must_use]
+    pub fn of_admitted(call: &AdmittedCall) -> Self {
+        Self::of(&call.0)
     }
 
     pub(super) const fn new(

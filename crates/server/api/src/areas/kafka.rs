@@ -1,9 +1,8 @@
 //! Topics, partitions and groups, for the front end of Kafka's protocol.
 //!
-//! All names include the caller's namespace ([`Api::kafka_namespace`]). Every call must have passed
-//! [`Api::authenticate`]. The commands without a method here go to [`Api::execute_retried`]:
-//! `CreateTopic`, `AlterTopic`, `DeleteTopic`, `InitProducer`, `DeleteRecords`, `DeleteKafkaGroup`
-//! and `CommitOffsets`. A node that lags never reports that a topic or an offset does not exist.
+//! All names include the caller's namespace ([`Api::kafka_namespace`]). The commands without a method
+//! here, such as `CreateTopic` and `CommitOffsets`, go to [`Api::execute_retried`].
+//! A node that lags never reports that a topic or an offset does not exist.
 
 use core::{future::poll_fn, task::Poll};
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::{
     auth::{denials::Label, guard::CallGuard, principal::Principal},
-    call::Call,
+    call::{AdmittedCall, Call},
     node::Api,
     operation::Permission,
 };
@@ -34,11 +34,39 @@ impl Api {
     /// # Errors
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`; `NO_QUORUM` if this node cannot confirm that;
     /// `OVERLOADED` if the caller's namespace has used its share of open calls.
-    pub async fn authenticate(&self, call: &mut Call) -> Result<(), Refusal> {
-        let (permission, what) = (&call.operation.permission, call.label());
-        if *permission == Permission::Public {
-            return Ok(());
+    pub async fn authenticate(&self, admitted: AdmittedCall) -> Result<Call, Refusal> {
+        let AdmittedCall(mut call) = admitted;
+        let permission = &call.operation.permission;
+        if *permission != Permission::Public {
+            self.check_credential(&mut call, permission).await?;
         }
+        Ok(call)
+    }
+
+    /// Authenticates the caller of a public stream whose first request may carry a token. Like a
+    /// header, a token that is not empty takes the place of a certificate.
+    ///
+    /// # Errors
+    /// As [`Api::authenticate`].
+    pub async fn authenticate_stream(&self, mut call: Call, token: &str) -> Result<Call, Refusal> {
+        if !token.is_empty()
+            && matches!(call.principal, Principal::Anonymous | Principal::Certificate(_))
+        {
+            call.principal = match call.is_confidential() {
+                true => Principal::Token(token_sha256(token.trim().as_bytes())),
+                false => Principal::ExposedToken,
+            };
+        }
+        self.check_credential(&mut call, &Permission::OfRequest).await?;
+        Ok(call)
+    }
+
+    async fn check_credential(
+        &self,
+        call: &mut Call,
+        permission: &Permission,
+    ) -> Result<(), Refusal> {
+        let what = call.label();
         let view = self.node.view();
         let rights = self.auth.rights(&view, &call.principal, None);
         let mut rights = rights.map_err(|refusal| self.auth.refused("", what, refusal))?;
@@ -155,6 +183,14 @@ impl Api {
             request,
             Label { call: what, from: None },
         )
+    }
+
+    /// The same for a call that asks only whether it would be allowed.
+    ///
+    /// # Errors
+    /// As [`Api::check`].
+    pub fn check_call(&self, call: &Call, request: &dyn Requires) -> Result<(), Refusal> {
+        self.check(&call.principal, request, call.operation.name).map(drop)
     }
 
     /// The same for a part of this node that acts as a user.

@@ -59,7 +59,7 @@ fn call() -> Call {
         connection: None,
         timeout: None,
     };
-    Call { deadline: None, ..admission.admit(arrival).unwrap().0 }
+    Call { deadline: None, ..admission.admit(arrival).unwrap().0.0 }
 }
 
 fn range() -> RangeRequest {

@@ -69,7 +69,7 @@ impl Queue {
         let mut waiting = call.clone().into_waiting()?;
         let (mut caller, turn) = oneshot::channel();
         // The task outlives the call, because only the outcome of the put shows what to remove.
-        call.deadline = None;
+        call.set_deadline(None);
         tokio::spawn(async move {
             let entry = match self.join(lease, value, call).await {
                 Ok(entry) => entry,
@@ -79,7 +79,7 @@ impl Queue {
             let has_failed = turn.is_err();
             let is_abandoned = caller.send(turn).is_err();
             if has_failed || is_abandoned {
-                waiting.deadline = None;
+                waiting.set_deadline(None);
                 self.remove(self.leave(entry), waiting).await;
             }
         });

@@ -27,7 +27,7 @@ pub(super) async fn find(context: &Context, name: &str) -> Result<TopicInfo, Fai
 pub(super) async fn execute(context: &Context, op: Op, only_checks: bool) -> Result<(), Failure> {
     let call = context.call()?;
     if only_checks {
-        context.api.check(&call.principal, &op, call.operation.name)?;
+        context.api.check_call(&call, &op)?;
     } else {
         context.api.execute_retried(op, call).await?;
     }

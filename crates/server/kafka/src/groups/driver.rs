@@ -216,7 +216,7 @@ impl Task {
             let ready = coordinator.step(clock.now(), ticket, input);
             if let Some(save) = ready.save {
                 if let Some(call) = &mut call {
-                    call.deadline = Some(Instant::now() + RETRY_TIMEOUT);
+                    call.set_deadline(Some(Instant::now() + RETRY_TIMEOUT));
                 }
                 coordinator.saved(api.kafka_save_group(save, call.as_ref()).await?);
             }

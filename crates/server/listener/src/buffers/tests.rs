@@ -32,7 +32,7 @@ impl Node {
     }
 
     /// A call with a deadline of one second.
-    fn admit(&self, path: &str) -> (Call, Ticket) {
+    fn admit(&self, path: &str) -> (AdmittedCall, Ticket) {
         let arrival = Arrival {
             operation: PROTOCOL.operations.iter().find(|row| row.name == path).unwrap(),
             principal: Principal::Anonymous,

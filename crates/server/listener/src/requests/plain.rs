@@ -47,8 +47,8 @@ impl Requests {
         let mut open = Open::new(&self.reporters, measured, &request, parent);
         let (head, body) = request.into_parts();
         let answer = async move {
-            let (mut call, mut ticket) = admitted?;
-            api.authenticate(&mut call).await?;
+            let (admitted, mut ticket) = admitted?;
+            let mut call = api.authenticate(admitted).await?;
             let memory = Memory::of(&call);
             let (body, held) = ticket.receive(&mut call, read(body, &memory)).await??;
             let served = serve(api, call, Request::from_parts(head, body));

@@ -143,7 +143,7 @@ async fn an_expired_deadline_is_never_reported_as_cancelled() {
 async fn a_handler_that_keeps_its_deadline_has_the_last_word() {
     let node = Node::new(Limits::default(), async |mut request: Request| {
         let call: Call = request.extensions_mut().remove().unwrap();
-        tokio::time::sleep_until(call.deadline.unwrap()).await;
+        tokio::time::sleep_until(call.deadline().unwrap()).await;
         answer(Status::deadline_exceeded("certainly not proposed"))
     });
     let server = serve(&node).await;
