@@ -44,7 +44,7 @@ pub(crate) struct Context {
     /// `NAMESPACE/`, or empty if the caller has none.
     pub(crate) prefix: String,
     pub(crate) admitted: Result<Call, Refusal>,
-    /// Whether the first batch of a Produce request has passed [`Api::kafka_admit_batch`].
+    /// Whether the first batch of a Produce request has passed `admit_batch`.
     pub(crate) has_admitted_batch: bool,
 }
 

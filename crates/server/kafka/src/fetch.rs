@@ -97,7 +97,7 @@ pub(crate) async fn answer(
         Ok(())
     };
     let found = match counted.and_then(|()| context.call()) {
-        Ok(call) => context.api.kafka_fetch(fetch, call).await,
+        Ok(call) => context.api.kafka().fetch(fetch, call).await,
         Err(refusal) => Err(refusal),
     };
     let each = found.as_deref().unwrap_or_default();

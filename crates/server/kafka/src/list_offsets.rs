@@ -38,7 +38,7 @@ pub(crate) async fn answer(
         places.extend(partitions.iter().map(|(it, at)| (topic.clone(), it.cast_unsigned(), *at)));
     }
     let found = match context.call() {
-        Ok(call) => context.api.kafka_offsets(places, &call).await,
+        Ok(call) => context.api.kafka().offsets(places, &call).await,
         Err(refusal) => Err(refusal),
     };
     if context.version >= 2 {

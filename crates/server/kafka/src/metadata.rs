@@ -41,7 +41,7 @@ pub(crate) struct Broker {
 /// The cluster as this node knows it, for an admitted caller.
 pub(crate) fn cluster(context: &Context) -> Result<Cluster, Refusal> {
     context.admitted.as_ref().map_err(Refusal::clone)?;
-    let known = context.api.kafka_brokers(&context.address)?;
+    let known = context.api.kafka().brokers(&context.address)?;
     let brokers = known.nodes.into_iter().filter_map(|node| {
         let (host, port) = node.address.rsplit_once(':')?;
         let (id, host) = (node.id.try_into().ok()?, host.trim_matches(['[', ']']).to_owned());
@@ -136,7 +136,7 @@ fn write_partition(version: i16, index: usize, cluster: &Cluster, response: &mut
 }
 
 async fn all(context: &Context, call: &Call) -> Result<Vec<Described>, Refusal> {
-    let topics = context.api.kafka_all_topics(call).await?.into_iter();
+    let topics = context.api.kafka().all_topics(call).await?.into_iter();
     let described = topics.filter_map(|info| {
         Some((context.shown(&info.topic.name)?.to_owned(), Ok(info.topic.bases.len())))
     });
@@ -151,7 +151,7 @@ async fn named(
 ) -> Result<Vec<Described>, Refusal> {
     let legal: Vec<String> = names.iter().filter_map(|name| context.topic(name).ok()).collect();
     let found =
-        if legal.is_empty() { vec![] } else { context.api.kafka_topics(legal, call).await? };
+        if legal.is_empty() { vec![] } else { context.api.kafka().topics(legal, call).await? };
     let (mut found, mut described, mut created) = (found.into_iter(), Vec::new(), 0);
     for name in names {
         let partitions = match context.topic(name) {

@@ -18,7 +18,7 @@ use crate::{
     context::{Context, aside_if},
     errors::{Code, Failure},
 };
-use quorate_api::{Api, Call, Refusal};
+use quorate_api::{Call, Refusal, kafka::Kafka};
 use quorate_net::Permit;
 use quorate_proto::{
     command::v1::{Reason, command::Op, outcome},
@@ -80,18 +80,18 @@ impl<'a> Request<'a> {
 /// Admits the first batch of a request. The error has the time to retry if the rate is used up.
 /// The handler finds and reports any other fault.
 pub(crate) async fn admit_first(
-    api: &Api,
+    kafka: Kafka<'_>,
     (version, body): (i16, Reader<'_>),
     call: &Call,
 ) -> Result<(), Option<Instant>> {
     let first = Request::decode(version, body).ok().and_then(|request| {
         let (topic, partitions) = request.topics.iter().find(|(_, all)| !all.is_empty())?;
         let (partition, records) = partitions.first().filter(|_| is_legal_topic(topic))?;
-        let topic = format!("{}{topic}", api.kafka_namespace(call));
+        let topic = format!("{}{topic}", kafka.namespace(call));
         Some((topic, partition.cast_unsigned(), batch::stated_count(records)))
     });
     let Some((topic, partition, count)) = first else { return Err(None) };
-    let admitted = api.kafka_admit_batch((topic.as_str(), partition), count, call).await;
+    let admitted = kafka.admit_batch((topic.as_str(), partition), count, call).await;
     admitted.map_err(|(_, retry)| retry)
 }
 
@@ -126,7 +126,7 @@ impl Batches {
         let topic = context.topic(topic)?;
         if !(context.has_admitted_batch && self.outcomes.is_empty()) {
             let at = (topic.as_str(), partition.cast_unsigned());
-            let admitted = context.api.kafka_admit_batch(at, batch::stated_count(records), call);
+            let admitted = context.api.kafka().admit_batch(at, batch::stated_count(records), call);
             admitted.await.map_err(|(refusal, _)| refusal)?;
         }
         aside_if(batch::is_compressed(records) && records.len() > INLINE_BYTES_MAX / 4).await;
@@ -144,7 +144,7 @@ impl Batches {
         let (events, sequence) = (batch::events(&batch)?, batch.sequence);
         let request =
             ProduceRequest { topic, partition: partition.cast_unsigned(), events, sequence };
-        let outcome = context.api.kafka_produce(request, call).await;
+        let outcome = context.api.kafka().produce(request, call).await;
         self.proposed.push(Proposed { index: self.outcomes.len(), outcome, _held });
         Ok(())
     }

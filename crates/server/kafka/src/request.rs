@@ -165,7 +165,7 @@ impl Request {
             address: Arc::clone(&shared.address),
             caller: caller.clone(),
             memory: api.admission().memory(&row.operation, caller),
-            prefix: admitted.as_ref().map(|call| api.kafka_namespace(call)).unwrap_or_default(),
+            prefix: admitted.as_ref().map(|call| api.kafka().namespace(call)).unwrap_or_default(),
             admitted,
             has_admitted_batch,
         };
@@ -209,7 +209,7 @@ pub(crate) async fn run(ticket: Option<Ticket>, handling: Handling<'_>) -> Decod
 
 /// Returns too whether the first batch of a Produce request is admitted.
 async fn admitted(
-    api: &Api,
+    api: &Arc<Api>,
     header: &Header,
     principal: &Principal,
     caller: &Caller,
@@ -229,7 +229,9 @@ async fn admitted(
                 if !(is_produce && header.is_paced) {
                     return Ok((call, ticket, false));
                 }
-                match produce::admit_first(api, (header.version, header.body()), &call).await {
+                match produce::admit_first(api.kafka(), (header.version, header.body()), &call)
+                    .await
+                {
                     // It waits without its ticket, so that it takes no slot from others.
                     Err(Some(retry)) if retry <= limit => retry,
                     first => return Ok((call, ticket, first.is_ok())),

@@ -1,6 +1,6 @@
 //! Topics, partitions and groups, for the front end of Kafka's protocol.
 //!
-//! All names include the caller's namespace ([`Api::kafka_namespace`]). The commands without a method
+//! All names include the caller's namespace ([`Kafka::namespace`]). The commands without a method
 //! here, such as `CreateTopic` and `CommitOffsets`, go to [`Api::execute_retried`].
 //! A node that lags never reports that a topic or an offset does not exist.
 
@@ -127,18 +127,26 @@ pub struct FoundOffset {
 /// One result for each topic or partition of a request, in its order.
 pub type Each<T> = Vec<Result<T, Refusal>>;
 
+/// The part of the request layer that only Kafka's front end uses.
+#[derive(Clone, Copy, Debug)]
+pub struct Kafka<'a> {
+    api: &'a Arc<Api>,
+}
+
 impl Api {
+    /// The methods for Kafka's topics and groups.
+    #[must_use]
+    pub const fn kafka(self: &Arc<Self>) -> Kafka<'_> {
+        Kafka { api: self }
+    }
+}
+
+impl Kafka<'_> {
     /// What precedes the caller's names of topics and groups: `NAMESPACE/`, or nothing.
     #[must_use]
-    pub fn kafka_namespace(&self, call: &Call) -> String {
+    pub fn namespace(self, call: &Call) -> String {
         let home = call.rights.as_ref().and_then(|rights| rights.home());
         home.map(|home| format!("{}/", home.name)).unwrap_or_default()
-    }
-
-    /// This node's id.
-    #[must_use]
-    pub fn node_id(&self) -> u64 {
-        self.node.directory().node_id.value()
     }
 
     /// The brokers. `own_address` is this node's advertised address, which is known before the node
@@ -146,10 +154,11 @@ impl Api {
     ///
     /// # Errors
     /// If the state cannot be read.
-    pub fn kafka_brokers(&self, own_address: &str) -> Result<Brokers, Refusal> {
-        let (own, raft_leader) = (self.node_id(), self.node.standing().0.map(|id| id.value()));
+    pub fn brokers(self, own_address: &str) -> Result<Brokers, Refusal> {
+        let (own, raft_leader) = (self.node_id(), self.api.node.standing().0.map(|id| id.value()));
         let request = ResolveRequest { service: NODE_SERVICE.into(), ..Default::default() };
-        let instances = self.node.view().resolve(&request).map_err(|it| from_store_error(&it))?;
+        let instances =
+            self.api.node.view().resolve(&request).map_err(|it| from_store_error(&it))?;
         let broker = |mut node: Instance| {
             let id = node.instance_id.strip_prefix("node-")?.parse().ok()?;
             let serves = node.state() != InstanceState::Draining || raft_leader == Some(id);
@@ -166,7 +175,7 @@ impl Api {
         nodes.sort_by_key(|node| node.id);
         let listens = |id: u64| nodes.iter().any(|node| node.id == id);
         let leader = raft_leader.map(|id| if listens(id) { id } else { nodes[0].id });
-        let cluster_id = self.node.directory().cluster_id().map(|id| id.to_string());
+        let cluster_id = self.api.node.directory().cluster_id().map(|id| id.to_string());
         Ok(Brokers { cluster_id: cluster_id.unwrap_or_default(), nodes, leader })
     }
 
@@ -174,8 +183,8 @@ impl Api {
     ///
     /// # Errors
     /// If the state cannot be read.
-    pub fn kafka_majority(&self) -> Result<usize, Refusal> {
-        let roster = self.node.view().roster().map_err(|error| from_store_error(&error))?;
+    pub fn majority(self) -> Result<usize, Refusal> {
+        let roster = self.api.node.view().roster().map_err(|error| from_store_error(&error))?;
         let voters = roster.members().filter(|member| member.state() == MemberState::Voter).count();
         Ok(voters / 2 + 1)
     }
@@ -183,11 +192,11 @@ impl Api {
     /// The Raft term, if this node coordinates the groups now. What it remembers of groups from
     /// another term may be out of date. [`Api::follow_leader`] notifies of changes.
     #[must_use]
-    pub fn kafka_coordinator_term(&self) -> Option<u64> {
+    pub fn coordinator_term(self) -> Option<u64> {
         let own = self.node_id();
-        let coordinates = self.node.standing().0?.value() == own
-            || self.kafka_brokers("").is_ok_and(|brokers| brokers.leader == Some(own));
-        coordinates.then(|| self.node.term().value())
+        let coordinates = self.api.node.standing().0?.value() == own
+            || self.brokers("").is_ok_and(|brokers| brokers.leader == Some(own));
+        coordinates.then(|| self.api.node.term().value())
     }
 
     /// Describes topics. Without a leader, it answers from this node's state. A topic's result is
@@ -196,16 +205,12 @@ impl Api {
     ///
     /// # Errors
     /// `UNAUTHENTICATED`; `TOO_LARGE` above [`NAMED_MAX`] names.
-    pub async fn kafka_topics(
-        &self,
-        names: Vec<String>,
-        call: &Call,
-    ) -> Result<Each<TopicInfo>, Refusal> {
+    pub async fn topics(self, names: Vec<String>, call: &Call) -> Result<Each<TopicInfo>, Refusal> {
         check_count(names.len())?;
         let is_current = self.try_catch_up(call).await;
-        let view = self.judged(self.node.view(), call, &Permission::Credential)?;
+        let view = self.api.judged(self.api.node.view(), call, &Permission::Credential)?;
         let read = move |view: &View| answer(view.topics(&names));
-        Ok(confirmed(self.reads.run(view, read).await?, &is_current))
+        Ok(confirmed(self.api.reads.run(view, read).await?, &is_current))
     }
 
     /// The topics of the caller's namespace that it may read or write, ordered by name and without
@@ -214,13 +219,13 @@ impl Api {
     ///
     /// # Errors
     /// `UNAUTHENTICATED`; `OVERLOADED`.
-    pub async fn kafka_all_topics(&self, call: &Call) -> Result<Vec<TopicInfo>, Refusal> {
+    pub async fn all_topics(self, call: &Call) -> Result<Vec<TopicInfo>, Refusal> {
         call.admit_list()?;
         let _ = self.try_catch_up(call).await;
-        let view = self.judged(self.node.view(), call, &Permission::Credential)?;
-        let prefix = self.kafka_namespace(call);
+        let view = self.api.judged(self.api.node.view(), call, &Permission::Credential)?;
+        let prefix = self.namespace(call);
         let read = move |view: &View| answer(view.all_topics(&prefix));
-        let (topics, is_cut) = self.reads.run(view, read).await?;
+        let (topics, is_cut) = self.api.reads.run(view, read).await?;
         if is_cut {
             tracing::warn!(listed = topics.len(), "list of topics cut, clients must name the rest");
         }
@@ -232,18 +237,18 @@ impl Api {
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, `PERMISSION_DENIED` or `NO_QUORUM`; `RATE_LIMITED` with the time to retry.
-    pub async fn kafka_admit_batch(
-        &self,
+    pub async fn admit_batch(
+        self,
         (topic, partition): (&str, u32),
         writes: usize,
         call: &Call,
     ) -> Result<(), (Refusal, Option<Instant>)> {
         let (access, partition) = (Access::Write, Some(partition));
         let wanted = Requirement::Partitions { access, topic, partition, writes };
-        let rights = self.authorize(call, &wanted).await.map_err(|it| (it, None))?;
-        let limited = self.rates.take(&self.node, &rights, &wanted, false);
+        let rights = self.api.authorize(call, &wanted).await.map_err(|it| (it, None))?;
+        let limited = self.api.rates.take(&self.api.node, &rights, &wanted, false);
         let Some(limited) = limited.map_err(|it| (it, None))? else { return Ok(()) };
-        let refusal = self.auth.refused(rights.user(), call.label(), limited.refusal);
+        let refusal = self.api.auth.refused(rights.user(), call.label(), limited.refusal);
         Err((refusal, Some(limited.until)))
     }
 
@@ -253,17 +258,17 @@ impl Api {
     /// The future fails as [`Api::execute`] does, and with `TOPIC_NOT_FOUND`, `OUT_OF_SEQUENCE`,
     /// `UNKNOWN_PRODUCER` or `PRODUCER_FENCED`. Above [`RECORDS_MAX`] records or
     /// [`COMMAND_BYTES_MAX`](crate::COMMAND_BYTES_MAX) it fails with `TOO_LARGE`.
-    pub async fn kafka_produce(
-        self: &Arc<Self>,
+    pub async fn produce(
+        self,
         request: ProduceRequest,
         call: &Call,
     ) -> Pending<'static, Result<ProduceResponse, Refusal>> {
         let op = Op::Produce(request);
         let rights = match machine::validate(&op) {
-            Ok(()) => self.authorize(call, &op).await,
+            Ok(()) => self.api.authorize(call, &op).await,
             Err(refused) => Err(refused),
         };
-        let (api, call) = (Arc::clone(self), call.clone());
+        let (api, call) = (Arc::clone(self.api), call.clone());
         let mut proposal = Box::pin(async move {
             let rights = rights?;
             match api.propose_allowed(op, &rights, &call).await? {
@@ -286,18 +291,18 @@ impl Api {
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, `OVERLOADED`, `NO_QUORUM`; `TOO_LARGE` above [`NAMED_MAX`] partitions.
-    pub async fn kafka_fetch(&self, fetch: Fetch, call: Call) -> Result<Each<Fetched>, Refusal> {
+    pub async fn fetch(self, fetch: Fetch, call: Call) -> Result<Each<Fetched>, Refusal> {
         check_count(fetch.partitions.len())?;
         let waits = !fetch.wait.is_zero();
         call.run_waiting(waits, |call| async move { self.wait_for_records(fetch, &call).await })
             .await
     }
 
-    async fn wait_for_records(&self, fetch: Fetch, call: &Call) -> Result<Each<Fetched>, Refusal> {
+    async fn wait_for_records(self, fetch: Fetch, call: &Call) -> Result<Each<Fetched>, Refusal> {
         let now = Instant::now();
         let until = now.checked_add(fetch.wait).unwrap_or(now);
         let (fetch, mut is_current, mut is_due) = (Arc::new(fetch), None, false);
-        let mut outage = core::pin::pin!(self.node.outages().wait(Needs::CurrentState));
+        let mut outage = core::pin::pin!(self.api.node.outages().wait(Needs::CurrentState));
         loop {
             let (found, position, is_enough) = self.look(&fetch, call).await?;
             if found.iter().any(Result::is_err) {
@@ -318,14 +323,14 @@ impl Api {
                 let mut streams: Vec<&str> = streams.collect();
                 streams.sort_unstable();
                 streams.dedup();
-                self.node.feed().appended(&streams, position)
+                self.api.node.feed().appended(&streams, position)
             };
             // No quota counts the records, so they are read again after the wait.
             drop(found);
             tokio::select! {
                 biased;
                 () = sleep_until(until) => is_due = true,
-                () = self.drain().cancelled() => is_due = true,
+                () = self.api.drain().cancelled() => is_due = true,
                 refused = &mut outage => return Err(refused),
                 () = appended => {}
             }
@@ -334,11 +339,11 @@ impl Api {
 
     /// Reads one view. Returns its position too, and whether the fetch need not wait.
     async fn look(
-        &self,
+        self,
         fetch: &Arc<Fetch>,
         call: &Call,
     ) -> Result<(Each<Fetched>, Position, bool), Refusal> {
-        let view = self.judged(self.node.view(), call, &Permission::Credential)?;
+        let view = self.api.judged(self.api.node.view(), call, &Permission::Credential)?;
         if fetch.partitions.len() <= SHORT_PARTITIONS_MAX {
             let located = locate(&view, fetch);
             let behind = located.iter().flatten().map(|(partition, from)| partition.end - from);
@@ -347,7 +352,7 @@ impl Api {
             }
         }
         let fetch = Arc::clone(fetch);
-        self.reads.run(view, move |view| read_records(view, &fetch, locate(view, &fetch))).await
+        self.api.reads.run(view, move |view| read_records(view, &fetch, locate(view, &fetch))).await
     }
 
     /// Finds an offset for each topic, partition and place, after everything that was acknowledged
@@ -356,24 +361,25 @@ impl Api {
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, `NO_QUORUM`; `TOO_LARGE` above [`NAMED_MAX`] partitions.
-    pub async fn kafka_offsets(
-        &self,
+    pub async fn offsets(
+        self,
         places: Vec<(String, u32, OffsetAt)>,
         call: &Call,
     ) -> Result<Each<Option<FoundOffset>>, Refusal> {
         check_count(places.len())?;
-        let view = self.judged(self.view(false, call).await?, call, &Permission::Credential)?;
+        let view =
+            self.api.judged(self.api.view(false, call).await?, call, &Permission::Credential)?;
         let read = move |view: &View| Ok(places.iter().map(|it| find_offset(view, it)).collect());
-        Ok(self.reported(self.reads.run(view, read).await?, call))
+        Ok(self.reported(self.api.reads.run(view, read).await?, call))
     }
 
     /// Checks that the caller may be a member of a group.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`; `NO_QUORUM` if this node cannot confirm that.
-    pub async fn kafka_admit_member(&self, group: &str, call: &Call) -> Result<(), Refusal> {
+    pub async fn admit_member(self, group: &str, call: &Call) -> Result<(), Refusal> {
         let wanted = Wanted::new(Access::Write, Kind::Group, Names::exact(group));
-        self.authorize(call, &wanted).await.map(drop)
+        self.api.authorize(call, &wanted).await.map(drop)
     }
 
     /// Stores a group, and returns its new revision. Without a call, the node itself does, as it must
@@ -382,17 +388,17 @@ impl Api {
     /// # Errors
     /// As [`Api::execute`]; `WRONG_GENERATION` if the group has another revision; `TOO_LARGE` above
     /// [`GROUP_BYTES_MAX`].
-    pub async fn kafka_save_group(
-        &self,
+    pub async fn save_group(
+        self,
         request: SaveGroupRequest,
         call: Option<&Call>,
     ) -> Result<u64, Refusal> {
         let op = Op::SaveKafkaGroup(request);
         let result = match call {
-            Some(call) => Some(self.propose(op, call).await?),
+            Some(call) => Some(self.api.propose(op, call).await?),
             None => {
                 machine::validate(&op)?;
-                self.node.propose(op, Some(Instant::now() + RETRY_TIMEOUT)).await?.result
+                self.api.node.propose(op, Some(Instant::now() + RETRY_TIMEOUT)).await?.result
             }
         };
         match result {
@@ -402,34 +408,30 @@ impl Api {
         }
     }
 
-    /// As [`Api::kafka_group`], for the node itself as the coordinator.
+    /// As [`Kafka::group`], for the node itself as the coordinator.
     ///
     /// # Errors
     /// `NO_QUORUM` or `DEADLINE_EXCEEDED`.
-    pub async fn kafka_load_group(&self, name: &str) -> Result<Option<(Group, u64)>, Refusal> {
-        self.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
-        answer(self.node.view().kafka_group(name))
+    pub async fn load_group(self, name: &str) -> Result<Option<(Group, u64)>, Refusal> {
+        self.api.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
+        answer(self.api.node.view().kafka_group(name))
     }
 
     /// The names of at most `limit` groups that have members, for the node itself as the coordinator.
     ///
     /// # Errors
-    /// As [`Api::kafka_load_group`].
-    pub async fn kafka_occupied_groups(&self, limit: usize) -> Result<Vec<String>, Refusal> {
-        self.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
+    /// As [`Kafka::load_group`].
+    pub async fn occupied_groups(self, limit: usize) -> Result<Vec<String>, Refusal> {
+        self.api.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
         let read = move |view: &View| answer(view.occupied_kafka_groups(limit));
-        self.reads.run(self.node.view(), read).await
+        self.api.reads.run(self.api.node.view(), read).await
     }
 
     /// A group with its revision, after everything that was acknowledged before the call.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` if the caller may neither read nor write it; `UNAUTHENTICATED`, `NO_QUORUM`.
-    pub async fn kafka_group(
-        &self,
-        name: &str,
-        call: &Call,
-    ) -> Result<Option<(Group, u64)>, Refusal> {
+    pub async fn group(self, name: &str, call: &Call) -> Result<Option<(Group, u64)>, Refusal> {
         answer(self.view_of_group(name, call).await?.kafka_group(name))
     }
 
@@ -437,47 +439,53 @@ impl Api {
     /// partitions that the caller may not read. A missing group has none.
     ///
     /// # Errors
-    /// As [`Api::kafka_group`].
-    pub async fn kafka_committed(&self, group: &str, call: &Call) -> Result<Vec<Offset>, Refusal> {
+    /// As [`Kafka::group`].
+    pub async fn committed(self, group: &str, call: &Call) -> Result<Vec<Offset>, Refusal> {
         let (view, group) = (self.view_of_group(group, call).await?, group.to_owned());
-        self.reads.run(view, move |view| answer(view.committed_offsets(&group))).await
+        self.api.reads.run(view, move |view| answer(view.committed_offsets(&group))).await
     }
 
     /// The groups of the caller's namespace that it may read, ordered by name.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, `NO_QUORUM`, `OVERLOADED`; `TOO_LARGE` above 10,000 groups.
-    pub async fn kafka_groups(&self, call: &Call) -> Result<Vec<GroupSummary>, Refusal> {
+    pub async fn groups(self, call: &Call) -> Result<Vec<GroupSummary>, Refusal> {
         call.admit_list()?;
-        let view = self.judged(self.view(false, call).await?, call, &Permission::Credential)?;
-        let prefix = self.kafka_namespace(call);
-        self.reads.run(view, move |view| answer(view.kafka_groups(&prefix))).await
+        let view =
+            self.api.judged(self.api.view(false, call).await?, call, &Permission::Credential)?;
+        let prefix = self.namespace(call);
+        self.api.reads.run(view, move |view| answer(view.kafka_groups(&prefix))).await
     }
 
-    async fn view_of_group(&self, name: &str, call: &Call) -> Result<View, Refusal> {
-        let view = self.judged(self.view(false, call).await?, call, &Permission::Credential)?;
+    fn node_id(self) -> u64 {
+        self.api.node.directory().node_id.value()
+    }
+
+    async fn view_of_group(self, name: &str, call: &Call) -> Result<View, Refusal> {
+        let view =
+            self.api.judged(self.api.view(false, call).await?, call, &Permission::Credential)?;
         let wanted = |access| Wanted::new(access, Kind::Group, Names::exact(name));
         if view.viewer().is_some_and(|rights| rights.allows(&wanted(Access::Write))) {
             return Ok(view);
         }
-        self.judged(view, call, &wanted(Access::Read))
+        self.api.judged(view, call, &wanted(Access::Read))
     }
 
-    async fn try_catch_up(&self, call: &Call) -> Result<(), Refusal> {
+    async fn try_catch_up(self, call: &Call) -> Result<(), Refusal> {
         let limit = Instant::now() + CATCH_UP_MAX;
         let deadline = call.deadline.map_or(limit, |deadline| deadline.min(limit));
-        if self.knows_leader() && self.barrier(Some(deadline)).await.is_ok() {
+        if self.api.knows_leader() && self.api.barrier(Some(deadline)).await.is_ok() {
             return Ok(());
         }
         Err(refusal(Reason::NoQuorum, "this node cannot reach the leader: use another node"))
     }
 
     /// Logs and counts the first denial among the results.
-    fn reported<T>(&self, results: Each<T>, call: &Call) -> Each<T> {
+    fn reported<T>(self, results: Each<T>, call: &Call) -> Each<T> {
         let mut refusals = results.iter().filter_map(|result| result.as_ref().err());
         if let Some(denial) = refusals.find(|it| it.reason() == Reason::PermissionDenied) {
             let user = call.rights.as_ref().map_or("", |rights| rights.user());
-            self.auth.refused(user, call.label(), denial.clone());
+            self.api.auth.refused(user, call.label(), denial.clone());
         }
         results
     }

@@ -19,7 +19,7 @@ const DEFAULT: i8 = 5;
 
 /// A topic, by its full name.
 pub(super) async fn find(context: &Context, name: &str) -> Result<TopicInfo, Failure> {
-    let mut found = context.api.kafka_topics(vec![name.to_owned()], &context.call()?).await?;
+    let mut found = context.api.kafka().topics(vec![name.to_owned()], &context.call()?).await?;
     Ok(found.pop().expect("each name has a result")?)
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn describe(
     let names = resources.iter().map(|(kind, name, _)| topic(context, *kind, name));
     let names = names.map(Result::unwrap_or_default).collect();
     let found = match context.call() {
-        Ok(call) => context.api.kafka_topics(names, &call).await,
+        Ok(call) => context.api.kafka().topics(names, &call).await,
         Err(refusal) => Err(refusal),
     };
     response.throttle();
@@ -90,7 +90,7 @@ async fn alter_one(
     only_checks: bool,
 ) -> Result<(), Failure> {
     let name = name?;
-    check_replicas(edits, context.api.kafka_majority()?)?;
+    check_replicas(edits, context.api.kafka().majority()?)?;
     let (limits, configs) = Settings::alter(&find(context, &name).await?, edits)?;
     let request = AlterTopicRequest { name, limits: Some(limits), configs, ..Default::default() };
     execute(context, Op::AlterTopic(request), only_checks).await

@@ -61,7 +61,7 @@ async fn create_one(
         let message = format!("a replication factor of {}: leave it out", new.replicas);
         return Err(Failure::new(Code::INVALID_REPLICATION_FACTOR, message));
     }
-    check_replicas(&new.edits, context.api.kafka_majority()?)?;
+    check_replicas(&new.edits, context.api.kafka().majority()?)?;
     let (limits, configs) = Settings::default().change(&new.edits)?;
     if only_checks {
         match find(context, &name).await {

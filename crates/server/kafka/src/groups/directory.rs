@@ -68,7 +68,7 @@ async fn load(
 ) -> Result<(&'static str, Group), Code> {
     let refused = |refusal| Code::of_coordinator(&refusal);
     let (name, call) = (context.group(name)?, context.call().map_err(refused)?);
-    let stored = context.api.kafka_group(&name, &call).await.map_err(refused)?;
+    let stored = context.api.kafka().group(&name, &call).await.map_err(refused)?;
     Ok(match (stored, groups.is_rebalancing(&name)?) {
         (None, false) => ("Dead", Group::default()),
         (stored, is_rebalancing) => {
@@ -123,8 +123,8 @@ pub(crate) async fn describe(
 async fn listed(context: &Context) -> Result<Vec<GroupSummary>, Code> {
     let refused = |refusal| Code::of_coordinator(&refusal);
     let call = context.call().map_err(refused)?;
-    match context.api.kafka_coordinator_term() {
-        Some(_) => context.api.kafka_groups(&call).await.map_err(refused),
+    match context.api.kafka().coordinator_term() {
+        Some(_) => context.api.kafka().groups(&call).await.map_err(refused),
         None if context.api.knows_leader() => Ok(Vec::new()),
         None => Err(Code::COORDINATOR_NOT_AVAILABLE),
     }

@@ -105,7 +105,7 @@ impl Shared {
     /// The table of the current term, if this node coordinates.
     fn current(&self) -> Result<MutexGuard<'_, Table>, Code> {
         let mut table = self.table();
-        let term = self.api.kafka_coordinator_term();
+        let term = self.api.kafka().coordinator_term();
         if table.term != term {
             *table = Table { term, ..Table::default() };
         }
@@ -147,7 +147,7 @@ async fn resume(shared: Arc<Shared>) {
         if shared.current().map_or(true, complete) {
             continue;
         }
-        let names = shared.api.kafka_occupied_groups(GROUPS_MAX).await;
+        let names = shared.api.kafka().occupied_groups(GROUPS_MAX).await;
         let Ok(mut table) = shared.current() else { continue };
         if !names.is_ok_and(|names| names.iter().all(|name| table.task(&shared, name).is_ok())) {
             table.is_complete = false;
@@ -193,7 +193,7 @@ impl Task {
     /// Serves the group until it has no members, or the term ends.
     async fn coordinate(&mut self) -> Result<(), Refusal> {
         let (api, clock) = (Arc::clone(&self.shared.api), Clock::start());
-        let (group, revision) = api.kafka_load_group(&self.name).await?.unwrap_or_default();
+        let (group, revision) = api.kafka().load_group(&self.name).await?.unwrap_or_default();
         let group = Group { name: self.name.clone(), ..group };
         let mut coordinator =
             Coordinator::new(group, revision, clock.now(), quorate_runtime::seed());
@@ -218,7 +218,7 @@ impl Task {
                 if let Some(call) = &mut call {
                     call.set_deadline(Some(Instant::now() + RETRY_TIMEOUT));
                 }
-                coordinator.saved(api.kafka_save_group(save, call.as_ref()).await?);
+                coordinator.saved(api.kafka().save_group(save, call.as_ref()).await?);
             }
             self.is_rebalancing.store(coordinator.is_rebalancing(), Relaxed);
             for (ticket, answer) in ready.answers {

@@ -51,7 +51,7 @@ async fn ask(
     let asked = async {
         let refused = |refusal| Code::of_coordinator(&refusal);
         let (group, mut call) = (context.group(group)?, context.call().map_err(refused)?);
-        context.api.kafka_admit_member(&group, &call).await.map_err(refused)?;
+        context.api.kafka().admit_member(&group, &call).await.map_err(refused)?;
         if matches!(input, Input::Join(_) | Input::Sync { .. }) {
             call = call.into_waiting().map_err(refused)?;
         }

@@ -39,7 +39,7 @@ pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Commi
 async fn store(context: &Context, commit: &mut Commit<'_>) -> Result<Vec<u32>, Code> {
     let (api, refused) = (&context.api, |refusal| Code::of_group(&refusal));
     let (group, call) = (context.group(commit.group)?, context.call().map_err(refused)?);
-    api.kafka_admit_member(&group, &call).await.map_err(refused)?;
+    api.kafka().admit_member(&group, &call).await.map_err(refused)?;
     if commit.topics.iter().map(|(_, offsets)| offsets.len()).sum::<usize>() > NAMED_MAX {
         return Err(Code::INVALID_COMMIT_OFFSET_SIZE);
     }
@@ -67,7 +67,7 @@ async fn store(context: &Context, commit: &mut Commit<'_>) -> Result<Vec<u32>, C
         (Reason::TooLarge, _) => Code::INVALID_COMMIT_OFFSET_SIZE,
         // An unknown member would join again, and so fence its successor.
         (Reason::UnknownMember, Some(instance)) => {
-            let (group, _) = api.kafka_group(&group, &call).await.map_err(refused)?.unzip();
+            let (group, _) = api.kafka().group(&group, &call).await.map_err(refused)?.unzip();
             let members = group.map(|group| group.members).unwrap_or_default();
             let is_replaced = members.iter().any(|it| it.instance_id.as_deref() == Some(instance));
             if is_replaced { Code::FENCED_INSTANCE_ID } else { Code::UNKNOWN_MEMBER_ID }
@@ -105,7 +105,7 @@ pub(crate) async fn commit(
 async fn committed(context: &Context, group: &str) -> Result<Vec<Offset>, Code> {
     let refused = |refusal| Code::of_coordinator(&refusal);
     let (group, call) = (context.group(group)?, context.call().map_err(refused)?);
-    context.api.kafka_committed(&group, &call).await.map_err(refused)
+    context.api.kafka().committed(&group, &call).await.map_err(refused)
 }
 
 /// Answers OffsetFetch. A partition that is named twice is answered once.
