@@ -6,7 +6,12 @@
 use std::net::IpAddr;
 
 use time::OffsetDateTime;
-use yasna::{ASN1Result, BERReader, Tag, models::TaggedDerValue, parse_ber, tags::TAG_UTCTIME};
+use x509_parser::{
+    error::X509Error,
+    extensions::{GeneralName, ParsedExtension},
+    oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME,
+    parse_x509_certificate,
+};
 
 /// The most names of a client certificate that are looked up, and the longest one in bytes.
 pub(crate) const IDENTITIES_MAX: usize = 32;
@@ -30,78 +35,35 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    pub(crate) fn parse(der: &[u8]) -> ASN1Result<Self> {
-        parse_ber(der, |certificate| {
-            certificate.read_sequence(|parts| {
-                let fields = Self::read(parts.next())?;
-                let (_algorithm, _signature) = (parts.next().read_der()?, parts.next().read_der()?);
-                Ok(fields)
-            })
-        })
-    }
-
-    fn read(signed: BERReader<'_, '_>) -> ASN1Result<Self> {
-        signed.read_sequence(|parts| {
-            parts
-                .read_optional(|version| version.read_tagged(Tag::context(0), |it| it.read_u8()))?;
-            let (_serial, _algorithm) = (parts.next().read_der()?, parts.next().read_der()?);
-            let issuer = parts.next().read_der()?;
-            let (not_before, not_after) = parts
-                .next()
-                .read_sequence(|times| Ok((time(times.next())?, time(times.next())?)))?;
-            let subject = parts.next().read_der()?;
-            let names = Vec::new();
-            let mut fields = Self {
-                issuer,
-                subject,
-                not_before,
-                not_after,
-                names,
-                identities: Vec::new(),
-                is_ca: false,
-                may_sign: true,
-            };
-            while let Some(part) = parts.read_optional(|part| part.read_tagged_der())? {
-                if part.tag() == Tag::context(3) {
-                    parse_ber(part.value(), |all| all.read_sequence_of(|it| fields.extend(it)))?;
+    pub(crate) fn parse(der: &[u8]) -> Result<Self, X509Error> {
+        let ([], certificate) = parse_x509_certificate(der)? else {
+            return Err(X509Error::InvalidCertificate);
+        };
+        let mut fields = Self {
+            issuer: certificate.issuer().as_raw().to_vec(),
+            subject: certificate.subject().as_raw().to_vec(),
+            not_before: certificate.validity().not_before.to_datetime(),
+            not_after: certificate.validity().not_after.to_datetime(),
+            names: Vec::new(),
+            identities: Vec::new(),
+            is_ca: false,
+            may_sign: true,
+        };
+        for extension in certificate.extensions() {
+            match extension.parsed_extension() {
+                ParsedExtension::KeyUsage(usage) => fields.may_sign = usage.digital_signature(),
+                ParsedExtension::BasicConstraints(constraints) => fields.is_ca = constraints.ca,
+                ParsedExtension::SubjectAlternativeName(alternative) => {
+                    fields.names = alternative.general_names.iter().filter_map(host).collect();
+                    fields.identities = identities(&alternative.general_names);
                 }
+                _ if extension.oid == OID_X509_EXT_SUBJECT_ALT_NAME => {
+                    return Err(X509Error::InvalidExtensions);
+                }
+                _ => {}
             }
-            Ok(fields)
-        })
-    }
-
-    /// Reads one extension (§4.2.1).
-    fn extend(&mut self, extension: BERReader<'_, '_>) -> ASN1Result<()> {
-        let (id, value) = extension.read_sequence(|parts| {
-            let id = parts.next().read_tagged_der()?;
-            parts.read_optional(|critical| critical.read_bool())?;
-            Ok((id, parts.next().read_bytes()?))
-        })?;
-        match id.value() {
-            // 2.5.29.15, keyUsage: the first bit is digitalSignature.
-            [85, 29, 15] => {
-                let (bits, _) = parse_ber(&value, |usage| usage.read_bitvec_bytes())?;
-                self.may_sign = bits.first().is_some_and(|bits| bits & 0x80 != 0);
-            }
-            // 2.5.29.17, subjectAltName.
-            [85, 29, 17] => {
-                let names =
-                    parse_ber(&value, |all| all.collect_sequence_of(|it| it.read_tagged_der()))?;
-                self.names = names.iter().filter_map(|it| name(it.tag(), it.value())).collect();
-                self.identities = identities(&names);
-            }
-            // 2.5.29.19, basicConstraints.
-            [85, 29, 19] => {
-                let parts =
-                    parse_ber(&value, |all| all.collect_sequence_of(|it| it.read_tagged_der()))?;
-                let is_true = |part: &TaggedDerValue| {
-                    part.tag() == yasna::tags::TAG_BOOLEAN && part.value() != [0]
-                };
-                self.is_ca = parts.first().is_some_and(is_true);
-            }
-            _ => {}
         }
-        Ok(())
+        Ok(fields)
     }
 
     pub(crate) fn is_self_issued(&self) -> bool {
@@ -109,32 +71,27 @@ impl Fields {
     }
 }
 
-fn time(reader: BERReader<'_, '_>) -> ASN1Result<OffsetDateTime> {
-    Ok(if reader.lookahead_tag()? == TAG_UTCTIME {
-        *reader.read_utctime()?.datetime()
-    } else {
-        *reader.read_generalized_time()?.datetime()
-    })
-}
-
 /// The URIs, then the DNS names. Only URIs have a colon, so a DNS name cannot pose as one.
-fn identities(names: &[TaggedDerValue]) -> Vec<String> {
-    let of_kind = |number| {
-        let names = names.iter().filter(move |name| name.tag() == Tag::context(number));
-        let texts = names.filter_map(|name| str::from_utf8(name.value()).ok());
-        texts.filter(|text| (1..=IDENTITY_BYTES_MAX).contains(&text.len()))
-    };
-    let uris = of_kind(6).filter(|uri| uri.contains(':')).map(str::to_owned);
-    let hosts = of_kind(2).filter(|host| !host.contains([':', '*'])).map(str::to_ascii_lowercase);
-    uris.chain(hosts).take(IDENTITIES_MAX).collect()
+fn identities(names: &[GeneralName<'_>]) -> Vec<String> {
+    let uris = names.iter().filter_map(|name| match *name {
+        GeneralName::URI(uri) if uri.contains(':') => Some(uri.to_owned()),
+        _ => None,
+    });
+    let hosts = names.iter().filter_map(|name| match *name {
+        GeneralName::DNSName(host) if !host.contains([':', '*']) => Some(host.to_ascii_lowercase()),
+        _ => None,
+    });
+    let fits = |name: &String| (1..=IDENTITY_BYTES_MAX).contains(&name.len());
+    uris.chain(hosts).filter(fits).take(IDENTITIES_MAX).collect()
 }
 
-fn name(tag: Tag, value: &[u8]) -> Option<String> {
-    match tag.tag_number {
-        2 => String::from_utf8(value.to_vec()).ok(),
-        7 => {
-            let v4 = <[u8; 4]>::try_from(value).map(IpAddr::from);
-            Some(v4.or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from)).ok()?.to_string())
+/// A DNS name or an IP address as text.
+fn host(name: &GeneralName<'_>) -> Option<String> {
+    match *name {
+        GeneralName::DNSName(host) => Some(host.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            Some(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
         }
         _ => None,
     }

@@ -3,14 +3,17 @@
 
 use std::{fs, sync::Arc};
 
-use rcgen::{CertificateParams, DnType, KeyPair, SanType};
+use rcgen::{CertificateParams, CustomExtension, DnType, DnValue, KeyPair, SanType};
 use rustls::pki_types::ServerName;
 use tokio::{io::AsyncReadExt as _, net::TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_stream::StreamExt as _;
 
 use super::Place;
-use crate::{Caller, ListenOptions, Tls, client_config, incoming, x509::IDENTITIES_MAX};
+use crate::{
+    Caller, ListenOptions, Tls, client_config, incoming,
+    x509::{Fields, IDENTITIES_MAX},
+};
 use quorate_runtime::tcp::TcpListener;
 use quorate_types::Duration;
 
@@ -78,6 +81,20 @@ async fn a_certificate_gives_its_uris_then_its_dns_names_and_never_its_common_na
     assert!(names(Vec::new()).await.is_empty());
     let many = (0..100).map(|number| dns(&format!("host-{number}"))).collect();
     assert_eq!(names(many).await.len(), IDENTITIES_MAX);
+}
+
+#[test]
+fn an_unusual_subject_or_a_malformed_name_hides_no_other_name() {
+    let mut params = CertificateParams::default();
+    let subject = &mut params.distinguished_name;
+    subject.push(DnType::CommonName, DnValue::BmpString("admin".try_into().unwrap()));
+    let second_common_name = DnType::CustomDnType(vec![2, 5, 4, 3]);
+    subject.push(second_common_name, DnValue::UniversalString("root".try_into().unwrap()));
+    // A DNS name that is not UTF-8, an empty one, "Web", and a URI that is not ASCII.
+    let names = b"\x30\x10\x82\x01\xff\x82\x00\x82\x03Web\x86\x04a:\xc3\xa4".to_vec();
+    params.custom_extensions.push(CustomExtension::from_oid_content(&[2, 5, 29, 17], names));
+    let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+    assert_eq!(Fields::parse(certificate.der()).unwrap().identities, ["a:ä", "web"]);
 }
 
 #[tokio::test]
