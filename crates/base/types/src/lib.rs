@@ -4,6 +4,7 @@
 //! that the caller passes in, and random numbers come from a seed.
 
 mod ids;
+mod plant;
 mod planted;
 mod range;
 mod rng;

@@ -1,8 +1,9 @@
-//! Bugs that tests inject on purpose, to prove that the simulator finds them. Each stands on
-//! lines of its own where the rule is implemented, so that the correct code can be read without it.
+//! Bugs that tests inject on purpose, to prove that the simulator finds them. Each is a line of
+//! [`plant!`](crate::plant) where the rule is implemented.
 //!
-//! Outside of tests, only the few bugs that the laboratory teaches are compiled. A bug affects one
-//! thread, which runs a simulation: no setting, variable or RPC plants one in a node (decision 29).
+//! This module needs the feature `lab`. Without `simulated`, only the few bugs that the laboratory teaches
+//! can be injected. A bug affects one thread, which runs a simulation: no setting, variable or RPC plants
+//! one in a node (decision 29).
 
 use std::{cell::Cell, marker::PhantomData};
 

@@ -1,7 +1,7 @@
 //! The commit index: when a leader may advance it, and how a follower does (Raft §5.3, §5.4.2).
 
-use crate::{Membership, Raft, Ready, log::cost_bytes, quorum, state::Role};
-use quorate_types::{LogIndex, Planted, planted};
+use crate::{Raft, Ready, log::cost_bytes, quorum, state::Role};
+use quorate_types::{LogIndex, plant, planted_helper};
 
 impl Raft {
     /// The highest index that is known to be committed, even if this member's log ends before it.
@@ -15,24 +15,18 @@ impl Raft {
     /// like any other (rule 14).
     pub(crate) fn advance_commit(&mut self, ready: &mut Ready) {
         let Role::Leader(leading) = &self.role else { return };
-        let mut durable = self.durable;
-        if planted(Planted::OwnAppendCountedEarly) {
-            durable = self.log.last_index();
-        }
+        let durable = self.durable;
+        plant!(OwnAppendCountedEarly => let durable = self.log.last_index());
         let me = self.config.id;
         let matched = |id| {
             let other = || leading.progress.get(&id).map_or(LogIndex::ZERO, |p| p.matched);
             if id == me { durable } else { other() }
         };
-        let mut reached = quorum::reached(&self.membership, matched);
-        if planted(Planted::LearnerVotes) && !self.membership.is_joint() {
-            reached = quorum::reached(&Membership::of(self.membership.members()), matched);
-        }
-        let Some(reached) = reached else { return };
-        let mut own_term = self.log.term(reached) == Some(self.hard.term);
-        if planted(Planted::OldTermCommittedByCount) {
-            own_term = true;
-        }
+        let membership = &self.membership;
+        plant!(LearnerVotes if !membership.is_joint() => let membership = &all_voting(membership));
+        let Some(reached) = quorum::reached(membership, matched) else { return };
+        let own_term = self.log.term(reached) == Some(self.hard.term);
+        plant!(OldTermCommittedByCount => let own_term = true);
         if reached > self.hard.commit && own_term {
             self.commit_through(reached, ready);
         }
@@ -80,5 +74,11 @@ impl Raft {
             leading.uncommitted_bytes += cost_bytes(entry);
             next = next.next();
         }
+    }
+}
+
+planted_helper! {
+    fn all_voting(membership: &crate::Membership) -> crate::Membership {
+        crate::Membership::of(membership.members())
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     quorum::{self, VoteResult},
     state::{Role, Verification},
 };
-use quorate_types::{Duration, Planted, planted};
+use quorate_types::{Duration, plant};
 
 /// How long a pre-vote that depends on an unverified log waits for the voters that do not answer.
 /// Members that are started together come up within this time.
@@ -52,9 +52,7 @@ impl Raft {
                 if id == me { is_unverified } else { campaign.unverified.contains(&id) };
             campaign.votes.get(&id).map(|&granted| granted && !is_unverified)
         };
-        if planted(Planted::UnverifiedVoteTrusted) {
-            return false;
-        }
+        plant!(UnverifiedVoteTrusted => return false);
         if quorum::vote_result(&self.membership, verified) == VoteResult::Won {
             return false;
         }
@@ -77,9 +75,7 @@ impl Raft {
     /// A leader with damaged data cannot send a snapshot, so it hands over to an intact voter that has
     /// all committed entries (rule 35). Without one, it keeps leading.
     pub(crate) fn leave_damaged_disk(&mut self, ready: &mut Ready) {
-        if planted(Planted::DamagedLeaderStays) {
-            return;
-        }
+        plant!(DamagedLeaderStays => return);
         let Role::Leader(leading) = &self.role else { return };
         if !self.is_damaged() || leading.transfer.is_some() || self.now < self.hand_over_from {
             return;

@@ -9,7 +9,7 @@ use crate::{
     quorum::{self, VoteResult},
     state::{Campaign, Role},
 };
-use quorate_types::{Duration, NodeId, Planted, Term, planted};
+use quorate_types::{Duration, NodeId, Term, plant};
 
 /// How many pre-votes after a broken connection are repeated at the interval of heartbeats: the
 /// others may notice the break a little later.
@@ -33,9 +33,7 @@ impl Raft {
             self.become_follower(self.hard.term, None, ready);
             return;
         }
-        if planted(Planted::NoPreVote) {
-            return self.campaign(Campaign::default(), ready);
-        }
+        plant!(NoPreVote => return self.campaign(Campaign::default(), ready));
         let leader_lost = lost && attempts < EARLY_ATTEMPTS_MAX;
         self.deadline = if leader_lost {
             let pace = self.config.heartbeat_interval;
@@ -292,10 +290,8 @@ impl Raft {
             committed: self.last_committed(),
             clock: self.clocks.of(self.config.id, self.now),
         });
-        let mut binds = granted && !request.pre_vote;
-        if planted(Planted::VoteSentBeforeDurable) {
-            binds = false;
-        }
+        let binds = granted && !request.pre_vote;
+        plant!(VoteSentBeforeDurable => let binds = false);
         if binds {
             self.send_when_durable(to, LogMark::default(), message, ready);
         } else {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use crate::{Membership, Payload, Raft, Ready, progress::Progress, state::Role};
-use quorate_types::{LogIndex, NodeId, Planted, Term, planted};
+use quorate_types::{LogIndex, NodeId, Term, plant};
 
 impl Raft {
     /// Whether this member may append a membership: it leads, an entry of its own term is committed
@@ -32,9 +32,7 @@ impl Raft {
         if next.voters != self.membership.voters {
             next.outgoing.clone_from(&self.membership.voters);
         }
-        if planted(Planted::OneStepChange) {
-            next.outgoing.clear();
-        }
+        plant!(OneStepChange => next.outgoing.clear());
         if next != self.membership {
             self.append_own([(Payload::Membership(next), self.log.last_time())]);
         }

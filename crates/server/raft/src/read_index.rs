@@ -9,7 +9,7 @@ use crate::{
     quorum::{self, VoteResult},
     state::{Joined, Role},
 };
-use quorate_types::{NodeId, Planted, Term, planted};
+use quorate_types::{NodeId, Term, plant, planted_helper};
 
 impl Raft {
     pub(crate) fn on_read(&mut self, ticket: Ticket, ready: &mut Ready) {
@@ -18,11 +18,7 @@ impl Raft {
             ready.reads.push((ticket, ReadOutcome::NotLeader { leader }));
             return;
         };
-        if planted(Planted::ReadJoinsEarlierRound)
-            && let Some(joined) = leading.reads.joined.back_mut()
-        {
-            return joined.tickets.push(ticket);
-        }
+        plant!(ReadJoinsEarlierRound if join_last_round(&mut leading.reads, ticket) => return);
         leading.reads.waiting.push(ticket);
         let idle = leading.reads.confirmed == self.round;
         if idle && self.knows_commit() && !self.stalled {
@@ -50,9 +46,7 @@ impl Raft {
 
     /// Whether this leader knows what is committed, which it does after its first commit (rule 11).
     fn knows_commit(&self) -> bool {
-        if planted(Planted::ReadBeforeFirstCommit) {
-            return true;
-        }
+        plant!(ReadBeforeFirstCommit => return true);
         self.leader_ready()
     }
 
@@ -76,9 +70,7 @@ impl Raft {
         let (me, round) = (self.config.id, self.round);
         let progress = &leading.progress;
         let answered = |id: NodeId| {
-            if planted(Planted::ReadWithoutQuorum) {
-                return round;
-            }
+            plant!(ReadWithoutQuorum => return round);
             if id == me { round } else { progress.get(&id).map_or(0, |progress| progress.round) }
         };
         let Some(confirmed) = quorum::reached(&self.membership, answered) else { return };
@@ -101,5 +93,11 @@ impl Raft {
         if !leading.reads.waiting.is_empty() && self.leader_ready() && !self.stalled {
             self.begin_round(ready);
         }
+    }
+}
+
+planted_helper! {
+    fn join_last_round(reads: &mut crate::state::Reads, ticket: Ticket) -> bool {
+        reads.joined.back_mut().map(|joined| joined.tickets.push(ticket)).is_some()
     }
 }

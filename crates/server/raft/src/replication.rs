@@ -17,7 +17,7 @@ use crate::{
     quorum::{self, VoteResult},
     state::Role,
 };
-use quorate_types::{Instant, LogIndex, LogTime, NodeId, Planted, Term, planted};
+use quorate_types::{Instant, LogIndex, LogTime, NodeId, Term, plant};
 
 /// The most bytes of entries in a probe. It is enough for the first entry of a term, and little is
 /// wasted if the probe is rejected.
@@ -63,9 +63,7 @@ impl Raft {
             _ => Some(ProposeOutcome::NotLeader { leader }),
         };
         if let Some(refusal) = refusal {
-            if planted(Planted::ProposalDroppedInTransfer) && self.is_leader() {
-                return;
-            }
+            plant!(ProposalDroppedInTransfer if self.is_leader() => return);
             ready.proposals.extend(commands.into_iter().map(|(t, _)| (t, refusal.clone())));
             return;
         }
@@ -156,9 +154,9 @@ impl Raft {
                 progress.on_matched(match_index, self.round, &self.log, self.now);
             }
             AppendResult::Conflict { rejected, index, term } => {
-                if progress.has_lost(rejected, response.round)
-                    && !planted(Planted::MatchedNeverLowered)
-                {
+                let has_lost = progress.has_lost(rejected, response.round);
+                plant!(MatchedNeverLowered => let has_lost = false);
+                if has_lost {
                     tracing::warn!(
                         node = %self.config.id, peer = %from, acknowledged = %progress.matched,
                         "a member has lost acknowledged entries: sending them again"
@@ -195,7 +193,9 @@ impl Raft {
         let Role::Leader(leading) = &mut self.role else { return };
         if self.now >= leading.heartbeat_due {
             leading.heartbeat_due = self.now.after(self.config.heartbeat_interval);
-            if !self.hears_quorum() && !planted(Planted::NoCheckQuorum) {
+            let hears_quorum = self.hears_quorum();
+            plant!(NoCheckQuorum => let hears_quorum = true);
+            if !hears_quorum {
                 self.become_follower(self.hard.term, None, ready);
                 return;
             }
@@ -221,10 +221,8 @@ impl Raft {
         let Role::Leader(leading) = &self.role else { return };
         let (known_commit, needed) = (self.hard.commit, self.first_needed());
         for (&to, progress) in &leading.progress {
-            let mut commit = self.hard.commit.min(progress.matched);
-            if planted(Planted::HeartbeatCommitsBlindly) {
-                commit = self.hard.commit;
-            }
+            let commit = self.hard.commit.min(progress.matched);
+            plant!(HeartbeatCommitsBlindly => let commit = self.hard.commit);
             let unheard = !self.is_recent(progress.contact);
             let heartbeat = Heartbeat {
                 term: self.hard.term,
@@ -245,10 +243,8 @@ impl Raft {
             self.unheard = heartbeat.unheard;
             // The leader limited the commit index to what this member has acknowledged.
             let is_known = self.accepted.leader_term == heartbeat.term;
-            let mut known = if is_known { self.accepted.index } else { LogIndex::ZERO };
-            if planted(Planted::HeartbeatCommitsBlindly) {
-                known = self.log.last_index();
-            }
+            let known = if is_known { self.accepted.index } else { LogIndex::ZERO };
+            plant!(HeartbeatCommitsBlindly => let known = self.log.last_index());
             self.commit_through(heartbeat.commit.min(known), ready);
             self.verify_log();
         } else if heartbeat.term == self.hard.term {
@@ -305,9 +301,7 @@ impl Raft {
         let fits = self.fits_through();
         let match_index = if fits < self.hard.commit { match_index.min(fits) } else { match_index };
         let message = answer(term, AppendResult::Matched { match_index });
-        if planted(Planted::AppendAcknowledgedEarly) {
-            return ready.messages.push((from, message));
-        }
+        plant!(AppendAcknowledgedEarly => return ready.messages.push((from, message)));
         let mark = LogMark { leader_term: term, index: match_index };
         self.send_when_durable(from, mark, message, ready);
     }
@@ -322,9 +316,7 @@ impl Raft {
         prev_term: Term,
         entries: &[Entry],
     ) -> Option<Diverged> {
-        if planted(Planted::AppendTruncatesAlways) {
-            return None;
-        }
+        plant!(AppendTruncatesAlways => return None);
         let committed = entries.iter().take_while(|entry| entry.index <= self.hard.commit);
         let other = |entry: &&Entry| match self.log.get(entry.index) {
             Some(ours) => ours != *entry,
@@ -348,18 +340,14 @@ impl Raft {
         entries: Vec<Entry>,
     ) -> Option<LogIndex> {
         let last = prev_index.forward(entries.len() as u64);
-        let mut committed = self.hard.commit;
-        if planted(Planted::AppendTruncatesAlways) {
-            committed = self.log.start().index;
-        }
+        let committed = self.hard.commit;
+        plant!(AppendTruncatesAlways => let committed = self.log.start().index);
         if prev_index > committed && self.log.term(prev_index) != Some(prev_term) {
             return None;
         }
         let mut news = entries.into_iter().filter(|entry| entry.index > committed).peekable();
         let known = |entry: &Entry| {
-            if planted(Planted::AppendTruncatesAlways) {
-                return false;
-            }
+            plant!(AppendTruncatesAlways => return false);
             self.log.term(entry.index) == Some(entry.term)
         };
         while news.next_if(known).is_some() {}

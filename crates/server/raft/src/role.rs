@@ -14,7 +14,7 @@ use crate::{
     progress::Progress,
     state::{Campaign, Following, Leading, Reads, Role, Verification},
 };
-use quorate_types::{NodeId, Planted, Term, planted};
+use quorate_types::{NodeId, Term, plant};
 
 impl Campaign {
     const fn reason(&self) -> CampaignReason {
@@ -67,9 +67,7 @@ impl Raft {
             None if term > self.hard.term => self.syncs.not_elected(self.now),
             None => self.syncs.decided(),
         }
-        if planted(Planted::VoteForgottenInTerm) {
-            self.hard.vote = None;
-        }
+        plant!(VoteForgottenInTerm => self.hard.vote = None);
         if term > self.hard.term {
             // The vote resets only with the term (rule 17).
             self.hard.term = term;

@@ -5,7 +5,7 @@
 use crate::{
     Diverged, LogMark, LogStart, Membership, Raft, Ready, progress::ProgressState, state::Role,
 };
-use quorate_types::{LogIndex, NodeId, Planted, Term, planted};
+use quorate_types::{LogIndex, NodeId, Term, plant};
 
 impl Raft {
     /// The last index that every answering member has, or will have after the snapshot in flight to
@@ -76,9 +76,8 @@ impl Raft {
         self.write.mark = true;
         self.hard.commit = start.index;
         // It replaces the membership in force and, with the log, all pending ones (rule 3).
-        if !planted(Planted::SnapshotKeepsMembers) {
-            self.membership = membership;
-        }
+        plant!(SnapshotKeepsMembers => let membership = self.membership.clone());
+        self.membership = membership;
         // Everything handed out before is covered by it, and so is a batch that is not taken yet.
         self.applying.through = start.index;
         self.applying.pieces.clear();

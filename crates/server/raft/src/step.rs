@@ -14,7 +14,7 @@ use crate::{
     state::{Applying, Following, Role, Verification, Write},
     timing::{clocks::Clocks, sync_times::SyncTimes},
 };
-use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, Planted, Rng, Term, planted};
+use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, Rng, Term, plant};
 
 /// The most batches of committed entries that are handed out and not yet reported as applied.
 const APPLY_PIECES_MAX: usize = 4;
@@ -178,9 +178,7 @@ impl Raft {
     /// the clocks of a quorum.
     #[must_use]
     pub fn quorum_clock(&self, now: Instant) -> LogTime {
-        if planted(Planted::LogTimeOfOneClock) {
-            return self.clocks.of(self.config.id, now);
-        }
+        plant!(LogTimeOfOneClock => return self.clocks.of(self.config.id, now));
         let clock = |member| self.clocks.of(member, now);
         quorum::reached(&self.membership, clock).unwrap_or_default()
     }

@@ -10,7 +10,7 @@ use crate::{
     Message, Raft, ReadOutcome, Ready, Ticket, TimeoutNow, TransferOutcome,
     state::{Handover, Leading, Role, Transfer},
 };
-use quorate_types::{NodeId, Planted, planted};
+use quorate_types::{NodeId, plant};
 
 /// A leader hands over after this many slow syncs in a row that the other members have outpaced.
 const OUTPACED_SYNCS_MAX: u32 = 3;
@@ -25,9 +25,7 @@ impl Raft {
     /// A leader answers only after its own sync, so it hands over if its disk is much slower than
     /// those of a quorum. If all disks are slow, it stays.
     pub(crate) fn leave_slow_disk(&mut self, ready: &mut Ready) {
-        if planted(Planted::SlowLeaderStays) {
-            return;
-        }
+        plant!(SlowLeaderStays => return);
         if self.syncs.outpaced >= OUTPACED_SYNCS_MAX
             && let Some(target) = self.best_target(true)
         {

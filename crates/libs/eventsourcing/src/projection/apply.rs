@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Deref, slice};
 
 use quorate_proto::event::v1::RecordedEvent;
 use quorate_runtime::catch_panic_async;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 use crate::{
     BoxError, Checkpoint, Origin, Progress, Projection, ProjectionError, Recorded, Selection,
@@ -185,10 +185,8 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
                 next += 1;
             }
             let all = next == events.len();
-            let mut reached = if all { through } else { events[next - 1].position };
-            if planted(Planted::PositionAheadOfView) {
-                reached = through;
-            }
+            let reached = if all { through } else { events[next - 1].position };
+            plant!(PositionAheadOfView => let reached = through);
             let origin = &mut checkpoint.origin;
             let verified = origin.verified;
             // Another process may have added events without a check.

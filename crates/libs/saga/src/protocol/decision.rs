@@ -1,6 +1,6 @@
 //! What a participant does with a call, given what it has recorded for the step (rule G2).
 
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 use super::{call::Operation, text::named};
 
@@ -34,16 +34,15 @@ pub enum Decision {
 /// The decision about an operation, and the mark to store in the same transaction as the work.
 pub fn decide(mark: Mark, operation: Operation) -> (Decision, Mark) {
     use Operation::{Action, Compensate, Confirm};
-    if planted(Planted::EmptyCompensationForgotten) && (operation, mark) == (Compensate, Mark::New)
-    {
-        return (Decision::Skip, Mark::New);
-    }
     match (operation, mark) {
         (Action, Mark::New) => (Decision::Run, Mark::Done),
         (Compensate, Mark::Done) => (Decision::Run, Mark::Compensated),
         (Confirm, Mark::Done) => (Decision::Run, Mark::Confirmed),
         // The action may still be in flight, and must find this mark.
-        (Compensate, Mark::New) => (Decision::Skip, Mark::Compensated),
+        (Compensate, Mark::New) => {
+            plant!(EmptyCompensationForgotten => return (Decision::Skip, Mark::New));
+            (Decision::Skip, Mark::Compensated)
+        }
         (Action, Mark::Done | Mark::Confirmed)
         | (Compensate, Mark::Compensated)
         | (Confirm, Mark::Confirmed) => (Decision::Skip, mark),

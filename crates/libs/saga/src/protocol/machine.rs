@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::{event::v1::Event, kv::v1::KeyValue, transaction::v1::WriteRequest};
-use quorate_types::{Duration, LogTime, Planted, planted};
+use quorate_types::{Duration, LogTime, plant};
 
 use super::{
     call::{Call, Operation, Outcome, Request},
@@ -195,10 +195,8 @@ impl Machine {
 
     /// Gives up an action whose outcome is unknown at its time limit.
     fn expire(&self, saga: &mut Saga, error: &str) -> Output {
-        let mut steps = saga.step + 1;
-        if planted(Planted::UnknownStepNotCompensated) {
-            steps -= 1;
-        }
+        let steps = saga.step + 1;
+        plant!(UnknownStepNotCompensated => let steps = saga.step);
         let limit = Duration::from_millis(saga.due_step().timeout_ms);
         self.fail(saga, &format!("no success within {limit:?}: {error}"), steps)
     }

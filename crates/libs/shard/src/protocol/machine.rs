@@ -8,7 +8,7 @@
 //! [`Machine::report`]. It also polls at [`Machine::next_deadline`].
 
 use quorate_proto::shard::v1::{Grant, Shard, shard::State};
-use quorate_types::{Duration, FencingToken, Instant, LogTime, Planted, SessionId, planted};
+use quorate_types::{Duration, FencingToken, Instant, LogTime, SessionId, plant};
 
 use super::assignment::Assignment;
 
@@ -213,7 +213,8 @@ impl Machine {
     }
 
     fn is_live(&self, now: Instant) -> bool {
-        now < self.valid_until || planted(Planted::ShardServedPastDeadline)
+        plant!(ShardServedPastDeadline => return true);
+        now < self.valid_until
     }
 
     /// The callbacks to start now, with their shards.

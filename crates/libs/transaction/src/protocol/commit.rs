@@ -7,7 +7,7 @@
 use std::mem;
 
 use quorate_proto::transaction::v1::{AbortRequest, Branch, CommitRequest, State, Transaction};
-use quorate_types::{Planted, planted};
+use quorate_types::{plant, planted_helper};
 
 /// The maximum length of the reason in an `AbortRequest`, in bytes.
 const REASON_BYTES_MAX: usize = 1024;
@@ -212,15 +212,17 @@ impl Commit {
 
     /// A failed Commit is no decision. Abort makes one, or returns the one that exists.
     fn ask(&mut self, failure: CallFailure) -> Action {
-        if let Some(refusal) = &failure.refusal
-            && planted(Planted::FailedConditionRefused)
-        {
-            let outcome = aborted(refusal, &failure.message);
-            return self.complete(outcome, self.all(Operation::Rollback), false);
-        }
+        plant!(FailedConditionRefused if failure.refusal.is_some() => return self.roll_back(&failure));
         let action = self.abort(&failure.message);
         self.phase = Phase::Asking(failure);
         action
+    }
+
+    planted_helper! {
+        fn roll_back(&mut self, failure: &CallFailure) -> Action {
+            let outcome = aborted(failure.refusal.as_ref().expect("it is checked"), &failure.message);
+            self.complete(outcome, self.all(Operation::Rollback), false)
+        }
     }
 
     fn follow(&mut self, decision: Transaction) -> Action {

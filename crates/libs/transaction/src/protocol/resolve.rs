@@ -11,7 +11,7 @@ use quorate_proto::transaction::v1::{
     AbortRequest, BranchId, FinishRequest, FinishedBranches, ListRequest, ListResponse,
     ReportRequest, ResolveRequest, ResolveResponse, Resource, State, Transaction, Verdict,
 };
-use quorate_types::{Duration, Instant, Planted, planted};
+use quorate_types::{Duration, Instant, plant};
 
 /// The maximum number of branches in a call of Resolve or Finish.
 const CALL_BRANCHES_MAX: usize = 1_000;
@@ -141,9 +141,7 @@ impl Resolve {
             (_, Input::Start) => {
                 self.end_round();
                 self.queue.extend([self.list(String::new()), Action::Scan]);
-                if planted(Planted::ScanBeforeRead) {
-                    self.queue.swap(0, 1);
-                }
+                plant!(ScanBeforeRead => self.queue.swap(0, 1));
             }
             (_, Input::Unreachable) | (Action::List(_) | Action::Scan, Input::Refused) => {
                 self.end_round();
@@ -166,12 +164,13 @@ impl Resolve {
                     prepared.is_settled = true;
                 }
             }
-            (Action::Commit(branch), Input::UnknownXid) if planted(Planted::UnknownXidFinishes) => {
-                self.queue.push_front(self.finish(&[branch]));
+            (Action::Commit(_branch), Input::UnknownXid) => {
+                // The next scan shows whether the branch is still prepared.
+                plant!(UnknownXidFinishes => self.queue.push_front(self.finish(&[_branch])));
             }
             (Action::Report(report), Input::Done) => self.reported = Some((now, report)),
             (Action::Finish(_) | Action::Warn(_), Input::Done)
-            | (Action::Commit(_) | Action::Rollback(_), Input::UnknownXid)
+            | (Action::Rollback(_), Input::UnknownXid)
             | (_, Input::Refused) => {}
             (action, input) => panic!("{input:?} is no result of {action:?}"),
         }

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use crate::{Entry, LogStart, Payload, Restored};
-use quorate_types::{LogIndex, LogTime, Planted, Term, planted};
+use quorate_types::{LogIndex, LogTime, Term, plant};
 
 /// The cost of an entry beyond its content, in bytes, so that empty entries are not free.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 32;
@@ -179,10 +179,8 @@ impl Log {
     /// Starts again after a snapshot. Later entries are kept only if the log holds the snapshot's
     /// last entry. Returns whether it does.
     pub(crate) fn reset(&mut self, start: LogStart) -> bool {
-        let mut same = self.term(start.index) == Some(start.term);
-        if planted(Planted::SnapshotKeepsSuffix) {
-            same = true;
-        }
+        let same = self.term(start.index) == Some(start.term);
+        plant!(SnapshotKeepsSuffix => let same = true);
         let kept = same && start.index > self.start.index && start.index <= self.last_index();
         if kept {
             self.purge(start.index);

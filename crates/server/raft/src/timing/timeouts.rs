@@ -5,7 +5,7 @@
 //! arrive. This file sends nothing.
 
 use crate::{Raft, timing::sync_times::SYNCS_PER_VOTE};
-use quorate_types::{Duration, Planted, planted};
+use quorate_types::{Duration, plant};
 
 /// The most syncs in an election: those of the candidate and of a voter.
 const SYNCS_PER_ELECTION: u32 = 2 * SYNCS_PER_VOTE;
@@ -15,9 +15,7 @@ const OWN_VOTE_TIMEOUTS: u32 = 10;
 impl Raft {
     /// How long a follower waits for a heartbeat.
     pub(crate) fn draw_election_timeout(&mut self) -> Duration {
-        if planted(Planted::EqualTimeouts) {
-            return self.config.election_timeout_min;
-        }
+        plant!(EqualTimeouts => return self.config.election_timeout_min);
         self.rng.between(self.config.election_timeout_min, self.config.election_timeout_max)
     }
 
@@ -25,9 +23,7 @@ impl Raft {
     /// complete election between the attempts of two members. Otherwise they would keep raising
     /// each other's terms.
     pub(crate) fn draw_campaign_timeout(&mut self) -> Duration {
-        if planted(Planted::EqualTimeouts) {
-            return self.config.election_timeout_min;
-        }
+        plant!(EqualTimeouts => return self.config.election_timeout_min);
         let least = self.config.election_timeout_min;
         let election = self.syncs.lately().saturating_mul(SYNCS_PER_ELECTION);
         self.rng.between(least, self.config.election_timeout_max.max(least + election))
@@ -36,10 +32,8 @@ impl Raft {
     /// This member voted, for itself or for another. The vote is sent only when it is durable, so
     /// the time for the election starts later, in [`Raft::on_vote_durable`].
     pub(crate) fn await_own_vote(&mut self) {
-        if planted(Planted::CandidateDeadlineKept) {
-            self.deadline = self.now.after(self.draw_election_timeout());
-            return;
-        }
+        plant!(CandidateDeadlineKept => self.deadline = self.now.after(self.draw_election_timeout()));
+        plant!(CandidateDeadlineKept => return);
         self.deadline = if self.durable_hard >= self.hard_mark() {
             self.now.after(self.draw_campaign_timeout())
         } else {
@@ -49,9 +43,7 @@ impl Raft {
 
     /// This member's vote is durable and is sent now: the election must end before this deadline.
     pub(crate) fn on_vote_durable(&mut self) {
-        if planted(Planted::CandidateDeadlineKept) {
-            return;
-        }
+        plant!(CandidateDeadlineKept => return);
         self.syncs.voted = Some(self.now);
         let votes = self.syncs.lately().saturating_mul(SYNCS_PER_VOTE);
         self.deadline = self.now.after(votes + self.draw_campaign_timeout());

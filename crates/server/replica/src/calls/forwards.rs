@@ -5,7 +5,7 @@
 //! here.
 
 use quorate_proto::raft::v1::ForwardRequest;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// Appends a later message to an earlier one. Returns it if one message cannot hold both.
 pub fn join(batch: &mut ForwardRequest, later: ForwardRequest) -> Option<ForwardRequest> {
@@ -30,9 +30,7 @@ pub fn join(batch: &mut ForwardRequest, later: ForwardRequest) -> Option<Forward
         batch.transfer_sequence = transfer_sequence;
     }
     // The latest report replaces earlier ones.
-    if planted(Planted::BatchDropsSpace) {
-        return None;
-    }
+    plant!(BatchDropsSpace => return None);
     if space.is_some() {
         batch.space = space;
     }

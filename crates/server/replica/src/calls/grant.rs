@@ -10,7 +10,7 @@ use quorate_proto::{
 };
 use quorate_state_machine::View;
 use quorate_store::StoreError;
-use quorate_types::{Duration, Planted, SessionId, planted};
+use quorate_types::{Duration, SessionId, plant};
 
 /// A call that takes less needs no confirmation: it is a quarter of the shortest TTL.
 const PROMPT: Duration = Duration::from_millis(250);
@@ -38,7 +38,8 @@ impl Grant {
     /// `service` is that of a registration.
     #[must_use]
     pub fn to_confirm(outcome: &Outcome, service: &str, took: Duration) -> Option<Self> {
-        if took < PROMPT || planted(Planted::LateGrantUnconfirmed) {
+        plant!(LateGrantUnconfirmed => return None);
+        if took < PROMPT {
             return None;
         }
         let (session, ttl, object) = match outcome.result.as_ref()? {

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use super::intervals::Intervals;
 use quorate_state_machine::Keyspace;
-use quorate_types::{KeyRange, Planted, planted};
+use quorate_types::{KeyRange, plant};
 
 /// What a reader follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,10 +108,8 @@ impl Sleepers {
     fn ring(&self, through: Counters, find: impl FnOnce(&mut Index, &mut Vec<Arc<Bell>>)) {
         let (mut index, mut found) = (self.lock(), Vec::new());
         find(&mut index, &mut found);
-        let mut before = core::mem::replace(&mut index.through, through);
-        if planted(Planted::WokenWatchSkipsBatch) {
-            before = through;
-        }
+        let before = core::mem::replace(&mut index.through, through);
+        plant!(WokenWatchSkipsBatch => let before = through);
         for bell in &found {
             bell.before.set(before).expect("a sleeper leaves the index when it is woken");
         }

@@ -22,7 +22,7 @@ use quorate_proto::{
 };
 use quorate_state_machine::Roster;
 use quorate_storage::{Disks, LOST_MEMBER};
-use quorate_types::{ClusterId, Incarnation, NodeId, Planted, planted};
+use quorate_types::{ClusterId, Incarnation, NodeId, plant};
 
 /// The most peers, including those that have joined after the entries that this node has applied.
 const PEERS_MAX: usize = 128;
@@ -122,9 +122,7 @@ impl Directory {
     /// Accepts the introduction of a member whose identity was checked, and remembers its disk: from
     /// now on, this node refuses another disk under the same id.
     pub fn meet(&self, identity: &Identity) {
-        if planted(Planted::DiskUnknownUntilRegistered) {
-            return;
-        }
+        plant!(DiskUnknownUntilRegistered => return);
         let from = NodeId::new(identity.from_node);
         if self.peers.load().get(&from).is_some_and(|peer| peer.incarnation.is_some()) {
             return;
@@ -154,20 +152,20 @@ impl Directory {
     /// Whether enough other members remember this node's disk, or the log does. A founder that starts
     /// late needs the log, because the other founders may have been removed.
     fn is_accepted(&self) -> bool {
-        self.accepted.load(Ordering::Acquire)
-            || self.is_registered() && !planted(Planted::LateFounderNeverVotes)
+        plant!(LateFounderNeverVotes => return self.accepted.load(Ordering::Acquire));
+        self.accepted.load(Ordering::Acquire) || self.is_registered()
     }
 
     /// Whether this node may ask for votes and give its own: its disk is accepted, it founded the
     /// cluster alone, or it has joined, so that the log names its disk.
     #[must_use]
     pub fn may_vote(&self) -> bool {
+        plant!(DiskUnknownUntilRegistered => return true);
         self.is_accepted()
             || self
                 .voters
                 .get()
                 .is_some_and(|voters| voters.len() <= 1 || !voters.contains(&self.node_id))
-            || planted(Planted::DiskUnknownUntilRegistered)
     }
 
     /// The voters that have not confirmed yet that they remember this node's disk.

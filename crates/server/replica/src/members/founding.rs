@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use quorate_raft::{Entry, LogStart, Membership, Payload};
 use quorate_state_machine::Head;
-use quorate_types::{NodeId, Planted, Term, planted};
+use quorate_types::{NodeId, Term, plant};
 
 /// Why the voters are unknown.
 #[derive(Debug, thiserror::Error)]
@@ -56,9 +56,7 @@ pub(crate) fn find(
             (false, _) => Err(MembersError::Unknown),
         };
     };
-    if planted(Planted::VotersFromCommandLine) {
-        return Ok(Founding::Known(founders()));
-    }
+    plant!(VotersFromCommandLine => return Ok(Founding::Known(founders())));
     Ok(Founding::Known(known))
 }
 

@@ -11,7 +11,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_state_machine::{FIRST_LEVEL, Need};
-use quorate_types::{NodeId, Planted, planted};
+use quorate_types::{NodeId, plant};
 
 /// The feature levels of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +73,8 @@ impl Levels {
 
     /// The highest level that all these nodes allow.
     pub(crate) fn allowed_by(&self, members: &BTreeSet<NodeId>) -> u32 {
-        let silent = if planted(Planted::LevelRaisedTooEarly) { u32::MAX } else { FIRST_LEVEL };
+        let silent = FIRST_LEVEL;
+        plant!(LevelRaisedTooEarly => let silent = u32::MAX);
         let allowed = |node: &NodeId| self.of(*node).map_or(silent, |support| support.allowed);
         members.iter().map(allowed).min().unwrap_or(FIRST_LEVEL)
     }

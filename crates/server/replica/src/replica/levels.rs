@@ -17,7 +17,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_state_machine::need;
-use quorate_types::{Duration, Instant, LogTime, NodeId, Planted, planted};
+use quorate_types::{Duration, Instant, LogTime, NodeId, plant};
 
 /// A raise is proposed again after this time, in case it was lost.
 const RAISE_RETRY: Duration = Duration::from_secs(1);
@@ -103,8 +103,8 @@ impl Replica {
             Ok(need) => need,
             Err(part) => return invalid(format!("the request has {part}, unknown to node {me}")),
         };
-        let is_usable =
-            need.level <= self.levels.current() || planted(Planted::CommandAboveLevelProposed);
+        let is_usable = need.level <= self.levels.current();
+        plant!(CommandAboveLevelProposed => let is_usable = true);
         let knows_level = if leader == me {
             if is_usable {
                 return self.refuse_growth(command).map_or(Admission::Now, Admission::Refused);

@@ -15,7 +15,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_state_machine::ApplyFailure;
-use quorate_types::{Duration, Instant, Planted, planted};
+use quorate_types::{Duration, Instant, plant};
 
 /// A node waits for a leader for this many of the longest election timeouts, and at least as long
 /// as a call does.
@@ -39,7 +39,8 @@ impl fmt::Display for Outage {
 impl Replica {
     /// Why this node cannot serve, if that is so.
     pub fn outage(&self) -> Option<Outage> {
-        self.service.outage.filter(|_| !planted(Planted::StreamsOutliveLeader))
+        plant!(StreamsOutliveLeader => return None);
+        self.service.outage
     }
 
     /// The refusal of a stream, or of a call that was not proposed, during an outage.
@@ -89,8 +90,8 @@ impl Replica {
         let outage = service.failed_at.map(Outage::ApplyFailed).or(outage);
         if core::mem::replace(&mut service.outage, outage) != outage
             && let Some(outage) = outage
-            && !planted(Planted::WaitersOutliveLeader)
         {
+            plant!(WaitersOutliveLeader => return);
             self.end_calls(now, outage, jobs);
         }
     }

@@ -21,7 +21,7 @@ use quorate_proto::{
 use quorate_raft::{Input, ProposeOutcome, ReadOutcome, RoleKind, Ticket, TransferOutcome};
 use quorate_state_machine::session_not_found;
 use quorate_types::{
-    Duration, Instant, LogIndex, LogTime, NodeId, Planted, SessionId, Term, planted,
+    Duration, Instant, LogIndex, LogTime, NodeId, SessionId, Term, plant, planted_helper,
 };
 
 /// Calls that could not be forwarded are tried again after this time.
@@ -94,12 +94,16 @@ impl Replica {
     /// Handles a renewal on this node. A read confirms that the node still leads (rule 29).
     fn renew_here(&mut self, now: Instant, session: SessionId, whose: Route, jobs: &mut Jobs) {
         self.lessor.arrived(session);
-        if planted(Planted::RenewalWithoutQuorum) && self.lessor.leading() {
-            self.confirmed_renewals.push_front((self.applied, whose, session));
-            return self.renew_confirmed(now, jobs);
-        }
+        plant!(RenewalWithoutQuorum if self.lessor.leading() => return self.renew_alone(now, session, whose, jobs));
         let ticket = self.ticket(Route::Renewal { session, whose: Box::new(whose) });
         self.step(now, Input::Read { ticket }, jobs);
+    }
+
+    planted_helper! {
+        fn renew_alone(&mut self, now: Instant, session: SessionId, whose: Route, jobs: &mut Jobs) {
+            self.confirmed_renewals.push_front((self.applied, whose, session));
+            self.renew_confirmed(now, jobs);
+        }
     }
 
     fn forward_to_leader(&mut self, leader: NodeId, jobs: &mut Jobs) {

@@ -20,7 +20,7 @@ use quorate_state_machine::{
     Change, ChangeFilter, ChangeGatherer, ChangeList, ChangePlace, Error, Keyspace, RowList,
 };
 use quorate_store::StoreError;
-use quorate_types::{KeyRange, Planted, Revision, planted};
+use quorate_types::{KeyRange, Revision, plant, planted_helper};
 
 /// The most bytes of changes in a piece, unless a single change is larger, up to about 3 MiB with
 /// the version before it. Both fit into the 4 MiB that gRPC clients accept by default.
@@ -112,14 +112,8 @@ impl<N: Local> Source for Changes<N> {
         place.splits_revision()
     }
 
-    fn history(&self, mut after: ChangePlace) -> Result<Piece<Self>, Error> {
-        let head = self.node.feed().head();
-        if planted(Planted::WatchSkipsRevision)
-            && !after.revision.is_zero()
-            && self.is_behind(after, &head)
-        {
-            after = ChangePlace::after(after.revision.next());
-        }
+    fn history(&self, after: ChangePlace) -> Result<Piece<Self>, Error> {
+        plant!(WatchSkipsRevision => let after = skip_revision(self, after));
         let read = self.node.view().changes(&self.filter, after, self.piece_bytes_max)?;
         Ok(read.into())
     }
@@ -194,6 +188,14 @@ pub fn gather(
         through = through.max(batch.revision_of(filter.keyspace));
     }
     Some(gatherer.finish(after, through))
+}
+
+planted_helper! {
+    fn skip_revision(changes: &Changes<impl Local>, after: ChangePlace) -> ChangePlace {
+        let is_behind = changes.is_behind(after, &changes.node.feed().head());
+        let skips = is_behind && !after.revision.is_zero();
+        if skips { ChangePlace::after(after.revision.next()) } else { after }
+    }
 }
 
 #[cfg(test)]

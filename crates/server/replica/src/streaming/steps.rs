@@ -9,7 +9,7 @@ use core::{fmt, mem};
 use crate::{Feed, FeedHead, Handle, Sleeper};
 use quorate_metrics::ReaderKind;
 use quorate_state_machine::{Error, View};
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// After how many positions without items a source reports its progress.
 const PROGRESS_INTERVAL: u64 = 1_000;
@@ -317,10 +317,8 @@ impl<S: Source> CursorCore<S> {
     /// Whether the reader is at the live end and was not notified of it.
     fn reaches_live_end(&self) -> bool {
         let passed = |head: &FeedHead| !self.source.is_behind(self.place, head);
-        let mut confirmed = self.confirmed.as_ref().is_some_and(passed);
-        if planted(Planted::CaughtUpWithoutQuorum) {
-            confirmed = true;
-        }
+        let confirmed = self.confirmed.as_ref().is_some_and(passed);
+        plant!(CaughtUpWithoutQuorum => let confirmed = true);
         self.live && !self.notified && confirmed && !S::splits_step(self.place)
     }
 

@@ -8,7 +8,7 @@ use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_state_machine::{SessionEffect, SessionInfo};
-use quorate_types::{Duration, Instant, Planted, SessionId, planted};
+use quorate_types::{Duration, Instant, SessionId, plant};
 
 /// An expiry that is not applied within this time is proposed again.
 const EXPIRY_RETRY: Duration = Duration::from_secs(1);
@@ -113,9 +113,7 @@ impl Lessor {
     /// A renewal has arrived. The session does not expire until [`Lessor::answered`], because the
     /// renewal was in time, however long the quorum or the state machine takes.
     pub(crate) fn arrived(&mut self, session: SessionId) {
-        if planted(Planted::ExpiryOvertakesRenewal) {
-            return;
-        }
+        plant!(ExpiryOvertakesRenewal => return);
         self.forget_deadline(session);
         *self.waiting.entry(session).or_default() += 1;
     }
@@ -133,9 +131,7 @@ impl Lessor {
     /// A quorum has confirmed a renewal (rule 29). The session's whole TTL starts now, although the
     /// state may be too far behind to tell whether the session exists.
     pub(crate) fn confirmed(&mut self, now: Instant, session: SessionId) {
-        if planted(Planted::ExpiryOvertakesRenewal) {
-            return;
-        }
+        plant!(ExpiryOvertakesRenewal => return);
         if let Some(lease) = self.leases.get(&session).filter(|lease| !lease.expiring) {
             self.set_deadline(session, now.after(lease.full_ttl));
         }
@@ -155,10 +151,8 @@ impl Lessor {
     pub(crate) fn renew(&mut self, now: Instant, session: SessionId) -> Option<Duration> {
         assert!(self.leading, "only the leader renews");
         let lease = self.leases.get(&session)?;
-        let mut expiring = lease.expiring;
-        if planted(Planted::ExpiryWithoutEpoch) {
-            expiring = false;
-        }
+        let expiring = lease.expiring;
+        plant!(ExpiryWithoutEpoch => let expiring = false);
         if expiring {
             return None;
         }

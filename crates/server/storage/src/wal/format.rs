@@ -27,7 +27,7 @@ use crc32c::{crc32c, crc32c_append};
 
 use crate::wal::state::LogState;
 use quorate_raft::{Entry, HardState, LogStart, Membership, Payload};
-use quorate_types::{LogIndex, LogTime, NodeId, Planted, Term, planted};
+use quorate_types::{LogIndex, LogTime, NodeId, Term, plant};
 
 pub(super) const SECTOR: u64 = 512;
 pub(super) const BATCH_HEADER: usize = 48;
@@ -187,10 +187,8 @@ impl BatchHeader {
     }
 }
 
-fn batch_crc(header: &[u8], mut sequence: u64) -> u32 {
-    if planted(Planted::RecycledSegmentReadAsNew) {
-        sequence = 0;
-    }
+fn batch_crc(header: &[u8], sequence: u64) -> u32 {
+    plant!(RecycledSegmentReadAsNew => let sequence = 0_u64);
     let crc = crc32c_append(crc32c(&sequence.to_le_bytes()), &header[..4]);
     crc32c_append(crc, &header[8..BATCH_HEADER])
 }
@@ -243,9 +241,7 @@ pub(super) fn check_record(bytes: &[u8], chain: u32) -> Option<(usize, u32)> {
     let length = RECORD_HEADER.checked_add(body_bytes(bytes.get(..RECORD_HEADER)?))?;
     let record = bytes.get(..length)?;
     let crc = record_crc(chain, record);
-    if planted(Planted::RecordChecksumIgnored) {
-        return Some((length, u32::from_le_bytes(record[4..8].try_into().ok()?)));
-    }
+    plant!(RecordChecksumIgnored => let crc = u32::from_le_bytes(record[4..8].try_into().ok()?));
     (record[4..8] == crc.to_le_bytes()).then_some((length, crc))
 }
 

@@ -17,7 +17,7 @@ use crate::{
 };
 use quorate_raft::{Append, LogStart, Stored};
 use quorate_store::files::{File, Files};
-use quorate_types::{LogIndex, LogTime, Planted, Term, planted};
+use quorate_types::{LogIndex, LogTime, Term, plant};
 
 /// A buffer larger than this is freed after the sync.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
@@ -173,10 +173,8 @@ impl Wal {
     /// If the entries do not follow the log.
     pub fn append(&mut self, append: &Append) -> Result<(), Error> {
         self.check()?;
-        let mut hard = append.hard;
-        if planted(Planted::VoteNotPersisted) {
-            hard.vote = None;
-        }
+        let hard = append.hard;
+        plant!(VoteNotPersisted => let hard = quorate_raft::HardState { vote: None, ..hard });
         let hard = (hard, append.log_mark.leader_term);
         let mut reset_to = append.reset_to;
         if let Some(start) = reset_to.take_if(|start| self.live.connects(*start)) {
@@ -328,10 +326,7 @@ impl Wal {
         assert_eq!(self.buffer.len() as u64, bytes, "a batch fills whole sectors");
         let file =
             |error| Error::io("write", self.files.path_of(&segment_name(place.sequence)), error);
-        tail.file.write_at(&self.buffer, place.offset).map_err(file)?;
-        if !planted(Planted::AcknowledgedBeforeSync) {
-            tail.file.sync_data().map_err(file)?;
-        }
+        write_durably(tail.file.as_mut(), &self.buffer, place.offset).map_err(file)?;
         if let Some(previous) = self.full.back().filter(|_| is_full) {
             previous.close(self.files.as_ref(), tail.salt)?;
         }
@@ -476,4 +471,10 @@ impl Opening {
         let segment = Segment { sequence, bytes, last: LogIndex::ZERO };
         Ok(Tail { segment, salt: id.salt, file, offset: start.len() as u64, chain })
     }
+}
+
+fn write_durably(file: &mut dyn File, batch: &[u8], offset: u64) -> std::io::Result<()> {
+    file.write_at(batch, offset)?;
+    plant!(AcknowledgedBeforeSync => return Ok(()));
+    file.sync_data()
 }

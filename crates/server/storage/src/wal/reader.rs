@@ -19,7 +19,7 @@ use crate::{
 };
 use quorate_raft::Entry;
 use quorate_store::files::Files;
-use quorate_types::{LogIndex, Planted, planted};
+use quorate_types::{LogIndex, plant, planted_helper};
 
 /// Batches share a row of the index up to this size.
 const EXTENT_BYTES: u64 = 256 << 10;
@@ -143,10 +143,8 @@ impl LogReader {
             while !records.is_empty() {
                 let (length, crc) = check_record(records, chain).ok_or_else(corrupt)?;
                 let record = Record::decode(&records[..length]).ok_or_else(corrupt)?;
-                if let Record::Append { mut entries, .. } = record {
-                    if planted(Planted::ReplacedEntryRead) {
-                        entries.retain(|entry| !found.contains_key(&entry.index));
-                    }
+                if let Record::Append { entries, .. } = record {
+                    plant!(ReplacedEntryRead => let entries = not_in(&found, entries));
                     found.extend(entries.into_iter().map(|entry| (entry.index, entry)));
                 }
                 (records, chain) = (&records[length..], crc);
@@ -154,5 +152,11 @@ impl LogReader {
             offset = header.end(offset);
         }
         Ok(found)
+    }
+}
+
+planted_helper! {
+    fn not_in(found: &BTreeMap<LogIndex, Entry>, entries: Vec<Entry>) -> Vec<Entry> {
+        entries.into_iter().filter(|entry| !found.contains_key(&entry.index)).collect()
     }
 }

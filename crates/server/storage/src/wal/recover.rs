@@ -21,7 +21,7 @@ use crate::{
     },
 };
 use quorate_store::files::Files;
-use quorate_types::{LogIndex, Planted, planted};
+use quorate_types::{LogIndex, plant};
 
 /// The result of the recovery.
 #[derive(Debug, Default)]
@@ -203,7 +203,8 @@ impl Reader<'_> {
         if evidence(&opened.bytes, id, place.offset) > place {
             return Err(corrupt());
         }
-        if !opened.bytes.ends_with(&id.closing_mark()) || planted(Planted::LostSegmentAccepted) {
+        plant!(LostSegmentAccepted => return Ok(None));
+        if !opened.bytes.ends_with(&id.closing_mark()) {
             return Ok(None);
         }
         Err(match later.first() {
@@ -395,7 +396,8 @@ impl Reader<'_> {
         match SegmentHeader::decode(bytes) {
             HeaderRead::Header(header) if header.id.sequence == sequence => {
                 let (found, stated) = (bytes.len() as u64, header.file_bytes);
-                let is_complete = found == stated || planted(Planted::ShortSegmentAccepted);
+                let is_complete = found == stated;
+                plant!(ShortSegmentAccepted => let is_complete = true);
                 if is_complete && found.is_multiple_of(SECTOR) {
                     return Ok(Some(header));
                 }
@@ -430,10 +432,8 @@ fn opening(header: &SegmentHeader, bytes: &[u8]) -> Option<Batch> {
 /// The batch at an offset, with every record verified; `None` if the log does not continue there.
 fn batch(bytes: &[u8], id: SegmentId, offset: u64, chain: u32) -> Option<Result<Batch, Damage>> {
     let header = BatchHeader::decode(bytes, id, offset)?;
-    let mut continues = header.chain == chain;
-    if planted(Planted::RecycledSegmentReadAsNew) {
-        continues = true;
-    }
+    let continues = header.chain == chain;
+    plant!(RecycledSegmentReadAsNew => let continues = true);
     if !continues {
         return None;
     }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use quorate_raft::{Entry, HardMark, HardState, LogMark, LogStart};
-use quorate_types::{LogIndex, LogTime, Planted, Term, planted};
+use quorate_types::{LogIndex, LogTime, Term, plant};
 
 /// Which entries a start loads into memory. The default loads all.
 #[derive(Clone, Copy, Debug, Default)]
@@ -123,10 +123,8 @@ impl LiveLog {
     pub(super) fn connects(&self, start: LogStart) -> bool {
         let runs = self.terms.partition_point(|&(first, _)| first <= start.index);
         let inside = start.index > self.state.start.index && start.index <= self.state.last;
-        let mut same = runs > 0 && self.terms[runs - 1].1 == start.term;
-        if planted(Planted::SnapshotKeepsSuffix) {
-            same = true;
-        }
+        let same = runs > 0 && self.terms[runs - 1].1 == start.term;
+        plant!(SnapshotKeepsSuffix => let same = true);
         inside && same
     }
 

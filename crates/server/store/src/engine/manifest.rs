@@ -22,7 +22,7 @@ use super::{
     segment::{Context, Description, Segment},
     space::{DATA_START, Extent, PAGE, Piece, Result, Space},
 };
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 const MAGIC: &[u8] = b"QUORATES";
 const FORMAT: u32 = 1;
@@ -200,9 +200,10 @@ impl Checkpoint {
             }
         }
         let (root, sequence) = (Stored::write(space, &root)?, self.sequence + 1);
-        if !planted(Planted::CheckpointBeforeSync) {
-            space.file(|file| file.sync_data())?;
-        }
+        space.file(|file| {
+            plant!(CheckpointBeforeSync => return Ok(()));
+            file.sync_data()
+        })?;
         write_superblocks(space, &encode_superblock(sequence, &root.pointer()), [0, PAGE])?;
         *self = Self { sequence, tables, parts, root: Some(root) };
         Ok(())
@@ -211,9 +212,7 @@ impl Checkpoint {
 
 fn write_superblocks(space: &Space, page: &[u8], offsets: [u64; 2]) -> Result<()> {
     offsets.into_iter().try_for_each(|offset| {
-        if planted(Planted::CheckpointNotSynced) {
-            return space.file(|file| file.write_at(page, offset));
-        }
+        plant!(CheckpointNotSynced => return space.file(|file| file.write_at(page, offset)));
         space.file(|file| file.write_at(page, offset).and_then(|()| file.sync_data()))
     })
 }

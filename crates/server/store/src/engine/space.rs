@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::StoreError;
 use crate::files::File;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The unit of allocation, in bytes. A torn write damages only the pages that it writes.
 pub(super) const PAGE: u64 = 4096;
@@ -290,7 +290,8 @@ impl Extent {
     /// Checks bytes of this extent against the checksum that was stored with the pointer to them. So
     /// a lost or misdirected write is noticed too.
     pub(super) fn verify(&self, bytes: &[u8], checksum: u64) -> Result<()> {
-        if xxh3_64(bytes) == checksum || planted(Planted::BlockChecksumIgnored) {
+        plant!(BlockChecksumIgnored => return Ok(()));
+        if xxh3_64(bytes) == checksum {
             return Ok(());
         }
         let offset = self.pieces.first().map_or(0, |piece| piece.offset);

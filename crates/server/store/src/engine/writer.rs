@@ -14,7 +14,7 @@ use super::{
     space::Result,
 };
 use crate::changes::Change;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The segments of a run that is being written.
 pub(super) struct Writer<'a> {
@@ -45,7 +45,8 @@ impl<'a> Writer<'a> {
     /// Adds a change whose key is above all earlier ones.
     #[inline]
     pub(super) fn push(&mut self, (key, value): Change<'_>) -> Result<()> {
-        if value.is_none() && (self.base.is_none() || planted(Planted::DeletionNotWritten)) {
+        plant!(DeletionNotWritten if value.is_none() => return Ok(()));
+        if value.is_none() && self.base.is_none() {
             return Ok(());
         }
         let (options, len) = (&self.context.options, value.map_or(0, <[u8]>::len));
