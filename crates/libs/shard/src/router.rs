@@ -225,7 +225,7 @@ impl Router {
             Ok(kept) => (Some(kept), None),
             Err(body) => (None, Some(body)),
         };
-        let (mut pause, mut last) = (PAUSE_FIRST, None);
+        let mut last = None;
         for attempt in 1.. {
             let Ok(owner) = timeout_at(limit, self.owner(hash)).await else { break };
             let (picked, token) = owner?;
@@ -245,9 +245,10 @@ impl Router {
             if kept.is_none() {
                 return Err(failure);
             }
+            let pause = backoff::doubled(PAUSE_FIRST, attempt - 1, PAUSE_MAX);
             // A member that knows a newer grant will not serve this one again.
             let wait = if newest > token { PAUSE_MAX } else { pause };
-            (pause, last) = ((pause * 2).min(PAUSE_MAX), Some(failure));
+            last = Some(failure);
             if timeout_at(limit, self.moved(hash, token, wait)).await.is_err() {
                 break;
             }

@@ -16,6 +16,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
+use quorate_resilience::backoff;
 use quorate_types::Duration;
 
 /// A larger request is not forwarded. The limit bounds the memory of decoding one, in bytes.
@@ -94,7 +95,8 @@ async fn there<R: Unary>(
         let half = deadline.map(|deadline| deadline.saturating_duration_since(now) / 2);
         sleep_until(now + half.map_or(PATIENCE, |half| half.min(PATIENCE))).await;
     }
-    let (message, mut pause) = (Bytes::from(request.encode_to_vec()), PAUSE_MIN);
+    let message = Bytes::from(request.encode_to_vec());
+    let mut failures = 0;
     loop {
         match peer_reads
             .ask(R::METHOD.path, message.clone(), call.principal.clone(), deadline)
@@ -107,8 +109,8 @@ async fn there<R: Unary>(
             Some(Err(refused)) => return Err(refused),
             None => {}
         }
-        sleep_until(Instant::now() + pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        sleep_until(Instant::now() + backoff::doubled(PAUSE_MIN, failures, PAUSE_MAX)).await;
+        failures += 1;
     }
 }
 

@@ -21,6 +21,7 @@ use quorate_proto::{
     refusal,
     status::is_outcome_unknown,
 };
+use quorate_resilience::backoff;
 use quorate_state_machine::only_reads;
 use quorate_types::Duration;
 
@@ -87,7 +88,7 @@ impl Api {
         let deadline = call.deadline.map_or(limit, |deadline| deadline.min(limit));
         call.deadline = Some(deadline);
         let mut id = draw_id(self.node.wall().as_millis());
-        let (mut in_doubt, mut pause) = (false, PAUSE_MIN);
+        let (mut in_doubt, mut failures) = (false, 0);
         loop {
             // The clone shares keys and values.
             let mut attempt = op.clone();
@@ -96,7 +97,7 @@ impl Api {
                 Ok(result) => return Ok(result),
                 Err(refused) => refused,
             };
-            let resume = Instant::now() + pause;
+            let resume = Instant::now() + backoff::doubled(PAUSE_MIN, failures, PAUSE_MAX);
             match decide(refused.reason(), in_doubt, resume + PAUSE_MAX < deadline) {
                 Next::Retry => in_doubt |= is_outcome_unknown(refused.reason()),
                 Next::RetryWithNewId => id = draw_id(cluster_time_ms(&refused).saturating_add(1)),
@@ -104,7 +105,7 @@ impl Api {
                 Next::Unknown => return Err(unknown(&refused)),
             }
             sleep_until(resume).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            failures += 1;
         }
     }
 }

@@ -36,6 +36,7 @@ use quorate_proto::{
     event::v1::RecordedEvent,
     group::v1::{Action, Delivery, ExtendRequest, Extension, SettleRequest, Settlement},
 };
+use quorate_resilience::backoff;
 use quorate_types::Duration;
 
 /// The exit code that parks an event: `EX_DATAERR` of sysexits(3).
@@ -337,8 +338,7 @@ impl Handler {
 
 /// The delay after this attempt, counted from 1.
 fn retry_delay(first: Duration, attempt: u32) -> Duration {
-    let doubled = first.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1)));
-    doubled.min(DOUBLED_DELAY_MAX).max(first)
+    backoff::doubled(first, attempt.saturating_sub(1), DOUBLED_DELAY_MAX).max(first)
 }
 
 fn parse_delay(text: &str) -> Result<Duration, String> {

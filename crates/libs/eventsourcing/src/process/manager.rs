@@ -21,6 +21,7 @@ use quorate_proto::{
         Progress, SettleParkedRequest, SettleRequest, Settlement, Strategy,
     },
 };
+use quorate_resilience::backoff;
 use quorate_runtime::catch_panic_async;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -390,7 +391,7 @@ impl<P: Process> Run<'_, P> {
                         format!("the event at position {position} keeps failing: {error}");
                     self.manager.status.fail_for(problem, FAILED_FOR);
                 }
-                let pause = PAUSE.saturating_mul(1 << delivery.attempt.min(16)).min(PAUSE_MAX);
+                let pause = backoff::doubled(PAUSE, delivery.attempt, PAUSE_MAX);
                 (settlement(Action::Retry, Some(pause), &error.to_string()), None)
             }
             Err(error) => (stopping(&error), Some(error)),

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_client::resilience::backoff;
 use quorate_proto::{event::v1::Event, kv::v1::KeyValue, transaction::v1::WriteRequest};
 use quorate_types::{Duration, LogTime, plant};
 
@@ -173,7 +174,7 @@ impl Machine {
         if !is_action && saga.failures >= saga.definition.attempts {
             return self.stick(saga, &error);
         }
-        let pause = PAUSE.saturating_mul(1 << (saga.failures - 1).min(16)).min(PAUSE_MAX);
+        let pause = backoff::doubled(PAUSE, saga.failures - 1, PAUSE_MAX);
         saga.retry_ms = now.after(pause).as_millis();
         saga.error = fit(&error);
         self.write(saga, Vec::new())

@@ -8,6 +8,7 @@
 //! [`Machine::report`]. It also polls at [`Machine::next_deadline`].
 
 use quorate_proto::shard::v1::{Grant, Shard, shard::State};
+use quorate_resilience::backoff;
 use quorate_types::{Duration, FencingToken, Instant, LogTime, SessionId, plant};
 
 use super::assignment::Assignment;
@@ -260,9 +261,9 @@ impl Machine {
             (Callback::Release(_), true) | (Callback::Discard, _) => Held::Nothing,
         };
         if !succeeded && slot.due(self.stopping) == Some(callback) {
-            let pause = PAUSE_FIRST.saturating_mul(2_u32.saturating_pow(slot.failures));
+            let pause = backoff::doubled(PAUSE_FIRST, slot.failures, PAUSE_MAX);
             slot.failures = slot.failures.saturating_add(1);
-            slot.retry_at = Some(now.after(pause.min(PAUSE_MAX)));
+            slot.retry_at = Some(now.after(pause));
         }
     }
 
