@@ -20,7 +20,7 @@ use crate::cli::{
 };
 use quorate_proto::config::v1::{
     DeleteRequest, Document, DocumentEvent, Format, GetRequest, HistoryRequest, ListRequest,
-    ListResponse, PublishRequest, RollbackRequest, WatchRequest,
+    PublishRequest, RollbackRequest, WatchRequest,
 };
 use quorate_types::Duration;
 
@@ -307,16 +307,8 @@ async fn diff(context: &Context, args: DiffArgs) -> Result<(), Error> {
 }
 
 async fn list(context: &Context, prefix: String) -> Result<(), Error> {
-    let mut request = ListRequest { prefix, ..ListRequest::default() };
-    let mut all = ListResponse::default();
-    loop {
-        let page = context.client.configs().list(request.clone()).await?;
-        all.documents.extend(page.documents);
-        if page.next_page_token.is_empty() {
-            return context.show.answer(&all, |all| versions(&all.documents));
-        }
-        request.page_token = page.next_page_token;
-    }
+    let all = context.client.all_pages(ListRequest { prefix, ..Default::default() }).await?;
+    context.show.answer(&all, |all| versions(&all.documents))
 }
 
 fn description(document: &Document) -> Shown {

@@ -21,8 +21,8 @@ use crate::{
 };
 use quorate_proto::group::v1::{
     CreateRequest, DeleteRequest, DescribeRequest, Group, ListParkedRequest, ListParkedResponse,
-    ListRequest, ListResponse, ParkedAction, Progress, SeekRequest, SettleParkedRequest,
-    SettleParkedResponse, Strategy, UpdateRequest,
+    ListRequest, ParkedAction, Progress, SeekRequest, SettleParkedRequest, SettleParkedResponse,
+    Strategy, UpdateRequest,
 };
 use quorate_proto::{
     command::v1::Reason,
@@ -187,16 +187,7 @@ impl GroupsCommand {
 }
 
 async fn list(context: &Context, prefix: String) -> Result<(), Error> {
-    let mut request = ListRequest { prefix, ..Default::default() };
-    let mut all = ListResponse::default();
-    loop {
-        let page = context.client.groups().list(request.clone()).await?;
-        all.groups.extend(page.groups);
-        if page.next_page_token.is_empty() {
-            break;
-        }
-        request.page_token = page.next_page_token;
-    }
+    let all = context.client.all_pages(ListRequest { prefix, ..Default::default() }).await?;
     all.groups.iter().for_each(warn);
     context.show.answer(&all, |all| {
         let mut table = Table::new(&[

@@ -450,18 +450,7 @@ pub(super) async fn held_locks(
     prefix: String,
     stale: bool,
 ) -> Result<ListResponse, Error> {
-    let mut request = ListRequest { prefix, stale, ..Default::default() };
-    let mut all = ListResponse::default();
-    loop {
-        let page = context.client.locks().list(request.clone()).await?;
-        all.locks.extend(page.locks);
-        all.revision = page.revision;
-        if page.next_page_token.is_empty() {
-            break;
-        }
-        request.page_token = page.next_page_token;
-    }
-    Ok(all)
+    Ok(context.client.all_pages(ListRequest { prefix, stale, ..Default::default() }).await?)
 }
 
 fn locks_table(locks: &[Lock]) -> Table {

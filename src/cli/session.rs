@@ -16,8 +16,8 @@ use crate::{
     server::parse_duration,
 };
 use quorate_proto::session::v1::{
-    CloseSessionRequest, DescribeRequest, DescribeResponse, ListRequest, ListResponse,
-    OpenSessionRequest, Session, session::Purpose,
+    CloseSessionRequest, DescribeRequest, DescribeResponse, ListRequest, OpenSessionRequest,
+    Session, session::Purpose,
 };
 use quorate_types::{Duration, SessionId};
 
@@ -150,17 +150,8 @@ impl SessionCommand {
 }
 
 async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
-    let mut request = ListRequest { stale: args.stale, ..Default::default() };
-    let mut all = ListResponse::default();
-    loop {
-        let page = context.client.sessions().list(request.clone()).await?;
-        all.sessions.extend(page.sessions);
-        all.revision = page.revision;
-        if page.next_page_token.is_empty() {
-            break;
-        }
-        request.page_token = page.next_page_token;
-    }
+    let request = ListRequest { stale: args.stale, ..Default::default() };
+    let all = context.client.all_pages(request).await?;
     context.show.answer(&all, |all| sessions_table(&all.sessions).into())
 }
 

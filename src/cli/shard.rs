@@ -136,13 +136,7 @@ impl ShardsCommand {
             Self::Define(args) => define(context, *args).await,
             Self::List { prefix, stale } => {
                 let request = ListRequest { prefix: prefix.text(), stale, ..Default::default() };
-                let mut all = shards.list(request.clone()).await?;
-                while !all.next_page_token.is_empty() {
-                    let page_token = all.next_page_token;
-                    let page = shards.list(ListRequest { page_token, ..request.clone() }).await?;
-                    all.sets.extend(page.sets);
-                    all.next_page_token = page.next_page_token;
-                }
+                let all = context.client.all_pages(request).await?;
                 show.answer(&all, |all| sets_table(&all.sets).into())
             }
             Self::Describe { set, all, stale } => {

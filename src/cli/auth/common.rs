@@ -35,19 +35,6 @@ pub(super) fn one_of<T: Copy + Send + Sync + 'static>(
     })
 }
 
-/// The items of all pages. `page` gets a page's token, and returns its items and the next token.
-pub(super) async fn all_pages<T>(
-    page: impl AsyncFn(String) -> Result<(Vec<T>, String), quorate_client::Error>,
-) -> Result<Vec<T>, Error> {
-    let (mut all, mut token) = page(String::new()).await?;
-    while !token.is_empty() {
-        let (items, next) = page(token).await?;
-        all.extend(items);
-        token = next;
-    }
-    Ok(all)
-}
-
 /// The error for something that no list has shown.
 pub(super) fn not_found(what: &str, name: &str) -> Error {
     let message = format!("{what} {name:?} does not exist, or you do not manage it");

@@ -4,14 +4,13 @@ use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error,
-    auth::common::{all_pages, not_found},
+    auth::common::not_found,
     output::{
         show::Shown,
         table::{Table, is_exact, optional},
     },
     program::{context::Context, flags::Prefix},
 };
-use quorate_client::Auth;
 use quorate_proto::auth::v1::{
     CreateNamespaceRequest, DeleteNamespaceRequest, ListNamespacesRequest, ListNamespacesResponse,
     Namespace, Quotas, UpdateNamespaceRequest,
@@ -97,12 +96,12 @@ impl NamespaceCommand {
                 show.answer(&auth.delete_namespace(request).await?, |_| done.into())
             }
             Self::Describe { name } => {
-                let found = list(&auth, &name).await?.into_iter().find(|it| it.name == name);
+                let found = list(context, &name).await?.into_iter().find(|it| it.name == name);
                 let found = found.ok_or_else(|| not_found("namespace", &name))?;
                 show.answer(&found, |found| table(std::slice::from_ref(found)))
             }
             Self::List(prefix) => {
-                let namespaces = list(&auth, &prefix.text()).await?;
+                let namespaces = list(context, &prefix.text()).await?;
                 let answer = ListNamespacesResponse { namespaces, ..Default::default() };
                 show.answer(&answer, |answer| table(&answer.namespaces))
             }
@@ -110,14 +109,9 @@ impl NamespaceCommand {
     }
 }
 
-async fn list(auth: &Auth, prefix: &str) -> Result<Vec<Namespace>, Error> {
-    all_pages(async |page_token| {
-        let prefix = prefix.to_owned();
-        let request = ListNamespacesRequest { prefix, page_token, ..Default::default() };
-        let page = auth.list_namespaces(request).await;
-        page.map(|page| (page.namespaces, page.next_page_token))
-    })
-    .await
+async fn list(context: &Context, prefix: &str) -> Result<Vec<Namespace>, Error> {
+    let request = ListNamespacesRequest { prefix: prefix.into(), ..Default::default() };
+    Ok(context.client.all_pages(request).await?.namespaces)
 }
 
 fn table(namespaces: &[Namespace]) -> Shown {

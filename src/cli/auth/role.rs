@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error,
-    auth::common::{Names, all_pages, not_found},
+    auth::common::{Names, not_found},
     output::{
         show::{Shown, say},
         table::{Table, optional, text},
@@ -99,11 +99,11 @@ impl RoleCommand {
                 show.answer(&auth.delete_role(request).await?, |_| done.into())
             }
             Self::List(prefix) => {
-                let roles = list(&auth, &prefix.text()).await?;
+                let roles = list(context, &prefix.text()).await?;
                 show.answer(&ListRolesResponse { roles, ..Default::default() }, table)
             }
             Self::Describe { name } => {
-                let found = list(&auth, &name).await?.into_iter().find(|role| role.name == name);
+                let found = list(context, &name).await?.into_iter().find(|role| role.name == name);
                 show.answer(&found.ok_or_else(|| not_found("role", &name))?, description)
             }
         }
@@ -126,12 +126,9 @@ async fn grant(auth: &Auth, args: &GrantArgs) -> Result<Role, Error> {
     Ok(role.unwrap_or_default())
 }
 
-async fn list(auth: &Auth, prefix: &str) -> Result<Vec<Role>, Error> {
-    all_pages(async |page_token| {
-        let request = ListRolesRequest { prefix: prefix.into(), page_token, ..Default::default() };
-        auth.list_roles(request).await.map(|page| (page.roles, page.next_page_token))
-    })
-    .await
+async fn list(context: &Context, prefix: &str) -> Result<Vec<Role>, Error> {
+    let request = ListRolesRequest { prefix: prefix.into(), ..Default::default() };
+    Ok(context.client.all_pages(request).await?.roles)
 }
 
 fn table(answer: &ListRolesResponse) -> Shown {

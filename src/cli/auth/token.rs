@@ -100,14 +100,14 @@ impl TokenCommand {
             }
             Self::List { user: name } => {
                 let users = match name {
-                    Some(name) => vec![user::find(&auth, &name).await?],
-                    None => user::list(&auth, "").await?,
+                    Some(name) => vec![user::find(context, &name).await?],
+                    None => user::list(context, "").await?,
                 };
                 let answer = ListUsersResponse { users, ..Default::default() };
                 context.show.answer(&answer, |answer| table(&answer.users).into())
             }
             Self::Describe { user: name, token_id } => {
-                let owner = user::find(&auth, &name).await?;
+                let owner = user::find(context, &name).await?;
                 let found = owner.tokens.iter().find(|token| token.token_id == token_id);
                 let found = found.ok_or_else(|| not_found("token", &token_id.to_string()))?;
                 context.show.answer(found, |token| {

@@ -4,14 +4,13 @@ use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error,
-    auth::common::{all_pages, joined, not_found},
+    auth::common::{joined, not_found},
     output::{
         show::Shown,
         table::{Table, optional, time},
     },
     program::{context::Context, flags::Prefix},
 };
-use quorate_client::Auth;
 use quorate_proto::auth::v1::{
     CreateUserRequest, DeleteUserRequest, ListUsersRequest, ListUsersResponse, UpdateUserRequest,
     User,
@@ -119,25 +118,22 @@ impl UserCommand {
                 show.answer(&auth.delete_user(request).await?, |_| done.into())
             }
             Self::List(prefix) => {
-                let users = list(&auth, &prefix.text()).await?;
+                let users = list(context, &prefix.text()).await?;
                 let answer = ListUsersResponse { users, ..Default::default() };
                 show.answer(&answer, |answer| table(&answer.users))
             }
-            Self::Describe { name } => show.answer(&find(&auth, &name).await?, description),
+            Self::Describe { name } => show.answer(&find(context, &name).await?, description),
         }
     }
 }
 
-pub(super) async fn list(auth: &Auth, prefix: &str) -> Result<Vec<User>, Error> {
-    all_pages(async |page_token| {
-        let request = ListUsersRequest { prefix: prefix.into(), page_token, ..Default::default() };
-        auth.list_users(request).await.map(|page| (page.users, page.next_page_token))
-    })
-    .await
+pub(super) async fn list(context: &Context, prefix: &str) -> Result<Vec<User>, Error> {
+    let request = ListUsersRequest { prefix: prefix.into(), ..Default::default() };
+    Ok(context.client.all_pages(request).await?.users)
 }
 
-pub(super) async fn find(auth: &Auth, name: &str) -> Result<User, Error> {
-    let found = list(auth, name).await?.into_iter().find(|user| user.name == name);
+pub(super) async fn find(context: &Context, name: &str) -> Result<User, Error> {
+    let found = list(context, name).await?.into_iter().find(|user| user.name == name);
     found.ok_or_else(|| not_found("user", name))
 }
 

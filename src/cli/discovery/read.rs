@@ -112,14 +112,8 @@ pub(super) async fn list(context: &Context, args: ListArgs) -> Result<(), Error>
 }
 
 async fn list_maintenance(context: &Context, stale: bool) -> Result<(), Error> {
-    let discovery = context.client.discovery();
-    let request = |page_token| ListMaintenanceRequest { page_size: 0, page_token, stale };
-    let mut all = discovery.list_maintenance(request(String::new())).await?;
-    while !all.next_page_token.is_empty() {
-        let page = discovery.list_maintenance(request(all.next_page_token)).await?;
-        all.entries.extend(page.entries);
-        all.next_page_token = page.next_page_token;
-    }
+    let request = ListMaintenanceRequest { stale, ..Default::default() };
+    let all = context.client.all_pages(request).await?;
     context.show.answer(&all, |all| {
         let mut table = Table::new(&["SERVICE", "INSTANCE", "ADDRESS", "REGISTERED", "SINCE"]);
         for entry in &all.entries {

@@ -265,18 +265,10 @@ fn lines(events: &[RecordedEvent]) -> Shown {
 }
 
 async fn streams(context: &Context, args: StreamsArgs) -> Result<(), Error> {
-    let mut request =
+    let request =
         ListStreamsRequest { prefix: args.prefix.text(), stale: args.stale, ..Default::default() };
-    let mut all = ListStreamsResponse::default();
-    loop {
-        let page = context.client.events().list_streams(request.clone()).await?;
-        all.streams.extend(page.streams);
-        all.last_position = page.last_position;
-        if page.next_page_token.is_empty() {
-            break;
-        }
-        request.page_token = page.next_page_token;
-    }
+    // The removals serve projections, and are no part of this command's output.
+    let all = ListStreamsResponse { removals: None, ..context.client.all_pages(request).await? };
     context.show.answer(&all, |all| table(&all.streams).into())
 }
 

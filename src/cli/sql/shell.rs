@@ -121,16 +121,7 @@ impl Names {
 
 /// All sources, views and persistent queries.
 pub(super) async fn definitions(client: &Client) -> Result<Vec<Definition>, Error> {
-    let mut all = Vec::new();
-    let mut request = ListDefinitionsRequest::default();
-    loop {
-        let page = client.sql_definitions(request.clone()).await?;
-        all.extend(page.definitions);
-        if page.next_page_token.is_empty() {
-            return Ok(all);
-        }
-        request.page_token = page.next_page_token;
-    }
+    Ok(client.all_pages(ListDefinitionsRequest::default()).await?.definitions)
 }
 
 fn is_word(c: char) -> bool {

@@ -24,7 +24,7 @@ use crate::cli::{
 };
 use quorate_proto::transaction::v1::{
     AbortRequest, DeleteResourceRequest, DescribeRequest, DescribeResponse, ListRequest,
-    ListResourcesRequest, ListResourcesResponse, ListResponse, State, Transaction,
+    ListResourcesRequest, State, Transaction,
 };
 use quorate_types::TransactionId;
 
@@ -154,17 +154,8 @@ impl TransactionsCommand {
 
 async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
     let resource = args.resource.unwrap_or_default();
-    let mut request = ListRequest { resource, stale: args.stale, ..Default::default() };
-    let mut all = ListResponse::default();
-    loop {
-        let page = context.client.transactions().list(request.clone()).await?;
-        all.branches.extend(page.branches);
-        all.read_time = page.read_time;
-        if page.next_page_token.is_empty() {
-            break;
-        }
-        request.page_token = page.next_page_token;
-    }
+    let request = ListRequest { resource, stale: args.stale, ..Default::default() };
+    let all = context.client.all_pages(request).await?;
     context.show.answer(&all, |all| {
         let mut table = Table::new(&["RESOURCE", "TRANSACTION", "BRANCH", "STATE", "AGE"]);
         for found in &all.branches {
@@ -184,17 +175,8 @@ async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
 
 async fn resources(context: &Context, args: ResourcesArgs) -> Result<(), Error> {
     let prefix = args.prefix.text();
-    let mut request = ListResourcesRequest { prefix, stale: args.stale, ..Default::default() };
-    let mut all = ListResourcesResponse::default();
-    loop {
-        let page = context.client.transactions().list_resources(request.clone()).await?;
-        all.resources.extend(page.resources);
-        all.read_time = page.read_time;
-        if page.next_page_token.is_empty() {
-            break;
-        }
-        request.page_token = page.next_page_token;
-    }
+    let request = ListResourcesRequest { prefix, stale: args.stale, ..Default::default() };
+    let all = context.client.all_pages(request).await?;
     context.show.answer(&all, |all| {
         let mut table =
             Table::new(&["RESOURCE", "UNFINISHED", "REPORTED", "OLDEST", "SINCE SCAN", "ID"]);

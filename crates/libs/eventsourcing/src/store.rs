@@ -181,13 +181,8 @@ impl Store for Client {
 
     fn streams(&self, prefix: &str) -> Batches<Vec<Stream>> {
         let first = ListStreamsRequest { prefix: prefix.to_owned(), ..Default::default() };
-        let pages = stream::try_unfold((self.events(), Some(first)), async |(events, request)| {
-            let Some(request): Option<ListStreamsRequest> = request else { return Ok(None) };
-            let page = events.list_streams(request.clone()).await?;
-            let page_token = page.next_page_token;
-            let next =
-                (!page_token.is_empty()).then_some(ListStreamsRequest { page_token, ..request });
-            Ok::<_, StoreError>(Some((page.streams, (events, next))))
+        let pages = stream::try_unfold(self.pages(first), async |mut pages| {
+            Ok::<_, StoreError>(pages.next().await?.map(|page| (page.streams, pages)))
         });
         pages.boxed()
     }

@@ -85,7 +85,7 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
         );
     }
     let plan = Plan::read(&source, head).await?;
-    let leases = Leases::find(context.client.sessions(), &plan).await?;
+    let leases = Leases::find(&context.client, &plan).await?;
 
     let auth = context.client.auth().status(auth::StatusRequest::default()).await?;
     if auth.initialized && !plan.leases.is_empty() {

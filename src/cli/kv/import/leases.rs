@@ -18,7 +18,7 @@ use crate::cli::{
     output::table::{duration, lease_id},
     program::error::refused,
 };
-use quorate_client::{Reason, SessionId, Sessions};
+use quorate_client::{Client, Reason, SessionId, Sessions};
 use quorate_proto::session::v1::{ListRequest, OpenSessionRequest};
 use quorate_types::Duration;
 
@@ -36,11 +36,10 @@ pub(super) struct Leases {
 
 impl Leases {
     /// Finds the leases of the plan that exist already. Fails if one has another TTL.
-    pub(super) async fn find(sessions: Sessions, plan: &Plan) -> Result<Self, Error> {
+    pub(super) async fn find(client: &Client, plan: &Plan) -> Result<Self, Error> {
         let mut known = BTreeMap::new();
-        let mut request = ListRequest::default();
-        loop {
-            let page = sessions.list(request.clone()).await?;
+        let mut pages = client.pages(ListRequest::default());
+        while let Some(page) = pages.next().await? {
             for session in page.sessions {
                 let Some(lease) = plan.leases.get(&session.lease_id) else { continue };
                 if session.ttl != Some(seconds(lease.ttl)) {
@@ -52,11 +51,8 @@ impl Leases {
                 }
                 known.insert(session.lease_id, SessionId::new(session.session_id));
             }
-            if page.next_page_token.is_empty() {
-                return Ok(Self { sessions, known, renewals: JoinSet::new() });
-            }
-            request.page_token = page.next_page_token;
         }
+        Ok(Self { sessions: client.sessions(), known, renewals: JoinSet::new() })
     }
 
     /// Grants the others, and starts to renew all of them.

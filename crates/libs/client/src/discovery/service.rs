@@ -175,14 +175,7 @@ impl Discovery {
     /// # Errors
     /// As [`Discovery::resolve`].
     pub async fn resolve_all(&self, request: ResolveRequest) -> Result<ResolveResponse, Error> {
-        let mut all = self.resolve(request.clone()).await?;
-        while !all.next_page_token.is_empty() {
-            let page_token = all.next_page_token;
-            let page = self.resolve(ResolveRequest { page_token, ..request.clone() }).await?;
-            all.instances.extend(page.instances);
-            all.next_page_token = page.next_page_token;
-        }
-        Ok(all)
+        self.client.all_pages(request).await
     }
 
     /// Lists the services that have instances.
@@ -271,19 +264,17 @@ impl Withdraw for RegisterRequest {
     }
 
     async fn is_superseded(&self, client: &Client) -> bool {
-        let mut request = ResolveRequest { service: self.service.clone(), ..Default::default() };
+        let request = ResolveRequest { service: self.service.clone(), ..Default::default() };
+        let mut pages = client.pages(request);
         while !self.instance_id.is_empty() {
             // Without an answer it is left to expire.
-            let Ok(page) = client.call(request.clone()).await else { return true };
+            let Ok(page) = pages.next().await else { return true };
+            let Some(page) = page else { break };
             if let Some(listed) =
                 page.instances.iter().find(|it| it.instance_id == self.instance_id)
             {
                 return listed.address != self.address;
             }
-            if page.next_page_token.is_empty() {
-                break;
-            }
-            request.page_token = page.next_page_token;
         }
         false
     }
