@@ -43,7 +43,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Duration, LogTime, Planted, planted};
+use quorate_types::{Duration, LogTime, plant};
 
 /// The shortest time for which a UUID is remembered, in log time, unless too many others arrive.
 pub(crate) const REQUEST_WINDOW: Duration = Duration::from_secs(600);
@@ -120,9 +120,7 @@ pub(crate) fn refuse_forgotten(
 ) -> Result<Option<Refusal>, StoreError> {
     let Ok(RequestId::Uuid(uuid)) = RequestId::parse(request_id) else { return Ok(None) };
     let Some(drawn) = drawn_at(uuid) else { return Ok(None) };
-    if planted(Planted::ForgottenRequestRunsAgain) {
-        return Ok(None);
-    }
+    plant!(ForgottenRequestRunsAgain => return Ok(None));
     let Requester { user, window } = buffer.requester();
     let forgotten_ms = Window::load(buffer, window)?.forgotten_ms.max(buffer.counters.forgotten_ms);
     if drawn.as_millis() > forgotten_ms || buffer.requests.number(uuid, user).is_some() {

@@ -34,7 +34,7 @@ use quorate_proto::{
     transaction::v1::{CommitRequest, WriteResponse},
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The record of a command with which an administrator, or that of a resource, is about to end
 /// something of another user.
@@ -333,10 +333,10 @@ fn deletions(
     txn: Option<&TxnRequest>,
     answer: &Answer,
 ) -> Vec<Record> {
+    plant!(DeletionNotAudited => let txn = None);
     let mut records = Vec::new();
     match (deletion, txn, answer) {
         (Some(request), _, Answer::DeleteRange(done)) => records.extend(deleted(request, done)),
-        _ if planted(Planted::DeletionNotAudited) => {}
         (_, Some(txn), Answer::Txn(done)) => add_deletions(txn, done, &mut records),
         (_, Some(txn), Answer::Write(WriteResponse { keys: Some(done), .. })) => {
             add_deletions(txn, done, &mut records);

@@ -38,7 +38,7 @@ use quorate_proto::{
     sql::v1 as sql,
     transaction::v1 as transaction,
 };
-use quorate_types::{Planted, TransactionId, planted};
+use quorate_types::{TransactionId, plant};
 
 const ADMINISTRATOR: Requirement<'static> = Requirement::Grant(Wanted::ADMINISTRATOR);
 
@@ -375,10 +375,12 @@ requirements! {
         require(over(Read, Key, Names::keys(key, range_end)));
         require_lock.iter().for_each(|lock| lock.requires(require));
     };
-    kv::Compare => |Self { key, range_end, operator: _, target }, require| match target {
-        _ if planted(Planted::CompareNeedsNoGrant) => {}
-        Some(kv::compare::Target::HeldLock(lock)) => lock.requires(require),
-        _ => require(over(Read, Key, Names::keys(key, range_end))),
+    kv::Compare => |Self { key, range_end, operator: _, target }, require| {
+        plant!(CompareNeedsNoGrant => return);
+        match target {
+            Some(kv::compare::Target::HeldLock(lock)) => lock.requires(require),
+            _ => require(over(Read, Key, Names::keys(key, range_end))),
+        }
     };
     kv::RequestOp => |Self { request }, require| match request {
         Some(kv::request_op::Request::Range(it)) => it.requires(require),
@@ -396,7 +398,8 @@ requirements! {
         let Self { stream, events: all, expected, request_id: _, checks, condition, require_lock } = it;
         let mut is_appended = false;
         for event in all {
-            let is_own = event.stream.is_empty() || planted(Planted::EventStreamNotJudged);
+            let is_own = event.stream.is_empty();
+            plant!(EventStreamNotJudged => let is_own = true);
             let target = if is_own { stream } else { &event.stream };
             is_appended |= target == stream;
             require(on(Write, Stream, target));

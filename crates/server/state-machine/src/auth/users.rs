@@ -35,7 +35,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, Planted, planted};
+use quorate_types::{Duration, plant};
 
 /// The most users of a cluster, of a namespace, and with the role `admin`.
 const USERS_MAX: usize = 1_000_000;
@@ -159,10 +159,8 @@ fn store(
     if let Some(new) = new {
         insert(buffer, new)?;
     }
-    if loses_administrator
-        && !has_administrator(buffer)?
-        && !planted(Planted::LastAdministratorRemoved)
-    {
+    if loses_administrator && !has_administrator(buffer)? {
+        plant!(LastAdministratorRemoved => return Ok(()));
         let message = "no user with the role \"admin\" and a valid credential would remain: give \
                        one a token first";
         return Err(refusal(Reason::LastAdministrator, message).into());

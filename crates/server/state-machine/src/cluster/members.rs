@@ -22,7 +22,7 @@ use quorate_proto::{
     raft::v1::{JoinRequest, JoinResponse},
     refusal,
 };
-use quorate_types::{Incarnation, NodeId, Planted, planted};
+use quorate_types::{Incarnation, NodeId, plant};
 
 /// The most members, whatever their state.
 const MEMBERS_MAX: usize = 32;
@@ -190,7 +190,8 @@ impl Roster {
             id => member.node_id == id,
         };
         let is_open = |member: &&Member| {
-            member.state() == MemberState::Reserved || planted(Planted::NewDiskKeepsId)
+            plant!(NewDiskKeepsId => return true);
+            member.state() == MemberState::Reserved
         };
         let known = repeated.or_else(|| self.members().filter(is_open).find(is_meant)).cloned();
         let is_new = known.is_none();

@@ -18,7 +18,7 @@ use quorate_proto::{
 };
 use quorate_raft::Membership;
 use quorate_store::{Reader, StoreError};
-use quorate_types::{KeyRange, NodeId, Planted, planted};
+use quorate_types::{KeyRange, NodeId, plant};
 
 /// How many removed ids are stored one by one. Below them, every id counts as used.
 pub(crate) const REMOVED_MAX: usize = 1_024;
@@ -91,7 +91,8 @@ impl Roster {
     /// Whether a member is leaving and has no vote any more.
     #[must_use]
     pub fn may_retire(&self, node: NodeId) -> bool {
-        let votes = self.membership.is_voter(node) && !planted(Planted::VoterRetired);
+        let votes = self.membership.is_voter(node);
+        plant!(VoterRetired => let votes = false);
         !votes && self.get(node).is_some_and(|member| member.state() == MemberState::Leaving)
     }
 

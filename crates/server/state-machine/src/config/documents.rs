@@ -33,7 +33,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{KeyRange, Planted, SessionId, planted};
+use quorate_types::{KeyRange, SessionId, plant, planted_helper};
 
 /// How many versions of a document are kept.
 const VERSIONS_MAX: u64 = 100;
@@ -113,10 +113,8 @@ impl Command for RollbackConfig {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let request = self.request.clone().expect(CHECKED);
-        let mut old = find(buffer, &request.name, request.version)?;
-        if planted(Planted::RollbackKeepsContent) {
-            old.content = find(buffer, &request.name, 0)?.content + " ";
-        }
+        let old = find(buffer, &request.name, request.version)?;
+        plant!(RollbackKeepsContent => let old = with_newest_content(buffer, old)?);
         let draft = Draft {
             schema: request.with_schema.then(|| old.schema.clone()),
             document: Document {
@@ -146,11 +144,7 @@ impl Command for DeleteRequest {
             return Err(not_found(&self.name).into());
         }
         check_version(&self.name, self.expected_version, newest)?;
-        if !planted(Planted::DeletionKeepsHistory) {
-            for version in oldest(buffer, &self.name, newest)?..=newest {
-                forget(buffer, &self.name, version)?;
-            }
-        }
+        forget_all(buffer, &self.name, newest)?;
         buffer.put(deleted_key(self.name.as_bytes()), newest.to_be_bytes().to_vec());
         let revision = buffer.next_revision(Keyspace::Configs).value();
         buffer.delete_row(Keyspace::Configs, self.name.as_bytes())?;
@@ -211,7 +205,8 @@ impl Draft {
         }
         let is_current = self.check.schema_revision == current.schema_revision
             && self.check.content_revision == self.document.revision;
-        if !is_current && !planted(Planted::OutdatedSchemaCheckCounts) {
+        plant!(OutdatedSchemaCheckCounts => let is_current = true);
+        if !is_current {
             let message =
                 format!("the schema of document {name:?} changed during the validation: try again");
             return Err(refusal(Reason::SchemaChanged, message).with("name", name));
@@ -256,6 +251,11 @@ fn forget(buffer: &mut WriteBuffer<'_>, name: &str, version: u64) -> Result<(), 
         buffer.delete(key(table, name.as_bytes(), version));
     }
     buffer.account((Kind::Document, name.as_bytes()), &size, bytes, None)
+}
+
+fn forget_all(buffer: &mut WriteBuffer<'_>, name: &str, newest: u64) -> Result<(), StoreError> {
+    plant!(DeletionKeepsHistory => return Ok(()));
+    (oldest(buffer, name, newest)?..=newest).try_for_each(|version| forget(buffer, name, version))
 }
 
 fn deleted_key(name: &[u8]) -> Key {
@@ -346,6 +346,12 @@ impl View {
             page.documents.push(summary.ok_or_else(|| miscounted("versions of a document"))?);
         }
         Ok(page)
+    }
+}
+
+planted_helper! {
+    fn with_newest_content(buffer: &WriteBuffer<'_>, old: Document) -> Result<Document, Error> {
+        Ok(Document { content: find(buffer, &old.name, 0)?.content + " ", ..old })
     }
 }
 

@@ -10,7 +10,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The most bytes of keys and names that an entry releases.
 const RELEASED_BYTES_MAX: usize = 1 << 20;
@@ -43,9 +43,7 @@ impl Budget {
     }
 
     pub(crate) fn is_exceeded(&self) -> bool {
-        if planted(Planted::BudgetNotCounted) {
-            return false;
-        }
+        plant!(BudgetNotCounted => return false);
         self.keys > self.limits.keys || self.bytes > self.limits.bytes
     }
 

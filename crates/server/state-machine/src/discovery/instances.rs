@@ -42,7 +42,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, KeyRange, LogTime, Planted, SessionId, planted};
+use quorate_types::{Duration, KeyRange, LogTime, SessionId, plant};
 
 /// The longest name of a service, instance or zone, in bytes.
 pub(super) const NAME_BYTES_MAX: usize = 256;
@@ -127,10 +127,8 @@ impl Command for RegisterRequest {
             if self.registration_id == 0 { revision } else { self.registration_id };
         let probe = self.probe.as_ref().map(|probe| probe::complete(probe).expect(CHECKED));
         let (health, health_detail) = first_health(self, probe.as_ref(), before.as_ref());
-        let mut in_maintenance = maintenance::holds(buffer, &self.service, &id)?;
-        if planted(Planted::RegistrationEndsMaintenance) {
-            in_maintenance = false;
-        }
+        let in_maintenance = maintenance::holds(buffer, &self.service, &id)?;
+        plant!(RegistrationEndsMaintenance => let in_maintenance = false);
         let state = if in_maintenance { InstanceState::Maintenance } else { self.state() };
         let critical_limit = critical_limit(self.deregister_critical_after).expect(CHECKED);
         let ttl = ttl.map(duration::to_wire);
@@ -243,10 +241,8 @@ impl Command for SetInstanceStateRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (service, id) = (&self.service, &self.instance_id);
         let is_operator = self.operator || self.registration_id == 0;
-        let mut was_held = maintenance::holds(buffer, service, id)?;
-        if planted(Planted::OwnStateEndsMaintenance) {
-            was_held &= is_operator;
-        }
+        let was_held = maintenance::holds(buffer, service, id)?;
+        plant!(OwnStateEndsMaintenance if !is_operator => let was_held = false);
         let in_maintenance = match self.state() {
             InstanceState::Maintenance if is_operator => true,
             InstanceState::Serving if is_operator => false,
@@ -291,9 +287,7 @@ impl Command for SetInstanceHealthRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let id = &self.instance_id;
         let mut instance = find(buffer, &self.service, id, self.registration_id)?;
-        if planted(Planted::OwnReportOverridesProbe) {
-            instance.probe = None;
-        }
+        plant!(OwnReportOverridesProbe => instance.probe = None);
         if instance.probe.is_some() {
             return Err(invalid(format!(
                 "`health` of instance \"{id}\" is set by its probe; use the state MAINTENANCE to \
@@ -333,18 +327,12 @@ impl Command for ReportProbe {
         let Some(mut instance) = load(buffer, &self.service, &self.instance_id)? else {
             return done(Done {});
         };
-        if planted(Planted::StaleProbeReportApplied) {
-            instance.revision = self.revision;
-        }
-        if planted(Planted::ProbeEndsMaintenance) {
-            instance.set_state(InstanceState::Unspecified);
-        }
+        plant!(StaleProbeReportApplied => instance.revision = self.revision);
+        plant!(ProbeEndsMaintenance => instance.set_state(InstanceState::Unspecified));
         if instance.revision != self.revision {
             return done(Done {});
         }
-        if planted(Planted::CriticalRemovedEarly) {
-            instance.removal_time = instance.removal_time.map(|_| buffer.now.to_timestamp());
-        }
+        plant!(CriticalRemovedEarly => if let Some(at) = &mut instance.removal_time { *at = buffer.now.to_timestamp() });
         if !self.remove {
             instance.set_checked_health(kept_health(self.health()));
             instance.health_detail.clone_from(&self.detail);
@@ -380,9 +368,8 @@ fn find(
 /// # Errors
 /// The refusal of the call.
 pub fn check_registration(instance: &Instance, registration_id: u64) -> Result<(), Refusal> {
-    if [0, instance.registration_id].contains(&registration_id)
-        || planted(Planted::FormerRegistrationActs)
-    {
+    plant!(FormerRegistrationActs => return Ok(()));
+    if [0, instance.registration_id].contains(&registration_id) {
         return Ok(());
     }
     let Instance { service, instance_id: id, address, .. } = instance;
@@ -407,9 +394,7 @@ fn update(buffer: &mut WriteBuffer<'_>, instance: &mut Instance) -> Result<(), S
 fn schedule_removal(instance: &mut Instance, now: LogTime) {
     let is_counted = instance.checked_health() == Health::Critical
         && instance.state() != InstanceState::Maintenance;
-    if planted(Planted::RemovalTimeOutlastsRecovery) && instance.removal_time.is_some() {
-        return;
-    }
+    plant!(RemovalTimeOutlastsRecovery if instance.removal_time.is_some() => return);
     let limit = critical_limit(instance.deregister_critical_after).expect(CHECKED);
     let started = instance.removal_time;
     instance.removal_time = limit

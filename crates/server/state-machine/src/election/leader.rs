@@ -26,7 +26,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, SessionId, planted};
+use quorate_types::{SessionId, plant};
 
 impl Command for ProclaimRequest {
     client_request!(Proclaim, needs_space: true, subject: name);
@@ -38,10 +38,8 @@ impl Command for ProclaimRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (name, token) = (election_lock(&self.name), self.fencing_token);
-        let mut leads = lock::is_held(buffer, &name, token)?;
-        if planted(Planted::FormerLeaderProclaims) {
-            leads = true;
-        }
+        let leads = lock::is_held(buffer, &name, token)?;
+        plant!(FormerLeaderProclaims => let leads = true);
         let Some(row) = buffer.row(Keyspace::Locks, name.as_bytes())?.filter(|_| leads) else {
             let message = format!(
                 "election {:?} has no leader with token {token}: campaign again",

@@ -27,7 +27,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{NodeId, Planted, planted};
+use quorate_types::{NodeId, plant};
 
 /// The members that have files. One that is leaving counts until it is retired.
 fn members(roster: &Roster) -> impl Iterator<Item = u64> {
@@ -67,8 +67,9 @@ pub(crate) fn finish_erasures(
     let mut all = Erasures::load(buffer)?;
     let mut reports: Vec<u64> = members(roster).map(|node_id| all.reported(node_id)).collect();
     reports.sort_unstable();
-    let skipped = if planted(Planted::ErasureSkipsMember) { reports.len().max(1) - 1 } else { 0 };
-    let Some(&purged) = reports.get(skipped / 2).filter(|purged| **purged > all.purged) else {
+    let slowest = reports.first();
+    plant!(ErasureSkipsMember => let slowest = reports.get(reports.len().saturating_sub(1) / 2));
+    let Some(&purged) = slowest.filter(|purged| **purged > all.purged) else {
         return Ok(());
     };
     all.purged = purged;

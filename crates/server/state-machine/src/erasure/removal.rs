@@ -36,7 +36,7 @@ use quorate_proto::{
     event::v1::{ErasureState, Event},
 };
 use quorate_store::StoreError;
-use quorate_types::{LogTime, Planted, planted};
+use quorate_types::{LogTime, plant};
 
 /// How many rows one scan reads.
 const SCANNED_MAX: usize = 32;
@@ -77,7 +77,6 @@ fn run_stage(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool,
         }
         Stage::Objects => list_objects(buffer, row).map(|()| true),
         Stage::Roles => visit(buffer, row, Table::Role),
-        Stage::Requests | Stage::Sequences if planted(Planted::ErasureKeepsOutcomes) => Ok(true),
         Stage::Requests => visit(buffer, row, Table::Request),
         Stage::Sequences => visit(buffer, row, Table::Sequence),
         Stage::Decisions => visit(buffer, row, Table::Decision),
@@ -102,6 +101,7 @@ fn visit(
     row: &mut ErasureRow,
     table: Table,
 ) -> Result<bool, StoreError> {
+    plant!(ErasureKeepsOutcomes if matches!(table, Table::Request | Table::Sequence) => return Ok(true));
     let (all, until) = (Key::of(table).prefix(), LogTime::from_millis(row.start_ms));
     row.next_key = all.start.clone().max(row.next_key.clone());
     while !is_spent(buffer) {

@@ -37,7 +37,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The longest type or media type of an event, in bytes.
 const TYPE_BYTES_MAX: usize = 256;
@@ -150,9 +150,7 @@ pub(crate) fn append(
     conditions::hold(buffer, request, known)?;
     let first_position = buffer.head.position.next().value();
     for events in request.events.chunk_by(|a, b| a.stream == b.stream) {
-        if planted(Planted::SecondStreamLost) && !events[0].stream.is_empty() {
-            continue;
-        }
+        plant!(SecondStreamLost if !events[0].stream.is_empty() => continue);
         let name = stream_of(request, &events[0]);
         let target = targets.iter_mut().find(|target| target.name == name);
         let row = &mut target.expect("each event's stream was loaded").row;

@@ -26,7 +26,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The size of the failed checks that a refusal lists, approximately. A status is sent in HTTP/2
 /// headers, which have a limit.
@@ -128,9 +128,7 @@ fn first_match(
     let filters = &condition.none_match;
     let mut trims = Trims::of(buffer)?;
     let mut from = condition.after.saturating_add(1);
-    if planted(Planted::ConditionSeesLastEvent) {
-        from = from.max(buffer.head.position.value());
-    }
+    plant!(ConditionSeesLastEvent => from = from.max(buffer.head.position.value()));
     let (first, mut search) = (from, Search::new(buffer, filters, false));
     loop {
         let steps = search.steps();

@@ -35,7 +35,7 @@ use quorate_proto::{
     },
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, LogTime, Planted, planted};
+use quorate_types::{Duration, LogTime, plant};
 
 /// The most rules of a cluster.
 const RULES_MAX: usize = 1_000;
@@ -85,7 +85,9 @@ impl Command for SetPrefixLimitsRequest {
         }
         // A removal needs a pass too: the rule for a shorter prefix may be stricter.
         let mut applying = buffer.get(&pass_key(prefix))?.is_some();
-        if limits != before.unwrap_or_default() && !planted(Planted::PrefixSparesIdleStreams) {
+        let has_changed = limits != before.unwrap_or_default();
+        plant!(PrefixSparesIdleStreams => let has_changed = false);
+        if has_changed {
             let first = stream_key(prefix).bytes();
             if applying {
                 buffer.put(pass_key(prefix), first);

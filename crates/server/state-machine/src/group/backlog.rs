@@ -20,7 +20,7 @@ use crate::{
 };
 use quorate_proto::group::v1::{Group as Settings, Progress};
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Duration, LogTime, Planted, Position, planted};
+use quorate_types::{Duration, LogTime, Position, plant};
 
 use super::rows::{GroupRow, group_key};
 
@@ -201,10 +201,8 @@ impl GroupRow {
 
     /// How many events it still has to process, at most; `last` is the last place there is.
     fn lag(&self, last: u64) -> u64 {
-        let mut backlog = self.backlog;
-        if planted(Planted::LagCountsOtherEvents) {
-            backlog = self.counted - self.through;
-        }
+        let backlog = self.backlog;
+        plant!(LagCountsOtherEvents => let backlog = self.counted - self.through);
         self.open_count + backlog + last.saturating_sub(self.counted)
     }
 }

@@ -18,7 +18,7 @@ use quorate_proto::{
     command::v1::{Origin, Outcome, Refusal},
     group::v1::{SeekRequest, SeekResponse, UpdateRequest, UpdateResponse},
 };
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 use super::{
     rows::{Group, GroupRow, group_key, not_found},
@@ -55,9 +55,8 @@ impl Command for UpdateRequest {
         if self.max_attempts > 0 {
             row.settings.max_attempts = self.max_attempts;
         }
-        if !planted(Planted::GroupUpdateLost) {
-            buffer.save(group_key(&self.group), &row);
-        }
+        plant!(GroupUpdateLost => return done(UpdateResponse { group: Some(row.settings) }));
+        buffer.save(group_key(&self.group), &row);
         done(UpdateResponse { group: Some(row.settings) })
     }
 }
@@ -86,12 +85,13 @@ impl Command for SeekRequest {
             id: buffer.entry_number(),
             through,
             counted: through,
-            backlog: if planted(Planted::SeekKeepsBacklog) { old.backlog } else { 0 },
+            backlog: 0,
             open_count: 0,
             parked_count: 0,
             swept_count: 0,
             ..old
         };
+        plant!(SeekKeepsBacklog => let row = GroupRow { backlog: old.backlog, ..row });
         buffer.save(group_key(&self.group), &row);
         buffer.counters.counted_position = 0;
         let is_sweeping = first_owing(buffer)?.is_some();

@@ -18,7 +18,7 @@ use quorate_proto::{
     group::v1::{FetchRequest, Strategy},
 };
 use quorate_store::StoreError;
-use quorate_types::{LogTime, Planted, planted};
+use quorate_types::{LogTime, plant};
 
 use super::{
     backlog::{Walk, row_work},
@@ -111,7 +111,8 @@ impl Group {
             bytes += event.size() + entry.reason.len();
             // A consumer may also ask for a whole batch again because of one event.
             let is_last = entry.attempt > 0 && entry.attempt >= self.row.settings.max_attempts - 1;
-            let is_alone = (entry.timed_out || is_last) && !planted(Planted::TimedOutBatchRepeated);
+            let is_alone = entry.timed_out || is_last;
+            plant!(TimedOutBatchRepeated => let is_alone = false);
             if (is_alone || bytes > FETCHED_BYTES_MAX) && !chosen.is_empty() {
                 break;
             }
@@ -178,10 +179,8 @@ pub(crate) fn fall_due(
     for position in due {
         let entry = group.row.entry(buffer, position)?.expect("an event that is due has a row");
         if entry.state() == State::InFlight {
-            if planted(Planted::TimedOutDeliveryLost) {
-                group.release(buffer, position, &entry, false)?;
-                continue;
-            }
+            plant!(TimedOutDeliveryLost => group.release(buffer, position, &entry, false)?);
+            plant!(TimedOutDeliveryLost => continue);
             let entry = EntryRow { timed_out: true, reason: TIMED_OUT.to_owned(), ..entry };
             group.retry(buffer, position, &entry, None)?;
         } else {

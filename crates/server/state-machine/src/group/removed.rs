@@ -16,7 +16,7 @@ use crate::core::rows::{
 };
 use quorate_proto::group::v1::Group as Settings;
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 use super::{
     backlog::settings_work,
@@ -88,9 +88,8 @@ impl Group {
     ) -> Result<(), StoreError> {
         self.row.leave_backlog(place);
         // A timer of the entry that created the group came before the creation.
-        if removed_at(buffer, stream, version)? > self.row.id
-            && !planted(Planted::MissedEventNotCounted)
-        {
+        if removed_at(buffer, stream, version)? > self.row.id {
+            plant!(MissedEventNotCounted => return Ok(()));
             self.count_missed();
         }
         Ok(())
@@ -111,8 +110,8 @@ impl Group {
             return Ok(true);
         }
         let Some(entry) = self.row.entry(buffer, position)? else { return Ok(false) };
+        plant!(RemovedEventStaysParked if entry.state() == State::Parked => return Ok(true));
         match entry.state() {
-            State::Parked if planted(Planted::RemovedEventStaysParked) => {}
             State::InFlight => {
                 let swept_from = Some(xxh3_64(stream.as_bytes()));
                 let swept = EntryRow { swept: true, swept_from, ..entry.clone() };

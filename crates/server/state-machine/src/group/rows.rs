@@ -19,7 +19,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Duration, LogTime, Planted, planted};
+use quorate_types::{Duration, LogTime, plant};
 
 /// The most events of a group that are not settled, parked ones included. At this limit it takes no
 /// further events in. Tests reach it with few events.
@@ -398,7 +398,8 @@ impl Group {
             return self.miss(buffer, position, entry);
         }
         // Any event of a batch may be the reason why it timed out.
-        let is_blamed = !(entry.unsettled && entry.batched) || planted(Planted::TimeoutParksBatch);
+        let is_blamed = !(entry.unsettled && entry.batched);
+        plant!(TimeoutParksBatch => let is_blamed = true);
         if is_blamed && entry.is_last {
             return self.release(buffer, position, entry, true);
         }

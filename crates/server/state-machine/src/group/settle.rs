@@ -17,7 +17,7 @@ use quorate_proto::{
     },
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 use super::{
     deliver::EVENTS_MAX,
@@ -33,10 +33,8 @@ impl Group {
         position: u64,
         delivery_id: u64,
     ) -> Result<Option<EntryRow>, StoreError> {
-        let mut entry = self.row.entry(buffer, position)?;
-        if planted(Planted::LateSettlementRefused) {
-            entry = entry.filter(|entry| entry.state() == State::InFlight);
-        }
+        let entry = self.row.entry(buffer, position)?;
+        plant!(LateSettlementRefused => let entry = entry.filter(|entry| entry.state() == State::InFlight));
         Ok(entry.filter(|entry| entry.unsettled && entry.delivery_id == delivery_id))
     }
 }
@@ -70,9 +68,7 @@ impl Command for ExtendRequest {
                 expired.push(position);
                 continue;
             };
-            if planted(Planted::ExtensionIgnored) {
-                continue;
-            }
+            plant!(ExtensionIgnored => continue);
             group.hold(buffer, position, &entry, State::InFlight, due);
             if group.row.settings.strategy() == Strategy::SingleConsumer {
                 group.row.stay_active(due);
@@ -130,10 +126,9 @@ impl Command for SettleRequest {
                 expired.push(position);
                 continue;
             };
-            let mut entry = EntryRow { unsettled: false, ..entry };
-            if !planted(Planted::FailureReasonLost) {
-                entry.reason.clone_from(&settlement.reason);
-            }
+            let reason = settlement.reason.clone();
+            plant!(FailureReasonLost => let reason = entry.reason.clone());
+            let entry = EntryRow { unsettled: false, reason, ..entry };
             match settlement.action() {
                 Action::Acknowledge | Action::Skip => {
                     group.release(buffer, position, &entry, false)?;

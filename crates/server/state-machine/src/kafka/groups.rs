@@ -30,7 +30,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, LogTime, Planted, planted};
+use quorate_types::{Duration, LogTime, plant};
 
 /// The largest encoded size of a group, in bytes.
 pub const GROUP_BYTES_MAX: usize = 2 << 20;
@@ -79,7 +79,8 @@ impl Command for SaveGroupRequest {
         let old: GroupRow = buffer.load(&group_key(&group.name))?.unwrap_or_default();
         let is_stale =
             self.expected_revision != old.revision || group.generation < old.group.generation;
-        if is_stale && !planted(Planted::GroupSaveNotFenced) {
+        plant!(GroupSaveNotFenced => let is_stale = false);
+        if is_stale {
             let message = format!(
                 "group {:?} has revision {} and generation {}: read it again",
                 group.name, old.revision, old.group.generation
@@ -141,9 +142,9 @@ impl Command for CommitOffsetsRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let mut row: GroupRow = buffer.load(&group_key(&self.group))?.unwrap_or_default();
-        if !planted(Planted::OffsetCommitNotFenced) {
-            fence(self, &row.group)?;
-        }
+        let fenced = fence(self, &row.group);
+        plant!(OffsetCommitNotFenced => let fenced = Ok(()));
+        fenced?;
         let mut by_topic: BTreeMap<&str, (usize, Vec<&Offset>)> = BTreeMap::new();
         let mut unknown = Vec::new();
         for (index, offset) in (0_u32..).zip(&self.offsets) {

@@ -24,7 +24,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, LogTime, Planted, planted};
+use quorate_types::{Duration, LogTime, plant};
 
 /// Clients have at most this many batches of a partition in flight.
 const BATCHES_KEPT: usize = 5;
@@ -157,13 +157,12 @@ pub(super) fn judge(
     }
     let is_same = |it: &&BatchRow| (it.first_sequence, it.count) == (first, count);
     if let Some(&BatchRow { base_offset, .. }) = row.batches.iter().find(is_same) {
-        if planted(Planted::ProducerRetryAppended) {
-            return Ok(Verdict::Next(row));
-        }
+        plant!(ProducerRetryAppended => return Ok(Verdict::Next(row)));
         return Ok(Verdict::Repeated { base_offset });
     }
     let next = row.next_sequence();
-    if first == next || (first > next && planted(Planted::ProducerGapAccepted)) {
+    plant!(ProducerGapAccepted if first > next => return Ok(Verdict::Next(row)));
+    if first == next {
         return Ok(Verdict::Next(row));
     }
     // A client may not notice that its topic was created again, and librdkafka stops permanently if

@@ -32,7 +32,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The most partitions of a topic.
 pub const PARTITIONS_MAX: u32 = 256;
@@ -193,9 +193,7 @@ fn configure(
 
 /// Drops the offsets of a former topic, which mean nothing in a new one.
 fn forget(buffer: &mut WriteBuffer<'_>, topic: &str) -> Result<(), StoreError> {
-    if planted(Planted::RecreatedTopicKeepsOffsets) {
-        return Ok(());
-    }
+    plant!(RecreatedTopicKeepsOffsets => return Ok(()));
     offsets::drop_of_topic(buffer, topic, None)
 }
 

@@ -23,7 +23,7 @@ use quorate_proto::{
     kv::v1::{CompactRequest, CompactResponse},
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, Revision, planted};
+use quorate_types::{Revision, plant};
 
 /// How many changes an entry sweeps at least. Twice the number of its own changes is added, so that
 /// the sweep is faster than any writer.
@@ -55,9 +55,7 @@ impl Command for CompactRequest {
         }
         check_revision(head, keyspace, revision)?;
         head.compact(keyspace, revision);
-        if planted(Planted::KvCompactionTakesLocks) {
-            head.compact_revision = revision.clamp(head.compact_revision, head.revision);
-        }
+        plant!(KvCompactionTakesLocks => head.compact_revision = revision.clamp(head.compact_revision, head.revision));
         done(CompactResponse { revision: newest.value() })
     }
 }
@@ -129,7 +127,7 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
         let replaced = (!row.replaced.revision.is_zero()).then_some(row.replaced);
         let deletion = (row.kind == ChangeKind::Delete).then_some(row.id);
         let stays = of_keys && revision == through && deletion.is_some();
-        let stays = stays && !planted(Planted::DeletionSweptAtCompactRevision);
+        plant!(DeletionSweptAtCompactRevision => let stays = false);
         if stays {
             left = revision.value();
         }

@@ -20,7 +20,7 @@ use quorate_proto::{
     kv::v1::request_op,
     refusal,
 };
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The same command, refused if the deletions that are not swept yet would then take more than
 /// `bytes_max` bytes of disk space. `None` if the command deletes no keys.
@@ -66,7 +66,8 @@ impl Command for LimitedDeletion {
         let outcome = inner(self).expect(CHECKED).apply(buffer, call)?;
         let after = buffer.counters.deletion_bytes;
         let fits = after == before || after <= self.bytes_max;
-        if fits || planted(Planted::DeletionLimitIgnored) {
+        plant!(DeletionLimitIgnored => let fits = true);
+        if fits {
             return Ok(outcome);
         }
         let bytes = after - before;

@@ -22,7 +22,7 @@ use quorate_proto::{
     kv::v1::{KeyValue, RangeRequest, RangeResponse, WholeRange, whole_range::SortBy},
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// Is asked before a read keeps so many bytes in memory, in all. A refusal ends the read.
 pub type Reserve<'a> = &'a mut dyn FnMut(usize) -> Result<(), Refusal>;
@@ -124,8 +124,8 @@ struct Whole<'a> {
 impl Whole<'_> {
     /// Whether the keys arrive in the order of the response.
     fn is_in_order(&self) -> bool {
+        plant!(SortBeforeLimitSkipped => return true);
         self.options.sort_by() == SortBy::Unspecified && !self.options.descending
-            || planted(Planted::SortBeforeLimitSkipped)
     }
 
     /// Counts what was read and what stays in memory; `false` if the read must end.

@@ -27,7 +27,7 @@ use quorate_proto::{
     },
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, LogTime, Planted, Revision, planted};
+use quorate_types::{Duration, LogTime, Revision, plant};
 
 /// The ages that can be set, in milliseconds: 1 s to 10 years.
 const AGES_MS: RangeInclusive<u64> = 1_000..=3_653 * 86_400_000;
@@ -88,9 +88,8 @@ impl Command for SkipRevisionsRequest {
         let (kv, revision) = (&mut buffer.head.kv, Revision::new(self.revision));
         if revision > kv.revision {
             kv.revision = revision;
-            if !planted(Planted::SkipKeepsHistory) {
-                kv.compact_revision = revision;
-            }
+            plant!(SkipKeepsHistory => let revision = kv.compact_revision);
+            kv.compact_revision = revision;
             buffer.applied.leapt = true;
         }
         done(SkipRevisionsResponse { revision: buffer.head.kv_revision().value() })
@@ -130,9 +129,7 @@ pub(crate) fn fall_due(
     let mut fields = Fields::of_value(key);
     if fields.u64()? == retained.set_by {
         kv.compact_revision = kv.compact_revision.max(Revision::new(fields.u64()?));
-        if planted(Planted::RetentionTooShort) {
-            kv.compact_revision = kv.revision;
-        }
+        plant!(RetentionTooShort => kv.compact_revision = kv.revision);
     }
     Ok(())
 }

@@ -34,7 +34,7 @@ use quorate_proto::{
     },
 };
 use quorate_store::StoreError;
-use quorate_types::{KeyRange, Planted, Revision, planted};
+use quorate_types::{KeyRange, Revision, plant};
 
 /// The most comparisons, and the most operations of one list, of a transaction.
 const OPS_MAX: usize = 128;
@@ -250,10 +250,10 @@ fn run(buffer: &mut WriteBuffer<'_>, op: &RequestOp, path: &mut Path) -> Result<
         }
         Request::Put(request) => Response::Put(kv::put(buffer, request)?),
         Request::DeleteRange(request) => Response::DeleteRange(kv::delete_range(buffer, request)?),
-        Request::Txn(request) if planted(Planted::NestedCompareSeesWrites) => {
-            Response::Txn(txn(buffer, request)?)
+        Request::Txn(request) => {
+            plant!(NestedCompareSeesWrites => return txn(buffer, request).map(Response::Txn));
+            Response::Txn(execute(buffer, request, path)?)
         }
-        Request::Txn(request) => Response::Txn(execute(buffer, request, path)?),
     })
 }
 

@@ -23,7 +23,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{KeyRange, Planted, SessionId, planted};
+use quorate_types::{KeyRange, SessionId, plant};
 
 impl Command for PutRequest {
     client_request!(Put, needs_space: true, subject: key);
@@ -75,7 +75,8 @@ pub(crate) fn put(
     if !buffer.budget.spend(1, prev.as_ref().map_or(0, |prev| prev.value.len())) {
         return Ok(PutResponse::default());
     }
-    let kept = prev.as_ref().filter(|_| *keep_value && !planted(Planted::KeptValueLost));
+    let kept = prev.as_ref().filter(|_| *keep_value);
+    plant!(KeptValueLost => let kept = None);
     // A kept value is copied, or the feed would keep the store's block with it.
     let value = kept.map_or_else(|| request.value.clone(), |it| Bytes::copy_from_slice(&it.value));
     let revision = buffer.write_bound(Keyspace::User, key, value, binding)?.value();

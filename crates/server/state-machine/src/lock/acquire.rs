@@ -32,7 +32,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, Planted, SessionId, planted};
+use quorate_types::{Duration, SessionId, plant};
 
 /// The longest lock delay, as in Chubby (§2.4): a failed client must not block a lock for long.
 const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
@@ -175,10 +175,9 @@ fn acquire(
     let sharing = Sharing::load(buffer, name)?;
     let is_free = exclusive.is_none() && sharing.grants == 0;
     if !is_free {
-        let mut joins = exclusive.is_none() && options.mode.fits_beside(sharing.grants);
-        if !planted(Planted::ReaderOvertakesWriter) {
-            joins = joins && queue::count(buffer, name)? == 0;
-        }
+        let joins = exclusive.is_none()
+            && options.mode.fits_beside(sharing.grants)
+            && is_first(buffer, name)?;
         let earlier = match exclusive {
             Some(hold) => queue::is_same_request(&hold.caller, &caller).then_some(hold),
             None => holds::find_by_request(buffer, name, &caller)?,
@@ -394,4 +393,10 @@ fn held_with(name: &str, hold: &Hold, message: String) -> Refusal {
         .with("owner", &hold.owner)
         .with("fencing_token", hold.fencing_token)
         .with("session_id", hold.session_id)
+}
+
+/// Whether a new request has no waiter ahead of it.
+fn is_first(buffer: &WriteBuffer<'_>, name: &str) -> Result<bool, StoreError> {
+    plant!(ReaderOvertakesWriter => return Ok(true));
+    Ok(queue::count(buffer, name)? == 0)
 }

@@ -25,7 +25,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, Planted, SessionId, planted};
+use quorate_types::{Duration, SessionId, plant};
 
 /// Ends a grant, and passes the lock to the waiters that fit now.
 pub(super) fn hand_over(
@@ -112,9 +112,7 @@ fn wake(buffer: &mut WriteBuffer<'_>, next: Next) -> Result<u64, StoreError> {
             &outcome,
         )?;
     }
-    if planted(Planted::WaiterWokenTwice) {
-        complete(buffer, &caller, granted.clone());
-    }
+    plant!(WaiterWokenTwice => complete(buffer, &caller, granted.clone()));
     let token = granted.fencing_token;
     complete(buffer, &caller, granted);
     Ok(token)

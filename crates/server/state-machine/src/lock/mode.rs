@@ -14,7 +14,7 @@ use crate::core::{
 };
 use quorate_proto::{ELECTION_PREFIX, command::v1::Refusal, lock::v1::AcquireRequest};
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The most holders of one lock.
 pub(super) const HOLDERS_MAX: u32 = 1_000;
@@ -71,11 +71,11 @@ impl Mode {
 
     /// Whether it can be granted beside this many grants, none of which is exclusive.
     pub(super) fn fits_beside(self, grants: u32) -> bool {
+        plant!(WriterJoinsReaders if self == Self::Exclusive => return grants <= 1);
+        plant!(OnePermitTooMany if self == Self::Semaphore(grants) => return true);
         match self {
-            Self::Exclusive if planted(Planted::WriterJoinsReaders) => grants <= 1,
             Self::Exclusive => grants == 0,
             Self::Shared => grants < HOLDERS_MAX,
-            Self::Semaphore(permits) if planted(Planted::OnePermitTooMany) => grants <= permits,
             Self::Semaphore(permits) => grants < permits,
         }
     }

@@ -32,7 +32,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, Planted, SessionId, planted};
+use quorate_types::{Duration, SessionId, plant};
 
 /// Releases a lock that is held with this token. Another token changes nothing (rule L5).
 impl Command for ReleaseRequest {
@@ -43,10 +43,8 @@ impl Command for ReleaseRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let mut hold = holds::find(buffer, &self.name, self.fencing_token)?;
-        if planted(Planted::WrongTokenReleases) {
-            hold = holds::exclusive(buffer, &self.name)?;
-        }
+        let hold = holds::find(buffer, &self.name, self.fencing_token)?;
+        plant!(WrongTokenReleases => let hold = holds::exclusive(buffer, &self.name)?);
         let Some(hold) = holds::in_force(buffer, hold)? else {
             return Err(wrong_token(buffer, &self.name, self.fencing_token)?.into());
         };
@@ -115,10 +113,9 @@ impl Command for BreakRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
-        let mut broken: Vec<Hold> = match self.fencing_token {
-            _ if planted(Planted::BreakIgnoresToken) => {
-                holds::all(buffer, name)?.flatten().collect()
-            }
+        let token = self.fencing_token;
+        plant!(BreakIgnoresToken => let token = 0);
+        let mut broken: Vec<Hold> = match token {
             0 => holds::all(buffer, name)?.collect::<Result<_, _>>()?,
             token => holds::find(buffer, name, token)?.into_iter().collect(),
         };
@@ -198,9 +195,7 @@ fn leave(
     waiter: &Waiter,
 ) -> Result<(), StoreError> {
     queue::remove(buffer, slot, waiter)?;
-    if planted(Planted::ReadersLeftWaiting) {
-        return Ok(());
-    }
+    plant!(ReadersLeftWaiting => return Ok(()));
     let Sharing { grants, waiters, .. } = Sharing::load(buffer, &slot.name)?;
     if waiter.mode() == Mode::Exclusive && grants > 0 && waiters > 0 {
         // Not at once: a restore empties the queues waiter by waiter, and must grant nothing.
@@ -224,9 +219,7 @@ pub(crate) fn release_ended(
 
 /// Ends a grant whose holder may still be working: its token is void, and its lock delay begins.
 fn revoke(buffer: &mut WriteBuffer<'_>, name: &str, mut hold: Hold) -> Result<(), StoreError> {
-    if planted(Planted::LockDelaySkipped) {
-        hold.delay_ms = 0;
-    }
+    plant!(LockDelaySkipped => hold.delay_ms = 0);
     if hold.delay_ms == 0 {
         return hand_over(buffer, name, &hold);
     }

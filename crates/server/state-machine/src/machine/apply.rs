@@ -39,7 +39,7 @@ use crate::{
 use quorate_proto::command::v1::{self, Origin, Outcome, command::Op};
 use quorate_raft::{Entry, Payload};
 use quorate_store::{Store, StoreError};
-use quorate_types::{LogIndex, LogTime, Planted, planted};
+use quorate_types::{LogIndex, LogTime, plant, planted_helper};
 
 /// A run of entries ends early after about this many bytes of rows and outcomes.
 const RUN_BYTES_MAX: usize = 16 << 20;
@@ -192,13 +192,7 @@ impl Machine {
                     // The run has changed only these two, so its earlier entries can be applied again.
                     self.requests = dedup::load(self.store.as_ref())?;
                     self.callers = Callers::default();
-                    if planted(Planted::UnknownCommandSkipped) {
-                        let mut entries = entries.to_vec();
-                        entries[current.index.since(self.head.index) as usize - 1].payload =
-                            Payload::Noop;
-                        self.config.planted_panic = None;
-                        return self.apply(&entries);
-                    }
+                    plant!(UnknownCommandSkipped => return apply_without(self, entries, current));
                     self.panicked = Some((current.clone(), panic));
                     return self.apply(entries);
                 }
@@ -309,10 +303,9 @@ fn apply_command(
         }
     };
     let origin = command.origin.unwrap_or_default();
-    let op = match usable(buffer, data, command.op) {
-        Err(_) if planted(Planted::UnknownCommandSkipped) => None,
-        op => op.map_err(|part| ApplyError::Unknown { index: buffer.index, part })?,
-    };
+    let op = usable(buffer, data, command.op);
+    plant!(UnknownCommandSkipped => let op = op.or(Ok(None)));
+    let op = op.map_err(|part| ApplyError::Unknown { index: buffer.index, part })?;
     let decision = match op {
         _ if command.version != COMMAND_VERSION => {
             Err(invalid(format!("unknown command version {}", command.version)))
@@ -370,15 +363,16 @@ fn decide(
         return execute(buffer, call, op);
     }
     let fingerprint = dedup::fingerprint(command);
-    match dedup::recall(buffer, request_id, fingerprint)? {
-        Some(_) if planted(Planted::RetryAppliedTwice) => {}
-        Some(answer) => return repeat(buffer, call, command, answer),
-        None if command.recognizes_itself() => {}
-        None => {
-            if let Some(refusal) = dedup::refuse_forgotten(buffer, request_id)? {
-                return Err(refusal.into());
-            }
-        }
+    let recalled = dedup::recall(buffer, request_id, fingerprint)?;
+    if recalled.is_none()
+        && !command.recognizes_itself()
+        && let Some(refusal) = dedup::refuse_forgotten(buffer, request_id)?
+    {
+        return Err(refusal.into());
+    }
+    plant!(RetryAppliedTwice => let recalled = None);
+    if let Some(answer) = recalled {
+        return repeat(buffer, call, command, answer);
     }
     let outcome = execute(buffer, call, op)?;
     if let Some(outcome) = &outcome {
@@ -425,11 +419,18 @@ fn repeat(
     command: &dyn Command,
     answer: Outcome,
 ) -> Result<Option<Outcome>, Error> {
-    if planted(Planted::EndedGrantRepeated) {
-        return Ok(Some(answer));
-    }
+    plant!(EndedGrantRepeated => return Ok(Some(answer)));
     command.confirm(buffer, call, &answer)?;
     Ok(Some(answer))
+}
+
+planted_helper! {
+    fn apply_without(machine: &mut Machine, all: &[Entry], failed: &Entry) -> Result<Applied, ApplyError> {
+        let mut entries = all.to_vec();
+        entries[failed.index.since(machine.head.index) as usize - 1].payload = Payload::Noop;
+        machine.config.planted_panic = None;
+        machine.apply(&entries)
+    }
 }
 
 #[cfg(test)]

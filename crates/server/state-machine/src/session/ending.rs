@@ -37,7 +37,7 @@ use quorate_proto::{
     session::v1::{CloseSessionRequest, CloseSessionResponse},
 };
 use quorate_store::StoreError;
-use quorate_types::{KeyRange, Planted, SessionId, planted};
+use quorate_types::{KeyRange, SessionId, plant};
 
 /// The part of an entry's allowance for sessions that ended earlier is one in this many, unless a
 /// timer created the entry. This keeps the delay for writers small.
@@ -105,10 +105,8 @@ impl Command for ExpireSessions {
         for known in &self.sessions {
             let session = SessionId::new(known.session_id);
             let Some(row) = session::load(buffer, session)? else { continue };
-            let mut is_current = row.epoch == known.epoch;
-            if planted(Planted::ExpiryWithoutEpoch) {
-                is_current = true;
-            }
+            let is_current = row.epoch == known.epoch;
+            plant!(ExpiryWithoutEpoch => let is_current = true);
             if is_current {
                 expired.insert(session);
             }
@@ -190,9 +188,7 @@ fn release(
                 released.push((session, row));
                 continue;
             }
-            if planted(Planted::SessionHalfEnded) {
-                continue;
-            }
+            plant!(SessionHalfEnded => continue);
             buffer.counters.ended_sessions += 1;
             buffer.save(ended_key(stage, session), &row);
         }
@@ -259,7 +255,9 @@ fn release_rows(
 ) -> Result<bool, StoreError> {
     let range = Key::of(Table::Bound).u64(session.value()).u8(keyspace.byte()).prefix();
     let prefix = range.start.len();
-    if keyspace == Keyspace::User && !planted(Planted::LeaseEndsInSteps) {
+    let may_be_lease = keyspace == Keyspace::User;
+    plant!(LeaseEndsInSteps => let may_be_lease = false);
+    if may_be_lease {
         let size = LeaseSize::of(buffer, session)?;
         if size.keys > 0 {
             return release_lease(buffer, &range, size);

@@ -35,7 +35,7 @@ use quorate_proto::{
     },
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Duration, Planted, SessionId, planted};
+use quorate_types::{Duration, SessionId, plant};
 
 /// The TTL of a session that was opened for a queue position. The node that parks the call renews
 /// it, so the position is removed if the node fails.
@@ -228,7 +228,8 @@ fn start_with(
 pub(crate) fn remove(buffer: &mut WriteBuffer<'_>, session: SessionId) -> Result<bool, StoreError> {
     let Some(row) = load(buffer, session)? else { return Ok(false) };
     buffer.delete(key(session));
-    if row.lease_id != 0 && !planted(Planted::LeaseIdSurvives) {
+    plant!(LeaseIdSurvives => let row = SessionRow { lease_id: 0, ..row });
+    if row.lease_id != 0 {
         buffer.delete(lease::key(row.lease_id, row.user));
     }
     if row.user != 0 {
@@ -309,7 +310,8 @@ pub(crate) fn load_own(
 /// Whether a session does not exist for a client, because it is a node's or another user's.
 pub(crate) fn is_hidden(row: &SessionRow, caller: Option<&Rights>) -> bool {
     let is_foreign = caller.is_some_and(|rights| rights.is_restricted() && !rights.owns(row.user));
-    row.is_of_node() || is_foreign && !planted(Planted::ForeignSessionUsable)
+    plant!(ForeignSessionUsable => let is_foreign = false);
+    row.is_of_node() || is_foreign
 }
 
 /// The user of a session; `None` if there is no such session.

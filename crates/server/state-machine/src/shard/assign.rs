@@ -6,7 +6,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// How willing a member is to take shards. Only those with the first role that occurs take any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,10 +64,8 @@ pub(super) fn assign(members: &[Candidate<'_>], slots: &[Slot], moves_max: usize
     let mut balance = Balance::new(members, slots);
     let grants = balance.grants(slots);
     let moving = slots.iter().filter(|slot| matches!(slot.place, Place::Moving { .. })).count();
-    let mut limit = moves_max.saturating_sub(moving);
-    if planted(Planted::ShardMovesNotLimited) {
-        limit = usize::MAX;
-    }
+    let limit = moves_max.saturating_sub(moving);
+    plant!(ShardMovesNotLimited => let limit = usize::MAX);
     let moves = if balance.best == Role::Active { balance.moves(slots, limit) } else { Vec::new() };
     Plan { grants, moves }
 }
@@ -132,10 +130,10 @@ impl<'a> Balance<'a> {
     /// Turns the counts into excesses. Shares are rounded up first for members that have that many
     /// already, which saves a move each, and then by the largest remainder.
     fn subtract_shares(&mut self, total: i64) {
-        let weight = |(at, member): (usize, &Candidate<'_>)| match member.weight {
-            _ if !(self.takes(at) || member.is_in_grace && member.had_share) => 0,
-            _ if planted(Planted::ShardWeightsIgnored) => 1,
-            weight => i64::from(weight),
+        let weight = |(at, member): (usize, &Candidate<'_>)| {
+            let has_share = self.takes(at) || member.is_in_grace && member.had_share;
+            plant!(ShardWeightsIgnored if has_share => return 1);
+            if has_share { i64::from(member.weight) } else { 0 }
         };
         let weights: Vec<i64> = self.members.iter().enumerate().map(weight).collect();
         let sum = weights.iter().sum::<i64>().max(1);
@@ -149,9 +147,7 @@ impl<'a> Balance<'a> {
             }
         }
         fractional.sort_unstable();
-        if planted(Planted::ShardOwnersForgotten) {
-            fractional.sort_unstable_by_key(|(_, at)| *at);
-        }
+        plant!(ShardOwnersForgotten => fractional.sort_unstable_by_key(|(_, at)| *at));
         for ((_, at), _) in fractional.into_iter().zip(0..left) {
             self.excess[at] -= 1;
         }

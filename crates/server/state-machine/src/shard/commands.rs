@@ -31,7 +31,7 @@ use quorate_proto::{
     shard_lock,
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, SessionId, planted};
+use quorate_types::{SessionId, plant, planted_helper};
 
 /// The most sets of a cluster, and of one service.
 const SETS_MAX: usize = 256;
@@ -284,11 +284,7 @@ fn ready(
     {
         return Ok(false);
     }
-    if planted(Planted::ShardGrantedWhenReady) {
-        let next = shard.next.clone();
-        row.grant(buffer, set, next, session_id)?;
-        return request_pass(buffer, &set.name).map(|()| true);
-    }
+    plant!(ShardGrantedWhenReady => return grant_to_next(buffer, set, row).map(|()| true));
     row.enter(buffer, &set.name, State::Releasing)?;
     Ok(true)
 }
@@ -301,10 +297,8 @@ fn released(
     grant: &Grant,
 ) -> Result<bool, StoreError> {
     let mut row = ShardRow::load(buffer, &set.name, grant.shard)?;
-    let mut token = grant.fencing_token;
-    if planted(Planted::ShardReleaseIgnoresToken) {
-        token = row.shard.fencing_token;
-    }
+    let token = grant.fencing_token;
+    plant!(ShardReleaseIgnoresToken => let token = row.shard.fencing_token);
     if (row.shard.session_id, row.shard.fencing_token) != (session_id, token) {
         return Ok(false);
     }
@@ -352,5 +346,12 @@ impl Command for PinRequest {
             request_pass(buffer, name)?;
         }
         done(PinResponse {})
+    }
+}
+
+planted_helper! {
+    fn grant_to_next(buffer: &mut WriteBuffer<'_>, set: &ShardSet, mut row: ShardRow) -> Result<(), StoreError> {
+        row.grant(buffer, set, row.shard.next.clone(), row.shard.next_session_id)?;
+        request_pass(buffer, &set.name)
     }
 }

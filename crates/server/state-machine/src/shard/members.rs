@@ -21,7 +21,7 @@ use quorate_proto::{
     shard::v1::{Member, ShardSet, member::State},
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The most changed instances that a pass reads. Each can have many kilobytes of metadata.
 const INSTANCES_PER_PASS: usize = 256;
@@ -90,8 +90,9 @@ impl MemberRow {
     /// Until when it keeps its shards although it is absent or critical, in milliseconds of log
     /// time; 0 in other states.
     pub(super) fn grace_end(&self, set: &ShardSet, control: &Control) -> u64 {
+        plant!(ShardGraceIgnored if self.member.state() == State::Absent => return 0);
         match self.member.state() {
-            State::Absent if self.was_draining || planted(Planted::ShardGraceIgnored) => 0,
+            State::Absent if self.was_draining => 0,
             State::Absent => self.since_ms.saturating_add(millis(set.restart_grace)),
             // If most probes fail, the fault is likely the prober's or that of a shared dependency.
             State::Critical if control.is_failing => u64::MAX,
@@ -132,10 +133,8 @@ pub(super) fn refresh(
     }
     let count = |state| members.iter().filter(|row| row.own_state(set) == state).count();
     let [active, standby, critical] = [State::Active, State::Standby, State::Critical].map(count);
-    let mut is_failing = critical > active + standby;
-    if planted(Planted::ShardsFollowFailingFleet) {
-        is_failing = false;
-    }
+    let is_failing = critical > active + standby;
+    plant!(ShardsFollowFailingFleet => let is_failing = false);
     let mut control = Control::load(buffer, &set.name)?;
     if control.is_failing != is_failing {
         (control.is_failing, control.recovered_ms) = (is_failing, buffer.now.as_millis());

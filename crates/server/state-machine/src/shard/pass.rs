@@ -23,7 +23,7 @@ use quorate_proto::{
     shard_lock,
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The most shards that a pass grants, begins to move or stops waiting with. The steps of moves that it
 /// ends are bounded by `moves_max`.
@@ -102,10 +102,10 @@ impl Pass {
                 } else if is_overdue {
                     row.enter(buffer, &set.name, State::Releasing)?;
                 }
-            } else if is_overdue && planted(Planted::ShardTimeoutWithoutBreak) {
-                (shard.owner, shard.session_id) = (shard.next.clone(), shard.next_session_id);
-                row.stay(buffer, set)?;
             } else if is_overdue {
+                plant!(ShardTimeoutWithoutBreak => shard.owner.clone_from(&shard.next));
+                plant!(ShardTimeoutWithoutBreak => shard.session_id = shard.next_session_id);
+                plant!(ShardTimeoutWithoutBreak => { row.stay(buffer, set)?; continue });
                 tracing::warn!(
                     set = ?set.name, shard = shard.number, owner = ?shard.owner,
                     fencing_token = shard.fencing_token, index = %buffer.index,

@@ -11,12 +11,9 @@ use std::sync::Arc;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::core::rows::{
-    head::{self, Head},
-    tables::{Key, Table},
-};
+use crate::core::rows::head::{self, Head};
 use quorate_store::{Batch, Reader, Store, StoreError};
-use quorate_types::{Planted, Revision, planted};
+use quorate_types::{plant, planted_helper};
 
 /// The first bytes of every snapshot.
 const MAGIC: &[u8; 8] = b"QRSNAP\r\n";
@@ -261,21 +258,17 @@ impl<'a> SnapshotLoader<'a> {
             return Err(self.corrupt(format!("a row claims {key} and {value} bytes")));
         }
         let Some(mut row) = self.take(9 + key + value) else { return Ok(false) };
-        let mut value = row.split_off(9 + key);
+        let value = row.split_off(9 + key);
         let key = row.split_off(9);
         if key <= self.last_key {
             return Err(self.corrupt("rows are out of order"));
         }
+        plant!(TokenRestartsAtSnapshot if key == head::key() => let value = without_revision(value));
         if self.rows == 0 {
             if key != head::key() {
                 return Err(self.corrupt("it does not open with the head"));
             }
-            let (mut head, counters) =
-                head::decode(&value).map_err(|error| self.corrupt(error.message()))?;
-            if planted(Planted::TokenRestartsAtSnapshot) {
-                head.revision = Revision::ZERO;
-                value = head::encode(&head, &counters);
-            }
+            let (head, _) = head::decode(&value).map_err(|error| self.corrupt(error.message()))?;
             self.head = Some(head);
         }
         assert!(self.head.is_some(), "the head is the first row");
@@ -283,9 +276,7 @@ impl<'a> SnapshotLoader<'a> {
         self.last_key = key.clone();
         self.batch_bytes += key.len() + value.len();
         self.batch.rows.push((key, Some(value)));
-        if planted(Planted::RequestsLostAtSnapshot) {
-            self.batch.rows.retain(|(key, _)| !key.starts_with(&Key::of(Table::Request)));
-        }
+        plant!(RequestsLostAtSnapshot => self.batch.rows.retain(|(key, _)| !is_request(key)));
         if self.batch_bytes >= BATCH_BYTES {
             self.flush()?;
         }
@@ -333,6 +324,17 @@ impl<'a> SnapshotLoader<'a> {
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(bytes[at..at + 4].try_into().expect("four bytes were taken"))
+}
+
+planted_helper! {
+    fn is_request(key: &[u8]) -> bool {
+        key[0] == crate::core::rows::tables::Table::Request as u8
+    }
+
+    fn without_revision(row: Bytes) -> Bytes {
+        let Ok((head, counters)) = head::decode(&row) else { return row };
+        head::encode(&Head { revision: quorate_types::Revision::ZERO, ..head }, &counters)
+    }
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ use quorate_proto::{
     sql::v1::{Definition, ListDefinitionsRequest, ListDefinitionsResponse, ObjectKind},
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The longest statement, in bytes.
 pub const SQL_BYTES_MAX: usize = 64 << 10;
@@ -211,9 +211,10 @@ fn create(
             create_time: Some(buffer.time_of_day().to_timestamp()),
             ..stated(member).clone()
         };
-        let at = match all.binary_search_by_key(&&new.name, |it| &it.name) {
+        let found = all.binary_search_by_key(&&new.name, |other| &other.name);
+        plant!(StatementSetInPart if found.is_ok() && members.len() > 1 => continue);
+        let at = match found {
             Ok(_) if member.if_not_exists && exists(&all, &new) => continue,
-            Ok(_) if members.len() > 1 && planted(Planted::StatementSetInPart) => continue,
             Ok(at) if replaced => {
                 all.remove(at);
                 at
@@ -266,9 +267,8 @@ fn outdated(name: &str) -> Refusal {
 
 fn check_uses(all: &[Definition], member: &CreateDefinition) -> Result<(), Refusal> {
     for (name, id) in stated(member).uses.iter().zip(&member.used_ids) {
-        if find(all, name).is_none_or(|used| used.id != *id)
-            && !planted(Planted::OutdatedStatementCounts)
-        {
+        if find(all, name).is_none_or(|used| used.id != *id) {
+            plant!(OutdatedStatementCounts => continue);
             return Err(outdated(name));
         }
     }
@@ -288,10 +288,10 @@ fn check_readers(
     if let Some(view) = checked().find(|it| !is_current(it)) {
         return Err(outdated(&view.name));
     }
+    plant!(UsedDefinitionReplaced => return Ok(()));
     let mut readers = all.iter().filter(|it| replaces && it.uses.contains(name));
     match readers.find(|reader| checked().all(|it| it.name != reader.name)) {
         None => Ok(()),
-        Some(_) if planted(Planted::UsedDefinitionReplaced) => Ok(()),
         Some(view) if view.kind() == ObjectKind::View && may_read(buffer, &view.name) => {
             Err(outdated(&view.name))
         }
@@ -386,9 +386,9 @@ impl Command for DropDefinition {
             None if self.if_exists => return changed(false),
             None => return Err(not_found(self.kind(), name).into()),
         };
-        if let Some(user) = all.iter().find(|other| other.uses.contains(name))
-            && !planted(Planted::UsedDefinitionDropped)
-        {
+        let user = all.iter().find(|other| other.uses.contains(name));
+        plant!(UsedDefinitionDropped => let user = None);
+        if let Some(user) = user {
             return Err(in_use(buffer, name, user).into());
         }
         if old.kind() == ObjectKind::Query {

@@ -27,7 +27,7 @@ use quorate_proto::{
     sql::v1::{Progress, QueryOptions},
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Duration, LogTime, Planted, planted};
+use quorate_types::{Duration, LogTime, plant};
 
 /// For how many sequence numbers one timer deletes the chunks.
 const SWEPT_PER_TIMER: u64 = 64;
@@ -150,10 +150,11 @@ impl Command for CommitQuery {
             return done(Done {});
         };
         let mut row = QueryRow::load(buffer, id)?;
-        if query.epoch != self.epoch && !planted(Planted::FormerOwnerCommits) {
-            return done(Done {});
-        }
-        if row.sequence != self.sequence && !planted(Planted::CommitAppliedTwice) {
+        let is_owner = query.epoch == self.epoch;
+        plant!(FormerOwnerCommits => let is_owner = true);
+        let is_next = row.sequence == self.sequence;
+        plant!(CommitAppliedTwice => let is_next = true);
+        if !is_owner || !is_next {
             return done(Done {});
         }
         let append = if !row.owes_output() {
@@ -194,9 +195,9 @@ fn store(
 ) -> Option<AppendRequest> {
     let (id, sequence, is_last) = (part.query_id, row.sequence, part.progress.is_some());
     let mut staged = Staged { epoch: part.epoch, from: sequence, ..Staged::default() };
+    plant!(AbandonedPartsKept => staged = row.staged.take().unwrap_or(staged));
     match row.staged.take() {
         Some(begun) if begun.epoch == part.epoch => staged = begun,
-        Some(begun) if planted(Planted::AbandonedPartsKept) => staged = begun,
         Some(abandoned) => discard(buffer, id, abandoned.from..sequence),
         None => {}
     }
@@ -204,7 +205,8 @@ fn store(
     buffer.save(state_key(id, sequence), &chunk);
     staged.bytes += part.state.len() as u64 + CHUNK_OVERHEAD_BYTES;
     let mut append = (!part.events.is_empty()).then(|| output(part, stream));
-    let waits = (!is_last || staged.output_to > 0) && !planted(Planted::OutputBeforeCommit);
+    let waits = !is_last || staged.output_to > 0;
+    plant!(OutputBeforeCommit => let waits = false);
     if let Some(append) = append.take_if(|_| waits) {
         buffer.save(output_key(id, sequence), &append);
         staged.output_to = sequence + 1;

@@ -25,7 +25,7 @@ use quorate_proto::{
     },
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The longest reason for a pause, in bytes.
 pub const REASON_BYTES_MAX: usize = 2_048;
@@ -139,9 +139,7 @@ impl Command for ResumeQuery {
         }
         let changed = query.paused || adopts || row.options != old;
         if changed {
-            if planted(Planted::ResumeSkipsBacklog) {
-                row.progress.position = buffer.head.position.value();
-            }
+            plant!(ResumeSkipsBacklog => row.progress.position = buffer.head.position.value());
             row.reason.clear();
             buffer.save(query_key(query.id), &row);
             (query.paused, query.draining) = (false, false);

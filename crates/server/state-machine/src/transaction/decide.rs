@@ -24,7 +24,7 @@ use quorate_proto::{
     },
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, TransactionId, planted};
+use quorate_types::{TransactionId, plant};
 
 use super::{
     retention,
@@ -77,11 +77,9 @@ impl Command for CommitRequest {
         }
         let user = match &standing {
             Standing::Undecided(session) => Some(session.user),
-            Standing::SessionEnded if planted(Planted::CommitWithoutSession) => {
-                Some(buffer.requester().user)
-            }
             _ => None,
         };
+        plant!(CommitWithoutSession if matches!(standing, Standing::SessionEnded) => let user = Some(buffer.requester().user));
         if let Some(user) = user {
             let row = match commit(buffer, id, self) {
                 Err(Error::Refused(refusal)) if refusal.reason() != Reason::TooLarge => {
@@ -90,9 +88,7 @@ impl Command for CommitRequest {
                 row => row?,
             };
             if !row.is_committed() {
-                if planted(Planted::FailedConditionRefused) {
-                    return Err(refusal(Reason::WrongExpectedVersion, row.reason).into());
-                }
+                plant!(FailedConditionRefused => return Err(refusal(Reason::WrongExpectedVersion, row.reason).into()));
                 buffer.rollback();
             }
             standing = store(buffer, id, DecisionRow { user, ..row });

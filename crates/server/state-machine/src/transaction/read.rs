@@ -24,7 +24,7 @@ use quorate_proto::{
     },
 };
 use quorate_store::StoreError;
-use quorate_types::{KeyRange, LogTime, Planted, planted};
+use quorate_types::{KeyRange, LogTime, plant};
 
 use super::{
     rows::{
@@ -87,10 +87,9 @@ impl View {
             let standing = Standing::of(reader, id)?;
             let is_listed =
                 matches!(&standing, Standing::Decided(row) if row.branches.iter().any(is_it));
+            plant!(UnlistedBranchCommitted => let is_listed = true);
             response.push_verdicts(match standing.state() {
-                State::Committed if is_listed || planted(Planted::UnlistedBranchCommitted) => {
-                    Verdict::Commit
-                }
+                State::Committed if is_listed => Verdict::Commit,
                 State::Committed | State::Aborted => Verdict::Rollback,
                 State::Undecided => Verdict::Wait,
                 State::Unknown | State::Unspecified => Verdict::Unknown,

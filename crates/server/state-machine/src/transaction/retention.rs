@@ -18,7 +18,7 @@ use crate::{
     session,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, LogTime, Planted, SessionId, TransactionId, planted};
+use quorate_types::{Duration, LogTime, SessionId, TransactionId, plant};
 
 use super::rows::{
     DecisionRow, HistoryRow, Numbers, decision_key, decode_id, encode_id, history_key,
@@ -131,7 +131,9 @@ fn drop_oldest(buffer: &mut WriteBuffer<'_>, row: &FinishedRow) -> Result<(), St
         );
     }
     let mut history = HistoryRow { user: row.user, is_idle: false, ..history.unwrap_or_default() };
-    if row.is_committed && !planted(Planted::ForgottenCommitRolledBack) {
+    let is_committed = row.is_committed;
+    plant!(ForgottenCommitRolledBack => let is_committed = false);
+    if is_committed {
         add(&mut history.committed, id.number);
     } else {
         history.aborted_below = history.aborted_below.max(id.number + 1);

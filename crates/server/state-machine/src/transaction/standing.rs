@@ -19,7 +19,7 @@ use quorate_proto::{
     transaction::v1::{State, Transaction},
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{LogTime, Planted, TransactionId, planted};
+use quorate_types::{LogTime, TransactionId, plant};
 
 use super::rows::{DecisionRow, HistoryRow, decision_key, history_key};
 
@@ -44,7 +44,9 @@ impl Standing {
         if let Some(row) = load(reader, &decision_key(id))? {
             return Ok(Self::Decided(row));
         }
-        if cluster::id(reader)? != Some(id.cluster) && !planted(Planted::ClusterIdIgnored) {
+        let is_own = cluster::id(reader)? == Some(id.cluster);
+        plant!(ClusterIdIgnored => let is_own = true);
+        if !is_own {
             return Ok(Self::OtherCluster);
         }
         let history: HistoryRow = load(reader, &history_key(id))?.unwrap_or_default();

@@ -3,7 +3,7 @@
 use std::{borrow::Borrow, collections::BTreeMap, sync::Arc};
 
 use crate::core::access::rights::Rights;
-use quorate_types::{Planted, planted};
+use quorate_types::plant;
 
 /// The approximate memory of a cache, in bytes; at this size it starts again.
 const CACHE_BYTES_MAX: usize = 48 << 20;
@@ -28,7 +28,8 @@ impl<K: Ord> RightsCache<K> {
     where
         K: Borrow<Q>,
     {
-        let is_current = self.version == version || planted(Planted::RevokedRightsKept);
+        let is_current = self.version == version;
+        plant!(RevokedRightsKept => let is_current = true);
         self.rights.get(key).filter(|_| is_current).cloned()
     }
 

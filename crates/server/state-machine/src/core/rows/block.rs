@@ -18,7 +18,7 @@ use uuid::Uuid;
 use crate::core::rows::tables::{Key, Table, last_number};
 use quorate_proto::event::v1::{Event, EventFilter, RecordedEvent};
 use quorate_store::{Reader, StoreError};
-use quorate_types::{LogTime, Planted, planted};
+use quorate_types::{LogTime, plant};
 
 /// The most events of a block: an offset is one byte.
 pub(crate) const BLOCK_EVENTS_MAX: usize = 256;
@@ -414,8 +414,9 @@ impl StoredEvent {
     /// The same without data, metadata and headers.
     pub(crate) fn put_redacted(&self, row: &mut Vec<u8>) {
         let mut body = Vec::new();
-        let headers = planted(Planted::RedactionKeepsHeaders).then_some(HEADERS);
-        for number in [TAGS, CONTENT_TYPE, KEY, EVENT_TIME].into_iter().chain(headers) {
+        let kept: &[_] = &[TAGS, CONTENT_TYPE, KEY, EVENT_TIME];
+        plant!(RedactionKeepsHeaders => let kept = &[TAGS, CONTENT_TYPE, KEY, EVENT_TIME, HEADERS][..]);
+        for &number in kept {
             values(self.body(), number).for_each(|value| put_field(number, value, &mut body));
         }
         wire::bool::encode(REDACTED, &true, &mut body);

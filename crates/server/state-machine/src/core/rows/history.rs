@@ -17,7 +17,7 @@ use crate::core::{
     },
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{KeyRange, Planted, Revision, planted};
+use quorate_types::{KeyRange, Revision, plant};
 
 /// The approximate size of a change without its keys and values, in bytes.
 const CHANGE_BYTES: usize = 128;
@@ -42,9 +42,7 @@ impl ChangePlace {
     /// after it.
     #[must_use]
     pub fn whole(self) -> Revision {
-        if planted(Planted::WatchResumesInsideRevision) && self.splits_revision() {
-            return self.revision.next();
-        }
+        plant!(WatchResumesInsideRevision if self.splits_revision() => return self.revision.next());
         self.revision
     }
 

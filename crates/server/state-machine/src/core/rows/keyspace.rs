@@ -18,7 +18,7 @@ use crate::core::{
 };
 use quorate_proto::{auth::v1::Kind, kv::v1::KeyValue};
 use quorate_store::{Reader, StoreError};
-use quorate_types::{KeyRange, Planted, Revision, SessionId, planted};
+use quorate_types::{KeyRange, Revision, SessionId, plant};
 
 /// One in so many versions of a key has a waypoint, which bounds the way back to any of them.
 const WAYPOINT_VERSIONS: u64 = 32;
@@ -399,7 +399,7 @@ impl WriteBuffer<'_> {
         &mut self,
         keyspace: Keyspace,
         row_key: &[u8],
-        mut before: Option<Current>,
+        before: Option<Current>,
         after: Option<Current>,
     ) -> Result<(), StoreError> {
         let change = i64::from(after.is_some()) - i64::from(before.is_some());
@@ -418,19 +418,15 @@ impl WriteBuffer<'_> {
         if kind == Kind::Document {
             return Ok(());
         }
-        if planted(Planted::ReplacedValueCounted) && after.is_some() {
-            before = before.map(|row| Current { bytes: 0, ..row });
-        }
         let [before, after] = [before, after].map(|row| row.map(|row| row.bytes.into()));
+        plant!(ReplacedValueCounted if after.is_some() => let before = before.and(Some(0)));
         self.account((kind, &row_key[2..]), row_key, before, after)
     }
 
     fn take_change_id(&mut self, keyspace: Keyspace, key: &[u8]) -> ChangeId {
         let (revision, sub) = self.take_revision(keyspace, key);
         assert_eq!(sub & KV_TABLE_FLAG, 0, "the highest bit of a pointer names the table");
-        if keyspace == Keyspace::Locks && planted(Planted::LockTakesKvRevision) {
-            self.head.kv.revision = self.head.kv.revision.next();
-        }
+        plant!(LockTakesKvRevision if keyspace == Keyspace::Locks => self.head.kv.revision = self.head.kv.revision.next());
         ChangeId { revision, sub, in_kv_table: keyspace == Keyspace::User }
     }
 
@@ -489,8 +485,8 @@ impl WriteBuffer<'_> {
         let bytes = HEADER_BYTES + kv.encoded_len();
         // A deletion has version 0. It needs a waypoint, because no newer version points to it.
         let has_waypoint = id.in_kv_table
-            && (kv.version.is_multiple_of(WAYPOINT_VERSIONS) || bytes > WAYPOINT_BYTES)
-            && !planted(Planted::WaypointNotWritten);
+            && (kv.version.is_multiple_of(WAYPOINT_VERSIONS) || bytes > WAYPOINT_BYTES);
+        plant!(WaypointNotWritten => let has_waypoint = false);
         if has_waypoint {
             self.put(waypoints(&kv.key).u64(id.revision.value()), replaced.encode().to_vec());
         }

@@ -22,7 +22,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{KeyRange, Planted, Revision, planted};
+use quorate_types::{KeyRange, Revision, plant};
 
 /// The most bytes of keys and values in the answer to one range, so that it fits into a gRPC
 /// message of 4 MiB. The first key is always returned.
@@ -252,9 +252,9 @@ impl Found {
             Self::Newest(_, Current { id, .. }) | Self::Past(_, id) => keyspace::load(reader, *id)?,
         };
         let bytes = kv.key.len() + kv.value.len();
-        if keys_only && planted(Planted::KeyKeepsItsRow) {
-            kv.value.clear();
-        } else if keys_only && matches!(self, Self::Past(..)) {
+        plant!(KeyKeepsItsRow if keys_only => kv.value.clear());
+        plant!(KeyKeepsItsRow => return Ok((kv, bytes)));
+        if keys_only && matches!(self, Self::Past(..)) {
             // Both are slices of the stored row, and would keep it in memory.
             kv.key = Bytes::copy_from_slice(&kv.key);
             kv.value = Bytes::new();

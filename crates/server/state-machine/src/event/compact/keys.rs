@@ -17,7 +17,7 @@ use crate::{
     event::{limits::LimitsRow, span::span_at, stream::StreamRow},
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, LogTime, Planted, planted};
+use quorate_types::{Duration, LogTime, plant};
 
 /// The shortest pause before a round, in log time.
 pub(super) const ROUND_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -60,7 +60,8 @@ impl Mark {
         versions: core::ops::Range<u64>,
         limits: LimitsRow,
     ) -> Box<dyn Iterator<Item = Result<(u64, LogTime), StoreError>> + 'a> {
-        let is_lag = self == Self::Superseded || planted(Planted::TombstoneRemovedEarly);
+        let is_lag = self == Self::Superseded;
+        plant!(TombstoneRemovedEarly => let is_lag = true);
         let delay = if is_lag { limits.compaction_lag() } else { limits.tombstone_life() };
         let rows = buffer.scan(&self.key(row, versions.start), Some(&self.key(row, versions.end)));
         Box::new(rows.map(move |stored| {
@@ -107,10 +108,8 @@ pub(super) fn pass(
     let Some(key) = event.key().map(|key| latest_key(row, key)) else { return Ok(()) };
     if let Some(earlier) = latest(buffer, &key)?.filter(|earlier| *earlier > row.trimmed) {
         row.superseded_count += 1;
-        if planted(Planted::CompactionRemovesLatest) {
-            Mark::Superseded.set(buffer, row, event.version, time);
-            return Ok(());
-        }
+        plant!(CompactionRemovesLatest => Mark::Superseded.set(buffer, row, event.version, time));
+        plant!(CompactionRemovesLatest => return Ok(()));
         Mark::Superseded.set(buffer, row, earlier, time);
     }
     buffer.put_copy(key, &event.version.to_be_bytes());

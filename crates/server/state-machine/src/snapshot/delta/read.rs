@@ -15,13 +15,12 @@ use super::format::{BLOCK_END, Block, CONTINUED, MAGIC, RowChange, is_delta};
 use crate::{
     core::rows::{
         head::{self, Head},
-        tables::Table,
         view::update,
     },
     snapshot::SnapshotError,
 };
 use quorate_store::{Batch, Reader, Rows, Store, StoreError};
-use quorate_types::{LogIndex, Planted, planted};
+use quorate_types::{LogIndex, plant, planted_helper};
 
 /// The most chunks of a block: enough for the largest row of a snapshot.
 const BLOCK_CHUNKS_MAX: usize = 260;
@@ -160,14 +159,8 @@ impl Delta {
             if number == 0 {
                 head = rows.first_mut().and_then(|(_, value)| value.replace(Bytes::new()));
             }
-            if planted(Planted::DeltaKeepsDeletedRows) {
-                rows.retain(|(_, value)| value.is_some());
-            }
-            if planted(Planted::DeltaKeepsCredentials) {
-                rows.retain(|(key, _)| {
-                    ![Table::User as u8, Table::Credential as u8].contains(&key[0])
-                });
-            }
+            plant!(DeltaKeepsDeletedRows => rows.retain(|(_, value)| value.is_some()));
+            plant!(DeltaKeepsCredentials => rows.retain(|(key, _)| !is_credential(key)));
             store.commit(Batch { rows })?;
             if number == 0 || bytes >= PERSIST_BYTES {
                 store.persist()?;
@@ -258,4 +251,11 @@ fn overlay<'a>(
             }
         }
     }))
+}
+
+planted_helper! {
+    fn is_credential(key: &[u8]) -> bool {
+        use crate::core::rows::tables::Table;
+        [Table::User as u8, Table::Credential as u8].contains(&key[0])
+    }
 }
