@@ -77,6 +77,7 @@ mod circles;
 mod layers;
 mod links;
 mod phrases;
+mod plants;
 mod programs;
 mod rules;
 
@@ -95,6 +96,7 @@ fn the_house_is_tidy() {
     let mut problems = problems(&sources, LONGER);
     problems.extend(circles::check(&sources, circles::LARGEST));
     problems.extend(layers::check(&sources));
+    problems.extend(plants::check(&sources));
     problems.extend(programs::check(&sources));
     problems.extend(rules::check(&sources));
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));

@@ -5,6 +5,7 @@
 
 mod ids;
 mod plant;
+#[cfg(feature = "lab")]
 mod planted;
 mod range;
 mod rng;
@@ -15,6 +16,7 @@ mod transaction;
 pub use ids::{
     ClusterId, FencingToken, Incarnation, LogIndex, NodeId, Position, Revision, SessionId, Term,
 };
+#[cfg(feature = "lab")]
 pub use planted::{Planted, Planting, planted};
 pub use range::KeyRange;
 pub use rng::Rng;
