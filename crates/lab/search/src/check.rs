@@ -8,6 +8,7 @@ use crate::{
     log::{Log, Step},
     member::{Error, Member},
     requests::PERSONAL_STREAM,
+    tables::{Coverage, check_entry},
 };
 use quorate_proto::{
     command::v1::outcome,
@@ -52,6 +53,7 @@ pub(crate) struct Checker {
     last_erasure: u64,
     /// After how many erasures the state was searched for the name.
     pub(crate) erasures_checked: u64,
+    pub(crate) tables: Coverage,
 }
 
 impl Checker {
@@ -65,6 +67,7 @@ impl Checker {
             erasure: None,
             last_erasure: 0,
             erasures_checked: 0,
+            tables: Coverage::default(),
         }
     }
 
@@ -82,6 +85,7 @@ impl Checker {
         } else {
             self.backlog.push(entry);
         }
+        self.require("tables-as-declared", |this| check_entry(&this.leader.state()))?;
         self.require("erased-name-is-gone", |this| this.follow_erasure(step, &applied))?;
         Ok(applied)
     }
@@ -126,7 +130,10 @@ impl Checker {
     /// Checks the invariants that read the whole state.
     pub(crate) fn finish(&mut self) -> Result<(), Failure> {
         self.require("snapshot-continues", Self::catch_up)?;
-        self.require("counters-equal-rows", |this| Ok(this.leader.view().recount()?))
+        self.require("counters-equal-rows", |this| Ok(this.leader.view().recount()?))?;
+        self.require("tables-as-declared", |this| {
+            this.tables.check_restore(&this.leader.restored()?)
+        })
     }
 
     fn catch_up(&mut self) -> Result<(), Error> {

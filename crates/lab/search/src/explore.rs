@@ -16,6 +16,7 @@ use crate::{
         CLUSTER_ID, COMMAND, Generator, NAMES, OPERATIONS, Operation, PERSONAL_STREAM, Schema,
         TENANTS, chance, operation_of, pick, token_hash,
     },
+    tables::Coverage,
 };
 use quorate_proto::{
     auth::v1::{
@@ -79,6 +80,8 @@ pub struct Exploration {
     pub counts: Counts,
     /// After how many erasures the state was searched for the erased name.
     pub erasures_checked: u64,
+    /// The tables that restores of its states have changed.
+    pub tables: Coverage,
     /// The first violated invariant.
     pub result: Result<(), Failure>,
 }
@@ -134,7 +137,13 @@ pub fn explore(seed: u64, Options { level, has_old_bug }: Options) -> Exploratio
     };
     let result = explorer.run();
     let Explorer { log, counts, checker, .. } = explorer;
-    Exploration { log, counts, erasures_checked: checker.erasures_checked, result }
+    Exploration {
+        log,
+        counts,
+        erasures_checked: checker.erasures_checked,
+        tables: checker.tables,
+        result,
+    }
 }
 
 struct Explorer {

@@ -13,8 +13,10 @@ pub mod recording;
 pub mod requests;
 mod shrink;
 mod store;
+mod tables;
 
 pub use check::{Failure, check};
 pub use explore::{Counts, Exploration, Options, explore};
 pub use log::Log;
 pub use shrink::shrink;
+pub use tables::Coverage;

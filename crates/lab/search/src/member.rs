@@ -51,6 +51,13 @@ impl Member {
         Self::open(Arc::new(HashedStore::new(self.state())), self.config.clone(), self.outcome_hash)
     }
 
+    /// The state after a restore of this member's rows.
+    pub(crate) fn restored(&self) -> Result<State, Error> {
+        let store = HashedStore::new(self.state());
+        restore(&store, "another backup")?;
+        Ok(store.state())
+    }
+
     /// Another member, which has loaded a snapshot of this one.
     pub(crate) fn copy(&self) -> Result<Self, Error> {
         let store = Arc::<HashedStore>::default();

@@ -50,6 +50,9 @@ pub use crate::core::rows::history::{
     ChangeFilter, ChangeGatherer, ChangeList, ChangePlace, RowList,
 };
 pub use crate::core::rows::read::validate_range;
+pub use crate::core::rows::tables::{
+    Declaration, Hole, Owner, Quota, Restore, Size, Streams, Table,
+};
 pub use crate::core::rows::view::{SessionInfo, View};
 pub use crate::core::settings::{Limits, MachineConfig, PlantedPanic};
 pub use auth::audit::is_audited_removal;

@@ -17,6 +17,9 @@ pub const NAMES: [&str; 3] = ["shop/x", "bank/x", "solo"];
 /// is a leak.
 pub const PERSONAL_STREAM: &str = "shop/ada";
 
+/// Only the data and the keys of events contain this text.
+pub(crate) const PAYLOAD_MARK: &str = "~ev~";
+
 /// The id of the cluster.
 pub const CLUSTER_ID: Uuid = Uuid::from_u128(0x5ea7c4);
 
@@ -154,7 +157,14 @@ impl Setting {
             "value" | "state" if chance(rng, 10) => "v".repeat(rng.below(1_500) as usize),
             _ => pick(rng, &["a", "a", "b"]).to_owned(),
         };
-        text.into_bytes()
+        match &*field.name {
+            "key" if message.name.ends_with(".Event") => text + PAYLOAD_MARK,
+            "data" if message.name.ends_with(".Event") => {
+                text.replace('}', &format!(r#","{PAYLOAD_MARK}":0}}"#))
+            }
+            _ => text,
+        }
+        .into_bytes()
     }
 
     fn request_id(&self, rng: &mut Rng) -> String {

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_search::{Counts, Exploration, Failure, Log, Options, explore, shrink};
+use quorate_search::{Counts, Coverage, Exploration, Failure, Log, Options, explore, shrink};
 use quorate_types::{Planted, Planting};
 
 /// Enough for each command to be accepted.
@@ -39,9 +39,11 @@ fn no_sequence_of_commands_violates_an_invariant_and_each_command_is_accepted() 
     let first = uuid::Uuid::new_v4().as_u64_pair().1 % (1 << 48);
     let fresh = (first..).take_while(|_| start.elapsed() < duration);
     let (mut counts, mut seeds, mut erasures) = (Counts::default(), 0, 0);
+    let mut tables = Coverage::default();
     for seed in (0..FIXED_SEEDS).chain(fresh) {
         let found = search(seed);
         counts.add(&found.counts);
+        tables.add(&found.tables);
         erasures += found.erasures_checked;
         seeds += 1;
     }
@@ -53,6 +55,7 @@ fn no_sequence_of_commands_violates_an_invariant_and_each_command_is_accepted() 
     println!("{seeds} seeds, new ones from {first}: {applied} commands, {share} % accepted");
     println!("{erasures} erasures were followed by a search for the name");
     assert!(erasures > 0);
+    assert_eq!(tables.missing(), [""; 0], "correct the declaration, or extend `explore.rs`");
     assert_eq!(
         counts.never_accepted(),
         [""; 0],

@@ -10,12 +10,12 @@ use crate::{
         effect::Keyspace,
         rows::{
             keyspace::{Current, current_key},
-            tables::{Fields, Key, Table, miscounted},
+            tables::{Fields, Key, Quota, Size, Table, miscounted},
             write_buffer::{WriteBuffer, decode, text},
         },
         tenant::rows::{NamespaceRow, namespace_key},
     },
-    event::stream::{StreamRow, stream_key},
+    event::stream::StreamRow,
 };
 use quorate_proto::{
     ELECTION_PREFIX, SHARD_PREFIX,
@@ -76,24 +76,9 @@ fn count(
     row: &mut NamespaceRow,
     mut rows_max: usize,
 ) -> Result<(), StoreError> {
-    let prefix = format!("{name}/");
-    let mut prefixes = [
-        current_key(Keyspace::User, prefix.as_bytes()),
-        current_key(Keyspace::Locks, prefix.as_bytes()),
-        current_key(Keyspace::Locks, format!("{ELECTION_PREFIX}{prefix}").as_bytes()),
-        current_key(Keyspace::Locks, format!("{SHARD_PREFIX}{prefix}").as_bytes()),
-        current_key(Keyspace::Shards, prefix.as_bytes()),
-        current_key(Keyspace::Instances, prefix.as_bytes()),
-        Key::of(Table::Maintenance).raw(prefix.as_bytes()).bytes(),
-        stream_key(&prefix).bytes(),
-        Key::of(Table::DocumentBytes).raw(prefix.as_bytes()).bytes(),
-        Key::of(Table::KafkaTopic).raw(prefix.as_bytes()).bytes(),
-        Key::of(Table::KafkaGroup).raw(prefix.as_bytes()).bytes(),
-        Key::of(Table::KafkaOffsets).raw(prefix.as_bytes()).bytes(),
-    ];
-    prefixes.sort();
     let from = row.counted_to.take().unwrap_or_default();
-    for range in prefixes.map(|prefix| KeyRange::prefix(&prefix)) {
+    for (prefix, size) in counted_prefixes(name) {
+        let range = KeyRange::prefix(&prefix);
         let range = KeyRange { start: range.start.max(from.clone()), ..range };
         if range.is_empty() {
             continue;
@@ -108,22 +93,40 @@ fn count(
             // The locks of a shard set with the namespace's own name have its prefix too.
             let lock = key.strip_prefix(&[Table::Current as u8, Keyspace::Locks.byte()]);
             if lock.is_none_or(|lock| namespace_of(Kind::Lock, lock).is_some()) {
-                add(&mut row.usage, &key, value)?;
+                add(&mut row.usage, size, &key, value)?;
             }
         }
     }
     Ok(())
 }
 
-fn add(usage: &mut Usage, key: &[u8], value: Bytes) -> Result<(), StoreError> {
+/// The prefixes of the rows that count against the bytes of a namespace, in ascending order.
+fn counted_prefixes(namespace: &str) -> Vec<(Bytes, Size)> {
+    let tables = Table::all().filter(|table| *table != Table::Current);
+    let tables = tables.map(|table| (Key::of(table), table.declaration()));
+    let part = |part: Keyspace| (Key::of(Table::Current).u8(part.byte()), part.declaration());
+    // The locks of elections and shards have the namespace after a prefix.
+    let (locks, of_locks) = part(Keyspace::Locks);
+    let nested = [ELECTION_PREFIX, SHARD_PREFIX]
+        .map(|prefix| (locks.clone().raw(prefix.as_bytes()), of_locks));
+    let mut prefixes = Vec::new();
+    for (start, declaration) in tables.chain(Keyspace::all().map(part)).chain(nested) {
+        if let Quota::Bytes(size) = declaration.quota {
+            prefixes.push((start.raw(namespace.as_bytes()).u8(b'/').bytes(), size));
+        }
+    }
+    prefixes.sort_by(|(one, _), (other, _)| one.cmp(other));
+    prefixes
+}
+
+fn add(usage: &mut Usage, size: Size, key: &[u8], value: Bytes) -> Result<(), StoreError> {
     usage.keys += u64::from(key.starts_with(&current_key(Keyspace::User, b"")));
-    usage.bytes += match key[0] {
-        table if table == Table::Current as u8 => u64::from(Current::decode(&value)?.bytes),
-        table if table == Table::Maintenance as u8 => value.len() as u64,
-        table if table == Table::Stream as u8 => decode::<StreamRow>(value)?.usage(&key[1..]),
-        table if table == Table::DocumentBytes as u8 => Fields::of_value(&value).u64()?,
-        // The rows of Kafka's topics and groups.
-        _ => (key.len() + value.len()) as u64,
+    usage.bytes += match size {
+        Size::Row => (key.len() + value.len()) as u64,
+        Size::Value => value.len() as u64,
+        Size::Stated => Fields::of_value(&value).u64()?,
+        Size::Indexed => u64::from(Current::decode(&value)?.bytes),
+        Size::Stream => decode::<StreamRow>(value)?.usage(&key[1..]),
     };
     Ok(())
 }

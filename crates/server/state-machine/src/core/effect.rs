@@ -2,56 +2,10 @@
 //!
 //! Plain data that the node passes on; no decisions are made here.
 
+pub use crate::core::rows::tables::Keyspace;
 use quorate_proto::kv::v1::{KeyValue, KvEvent, kv_event::Kind};
 use quorate_store::StoreError;
 use quorate_types::{Duration, Revision, SessionId};
-
-/// The parts of the revisioned keyspace. Users can access only the first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Keyspace {
-    /// Keys of users.
-    User,
-    /// Grants of locks: key is the name, or `name \0 token` unless the grant is exclusive; value is
-    /// an encoded `lock.v1.Lock` with that one holder.
-    Locks,
-    /// Instances: key is `service \0 instance_id`, value an encoded `discovery.v1.Instance`.
-    Instances,
-    /// Members: key is the node id (8 bytes, big endian), value an encoded
-    /// `command.v1.RegisterMember`.
-    Members,
-    /// Configuration documents: key is the name, value an encoded `config.v1.Document`.
-    Configs,
-    /// Shard sets with their members and shards: [`shard_rows`](crate::shard_rows) has the keys of
-    /// one, and [`shard_event`](crate::shard_event) decodes a change.
-    Shards,
-}
-
-impl Keyspace {
-    /// The byte for this part in keys of the state.
-    pub(crate) const fn byte(self) -> u8 {
-        match self {
-            Self::User => 0,
-            Self::Locks => 1,
-            Self::Instances => 2,
-            Self::Members => 3,
-            Self::Configs => 5,
-            Self::Shards => 6,
-        }
-    }
-
-    /// Decodes the byte.
-    pub(crate) fn from_byte(byte: u8) -> Result<Self, StoreError> {
-        match byte {
-            0 => Ok(Self::User),
-            1 => Ok(Self::Locks),
-            2 => Ok(Self::Instances),
-            3 => Ok(Self::Members),
-            5 => Ok(Self::Configs),
-            6 => Ok(Self::Shards),
-            _ => Err(StoreError::Corrupt(format!("a row names the unknown keyspace {byte}"))),
-        }
-    }
-}
 
 /// The kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use crate::{
             block::Block,
             head,
             keyspace::ChangeRow,
-            tables::{Fields, Table, last_number},
+            tables::{Fields, Owner, Table, last_number},
             view::View,
             write_buffer::WriteBuffer,
         },
@@ -121,110 +121,35 @@ impl View {
     }
 }
 
-/// How the rows of a table name their object.
-#[derive(Clone, Copy)]
-enum Layout {
-    /// The key is the name.
-    Raw(Kind),
-    /// The same; a scan serves a limit or a sweep of the whole cluster.
-    Listed(Kind),
-    /// The key starts with the escaped name.
-    Escaped(Kind),
-    /// After so many bytes, the key has a keyspace and a key in it.
-    Keyspace(usize),
-    /// The row is a change of the keyspace.
-    Change,
-    /// The row is an event. Filters pass over those of other streams, so only writes count.
-    Event,
-    /// The key starts with a session.
-    Session,
-    Cluster,
-    /// Counters, indexes and queues, and rows that only an object's own row leads to.
-    Internal,
-}
-
-/// A new table does not compile until it is listed.
-macro_rules! layouts {
-    ($($($table:ident)|+ => $layout:expr,)*) => {
-        fn layout(byte: u8) -> Layout {
-            const _: fn(Table) = |($($(Table::$table)|+)|*)| {};
-            $(if [$(Table::$table as u8),+].contains(&byte) {
-                return $layout;
-            })*
-            unreachable!("each row is in a table")
-        }
-    };
-}
-
-layouts! {
-    Current => Layout::Keyspace(0),
-    Bound => Layout::Keyspace(8),
-    Change | KvChange => Layout::Change,
-    Waypoint => Layout::Escaped(Kind::Key),
-    Session | SessionDetail | HoldSession | Sequence | LowWater => Layout::Session,
-    Lock | LockDetail | LockSharing => Layout::Raw(Kind::Lock),
-    Waiter | HoldRequest => Layout::Escaped(Kind::Lock),
-    Maintenance => Layout::Raw(Kind::Service),
-    Event => Layout::Event,
-    Stream => Layout::Raw(Kind::Stream),
-    StreamSweep | PrefixRule | PrefixPass => Layout::Listed(Kind::Stream),
-    GroupRemoval => Layout::Escaped(Kind::Stream),
-    Group => Layout::Listed(Kind::Group),
-    Document | DocumentSummary | DocumentBytes => Layout::Escaped(Kind::Document),
-    DocumentDeleted => Layout::Raw(Kind::Document),
-    Definition => Layout::Listed(Kind::Sql),
-    Cluster | User | UserName | Credential | Role | RoleMember => Layout::Cluster,
-    Namespace | NamespaceCount => Layout::Cluster,
-    Head | Timer | Request | RequestWindow | PutStream => Layout::Internal,
-    EndedSession | UserSession | WaiterRequest | WaiterOrigin | EventLabel => Layout::Internal,
-    StreamEvent | EventId | LatestOfKey | Superseded | Tombstone | Notice => Layout::Internal,
-    Erasures | Erasure | ErasedName | Removals => Layout::Internal,
-    Lease | LeaseSize => Layout::Internal,
-    GroupDetail | GroupSweep | GroupInput => Layout::Internal,
-    Query | QueryRoster | QueryTrimmed | QueryState | QueryOutput => Layout::Internal,
-    QueryInput | QueryPrefixes => Layout::Internal,
-    Decision | FinishedDecision | DecisionHistory => Layout::Internal,
-    Resource => Layout::Listed(Kind::Resource),
-    ResourceReport => Layout::Raw(Kind::Resource),
-    UnfinishedBranch => Layout::Escaped(Kind::Resource),
-    ShardSet => Layout::Listed(Kind::Shards),
-    ShardService | ShardTurn => Layout::Internal,
-    KafkaGroup => Layout::Raw(Kind::Group),
-    KafkaTopic | KafkaOffsets | KafkaGroupTopic => Layout::Internal,
-    KafkaProducer | KafkaProducerQueue | KafkaProducerTotals => Layout::Internal,
-}
-
 fn object((key, value, mut how): Used) -> Result<Option<(Object, Use)>, StoreError> {
-    let object = match (layout(key[0]), value) {
-        (Layout::Listed(_), _) if how == Use::Scan => return Ok(None),
-        (Layout::Raw(kind) | Layout::Listed(kind), _) => named(kind, &key[1..]),
-        (Layout::Escaped(kind), _) => named(kind, &Fields::of_key(&key).name()?),
-        (Layout::Keyspace(at), _) => in_part(Keyspace::from_byte(key[1 + at])?, &key[2 + at..]),
-        (Layout::Change, Some(row)) => {
+    let object = match (Table::from_byte(key[0])?.declaration().owner, value) {
+        (Owner::Listed(_), _) if how == Use::Scan => return Ok(None),
+        (Owner::Raw(kind) | Owner::Listed(kind), _) => named(kind, &key[1..]),
+        (Owner::Escaped(kind), _) => named(kind, &Fields::of_key(&key).name()?),
+        (Owner::Part, _) => in_part(Keyspace::from_byte(key[1])?, &key[2..]),
+        (Owner::BoundPart, _) => in_part(Keyspace::from_byte(key[9])?, &key[10..]),
+        (Owner::Change, Some(row)) => {
             let change = ChangeRow::decode((&key, row))?;
             if change.keyspace == Keyspace::User && how != Use::Write {
                 how = Use::Value;
             }
             in_part(change.keyspace, &change.kv()?.key)
         }
-        (Layout::Event, Some(row)) if how == Use::Write => {
+        // Filters pass over the events of other streams, so only writes count.
+        (Owner::Event, Some(row)) if how == Use::Write => {
             named(Kind::Stream, Block::parse(last_number(&key)?, &row)?.stream().as_bytes())
         }
-        (Layout::Session, _) => Object::Session(Fields::of_key(&key).u64()?),
-        (Layout::Cluster, _) => Object::Cluster,
-        (Layout::Change | Layout::Event | Layout::Internal, _) => return Ok(None),
+        (Owner::Session, _) => Object::Session(Fields::of_key(&key).u64()?),
+        (Owner::Cluster, _) => Object::Cluster,
+        (Owner::Change | Owner::Event | Owner::Internal, _) => return Ok(None),
     };
     Ok(Some((object, how)))
 }
 
 fn in_part(keyspace: Keyspace, key: &[u8]) -> Object {
-    match keyspace {
-        Keyspace::User => named(Kind::Key, key),
-        Keyspace::Locks => named(Kind::Lock, key),
-        Keyspace::Instances => named(Kind::Service, key),
-        Keyspace::Configs => named(Kind::Document, key),
-        Keyspace::Shards => named(Kind::Shards, key),
-        Keyspace::Members => Object::Cluster,
+    match keyspace.declaration().owner {
+        Owner::Raw(kind) => named(kind, key),
+        _ => Object::Cluster,
     }
 }
 

@@ -9,22 +9,6 @@ use crate::{
 use quorate_proto::event::v1::Erasure;
 use quorate_store::StoreError;
 
-/// The tables that may keep a name while an erasure lists an object of this kind. The page on erasure
-/// has the same exceptions.
-const EXCEPTIONS: &[(&str, &[Table])] = &[
-    ("query", &[Table::Definition, Table::QueryRoster, Table::QueryInput]),
-    ("query", &[Table::Query, Table::QueryState, Table::QueryOutput]),
-    ("source", &[Table::Definition]),
-    ("group", &[Table::Group, Table::GroupInput]),
-    // A command on the group may be remembered during the erasure.
-    ("group", &[Table::Request, Table::Sequence]),
-    ("role", &[Table::Role]),
-    ("prefix", &[Table::PrefixRule, Table::PrefixPass, Table::Timer]),
-];
-
-/// The tables that keep the name of a topic with several partitions, whose streams have other names.
-const OF_TOPIC: &[Table] = &[Table::KafkaTopic, Table::KafkaOffsets, Table::KafkaGroupTopic];
-
 impl View {
     /// A row that has a name although `erasure` has removed it. The name must be one that only a stream
     /// has had. It does not count as the start of a partition's name.
@@ -36,11 +20,9 @@ impl View {
         name: &str,
         erasure: &Erasure,
     ) -> Result<Option<(Bytes, Bytes)>, StoreError> {
-        let is_listed = |kind: &str| erasure.remainders.iter().any(|it| it.kind == kind);
-        let listed = EXCEPTIONS.iter().filter(|(kind, _)| is_listed(kind));
-        let mut excepted = Vec::from_iter(listed.flat_map(|(_, tables)| *tables));
+        let mut kinds = Vec::from_iter(erasure.remainders.iter().map(|remainder| &*remainder.kind));
         if self.reader().get(&Key::of(Table::KafkaTopic).raw(name.as_bytes()))?.is_some() {
-            excepted.extend(OF_TOPIC);
+            kinds.push("topic");
         }
         let has_name = |bytes: &[u8]| {
             let mut rests =
@@ -49,7 +31,8 @@ impl View {
         };
         for row in self.reader().scan(&[], None) {
             let (key, value) = row?;
-            let is_excepted = excepted.iter().any(|table| **table as u8 == key[0]);
+            let remainders = Table::from_byte(key[0])?.declaration().remainders;
+            let is_excepted = remainders.iter().any(|kind| kinds.contains(kind));
             if !is_excepted && (has_name(&key) || has_name(&value)) {
                 return Ok(Some((key, value)));
             }

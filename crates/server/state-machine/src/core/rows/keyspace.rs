@@ -12,11 +12,11 @@ use prost::Message as _;
 use crate::core::{
     effect::{Change, ChangeKind, Keyspace},
     rows::{
-        tables::{Fields, Key, Table, miscounted},
+        tables::{Declaration, Fields, Key, Owner, Quota, Size, Table, miscounted},
         write_buffer::{WriteBuffer, decode},
     },
 };
-use quorate_proto::{auth::v1::Kind, kv::v1::KeyValue};
+use quorate_proto::kv::v1::KeyValue;
 use quorate_store::{Reader, StoreError};
 use quorate_types::{KeyRange, Revision, SessionId, plant};
 
@@ -404,18 +404,13 @@ impl WriteBuffer<'_> {
     ) -> Result<(), StoreError> {
         let change = i64::from(after.is_some()) - i64::from(before.is_some());
         self.counters.counts.add_row(keyspace, change);
-        let kind = match keyspace {
-            Keyspace::User => Kind::Key,
-            Keyspace::Locks => Kind::Lock,
-            Keyspace::Instances => Kind::Service,
-            Keyspace::Configs => Kind::Document,
-            Keyspace::Shards => Kind::Shards,
-            Keyspace::Members => return Ok(()),
+        let Declaration { owner: Owner::Raw(kind), quota, .. } = keyspace.declaration() else {
+            return Ok(());
         };
         if let Some(replaced) = before {
             self.account_history(kind, &row_key[2..], replaced.bytes);
         }
-        if kind == Kind::Document {
+        if quota != Quota::Bytes(Size::Indexed) {
             return Ok(());
         }
         let [before, after] = [before, after].map(|row| row.map(|row| row.bytes.into()));

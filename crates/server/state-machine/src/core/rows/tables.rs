@@ -1,4 +1,6 @@
-//! The layout of the state: a prefix byte for each table, then the fields of the key.
+//! Declares each table of the state once. A key is its table's byte, and then its fields.
+//!
+//! The count of a namespace's usage follows the declarations, and `quorate-search` checks them.
 //!
 //! Numbers are big endian, so that byte order equals numeric order. A name that is followed by more
 //! fields is escaped and terminated (`name`), so that a scan over one name never matches a longer
@@ -7,184 +9,396 @@
 
 use bytes::Bytes;
 
+use quorate_proto::auth::v1::Kind;
 use quorate_store::{INDEX_TABLE, StoreError};
 use quorate_types::KeyRange;
 
-/// The tables. The bytes are part of the format of state and snapshots.
+/// What the code that walks all tables must know of a table, or of a part of the keyspace.
+#[derive(Clone, Copy, Debug)]
+pub struct Declaration {
+    /// The object that a row belongs to.
+    pub owner: Owner,
+    /// Whose quota the rows count against.
+    pub quota: Quota,
+    /// What the rows can hold of a stream.
+    pub streams: Streams,
+    /// The rows may keep a name after its erasure while that lists a remainder of one of these kinds.
+    /// The kind `topic` is not listed; see [`Hole::KafkaNames`].
+    pub remainders: &'static [&'static str],
+    /// What a restore does to the rows.
+    pub restore: Restore,
+    /// The known faults in the answers above.
+    pub holes: &'static [Hole],
+}
+
+/// How a row names the object that grants apply to.
+#[derive(Clone, Copy, Debug)]
+pub enum Owner {
+    /// The key is the name.
+    Raw(Kind),
+    /// The same; a scan serves a limit or a sweep of the whole cluster.
+    Listed(Kind),
+    /// The key starts with the escaped name.
+    Escaped(Kind),
+    /// The key is a part of the keyspace and a key in it. The part's declaration is more precise.
+    Part,
+    /// The same, after a session.
+    BoundPart,
+    /// The row is a change of the keyspace.
+    Change,
+    /// The row is a block of events, and names their stream.
+    Event,
+    /// The key starts with a session.
+    Session,
+    /// Users, roles or members.
+    Cluster,
+    /// Counters, indexes and queues, and rows that only an object's own row leads to.
+    Internal,
+}
+
+/// Whose quota a row counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub(crate) enum Table {
+pub enum Quota {
+    /// The bytes of the namespace with which its key starts. Code that changes it calls `account`.
+    Bytes(Size),
+    /// The sessions of the namespace of its user.
+    Sessions,
+    /// The history of its key's namespace, once the version is replaced.
+    History,
+    /// A limit of the cluster, of which one namespace can use only a part.
+    Share,
+    /// It adds nothing itself, because it serves rows of this table.
+    With(Table),
+    /// None: it is the cluster's own bookkeeping.
+    Exempt,
+    /// None, although tenants add such rows. The declaration names the [`Hole`].
+    Uncounted,
+}
+
+/// How many bytes a row counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Size {
+    /// Those of its key and its value.
+    Row,
+    /// Those of its value.
+    Value,
+    /// The number that its value is.
+    Stated,
+    /// Those of the newest version of a key in the keyspace.
+    Indexed,
+    /// Those of a stream's name and retained events.
+    Stream,
+}
+
+/// What a row can hold of a stream. Copies that users put into their own keys or texts do not count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Streams {
+    /// At most numbers and hashes.
+    Free,
+    /// Its name, which an erasure must remove.
+    Name,
+    /// Parts of its events, which an erasure must remove.
+    Payload,
+    /// Its name and parts of its events.
+    Both,
+}
+
+/// What [`restore`](crate::restore) does to the rows. The first command after it also appends an audit event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restore {
+    /// No row changes.
+    Kept,
+    /// Rows change only as the end of a session releases them.
+    Released,
+    /// Some rows are changed or deleted.
+    Changed,
+    /// All rows are deleted.
+    Cleared,
+}
+
+/// A known fault of quotas, erasure or restores. Closing one needs a new feature level.
+#[derive(Clone, Copy, Debug)]
+pub enum Hole {
+    /// The open and parked events of consumer groups count nowhere, so a tenant can store gigabytes.
+    GroupEvents,
+    /// The checkpoints and the staged output of persistent queries count nowhere.
+    Checkpoints,
+    /// Waiters for locks count nowhere; only the length of each queue is limited.
+    Waiters,
+    /// The events of `$audit` count nowhere, although tenants cause them.
+    AuditLog,
+    /// A deleted stream or document leaves a row that counts nowhere.
+    DeletedNames,
+    /// All tenants share one limit, so one of them can push out or block the rows of the others.
+    SharedLimit,
+    /// An erasure neither removes nor lists the name of a topic with several partitions, and the
+    /// subscriptions of a group's members.
+    KafkaNames,
+    /// Kafka's clients do not notice a restore: consumers skip records, and producers fail.
+    KafkaClients,
+    /// Versions are assigned again after a restore, so an expected version can match another history.
+    ReusedVersions,
+    /// Nothing delays grants after a restore, although a holder from after the backup may still work.
+    GrantsAfterBackup,
+    /// The time since the backup counts as age, so a restored cluster drops old rows at once.
+    RetentionAtRestore,
+}
+
+/// Defines an enum from lines of the form `Name = byte: Owner, Quota, Streams, Restore, [Holes];`.
+/// No column has a default. The kinds of remainders follow `Streams` in parentheses.
+macro_rules! declare {
+    ($(#[$about:meta])* enum $name:ident; $(
+        $(#[$layout:meta])* $variant:ident = $byte:tt: $owner:ident $(($kind:ident))?,
+        $quota:ident $(($how:expr))?, $streams:ident $(($($remainder:literal),+))?, $restore:ident,
+        [$($hole:ident),*];
+    )*) => {
+        $(#[$about])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[repr(u8)]
+        pub enum $name {
+            $($(#[$layout])* $variant = $byte,)*
+        }
+
+        impl $name {
+            /// All of them.
+            pub fn all() -> impl Iterator<Item = Self> {
+                [$(Self::$variant),*].into_iter()
+            }
+
+            /// Decodes its byte.
+            pub(crate) fn from_byte(byte: u8) -> Result<Self, StoreError> {
+                match byte {
+                    $($byte => Ok(Self::$variant),)*
+                    _ => Err(unknown(stringify!($name), byte)),
+                }
+            }
+
+            /// Its declaration.
+            #[must_use]
+            pub const fn declaration(self) -> Declaration {
+                match self {
+                    $(Self::$variant => Declaration {
+                        owner: Owner::$owner $((Kind::$kind))?,
+                        quota: Quota::$quota $(($how))?,
+                        streams: Streams::$streams,
+                        remainders: &[$($($remainder),+)?],
+                        restore: Restore::$restore,
+                        holes: &[$(Hole::$hole),*],
+                    },)*
+                }
+            }
+        }
+    };
+}
+
+declare! {
+    /// The tables. The bytes are part of the format of state and snapshots.
+    enum Table;
+
     /// One row: the head. It has the smallest key, so that snapshots start with it.
-    Head = 0x01,
+    Head = 0x01: Internal, Exempt, Free, Changed, [];
     /// The identity of the cluster (`cluster/identity.rs`).
-    Cluster = 0x08,
+    Cluster = 0x08: Cluster, Exempt, Free, Changed, [];
     /// `keyspace, key` -> the position of the newest version, and what else a write needs to know
     /// of it.
-    Current = INDEX_TABLE,
+    Current = INDEX_TABLE: Part, Bytes(Size::Indexed), Free, Changed, [];
     /// `revision, sub` -> `keyspace, kind`, the version before, and the row after it, a `KeyValue`.
-    Change = 0x12,
+    Change = 0x12: Change, History, Free, Changed, [];
     /// `session, keyspace, key` of rows that are bound to a session.
-    Bound = 0x13,
+    Bound = 0x13: BoundPart, With(Table::Current), Free, Changed, [];
     /// Like [`Table::Change`], for the changes of users' keys.
-    KvChange = 0x14,
+    KvChange = 0x14: Change, History, Free, Released, [];
     /// `name(key), revision` of a few of those changes -> the version that the change replaced.
-    Waypoint = 0x15,
+    Waypoint = 0x15: Escaped(Key), With(Table::KvChange), Free, Released, [];
     /// Sessions (`session/`).
-    Session = 0x20,
+    Session = 0x20: Session, Sessions, Free, Changed, [];
     /// Other rows of sessions (`session/`).
-    SessionDetail = 0x21,
+    SessionDetail = 0x21: Session, With(Table::Waiter), Free, Cleared, [];
     /// `stage, session` of ended sessions that still have something bound to them (`session/ending.rs`).
-    EndedSession = 0x22,
+    EndedSession = 0x22: Internal, Exempt, Free, Cleared, [];
     /// `user, session` of the sessions that a user has opened.
-    UserSession = 0x23,
+    UserSession = 0x23: Internal, With(Table::Session), Free, Released, [];
     /// `lease id, user` -> the session of a lease (`session/lease.rs`).
-    Lease = 0x24,
+    Lease = 0x24: Internal, With(Table::Session), Free, Kept, [];
     /// `session` -> the number and size of the keys of a lease that has any (`keyspace.rs`).
-    LeaseSize = 0x25,
+    LeaseSize = 0x25: Internal, With(Table::Current), Free, Released, [];
     /// Locks (`lock/`).
-    Lock = 0x30,
+    Lock = 0x30: Raw(Lock), With(Table::Current), Free, Changed, [GrantsAfterBackup];
     /// Waiters in queues (`lock/`).
-    Waiter = 0x31,
+    Waiter = 0x31: Escaped(Lock), Uncounted, Free, Cleared, [Waiters];
     /// Waiters by request id (`lock/`).
-    WaiterRequest = 0x32,
+    WaiterRequest = 0x32: Internal, With(Table::Waiter), Free, Cleared, [];
     /// Waiters by parked call (`lock/`).
-    WaiterOrigin = 0x33,
+    WaiterOrigin = 0x33: Internal, With(Table::Waiter), Free, Cleared, [];
     /// Other rows of locks (`lock/`).
-    LockDetail = 0x34,
+    LockDetail = 0x34: Raw(Lock), With(Table::Waiter), Free, Cleared, [];
     /// The counts of locks with several holders (`lock/mode.rs`).
-    LockSharing = 0x35,
+    LockSharing = 0x35: Raw(Lock), With(Table::Lock), Free, Changed, [];
     /// Their grants by request id (`lock/holds.rs`).
-    HoldRequest = 0x36,
+    HoldRequest = 0x36: Escaped(Lock), With(Table::Lock), Free, Released, [];
     /// Their grants by session (`lock/holds.rs`).
-    HoldSession = 0x37,
+    HoldSession = 0x37: Session, With(Table::Lock), Free, Released, [];
     /// `service, 0, instance id` -> an operator's maintenance (`discovery/maintenance.rs`).
-    Maintenance = 0x3a,
+    Maintenance = 0x3a: Raw(Service), Bytes(Size::Value), Free, Kept, [];
     /// `last position` -> a block of events (`core/rows/block.rs`).
-    Event = 0x40,
+    Event = 0x40: Event, With(Table::Stream), Both, Kept, [AuditLog, RetentionAtRestore];
     /// Streams (`event/stream.rs`).
-    Stream = 0x41,
+    Stream = 0x41: Raw(Stream), Bytes(Size::Stream), Name, Kept, [DeletedNames, ReusedVersions];
     /// `stream id, last version` -> the span of a block (`event/span.rs`).
-    StreamEvent = 0x42,
+    StreamEvent = 0x42: Internal, With(Table::Event), Free, Kept, [];
     /// `stream id, event id` -> the version, if a client chose the id (`event/span.rs`).
-    EventId = 0x43,
+    EventId = 0x43: Internal, With(Table::Event), Payload, Kept, [];
     /// `stream` with rows of removed events to sweep (`event/retention.rs`).
-    StreamSweep = 0x44,
+    StreamSweep = 0x44: Listed(Stream), With(Table::Stream), Name, Kept, [];
     /// `kind, label, last position` of blocks with a type or tag (`event/index.rs`).
-    EventLabel = 0x45,
+    EventLabel = 0x45: Internal, With(Table::Event), Payload, Kept, [];
     /// `prefix` -> the limits of the streams with it (`event/limits.rs`).
-    PrefixRule = 0x46,
+    PrefixRule = 0x46: Listed(Stream), Share, Name("prefix"), Kept, [];
     /// `prefix` -> the next stream to visit after its rule has changed (`event/prefixes.rs`).
-    PrefixPass = 0x47,
+    PrefixPass = 0x47: Listed(Stream), With(Table::PrefixRule), Name("prefix"), Kept, [];
     /// `stream id, hash of a key` -> the last version with it that compaction has passed
     /// (`event/compact/keys.rs`).
-    LatestOfKey = 0x48,
+    LatestOfKey = 0x48: Internal, With(Table::Event), Free, Kept, [];
     /// `stream id, version` of an event to remove -> the time of the event that supersedes it.
-    Superseded = 0x49,
+    Superseded = 0x49: Internal, With(Table::Event), Free, Kept, [];
     /// `stream id, version` of a tombstone that compaction has passed -> its time.
-    Tombstone = 0x4a,
+    Tombstone = 0x4a: Internal, With(Table::Event), Free, Kept, [];
     /// One row: the running erasures, and the purges of the members (`event/erase/rows.rs`).
-    Erasures = 0x4d,
+    Erasures = 0x4d: Internal, Exempt, Free, Changed, [];
     /// `id` -> an erasure.
-    Erasure = 0x4e,
+    Erasure = 0x4e: Internal, Uncounted, Name, Kept, [SharedLimit];
     /// `hash of a name` -> the id of its last erasure.
-    ErasedName = 0x4f,
+    ErasedName = 0x4f: Internal, With(Table::Erasure), Free, Kept, [];
     /// `number` -> the notice of a deletion or redaction (`event/notices.rs`).
-    Notice = 0x4b,
+    Notice = 0x4b: Internal, Uncounted, Name, Kept, [SharedLimit];
     /// `hash of a prefix` -> when its streams last lost events (`event/removals.rs`).
-    Removals = 0x4c,
+    Removals = 0x4c: Internal, Uncounted, Free, Kept, [DeletedNames];
     /// `deadline, kind, key` of timers.
-    Timer = 0x50,
+    Timer = 0x50: Internal, Exempt, Name("prefix"), Changed, [RetentionAtRestore];
     /// `number` -> a request with a UUID and its outcome, in each window's order of forgetting.
-    Request = 0x60,
+    Request = 0x60: Internal, Share, Name("group"), Kept, [];
     /// `window` -> the extent of a namespace's requests (`apply/dedup/windows.rs`).
-    RequestWindow = 0x61,
+    RequestWindow = 0x61: Internal, Exempt, Free, Kept, [];
     /// `session, sequence` -> the outcome of the request.
-    Sequence = 0x62,
+    Sequence = 0x62: Session, With(Table::Session), Name("group"), Released, [];
     /// `session` -> the low-water mark.
-    LowWater = 0x63,
+    LowWater = 0x63: Session, With(Table::Session), Free, Released, [];
     /// Put streams and the order in which they are forgotten (`put_stream.rs`).
-    PutStream = 0x64,
+    PutStream = 0x64: Internal, Share, Free, Kept, [];
     /// Consumer groups (`group/`).
-    Group = 0x70,
+    Group = 0x70: Listed(Group), Share, Name("group"), Kept, [];
     /// `group, list` of their events (`group/rows.rs`).
-    GroupDetail = 0x71,
+    GroupDetail = 0x71: Internal, Uncounted, Both, Kept, [GroupEvents];
     /// Deleted groups with rows that are left (`group/settings.rs`).
-    GroupSweep = 0x72,
+    GroupSweep = 0x72: Internal, With(Table::GroupDetail), Free, Kept, [];
     /// `name(stream), group` of the groups; the name is empty for all streams (`group/removed.rs`).
-    GroupInput = 0x73,
+    GroupInput = 0x73: Internal, With(Table::Group), Name("group"), Kept, [];
     /// `name(stream), last version` -> the first version and the entry of a removal that is not swept
     /// yet (`group/removed.rs`).
-    GroupRemoval = 0x74,
+    GroupRemoval = 0x74: Escaped(Stream), With(Table::Event), Name, Kept, [];
     /// `name(document), version` -> a version of a document (`documents.rs`).
-    Document = 0x80,
+    Document = 0x80: Escaped(Document), With(Table::DocumentBytes), Free, Kept, [];
     /// The same without content and schema, for listings.
-    DocumentSummary = 0x81,
+    DocumentSummary = 0x81: Escaped(Document), With(Table::DocumentBytes), Free, Kept, [];
     /// `document` -> its version when it was last deleted.
-    DocumentDeleted = 0x82,
+    DocumentDeleted = 0x82: Raw(Document), Uncounted, Free, Kept, [DeletedNames];
     /// `name(document), version` -> the size of that version, for quotas.
-    DocumentBytes = 0x83,
+    DocumentBytes = 0x83: Escaped(Document), Bytes(Size::Stated), Free, Kept, [];
     /// `id` -> a user with its credentials (`core/tenant/rows.rs`).
-    User = 0x90,
+    User = 0x90: Cluster, Share, Free, Kept, [];
     /// `name` -> the id of a user.
-    UserName = 0x91,
+    UserName = 0x91: Cluster, With(Table::User), Free, Kept, [];
     /// `kind, hash or identity` -> the user and the id of a credential.
-    Credential = 0x92,
+    Credential = 0x92: Cluster, With(Table::User), Free, Kept, [];
     /// `name` -> a role.
-    Role = 0x93,
+    Role = 0x93: Cluster, Share, Name("role"), Kept, [];
     /// `name(role), user` of the users of a role.
-    RoleMember = 0x94,
+    RoleMember = 0x94: Cluster, With(Table::User), Free, Kept, [];
     /// `name` -> a namespace with its usage.
-    Namespace = 0x95,
+    Namespace = 0x95: Cluster, Exempt, Name, Changed, [];
     /// `name` of the namespaces whose older data is being counted (`core/tenant/usage.rs`).
-    NamespaceCount = 0x96,
+    NamespaceCount = 0x96: Cluster, Exempt, Free, Kept, [];
     /// `name` -> a source, view or persistent query (`sql/catalog.rs`).
-    Definition = 0xa0,
+    Definition = 0xa0: Listed(Sql), Share, Name("query", "source"), Kept, [];
     /// One row: the persistent queries and their owners (`sql/roster.rs`).
-    QueryRoster = 0xa1,
+    QueryRoster = 0xa1: Internal, With(Table::Definition), Name("query"), Changed, [];
     /// `query` -> the last position that was removed from its input (`sql/inputs.rs`).
-    QueryTrimmed = 0xa2,
+    QueryTrimmed = 0xa2: Internal, With(Table::Definition), Free, Kept, [];
     /// `query` -> what it has committed (`sql/commit.rs`).
-    Query = 0xa3,
+    Query = 0xa3: Internal, With(Table::Definition), Both("query"), Kept, [];
     /// `query, sequence` -> a part of a checkpoint.
-    QueryState = 0xa4,
+    QueryState = 0xa4: Internal, Uncounted, Both("query"), Kept, [Checkpoints];
     /// `query, sequence` -> output that is not appended yet.
-    QueryOutput = 0xa5,
+    QueryOutput = 0xa5: Internal, Uncounted, Both("query"), Kept, [Checkpoints];
     /// `is prefix, name` -> the queries that read it (`sql/inputs.rs`).
-    QueryInput = 0xa6,
+    QueryInput = 0xa6: Internal, With(Table::Definition), Name("query"), Kept, [];
     /// One row while there are queries: the lengths of the prefixes that they read.
-    QueryPrefixes = 0xa7,
+    QueryPrefixes = 0xa7: Internal, Exempt, Free, Kept, [];
     /// `cluster, session, number` -> the decision of a transaction (`transaction/rows.rs`).
-    Decision = 0xb0,
+    Decision = 0xb0: Internal, Uncounted, Name, Kept, [SharedLimit];
     /// `number` -> a finished decision, in the order of dropping (`transaction/retention.rs`).
-    FinishedDecision = 0xb1,
+    FinishedDecision = 0xb1: Internal, With(Table::Decision), Free, Kept, [];
     /// `cluster, session` -> the numbers of its dropped decisions.
-    DecisionHistory = 0xb2,
+    DecisionHistory = 0xb2: Internal, With(Table::Decision), Free, Kept, [];
     /// `name` -> a database that takes part in transactions.
-    Resource = 0xb3,
+    Resource = 0xb3: Listed(Resource), Share, Free, Kept, [];
     /// `name` -> the last report of its resolvers.
-    ResourceReport = 0xb4,
+    ResourceReport = 0xb4: Raw(Resource), With(Table::Resource), Free, Kept, [];
     /// `name(resource), cluster, session, number, branch` -> when an unfinished branch was committed.
-    UnfinishedBranch = 0xb5,
+    UnfinishedBranch = 0xb5: Escaped(Resource), With(Table::Resource), Free, Kept, [];
     /// `name` -> the timers and counters of a shard set (`shard/rows.rs`).
-    ShardSet = 0xc0,
+    ShardSet = 0xc0: Listed(Shards), Share, Free, Changed, [];
     /// `service` -> the names of its shard sets.
-    ShardService = 0xc1,
+    ShardService = 0xc1: Internal, With(Table::ShardSet), Free, Kept, [];
     /// One row: the end of the last turn that a pass was given (`shard/schedule.rs`).
-    ShardTurn = 0xc2,
+    ShardTurn = 0xc2: Internal, Exempt, Free, Changed, [];
     /// `name` -> a topic that was created (`kafka/rows.rs`).
-    KafkaTopic = 0xd0,
+    KafkaTopic = 0xd0: Internal, Bytes(Size::Row), Name("topic"), Kept, [KafkaNames];
     /// `name` -> a group of Kafka's clients (`kafka/groups.rs`).
-    KafkaGroup = 0xd1,
+    KafkaGroup = 0xd1: Raw(Group), Bytes(Size::Row), Name, Kept, [KafkaNames, KafkaClients];
     /// `name(topic), group` -> its committed offsets (`kafka/offsets.rs`).
-    KafkaOffsets = 0xd2,
+    KafkaOffsets = 0xd2: Internal, Bytes(Size::Row), Name("topic"), Kept, [KafkaClients, RetentionAtRestore];
     /// `name(group), topic` -> the size of those offsets.
-    KafkaGroupTopic = 0xd3,
+    KafkaGroupTopic = 0xd3: Internal, With(Table::KafkaOffsets), Name("topic"), Kept, [];
     /// `stream id, base, producer` -> its last batches (`kafka/producers.rs`).
-    KafkaProducer = 0xd4,
+    KafkaProducer = 0xd4: Internal, Uncounted, Free, Kept, [SharedLimit, KafkaClients];
     /// `time, key` of those rows, in the order of forgetting.
-    KafkaProducerQueue = 0xd5,
+    KafkaProducerQueue = 0xd5: Internal, With(Table::KafkaProducer), Free, Kept, [];
     /// One row: their number.
-    KafkaProducerTotals = 0xd6,
+    KafkaProducerTotals = 0xd6: Internal, Exempt, Free, Kept, [];
+}
+
+declare! {
+    /// The parts of the revisioned keyspace. Users can access only the first.
+    enum Keyspace;
+
+    /// Keys of users.
+    User = 0: Raw(Key), Bytes(Size::Indexed), Free, Released, [];
+    /// Grants of locks: key is the name, or `name \0 token` unless the grant is exclusive; value is
+    /// an encoded `lock.v1.Lock` with that one holder.
+    Locks = 1: Raw(Lock), Bytes(Size::Indexed), Free, Changed, [GrantsAfterBackup];
+    /// Instances: key is `service \0 instance_id`, value an encoded `discovery.v1.Instance`.
+    Instances = 2: Raw(Service), Bytes(Size::Indexed), Free, Changed, [];
+    /// Members: key is the node id (8 bytes, big endian), value an encoded
+    /// `command.v1.RegisterMember`.
+    Members = 3: Cluster, Exempt, Free, Cleared, [];
+    /// Configuration documents: key is the name, value an encoded `config.v1.Document`.
+    Configs = 5: Raw(Document), With(Table::DocumentBytes), Free, Kept, [];
+    /// Shard sets with their members and shards: [`shard_rows`](crate::shard_rows) has the keys of
+    /// one, and [`shard_event`](crate::shard_event) decodes a change.
+    Shards = 6: Raw(Shards), Bytes(Size::Indexed), Free, Changed, [GrantsAfterBackup];
+}
+
+impl Keyspace {
+    /// The byte for this part in keys of the state.
+    pub(crate) const fn byte(self) -> u8 {
+        self as u8
+    }
+}
+
+#[cold]
+fn unknown(what: &str, byte: u8) -> StoreError {
+    StoreError::Corrupt(format!("a row names the unknown {} {byte}", what.to_lowercase()))
 }
 
 /// A key that is being built.
@@ -343,42 +557,4 @@ fn malformed() -> StoreError {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn versions(key: &[u8]) -> Key {
-        Key::of(Table::Waypoint).u8(0).name(key)
-    }
-
-    #[test]
-    fn names_keep_their_order_and_come_back() {
-        let names: [&[u8]; 8] = [b"", b"\0", b"\0\0", b"\0\xff", b"a", b"a\0", b"a\0b", b"a\x01"];
-        for pair in names.windows(2) {
-            assert!(versions(pair[0]).bytes() < versions(pair[1]).bytes(), "{pair:?}");
-        }
-        for name in names {
-            let key = versions(name).u64(7).bytes();
-            let mut fields = Fields::of_key(&key);
-            assert_eq!(fields.u8().unwrap(), 0);
-            assert_eq!(fields.name().unwrap(), name);
-            assert_eq!(fields.u64().unwrap(), 7);
-            assert!(fields.rest().is_empty());
-        }
-    }
-
-    #[test]
-    fn a_scan_over_one_name_never_meets_another() {
-        let range = versions(b"a").prefix();
-        assert!(range.contains(&versions(b"a").u64(u64::MAX)));
-        for other in [&b"a\0"[..], b"a\x01", b"ab", b"", b"A"] {
-            assert!(!range.contains(&versions(other).u64(1)), "{other:?}");
-        }
-    }
-
-    #[test]
-    fn a_short_row_is_an_error() {
-        assert!(Fields::of_key(&[1, 2, 3]).u64().is_err());
-        assert!(Fields::of_key(b"\x11abc").name().is_err());
-        assert!(Fields::of_key(b"\x11abc\0").name().is_err());
-    }
-}
+mod tests;
