@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -18,14 +19,15 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protodesc"
 	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/dynamicpb"
-	_ "google.golang.org/protobuf/types/known/durationpb" // Quorate's protos import these two.
-	_ "google.golang.org/protobuf/types/known/timestamppb"
 )
 
-const kvService, lockService = "quorate.kv.v1.KvService", "quorate.lock.v1.LockService"
+const (
+	kvService    = "quorate.kv.v1.KvService"
+	lockService  = "quorate.lock.v1.LockService"
+	eventService = "quorate.event.v1.EventService"
+)
 
 // fields is a JSON object: a native request, or a line of a history.
 type fields = map[string]any
@@ -41,8 +43,10 @@ type response struct {
 	Succeeded                                  bool
 	Kvs                                        []keyValue
 	Events                                     []struct {
-		Kind string
-		Kv   keyValue
+		Kind    string
+		Kv      keyValue
+		Version int64 `json:",string"`
+		Data    []byte
 	}
 }
 
@@ -61,17 +65,30 @@ func dialNative(t *testing.T, address, token string) *native {
 	stream, err := reflection.NewServerReflectionClient(connection).ServerReflectionInfo(t.Context())
 	require.NoError(t, err)
 	defer stream.CloseSend()
-	for _, service := range []string{kvService, lockService} {
-		require.NoError(t, stream.Send(&reflection.ServerReflectionRequest{
-			MessageRequest: &reflection.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: service},
-		}))
+	var protos descriptorpb.FileDescriptorSet
+	// fetch adds a file and those that it imports.
+	var fetch func(*reflection.ServerReflectionRequest)
+	fetch = func(request *reflection.ServerReflectionRequest) {
+		require.NoError(t, stream.Send(request))
 		reply, err := stream.Recv()
 		require.NoError(t, err)
-		var encoded descriptorpb.FileDescriptorProto
-		require.NoError(t, proto.Unmarshal(reply.GetFileDescriptorResponse().GetFileDescriptorProto()[0], &encoded))
-		file, err := protodesc.NewFile(&encoded, protoregistry.GlobalFiles)
+		file := new(descriptorpb.FileDescriptorProto)
+		require.NoError(t, proto.Unmarshal(reply.GetFileDescriptorResponse().GetFileDescriptorProto()[0], file))
+		if slices.ContainsFunc(protos.File, func(known *descriptorpb.FileDescriptorProto) bool { return known.GetName() == file.GetName() }) {
+			return
+		}
+		protos.File = append(protos.File, file)
+		for _, name := range file.Dependency {
+			fetch(&reflection.ServerReflectionRequest{MessageRequest: &reflection.ServerReflectionRequest_FileByFilename{FileByFilename: name}})
+		}
+	}
+	for _, service := range []string{kvService, lockService, eventService} {
+		fetch(&reflection.ServerReflectionRequest{MessageRequest: &reflection.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: service}})
+		files, err := protodesc.NewFiles(&protos)
 		require.NoError(t, err)
-		n.services[service] = file.Services().ByName(protoreflect.FullName(service).Name())
+		found, err := files.FindDescriptorByName(protoreflect.FullName(service))
+		require.NoError(t, err)
+		n.services[service] = found.(protoreflect.ServiceDescriptor)
 	}
 	return n
 }

@@ -1,7 +1,7 @@
 // Package soak runs three nodes with permissions for a long time, under random faults and checked traffic.
 //
-// The traffic of Kubernetes and of Kafka lasts for the whole run. Shared keys and locks run in rounds, so that each
-// history is short enough for a search. A call that times out has an unknown outcome, and is no failure.
+// The traffic of Kubernetes, of event streams and of Kafka lasts for the whole run. Shared keys and locks run in rounds,
+// so that each history is short enough for a search. A call that times out has an unknown outcome, and is no failure.
 package soak
 
 import (
@@ -38,7 +38,7 @@ const (
 
 // grants has the arguments of `quorate role grant` for each user. None of them is an administrator.
 var grants = map[string][]string{
-	"native": {"read,write key --prefix /rounds/", "write lock --prefix round-", "write cluster compaction"},
+	"native": {"read,write key --prefix /rounds/", "write lock --prefix round-", "read,write stream --prefix " + streamPrefix, "write cluster compaction"},
 	"etcd":   {"read,write key --prefix /", "write cluster compaction"},
 	"kafka":  {"read,write stream --prefix " + topic, "read,write group " + group},
 }
@@ -71,6 +71,7 @@ func TestSoak(t *testing.T) {
 	orders := s.startKafka(max(length/12, 30*time.Second))
 	t.Run("each listener refuses a call without a credential or a grant", s.testPermissions)
 	pods := s.startKubernetes()
+	ledgers := s.startEvents()
 	usage := s.startSampling()
 
 	var last *round
@@ -90,12 +91,14 @@ func TestSoak(t *testing.T) {
 	}
 	usage.stop()
 	pods.finish()
+	ledgers.finish()
 	orders.finish()
 	s.totals.print()
 	s.successes.print()
 
 	t.Run("the checker rejects damaged histories of keys, locks and watches", last.testDamage)
 	t.Run("the watches of the whole run miss no revision", pods.testWatches)
+	t.Run("no event is lost, duplicated or reordered, in a read or in a subscription", ledgers.testStreams)
 	t.Run("no record of Kafka is lost, duplicated or reordered", orders.testRecords)
 	t.Run("the producer never has a reason to suspect a loss", orders.testSequences)
 	t.Run("all nodes have the same state", func(t *testing.T) {
