@@ -14,11 +14,13 @@ use crate::cli::{
         },
         put_stream,
         report::Report,
-        soak,
     },
     program::context::Context,
 };
 use quorate_client::Client;
+
+const SOAK_REMOVED: &str =
+    "`bench soak` was removed; run `bash .ci/conformance soak` in Quorate's repository";
 
 /// `quorate bench`.
 #[derive(Debug, Subcommand)]
@@ -26,8 +28,12 @@ pub enum BenchCommand {
     /// A benchmark of one kind of operation on a running cluster.
     #[command(flatten)]
     One(OneCommand),
-    /// Run a mixed load on a new cluster while its leader is killed repeatedly
-    Soak(soak::SoakArgs),
+    /// A command of release 0.1, which now only names its successor.
+    #[command(hide = true, disable_help_flag = true)]
+    Soak {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        flags: Vec<String>,
+    },
 }
 
 /// The benchmarks of one kind of operation.
@@ -73,7 +79,7 @@ impl BenchCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         match self {
             Self::One(command) => command.run(context).await,
-            Self::Soak(args) => soak::run(args, context.show).await,
+            Self::Soak { .. } => Err(Error::Usage(SOAK_REMOVED.to_owned())),
         }
     }
 }

@@ -47,7 +47,7 @@ pub(super) async fn lock(run: &Run, drive: Drive, args: &LockArgs) -> Result<Rep
 
 /// The history of the contended lock.
 #[derive(Debug, Default)]
-pub(super) struct Held {
+struct Held {
     last_token: AtomicU64,
     holders: AtomicU64,
     not_grown: AtomicU64,
@@ -84,7 +84,7 @@ pub(super) async fn contend(run: &Run, drive: Drive, args: &LockArgs) -> Result<
 }
 
 impl Held {
-    pub(super) fn enter(&self, token: u64) {
+    fn enter(&self, token: u64) {
         if self.holders.fetch_add(1, Ordering::SeqCst) > 0 {
             self.together.fetch_add(1, Ordering::SeqCst);
         }
@@ -93,17 +93,17 @@ impl Held {
         }
     }
 
-    pub(super) fn leave(&self) {
+    fn leave(&self) {
         self.holders.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// The number of grants while another client held the lock.
-    pub(super) fn together(&self) -> u64 {
+    fn together(&self) -> u64 {
         self.together.load(Ordering::SeqCst)
     }
 
     /// The number of tokens that did not increase.
-    pub(super) fn not_grown(&self) -> u64 {
+    fn not_grown(&self) -> u64 {
         self.not_grown.load(Ordering::SeqCst)
     }
 }

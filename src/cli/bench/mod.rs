@@ -13,6 +13,5 @@ mod lock;
 mod options;
 mod put_stream;
 mod report;
-mod soak;
 
 pub(super) use command::BenchCommand;

@@ -267,31 +267,15 @@ async fn benchmarks() {
 }
 
 #[tokio::test]
-async fn a_soak_kills_its_own_leader_and_proves_what_was_acknowledged() {
+async fn the_removed_soak_names_its_successor_whatever_its_flags() {
     let cli = Cli::at("127.0.0.1:1");
-    let short = ["--clients", "6", "--duration", "4s", "--kill-every", "3s", "--down-for", "500ms"];
-    let soak = [&["-o", "json", "bench", "soak"], &short[..]].concat();
-    let mut report = serde_json::Value::Null;
-    for _ in 0..3 {
-        let ended = cli.run(&soak).await;
-        report = serde_json::from_str(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
-        // A slow machine may elect a new leader, or stall, just when the leader is to be killed;
-        // this is not an error.
-        let wrong = report["wrong"].as_object().expect("counts by name");
-        if wrong.is_empty() || !wrong.keys().all(|what| what.starts_with("kills that found")) {
-            break;
-        }
+    for flags in [&[][..], &["--help"], &["--duration", "10m", "--kill-every=20s", "--nodes", "5"]]
+    {
+        let refused = cli.run(&[&["bench", "soak"], flags].concat()).await;
+        assert_eq!((refused.code, refused.stderr.lines().count()), (2, 1), "{refused:?}");
+        assert!(refused.stderr.contains("bash .ci/conformance soak"), "{refused:?}");
     }
-    assert_eq!(
-        (&report["bench"], &report["wrong"]),
-        (&"soak".into(), &serde_json::json!({})),
-        "{report}"
-    );
-    assert_eq!(report["minutes"][0]["kills"], 1, "{report}");
-    assert!(report["acknowledged"].as_u64() > Some(0), "{report}");
-    assert_eq!(report["memory"]["verdict"], "not judged", "{report}");
-    let refused = cli.run(&["bench", "soak", "--kill-every", "5s", "--down-for", "5s"]).await;
-    assert_eq!(refused.code, 2, "{refused:?}");
+    assert!(!cli.ok(&["bench", "--help"]).await.contains("soak"));
 }
 
 #[tokio::test]
