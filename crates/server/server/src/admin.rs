@@ -22,7 +22,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tokio_util::task::AbortOnDropHandle;
@@ -30,6 +30,7 @@ use tonic::Status;
 use tower::ServiceExt as _;
 
 use crate::health::{CHECKS, NodeHealth};
+use quorate_addresses::Readiness;
 use quorate_api::{Api, Principal};
 use quorate_health::Report;
 use quorate_metrics::{CONTENT_TYPE, GroupCounts, Named};
@@ -66,47 +67,23 @@ const PAGES: &str = "/livez    whether the process answers\n\
                      /startupz whether the node has opened its data\n\
                      /metrics  for a scraper\n";
 
-/// Whether clients should use this node, and why not: the body of `/readyz`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Readiness {
-    /// Whether clients should use this node.
-    pub ready: bool,
-    /// Why not; empty if ready.
-    pub reason: String,
-    /// The node's id.
-    pub node_id: u64,
-    /// Whether it is the leader.
-    pub leads: bool,
-    /// The leader known to it; 0 is none.
-    pub leader_id: u64,
-    /// Its Raft term.
-    pub term: u64,
-    /// The highest log index that it knows to be committed.
-    pub commit_index: u64,
-    /// The highest log index that it has applied.
-    pub applied_index: u64,
-}
-
-impl Readiness {
-    fn of(status: &NodeStatus, report: &Report) -> Self {
-        let mut checks =
-            CHECKS.iter().map(|name| &report.checks[*name]).chain(report.checks.values());
-        let reason = match checks.find(|check| check.critical && !check.state.is_up()) {
-            _ if report.draining => "the node is shutting down",
-            Some(check) if check.detail.is_empty() => check.state.name(),
-            Some(check) => &check.detail,
-            None => "",
-        };
-        Self {
-            ready: report.ok,
-            reason: reason.to_owned(),
-            node_id: status.node_id,
-            leads: status.role() == Role::Leader,
-            leader_id: status.leader_id,
-            term: status.term,
-            commit_index: status.commit_index,
-            applied_index: status.applied_index,
-        }
+fn readiness_of(status: &NodeStatus, report: &Report) -> Readiness {
+    let mut checks = CHECKS.iter().map(|name| &report.checks[*name]).chain(report.checks.values());
+    let reason = match checks.find(|check| check.critical && !check.state.is_up()) {
+        _ if report.draining => "the node is shutting down",
+        Some(check) if check.detail.is_empty() => check.state.name(),
+        Some(check) => &check.detail,
+        None => "",
+    };
+    Readiness {
+        ready: report.ok,
+        reason: reason.to_owned(),
+        node_id: status.node_id,
+        leads: status.role() == Role::Leader,
+        leader_id: status.leader_id,
+        term: status.term,
+        commit_index: status.commit_index,
+        applied_index: status.applied_index,
     }
 }
 
@@ -176,7 +153,7 @@ async fn readyz(State(health): State<NodeHealth>) -> Response {
         report: Report,
     }
     let (status, report) = health.refresh();
-    let readiness = Readiness::of(&status, &report);
+    let readiness = readiness_of(&status, &report);
     let code = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body =
         serde_json::to_string(&Page { readiness, report }).expect("plain fields become JSON");

@@ -3,8 +3,6 @@
 //! [`run`] implements `quorate node`; [`Server`] runs the same node inside another program.
 //! Everything specific to a process (signals, exit codes) is in [`run`].
 
-mod adapter;
-mod addresses;
 mod admin;
 mod assemble;
 mod auth;
@@ -28,13 +26,11 @@ pub mod telemetry;
 
 use std::{future::Future, pin::Pin};
 
-pub use adapter::{Adapter, AdapterInfo};
-pub use addresses::Addresses;
-pub use admin::Readiness;
 pub use assemble::Server;
 pub use auth::request_recovery;
 pub use drain::Scope;
 pub use error::Error;
+pub use quorate_addresses::{Adapter, AdapterInfo, Addresses, Readiness};
 pub use quorate_api::OverloadControl;
 #[doc(hidden)]
 pub use quorate_replica::machine_config;

@@ -89,7 +89,10 @@ impl Addresses {
 
     /// Writes `addresses` into a data directory, atomically. On a full disk it overwrites the file,
     /// which needs no space.
-    pub(crate) fn write(&self, data_dir: &Path) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let text = serde_json::to_string(self).expect("addresses become JSON") + "\n";
         let (file, fresh) = (Self::file(data_dir), data_dir.join("addresses.new"));
         if fs::write(&fresh, &text).and_then(|()| fs::rename(&fresh, &file)).is_ok() {

@@ -31,7 +31,7 @@ pub struct AdapterInfo {
     /// How far its usual port is above that for clients.
     pub port_offset: u16,
     /// Whether its clients use another node only after their connection has closed.
-    pub(crate) has_sticky_clients: bool,
+    pub has_sticky_clients: bool,
 }
 
 impl Adapter {
