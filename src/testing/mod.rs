@@ -21,12 +21,7 @@
 //! # }
 //! ```
 
-pub(crate) mod addresses;
-mod builder;
-mod cluster;
-mod in_process;
 #[cfg(test)]
 mod simulated;
 
-pub use builder::ClusterBuilder;
-pub use cluster::Cluster;
+pub use quorate_harness::{Cluster, ClusterBuilder};

@@ -5,11 +5,8 @@
 
 use std::{net::SocketAddr, path::Path};
 
-use crate::{
-    cli::program::context::Context,
-    local::{certificates::NodeFiles, process::shell_word},
-    server::Adapter,
-};
+use crate::{cli::program::context::Context, server::Adapter};
+use quorate_harness::node::{certificates::NodeFiles, process::shell_word};
 use quorate_proto::{
     cluster::v1::{ListMembersResponse, Member, MemberState},
     config::v1::Setting,

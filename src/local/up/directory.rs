@@ -12,13 +12,13 @@ use rustix::fs::{FlockOperation, flock};
 use serde::Deserialize;
 
 use crate::{
-    local::{
-        admin_token,
-        certificates::{Certificates, LOOPBACK},
-        process::NodeSpec,
-        up::{Error, UpOptions},
-    },
+    local::up::{Error, UpOptions},
     server::Addresses,
+};
+use quorate_harness::node::{
+    admin_token,
+    certificates::{Certificates, LOOPBACK},
+    process::NodeSpec,
 };
 use quorate_types::Duration;
 

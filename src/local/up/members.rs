@@ -10,19 +10,15 @@ use std::{
 };
 
 use crate::{
-    local::{
-        admin_token,
-        certificates::Certificates,
-        process::NodeSpec,
-        up::{
-            Error,
-            directory::{self, Directory},
-            screen::say,
-        },
+    local::up::{
+        Error,
+        directory::{self, Directory},
+        screen::say,
     },
     server::Addresses,
 };
 use quorate_client::{Client, Tls};
+use quorate_harness::node::{admin_token, certificates::Certificates, process::NodeSpec};
 use quorate_proto::{
     auth::v1::StatusRequest,
     cluster::v1::{ListMembersRequest, Member, MemberState},

@@ -14,10 +14,8 @@ mod supervise;
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use crate::{
-    local::{admin_token, certificates::Certificates, process::NodeSpec},
-    server::{Adapter, Addresses},
-};
+use crate::server::{Adapter, Addresses};
+use quorate_harness::node::{admin_token, certificates::Certificates, process::NodeSpec};
 use quorate_storage::backup;
 
 pub(crate) use directory::founders;

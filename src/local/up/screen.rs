@@ -9,13 +9,8 @@ use std::{
     path::Path,
 };
 
-use crate::{
-    local::{
-        process::{NodeSpec, shell_word},
-        up::directory,
-    },
-    server::Adapter,
-};
+use crate::{local::up::directory, server::Adapter};
+use quorate_harness::node::process::{NodeSpec, shell_word};
 
 /// Prints a line.
 pub(super) fn say(line: impl Display) {

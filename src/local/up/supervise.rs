@@ -16,18 +16,18 @@ use tokio::{
     time::{Instant, interval, sleep_until, timeout_at},
 };
 
-use crate::local::{
+use crate::local::up::{
+    Error, UpOptions,
+    directory::{self, Directory},
+    members::{self, Members},
+    page::{self, Listener, Order, Server},
+    screen::{self, Hints, Progress, say},
+};
+use quorate_harness::node::{
     admin_token,
     certificates::Certificates,
     probe,
     process::{NodeProcess, NodeSpec},
-    up::{
-        Error, UpOptions,
-        directory::{self, Directory},
-        members::{self, Members},
-        page::{self, Listener, Order, Server},
-        screen::{self, Hints, Progress, say},
-    },
 };
 use quorate_storage::DataDir;
 use quorate_types::Duration;

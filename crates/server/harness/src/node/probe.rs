@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::server::Readiness;
+use quorate_addresses::Readiness;
 use quorate_types::Duration;
 
 /// The time limit of a query on the same machine.
@@ -20,14 +20,14 @@ const LIMIT: Duration = Duration::from_secs(1);
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
 /// The readiness of a node; `None` if it does not respond.
-pub(crate) async fn readiness(admin: SocketAddr) -> Option<Readiness> {
+pub async fn readiness(admin: SocketAddr) -> Option<Readiness> {
     let answer = timeout(LIMIT, get(admin, "/readyz")).await.ok()?.ok()?;
     let (_, body) = answer.split_once("\r\n\r\n")?;
     serde_json::from_str(body).ok()
 }
 
 /// The readiness of several nodes, queried concurrently; in the order of the addresses.
-pub(crate) async fn all(admins: impl IntoIterator<Item = SocketAddr>) -> Vec<Option<Readiness>> {
+pub async fn all(admins: impl IntoIterator<Item = SocketAddr>) -> Vec<Option<Readiness>> {
     let asked: Vec<_> = admins.into_iter().map(|admin| tokio::spawn(readiness(admin))).collect();
     let mut answers = Vec::with_capacity(asked.len());
     for answer in asked {

@@ -19,18 +19,20 @@ use tokio::{
 };
 
 use crate::{
-    local::{
+    ClusterBuilder, addresses,
+    in_process::InProcess,
+    node::{
         admin_token,
         certificates::{Certificates, NodeFiles},
         probe,
         process::{NodeProcess, NodeSpec},
     },
-    server::{Adapter, Addresses, Config, Readiness, Settings},
-    testing::{ClusterBuilder, addresses, in_process::InProcess},
 };
+use quorate_addresses::{Adapter, Addresses, Readiness};
 use quorate_client as client;
 use quorate_client::{Client, Error, Tls, Token};
 use quorate_proto::lab::v1::{LinkFault, ListLinkFaultsResponse};
+use quorate_server::{Config, Settings};
 use quorate_types::Duration;
 
 /// The time limit for every wait; ten times what a slow machine needs.

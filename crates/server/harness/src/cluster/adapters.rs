@@ -8,7 +8,7 @@ impl Cluster {
     /// The address of a node's etcd API.
     ///
     /// # Panics
-    /// If the cluster was not built with [`etcd`](crate::testing::ClusterBuilder::etcd).
+    /// If the cluster was not built with [`etcd`](crate::ClusterBuilder::etcd).
     #[must_use]
     pub fn etcd_address(&self, id: u64) -> SocketAddr {
         self.member(id).spec.addresses.etcd.expect("the cluster was built without `etcd()`")
@@ -17,7 +17,7 @@ impl Cluster {
     /// The address of a node's listener for Kafka's protocol.
     ///
     /// # Panics
-    /// If the cluster was not built with [`kafka`](crate::testing::ClusterBuilder::kafka).
+    /// If the cluster was not built with [`kafka`](crate::ClusterBuilder::kafka).
     #[must_use]
     pub fn kafka_address(&self, id: u64) -> SocketAddr {
         self.member(id).spec.addresses.kafka.expect("the cluster was built without `kafka()`")
@@ -26,7 +26,7 @@ impl Cluster {
     /// The address of a node's xDS service.
     ///
     /// # Panics
-    /// If the cluster was not built with [`xds`](crate::testing::ClusterBuilder::xds).
+    /// If the cluster was not built with [`xds`](crate::ClusterBuilder::xds).
     #[must_use]
     pub fn xds_address(&self, id: u64) -> SocketAddr {
         self.member(id).spec.addresses.xds.expect("the cluster was built without `xds()`")
@@ -35,7 +35,7 @@ impl Cluster {
     /// The address of a node's flagd sync service.
     ///
     /// # Panics
-    /// If the cluster was not built with [`flagd`](crate::testing::ClusterBuilder::flagd).
+    /// If the cluster was not built with [`flagd`](crate::ClusterBuilder::flagd).
     #[must_use]
     pub fn flagd_address(&self, id: u64) -> SocketAddr {
         self.member(id).spec.addresses.flagd.expect("the cluster was built without `flagd()`")
@@ -44,7 +44,7 @@ impl Cluster {
     /// The address of a node's listener for Spring Cloud Config and CloudEvents.
     ///
     /// # Panics
-    /// If the cluster was not built with [`http`](crate::testing::ClusterBuilder::http).
+    /// If the cluster was not built with [`http`](crate::ClusterBuilder::http).
     #[must_use]
     pub fn http_address(&self, id: u64) -> SocketAddr {
         self.member(id).spec.addresses.http.expect("the cluster was built without `http()`")

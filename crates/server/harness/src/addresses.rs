@@ -10,7 +10,7 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-use crate::server::{Adapter, Addresses};
+use quorate_addresses::{Adapter, Addresses};
 
 /// Counts the clusters of this process.
 static CLUSTERS: AtomicU32 = AtomicU32::new(0);
@@ -25,7 +25,7 @@ const MOVE: u16 = 100;
 const ATTEMPTS: u32 = 64;
 
 /// The addresses of each node from 1 to `nodes`.
-pub(crate) fn reserve(nodes: u8) -> Vec<Addresses> {
+pub fn reserve(nodes: u8) -> Vec<Addresses> {
     for _ in 0..ATTEMPTS {
         let own = own_address(std::process::id(), CLUSTERS.fetch_add(1, Ordering::Relaxed));
         let wanted: Vec<_> = (1..=nodes).map(|id| at(IpAddr::V4(own), u16::from(id))).collect();

@@ -2,10 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::{
-    server::{Adapter, Settings},
-    testing::Cluster,
-};
+use crate::Cluster;
+use quorate_addresses::Adapter;
+use quorate_server::Settings;
 
 /// The maximum number of nodes: with more, the port ranges would overlap.
 const NODES_MAX: u8 = 9;

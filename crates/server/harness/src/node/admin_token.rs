@@ -10,17 +10,17 @@ use std::{
 use quorate_net::Token;
 
 /// The file in a cluster's directory.
-pub(crate) fn file(dir: &Path) -> PathBuf {
+pub fn file(dir: &Path) -> PathBuf {
     dir.join(quorate_connect::TOKEN_FILE)
 }
 
 /// The flag that makes a node create the administrator with this token, and enforce grants.
-pub(crate) fn flag(dir: &Path) -> [String; 2] {
+pub fn flag(dir: &Path) -> [String; 2] {
     ["--admin-token-file".to_owned(), file(dir).display().to_string()]
 }
 
 /// Generates the token, unless it exists.
-pub(crate) fn create(dir: &Path) -> io::Result<()> {
+pub fn create(dir: &Path) -> io::Result<()> {
     if file(dir).exists() {
         return Ok(());
     }

@@ -15,10 +15,8 @@ use std::{
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use tokio::process::{Child, ChildStdin, Command};
 
-use crate::{
-    local::certificates::NodeFiles,
-    server::{Adapter, Addresses},
-};
+use crate::node::certificates::NodeFiles;
+use quorate_addresses::{Adapter, Addresses};
 use quorate_types::Duration;
 
 /// Variables with settings of a single node. They are removed from the child's environment,
@@ -51,27 +49,29 @@ const OF_ONE_NODE: [&str; 23] = [
 ];
 
 /// The name of the log file in a node's directory.
-pub(crate) const LOG_FILE: &str = "node.log";
+const LOG_FILE: &str = "node.log";
 
 /// How to start a node.
 #[derive(Clone, Debug)]
-pub(crate) struct NodeSpec {
-    pub(crate) id: u64,
+pub struct NodeSpec {
+    /// Its node id.
+    pub id: u64,
     /// Its data directory, which also contains its log file.
-    pub(crate) dir: PathBuf,
-    pub(crate) addresses: Addresses,
+    pub dir: PathBuf,
+    /// The addresses of its listeners.
+    pub addresses: Addresses,
     /// The peer addresses of all members.
-    pub(crate) members: Vec<(u64, SocketAddr)>,
+    pub members: Vec<(u64, SocketAddr)>,
     /// The peer addresses through which it joins if its data directory is empty.
-    pub(crate) join: Vec<String>,
+    pub join: Vec<String>,
     /// Whether it may create a cluster if its data directory is empty.
-    pub(crate) bootstrap: bool,
+    pub bootstrap: bool,
     /// The backup to create the cluster from; only used together with `bootstrap`.
-    pub(crate) restore: Option<PathBuf>,
+    pub restore: Option<PathBuf>,
     /// Its certificates, for clients and for peers; plaintext if `None`.
-    pub(crate) tls: Option<NodeFiles>,
+    pub tls: Option<NodeFiles>,
     /// More flags, from the user.
-    pub(crate) flags: Vec<String>,
+    pub flags: Vec<String>,
 }
 
 impl NodeSpec {
@@ -115,14 +115,14 @@ impl NodeSpec {
     }
 
     /// The shell command that starts this node, for the user to copy.
-    pub(crate) fn shell_command(&self, program: &str) -> String {
+    pub fn shell_command(&self, program: &str) -> String {
         let args = self.args();
         let words = args.iter().map(|arg| shell_word(&arg.to_string_lossy()));
         std::iter::once(shell_word(program)).chain(words).collect::<Vec<_>>().join(" ")
     }
 
     /// Starts the node; it stops when this process ends.
-    pub(crate) fn spawn(&self, program: &Path) -> io::Result<NodeProcess> {
+    pub fn spawn(&self, program: &Path) -> io::Result<NodeProcess> {
         fs::create_dir_all(&self.dir)?;
         let log = fs::File::options().create(true).append(true).open(self.log())?;
         let mut command = Command::new(program);
@@ -149,12 +149,12 @@ impl NodeSpec {
     }
 
     /// The path of its log file.
-    pub(crate) fn log(&self) -> PathBuf {
+    pub fn log(&self) -> PathBuf {
         self.dir.join(LOG_FILE)
     }
 
     /// The last non-empty line of its log.
-    pub(crate) fn last_words(&self) -> Option<String> {
+    pub fn last_words(&self) -> Option<String> {
         let log = fs::read_to_string(self.log()).ok()?;
         log.lines().rev().map(str::trim).find(|line| !line.is_empty()).map(str::to_owned)
     }
@@ -162,7 +162,7 @@ impl NodeSpec {
 
 /// A started node. Dropping it kills it.
 #[derive(Debug)]
-pub(crate) struct NodeProcess {
+pub struct NodeProcess {
     child: Child,
     stdin: Option<ChildStdin>,
     pid: Pid,
@@ -170,22 +170,22 @@ pub(crate) struct NodeProcess {
 
 impl NodeProcess {
     /// Its process id.
-    pub(crate) fn id(&self) -> i32 {
+    pub fn id(&self) -> i32 {
         self.pid.as_raw_nonzero().get()
     }
 
     /// Waits until it has exited. Cancel safe.
-    pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
+    pub async fn wait(&mut self) -> io::Result<ExitStatus> {
         self.child.wait().await
     }
 
     /// Closes its standard input, which stops the node as part of a cluster shutdown.
-    pub(crate) fn close(&mut self) {
+    pub fn close(&mut self) {
         self.stdin = None;
     }
 
     /// Sends a signal to its process group, unless it has exited.
-    pub(crate) fn signal(&mut self, signal: Signal) {
+    pub fn signal(&mut self, signal: Signal) {
         if matches!(self.child.try_wait(), Ok(None)) {
             // It may exit between the check and the signal; the signal then has no receiver.
             let _gone = rustix::process::kill_process_group(self.pid, signal);
@@ -194,7 +194,7 @@ impl NodeProcess {
 
     /// Suspends the process and waits until none of its threads runs: SIGSTOP takes effect with a
     /// delay. Returns immediately if it has exited.
-    pub(crate) fn freeze(&mut self) {
+    pub fn freeze(&mut self) {
         self.signal(Signal::STOP);
         let look = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
         let pid = self.pid;
@@ -202,7 +202,7 @@ impl NodeProcess {
     }
 
     /// Kills it and waits, without a runtime, until it has exited and released all files.
-    pub(crate) fn kill_and_reap(&mut self) {
+    pub fn kill_and_reap(&mut self) {
         self.signal(Signal::KILL);
         blink_until(|| !matches!(self.child.try_wait(), Ok(None)));
     }
@@ -225,7 +225,7 @@ fn blink_until(mut obeyed: impl FnMut() -> bool) {
 }
 
 /// Quotes a word for the shell.
-pub(crate) fn shell_word(word: &str) -> String {
+pub fn shell_word(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
         word.to_owned()

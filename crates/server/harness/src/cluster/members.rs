@@ -3,7 +3,8 @@
 use tokio::time::{Instant, interval, timeout};
 
 use super::{Cluster, LIMIT, LOOK_INTERVAL, Member, State, stop};
-use crate::{local::process::NodeSpec, server::Addresses, testing::addresses::elsewhere};
+use crate::{addresses::elsewhere, node::process::NodeSpec};
+use quorate_addresses::Addresses;
 use quorate_client::ClusterAdmin;
 use quorate_proto::cluster::v1::{
     AddMemberRequest, ListMembersRequest, MemberState, RemoveMemberRequest, ReplaceMemberRequest,

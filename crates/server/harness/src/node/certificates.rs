@@ -23,7 +23,7 @@ use quorate_net as net;
 use quorate_types::Duration;
 
 /// The names that the certificates of `quorate up` are valid for.
-pub(crate) const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+pub const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// How long certificates are valid.
 const VALID: Duration = Duration::from_secs(365 * DAY_SECONDS);
@@ -38,7 +38,7 @@ const FOLDER: &str = "tls";
 
 /// The certificates of a cluster on this machine.
 #[derive(Clone, Debug)]
-pub(crate) struct Certificates {
+pub struct Certificates {
     dir: PathBuf,
     names: Vec<String>,
     nodes: u8,
@@ -46,20 +46,23 @@ pub(crate) struct Certificates {
 
 /// The files of one node.
 #[derive(Clone, Debug)]
-pub(crate) struct NodeFiles {
-    pub(crate) cert: PathBuf,
-    pub(crate) key: PathBuf,
-    pub(crate) ca: PathBuf,
+pub struct NodeFiles {
+    /// Its certificate, in PEM.
+    pub cert: PathBuf,
+    /// Its private key, in PEM.
+    pub key: PathBuf,
+    /// The CA's certificate, in PEM.
+    pub ca: PathBuf,
 }
 
 impl NodeFiles {
     /// The files for a node that joins the cluster in `dir`.
-    pub(crate) fn for_joining(dir: &Path) -> Self {
+    pub fn for_joining(dir: &Path) -> Self {
         Certificates { dir: dir.join(FOLDER), names: Vec::new(), nodes: 1 }.of_node(1)
     }
 
     /// The flags of `quorate node` that name the files.
-    pub(crate) fn flags(&self) -> [(&'static str, &Path); 5] {
+    pub fn flags(&self) -> [(&'static str, &Path); 5] {
         let Self { cert, key, ca } = self;
         [
             ("--tls-cert", cert),
@@ -74,7 +77,7 @@ impl NodeFiles {
 impl Certificates {
     /// Loads them from a cluster's directory, or creates them. Creates all of them if one is
     /// missing, corrupt, about to expire or not valid for all `names`.
-    pub(crate) fn in_dir(dir: &Path, nodes: u8, names: &[&str]) -> io::Result<Self> {
+    pub fn in_dir(dir: &Path, nodes: u8, names: &[&str]) -> io::Result<Self> {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         let certificates = Self { dir: dir.join(FOLDER), names, nodes };
         if !(1..=nodes).all(|id| certificates.are_good(id)) {
@@ -84,13 +87,13 @@ impl Certificates {
     }
 
     /// The CA's certificate, for clients.
-    pub(crate) fn ca(&self) -> PathBuf {
+    pub fn ca(&self) -> PathBuf {
         self.dir.join("ca.pem")
     }
 
     /// The files of a node, which uses the same certificate for clients and for peers.
     /// Nodes that join later share that of node 1: all certificates have the same names.
-    pub(crate) fn of_node(&self, id: u64) -> NodeFiles {
+    pub fn of_node(&self, id: u64) -> NodeFiles {
         let id = if id > u64::from(self.nodes) { 1 } else { id };
         let file = |what: &str| self.dir.join(format!("node-{id}{what}.pem"));
         NodeFiles { cert: file(""), key: file("-key"), ca: self.ca() }

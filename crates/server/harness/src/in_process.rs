@@ -5,7 +5,7 @@
 
 use tokio::{runtime::Runtime, time::Instant};
 
-use crate::server::{Scope, Server, ValidConfig};
+use quorate_server::{Scope, Server, ValidConfig};
 use quorate_types::Duration;
 
 /// The time limit for starting a node; a killed one may still hold its locks and ports for a
