@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use crate::Cluster;
 use quorate_addresses::Adapter;
+#[cfg(feature = "server")]
 use quorate_server::Settings;
 
 /// The maximum number of nodes: with more, the port ranges would overlap.
@@ -14,6 +15,8 @@ const NODES_MAX: u8 = 9;
 pub struct ClusterBuilder {
     pub(super) nodes: u8,
     pub(super) program: Option<PathBuf>,
+    pub(super) flags: Vec<String>,
+    pub(super) dir: Option<PathBuf>,
     pub(super) settings: String,
     pub(super) restore: Option<PathBuf>,
     pub(super) tls: bool,
@@ -27,6 +30,8 @@ impl ClusterBuilder {
         Self {
             nodes,
             program: None,
+            flags: Vec::new(),
+            dir: None,
             settings: String::new(),
             restore: None,
             tls: false,
@@ -41,6 +46,21 @@ impl ClusterBuilder {
     #[must_use]
     pub fn program(mut self, program: impl Into<PathBuf>) -> Self {
         self.program = Some(program.into());
+        self
+    }
+
+    /// Adds flags to each `quorate node` command. They apply only with [`ClusterBuilder::program`].
+    #[must_use]
+    pub fn flags(mut self, flags: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.flags.extend(flags.into_iter().map(Into::into));
+        self
+    }
+
+    /// Keeps the nodes' data and logs in this directory, instead of a temporary one. The cluster
+    /// creates it if necessary, and the caller removes it.
+    #[must_use]
+    pub fn dir(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.dir = Some(dir.into());
         self
     }
 
@@ -123,9 +143,18 @@ impl ClusterBuilder {
     /// If the settings are invalid, a node cannot start, or there is no leader in time.
     pub async fn start(self) -> Cluster {
         assert!((1..=NODES_MAX).contains(&self.nodes), "a cluster has 1 to {NODES_MAX} nodes");
+        Cluster::begin(self).await
+    }
+
+    /// The settings of the nodes inside this process, for a cluster in `dir`.
+    #[cfg(feature = "server")]
+    pub(super) fn parsed_settings(&self, dir: &std::path::Path) -> Settings {
         let read = Settings::from_toml(&self.settings);
         let mut settings = read.unwrap_or_else(|error| panic!("the cluster's settings: {error}"));
         settings.lab = Some(self.lab);
-        Cluster::begin(self, settings).await
+        if self.auth {
+            settings.admin_token_file = Some(crate::node::admin_token::file(dir));
+        }
+        settings
     }
 }

@@ -18,21 +18,23 @@ use tokio::{
     time::{Instant, interval, timeout},
 };
 
+#[cfg(feature = "server")]
+use crate::in_process::InProcess;
 use crate::{
     ClusterBuilder, addresses,
-    in_process::InProcess,
     node::{
         admin_token,
-        certificates::{Certificates, NodeFiles},
+        certificates::Certificates,
         probe,
         process::{NodeProcess, NodeSpec},
     },
 };
-use quorate_addresses::{Adapter, Addresses, Readiness};
+use quorate_addresses::{Addresses, Readiness};
 use quorate_client as client;
 use quorate_client::{Client, Error, Tls, Token};
 use quorate_proto::lab::v1::{LinkFault, ListLinkFaultsResponse};
-use quorate_server::{Config, Settings};
+#[cfg(feature = "server")]
+use quorate_server::Settings;
 use quorate_types::Duration;
 
 /// The time limit for every wait; ten times what a slow machine needs.
@@ -52,7 +54,11 @@ static DIRECTORIES: AtomicU32 = AtomicU32::new(0);
 #[derive(Debug)]
 pub struct Cluster {
     dir: PathBuf,
+    /// Whether the cluster has created `dir`, and so removes it.
+    owns_dir: bool,
     program: Option<PathBuf>,
+    /// The settings of nodes inside this process.
+    #[cfg(feature = "server")]
     settings: Settings,
     nodes: BTreeMap<u64, Member>,
     tls: Option<Certificates>,
@@ -67,8 +73,12 @@ struct Member {
 #[derive(Debug)]
 enum State {
     Down,
+    #[cfg(feature = "server")]
     InProcess(InProcess),
-    Process { process: NodeProcess, paused: bool },
+    Process {
+        process: NodeProcess,
+        paused: bool,
+    },
 }
 
 impl Cluster {
@@ -76,6 +86,7 @@ impl Cluster {
     ///
     /// # Panics
     /// If that does not happen in time.
+    #[cfg(feature = "server")]
     pub async fn start(nodes: u8) -> Self {
         Self::builder(nodes).start().await
     }
@@ -95,14 +106,15 @@ impl Cluster {
         ClusterBuilder::new(nodes)
     }
 
-    pub(super) async fn begin(builder: ClusterBuilder, mut settings: Settings) -> Self {
-        let dir = fresh_dir();
-        let mut flags = Vec::new();
+    pub(super) async fn begin(builder: ClusterBuilder) -> Self {
+        let dir = builder.dir.clone().unwrap_or_else(fresh_dir);
+        fs::create_dir_all(&dir).expect("the cluster's directory can be created");
+        let mut flags = builder.flags.clone();
         if builder.program.is_some() && !builder.settings.is_empty() {
             let file = dir.join("settings.toml");
             let text = format!("[node]\n{}", builder.settings);
             fs::write(&file, text).expect("the cluster's directory can be written");
-            flags = vec!["--config".to_owned(), file.display().to_string()];
+            flags.extend(["--config".to_owned(), file.display().to_string()]);
         }
         if builder.program.is_some() && builder.lab {
             flags.push("--lab".to_owned());
@@ -110,7 +122,6 @@ impl Cluster {
         if builder.auth {
             admin_token::create(&dir).expect("the cluster's directory can be written");
             flags.extend(admin_token::flag(&dir));
-            settings.admin_token_file = Some(admin_token::file(&dir));
         }
         let reserved = addresses::reserve(builder.nodes);
         let host = reserved[0].client.ip().to_string();
@@ -137,8 +148,15 @@ impl Cluster {
             };
             (id, Member { spec, state: State::Down })
         });
-        let mut cluster =
-            Self { nodes: nodes.collect(), dir, program: builder.program, settings, tls };
+        let mut cluster = Self {
+            nodes: nodes.collect(),
+            #[cfg(feature = "server")]
+            settings: builder.parsed_settings(&dir),
+            owns_dir: builder.dir.is_none(),
+            dir,
+            program: builder.program,
+            tls,
+        };
         for id in cluster.ids() {
             cluster.restart(id).await;
         }
@@ -239,6 +257,13 @@ impl Cluster {
         !matches!(self.member(id).state, State::Down)
     }
 
+    /// The id of a node's process; `None` if it is stopped or runs inside this process.
+    #[must_use]
+    pub fn pid(&self, id: u64) -> Option<u32> {
+        let State::Process { process, .. } = &self.member(id).state else { return None };
+        Some(process.id())
+    }
+
     /// Whether a node is paused.
     #[must_use]
     pub fn is_paused(&self, id: u64) -> bool {
@@ -248,13 +273,10 @@ impl Cluster {
     /// Kills a node: with SIGKILL if it is a process; otherwise all its tasks are dropped
     /// immediately. Does nothing if it is stopped.
     pub async fn kill(&mut self, id: u64) {
-        let member = self.member_mut(id);
-        match std::mem::replace(&mut member.state, State::Down) {
-            State::Down | State::InProcess(_) => {}
-            State::Process { mut process, .. } => {
-                process.signal(Signal::KILL);
-                ended(id, &mut process).await;
-            }
+        let state = std::mem::replace(&mut self.member_mut(id).state, State::Down);
+        if let State::Process { mut process, .. } = state {
+            process.signal(Signal::KILL);
+            ended(id, &mut process).await;
         }
     }
 
@@ -287,10 +309,10 @@ impl Cluster {
                 .spawn(program)
                 .map(|process| State::Process { process, paused: false })
                 .map_err(|error| format!("{}: {error}", program.display())),
-            None => match in_process_config(&spec, &self.settings).validate() {
-                Ok(config) => InProcess::start(config).await.map(State::InProcess),
-                Err(error) => Err(error.to_string()),
-            },
+            #[cfg(feature = "server")]
+            None => InProcess::start(&spec, &self.settings).await.map(State::InProcess),
+            #[cfg(not(feature = "server"))]
+            None => Err("name a program, or enable the feature `server`".to_owned()),
         };
         let state = started.unwrap_or_else(|error| panic!("cannot start node {id}: {error}"));
         self.member_mut(id).state = state;
@@ -388,15 +410,8 @@ impl Cluster {
     /// # Panics
     /// If they are not ready within 30 seconds.
     pub async fn wait_until_ready(&mut self) {
-        let asked: Vec<bool> = self
-            .nodes
-            .values()
-            .map(|member| match &member.state {
-                State::Down => false,
-                State::Process { paused, .. } => !paused,
-                State::InProcess(_) => true,
-            })
-            .collect();
+        let is_active = |id: &u64| self.is_running(*id) && !self.is_paused(*id);
+        let asked: Vec<bool> = self.nodes.keys().map(is_active).collect();
         self.wait("all nodes to be ready", |answers| {
             let mut both = asked.iter().zip(answers);
             let ready = |answer: Option<Readiness>| answer.is_some_and(|answer| answer.ready);
@@ -479,7 +494,7 @@ impl Drop for Cluster {
         }
         if std::thread::panicking() {
             eprintln!("the cluster's data and logs are kept in {}", self.dir.display());
-        } else {
+        } else if self.owns_dir {
             // Tasks of killed nodes may still write; the remaining files are in a temporary
             // directory.
             let _left = fs::remove_dir_all(&self.dir);
@@ -501,6 +516,7 @@ fn leader_of(answers: &[Option<Readiness>]) -> Option<u64> {
 async fn stop(id: u64, state: State) {
     match state {
         State::Down => {}
+        #[cfg(feature = "server")]
         State::InProcess(node) => node.stop().await,
         State::Process { mut process, .. } => {
             process.signal(Signal::CONT);
@@ -513,36 +529,6 @@ async fn stop(id: u64, state: State) {
 async fn ended(id: u64, process: &mut NodeProcess) {
     let how = timeout(LIMIT, process.wait()).await;
     assert!(how.is_ok(), "node {id} did not stop within {LIMIT:?}");
-}
-
-fn in_process_config(spec: &NodeSpec, settings: &Settings) -> Config {
-    let members: Vec<_> =
-        spec.members.iter().map(|(id, address)| format!("{id}={address}")).collect();
-    let own = |file: fn(&NodeFiles) -> &PathBuf| spec.tls.as_ref().map(file).cloned();
-    let (cert, key) = (own(|files| &files.cert), own(|files| &files.key));
-    let listen =
-        |(it, address): (Adapter, SocketAddr)| format!("{}_listen = '{address}'\n", it.info().name);
-    let adapters = Settings::from_toml(&String::from_iter(spec.addresses.adapters().map(listen)));
-    let given = Settings {
-        tls_cert: cert.clone(),
-        tls_key: key.clone(),
-        peer_tls_cert: cert,
-        peer_tls_key: key,
-        peer_tls_ca: own(|files| &files.ca),
-        ..adapters.expect("each adapter has its setting")
-    };
-    Config {
-        id: spec.id,
-        data_dir: spec.dir.clone(),
-        listen: spec.addresses.client.to_string(),
-        peer_listen: spec.addresses.peer.to_string(),
-        admin_listen: spec.addresses.admin.to_string(),
-        bootstrap: spec.bootstrap,
-        restore: spec.restore.clone().filter(|_| spec.bootstrap).unwrap_or_default(),
-        initial_cluster: members.join(","),
-        join: spec.join.join(","),
-        ..given.over(settings.clone()).over_defaults()
-    }
 }
 
 fn fresh_dir() -> PathBuf {

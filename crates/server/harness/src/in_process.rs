@@ -3,9 +3,13 @@
 //! The runtime makes it possible to kill the node: shutting it down drops all tasks of the node
 //! immediately, as a crash would, and leaves the data directory unchanged.
 
+use std::{net::SocketAddr, path::PathBuf};
+
 use tokio::{runtime::Runtime, time::Instant};
 
-use quorate_server::{Scope, Server, ValidConfig};
+use crate::node::{certificates::NodeFiles, process::NodeSpec};
+use quorate_addresses::Adapter;
+use quorate_server::{Config, Scope, Server, Settings};
 use quorate_types::Duration;
 
 /// The time limit for starting a node; a killed one may still hold its locks and ports for a
@@ -27,7 +31,8 @@ pub(super) struct InProcess {
 
 impl InProcess {
     /// Starts a node. Retries while the previous one still holds its locks or ports.
-    pub(super) async fn start(config: ValidConfig) -> Result<Self, String> {
+    pub(super) async fn start(spec: &NodeSpec, settings: &Settings) -> Result<Self, String> {
+        let config = config(spec, settings).validate().map_err(|error| error.to_string())?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(THREADS)
             .thread_name(format!("node-{}", config.id()))
@@ -68,5 +73,36 @@ impl Drop for InProcess {
             drop(entered);
             runtime.shutdown_background();
         }
+    }
+}
+
+fn config(spec: &NodeSpec, settings: &Settings) -> Config {
+    let members: Vec<_> =
+        spec.members.iter().map(|(id, address)| format!("{id}={address}")).collect();
+    let own = |file: fn(&NodeFiles) -> &PathBuf| spec.tls.as_ref().map(file).cloned();
+    let (cert, key) = (own(|files| &files.cert), own(|files| &files.key));
+    let listen = |(adapter, address): (Adapter, SocketAddr)| {
+        format!("{}_listen = '{address}'\n", adapter.info().name)
+    };
+    let adapters = Settings::from_toml(&String::from_iter(spec.addresses.adapters().map(listen)));
+    let given = Settings {
+        tls_cert: cert.clone(),
+        tls_key: key.clone(),
+        peer_tls_cert: cert,
+        peer_tls_key: key,
+        peer_tls_ca: own(|files| &files.ca),
+        ..adapters.expect("each adapter has its setting")
+    };
+    Config {
+        id: spec.id,
+        data_dir: spec.dir.clone(),
+        listen: spec.addresses.client.to_string(),
+        peer_listen: spec.addresses.peer.to_string(),
+        admin_listen: spec.addresses.admin.to_string(),
+        bootstrap: spec.bootstrap,
+        restore: spec.restore.clone().filter(|_| spec.bootstrap).unwrap_or_default(),
+        initial_cluster: members.join(","),
+        join: spec.join.join(","),
+        ..given.over(settings.clone()).over_defaults()
     }
 }

@@ -1,8 +1,12 @@
 //! Starts clusters on one machine: for `quorate up`, tests, examples and benchmarks.
+//!
+//! [`Cluster`] runs a built program, so that its users need not build the server. With the feature
+//! `server`, it also runs nodes inside the caller's process. The crate `quorate` exports it as `testing`.
 
 pub mod addresses;
 mod builder;
 mod cluster;
+#[cfg(feature = "server")]
 mod in_process;
 pub mod node;
 

@@ -3,15 +3,17 @@
 use std::{fs, path::Path};
 
 use super::Cluster;
-use quorate_proto::cluster::v1::{SaveSnapshotRequest, save_snapshot_response::Part};
-use quorate_storage::backup::BackupFile;
 
 impl Cluster {
     /// Saves a backup in a file, which it replaces.
     ///
     /// # Panics
     /// If the cluster has no quorum, or the file cannot be written.
+    #[cfg(feature = "server")]
     pub async fn save_backup(&self, file: &Path) {
+        use quorate_proto::cluster::v1::{SaveSnapshotRequest, save_snapshot_response::Part};
+        use quorate_storage::backup::BackupFile;
+
         let admin = self.client().cluster();
         let parts = admin.save_snapshot(SaveSnapshotRequest::default()).await;
         let mut parts = parts.expect("a node sends its state");

@@ -170,8 +170,8 @@ pub struct NodeProcess {
 
 impl NodeProcess {
     /// Its process id.
-    pub fn id(&self) -> i32 {
-        self.pid.as_raw_nonzero().get()
+    pub fn id(&self) -> u32 {
+        self.pid.as_raw_nonzero().get().cast_unsigned()
     }
 
     /// Waits until it has exited. Cancel safe.
