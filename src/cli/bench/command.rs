@@ -6,18 +6,18 @@ use uuid::Uuid;
 use crate::cli::{
     Error,
     bench::{
-        discovery,
-        drive::Drive,
-        events, kv, lock,
+        discovery, events, kv, lock,
         options::{
             AppendArgs, DiscoveryArgs, GetArgs, Load, LockArgs, PutArgs, PutStreamArgs, Run,
         },
         put_stream,
         report::Report,
     },
+    output::show::{is_heard, say},
     program::context::Context,
 };
 use quorate_client::Client;
+use quorate_harness::load::{ClientFailed, Drive};
 
 const SOAK_REMOVED: &str =
     "`bench soak` was removed; run `bash .ci/conformance soak` in Quorate's repository";
@@ -94,8 +94,7 @@ impl OneCommand {
         let follows = verifies || context.up_dir.is_some();
         let run = Run { name: run_name(), clients: clients(context, self.load(), follows)? };
         let load = self.load().clone();
-        let drive = Drive::new(&load);
-        drive.stop_at_interrupt();
+        let drive = begin(&load);
         let report = match &self {
             Self::Put(args) => kv::put(&run, drive, args).await?,
             Self::PutStream(args) => put_stream::put_stream(&run, drive, args).await?,
@@ -134,6 +133,29 @@ impl OneCommand {
             Self::Append(_) => "append",
             Self::Subscribe(_) => "subscribe",
         }
+    }
+}
+
+/// Begins a run that reports its progress. Ctrl-C ends it early; the report is still printed.
+fn begin(load: &Load) -> Drive {
+    let mut drive = Drive::new(load.duration, load.count);
+    if is_heard() {
+        drive.report_progress(|time, done| {
+            say(&format!("{:4}s  {done} operations", time.as_secs()))
+        });
+    }
+    let interrupted = drive.clone();
+    tokio::spawn(async move {
+        if tokio::signal::ctrl_c().await.is_ok() {
+            interrupted.stop();
+        }
+    });
+    drive
+}
+
+impl From<ClientFailed> for Error {
+    fn from(error: ClientFailed) -> Self {
+        Self::failed(error.to_string())
     }
 }
 

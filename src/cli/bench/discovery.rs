@@ -8,12 +8,12 @@ use tokio::{sync::Mutex, time::timeout};
 use crate::cli::{
     Error,
     bench::{
-        drive::{Drive, Worker},
         options::{DiscoveryArgs, Run},
         report::Report,
     },
 };
 use quorate_client::{self as client, InstanceWatch};
+use quorate_harness::load::{Drive, Worker};
 use quorate_proto::discovery::v1::{
     Health, RegisterRequest, SetInstanceHealthRequest, WatchRequest,
 };
@@ -76,7 +76,7 @@ pub(super) async fn changes(
             (worker, missed)
         }
     };
-    let (measured, missed) = drive.restarted(&args.load).clients(1, body).await?;
+    let (measured, missed) = drive.restarted().clients(1, body).await?;
     drop(watches);
     session.close().await?;
     Ok(Report::new(measured).count("instances", "instances", instances).none(

@@ -7,12 +7,12 @@ use uuid::Uuid;
 use crate::cli::{
     Error,
     bench::{
-        drive::{Drive, Worker},
         options::{AppendArgs, Run},
         report::Report,
     },
 };
 use quorate_client::Events;
+use quorate_harness::load::{Drive, Worker};
 use quorate_proto::event::v1::{AppendRequest, Event, RecordedEvent, SubscribeRequest};
 use quorate_types::Duration;
 

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use crate::cli::{
     Error,
     bench::{
-        drive::{Drive, Worker},
         options::{GetArgs, PutArgs, Run},
         report::Report,
     },
     output::show::{is_heard, say},
 };
 use quorate_client::{Client, Range};
+use quorate_harness::load::{Drive, Worker};
 use quorate_proto::kv::v1::{PutRequest, RangeRequest};
 
 /// The number of clients that write the keys before they are read.
@@ -119,7 +119,7 @@ async fn versions(client: &Client, prefix: &str) -> Result<BTreeMap<u64, u64>, E
 pub(super) async fn get(run: &Run, drive: Drive, args: &GetArgs) -> Result<Report, Error> {
     let (keys, stale, clients) = (args.keys, args.stale, args.load.clients);
     prepare(run, &drive, args).await?;
-    let drive = drive.restarted(&args.load);
+    let drive = drive.restarted();
     let body = |number: u64, mut worker: Worker| {
         let kv = run.client(number).kv();
         let name = run.name.clone();

@@ -8,7 +8,6 @@ use std::sync::{
 use crate::cli::{
     Error,
     bench::{
-        drive::{Drive, Worker},
         options::{LockArgs, Run},
         report::Report,
     },
@@ -16,6 +15,7 @@ use crate::cli::{
 };
 use quorate_client as client;
 use quorate_client::Locks;
+use quorate_harness::load::{Drive, Worker};
 use quorate_proto::lock::v1::{AcquireRequest, AcquireResponse, ReleaseRequest};
 
 pub(super) async fn lock(run: &Run, drive: Drive, args: &LockArgs) -> Result<Report, Error> {

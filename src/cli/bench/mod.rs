@@ -6,7 +6,6 @@
 
 mod command;
 mod discovery;
-mod drive;
 mod events;
 mod kv;
 mod lock;

@@ -10,13 +10,13 @@ use tokio::time::Instant;
 use crate::cli::{
     Error,
     bench::{
-        drive::{Drive, Worker},
         kv,
         options::{PutStreamArgs, Run},
         report::Report,
     },
 };
 use quorate_client::{PutAcks, PutStream};
+use quorate_harness::load::{Drive, Worker};
 
 /// The send times of the puts that are not acknowledged yet, in order.
 type Times = Arc<Mutex<VecDeque<Instant>>>;

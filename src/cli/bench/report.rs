@@ -6,12 +6,12 @@ use serde_json::{Map, Value, json};
 
 use crate::cli::{
     Error,
-    bench::drive::Measured,
     output::{
         show::{Show, Shown},
         table::span_text,
     },
 };
+use quorate_harness::load::Measured;
 use quorate_types::Duration;
 
 /// The reported percentiles and their JSON names.

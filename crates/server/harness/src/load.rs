@@ -1,7 +1,7 @@
-//! The shared state of a run's clients: when to stop, and when the last operation was acknowledged.
+//! The load driver: a closed loop of clients, and what it has measured.
 //!
-//! A pause is the time between two acknowledged operations of the whole run: the outage that users
-//! see during a failover.
+//! Each client sends its next operation after the response to the last one. A pause is the time
+//! between two acknowledged operations of the whole run: the outage that users see during a failover.
 
 use std::{
     collections::BTreeMap,
@@ -14,16 +14,11 @@ use std::{
 
 use hdrhistogram::Histogram;
 use tokio::{
-    task::JoinSet,
+    task::{JoinError, JoinSet},
     time::{Instant, interval_at, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::{
-    Error,
-    bench::options::Load,
-    output::show::{is_heard, say},
-};
 use quorate_client as client;
 use quorate_types::Duration;
 
@@ -33,16 +28,23 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(20);
 /// The interval of progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A client's task has panicked.
+#[derive(Debug, thiserror::Error)]
+#[error("a client failed: {0}")]
+pub struct ClientFailed(JoinError);
+
 /// The state that the clients of a run share. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Drive {
+pub struct Drive {
     shared: Arc<Shared>,
+    progress: Option<fn(Duration, u64)>,
 }
 
 #[derive(Debug)]
 struct Shared {
     started: Instant,
-    until: Instant,
+    duration: Duration,
+    count: Option<u64>,
     left: AtomicU64,
     stop: CancellationToken,
     acknowledged: AtomicU64,
@@ -63,45 +65,50 @@ impl Pauses {
     }
 }
 
-impl Drive {
-    pub(super) fn new(load: &Load) -> Self {
-        let started = Instant::now();
+impl Shared {
+    fn new(duration: Duration, count: Option<u64>) -> Self {
         Self {
-            shared: Arc::new(Shared {
-                started,
-                until: started + load.duration,
-                left: AtomicU64::new(load.count.unwrap_or(u64::MAX)),
-                stop: CancellationToken::new(),
-                acknowledged: AtomicU64::new(0),
-                pauses: Pauses::default(),
-            }),
+            started: Instant::now(),
+            duration,
+            count,
+            left: AtomicU64::new(count.unwrap_or(u64::MAX)),
+            stop: CancellationToken::new(),
+            acknowledged: AtomicU64::new(0),
+            pauses: Pauses::default(),
         }
     }
+}
 
-    /// Ends the run early at Ctrl-C; the report is still printed.
-    pub(super) fn stop_at_interrupt(&self) {
-        let stop = self.shared.stop.clone();
-        tokio::spawn(async move {
-            if tokio::signal::ctrl_c().await.is_ok() {
-                stop.cancel();
-            }
-        });
+impl Drive {
+    /// Begins a run. No operation begins after `duration`, or after `count` operations.
+    pub fn new(duration: Duration, count: Option<u64>) -> Self {
+        Self { shared: Arc::new(Shared::new(duration, count)), progress: None }
+    }
+
+    /// Calls `report` each second, with the time since the start and the number of acknowledged
+    /// operations.
+    pub fn report_progress(&mut self, report: fn(Duration, u64)) {
+        self.progress = Some(report);
+    }
+
+    /// Ends the run early, and abandons the operations in flight.
+    pub fn stop(&self) {
+        self.shared.stop.cancel();
     }
 
     /// The same run with a new start time, after preparations.
-    pub(super) fn restarted(&self, load: &Load) -> Self {
-        let fresh = Self::new(load);
+    pub fn restarted(&self) -> Self {
         let stop = self.shared.stop.clone();
-        let shared = Arc::into_inner(fresh.shared).expect("no other task has it yet");
-        Self { shared: Arc::new(Shared { stop, ..shared }) }
+        let shared = Shared { stop, ..Shared::new(self.shared.duration, self.shared.count) };
+        Self { shared: Arc::new(shared), progress: self.progress }
     }
 
     /// Runs a closed loop for each client and merges the measurements.
-    pub(super) async fn clients<F, T>(
+    pub async fn clients<F, T>(
         &self,
         clients: u64,
         body: impl Fn(u64, Worker) -> F,
-    ) -> Result<(Measured, Vec<T>), Error>
+    ) -> Result<(Measured, Vec<T>), ClientFailed>
     where
         F: Future<Output = (Worker, T)> + Send + 'static,
         T: Send + 'static,
@@ -118,15 +125,13 @@ impl Drive {
             tokio::select! {
                 ended = tasks.join_next() => {
                     let Some(ended) = ended else { break };
-                    let (worker, result) =
-                        ended.map_err(|error| Error::failed(format!("a client failed: {error}")))?;
+                    let (worker, result) = ended.map_err(ClientFailed)?;
                     measured.add(&worker);
                     results.push(result);
                 }
-                _ = progress.tick(), if is_heard() => {
+                _ = progress.tick(), if self.progress.is_some() => {
                     let done = self.shared.acknowledged.load(Ordering::Relaxed);
-                    let seconds = self.shared.started.elapsed().as_secs();
-                    say(&format!("{seconds:4}s  {done} operations"));
+                    self.progress.inspect(|report| report(self.shared.started.elapsed(), done));
                 }
             }
         }
@@ -138,7 +143,7 @@ impl Drive {
     }
 
     /// Whether another operation may begin; counts it if so.
-    pub(super) fn take(&self) -> bool {
+    pub fn take(&self) -> bool {
         if self.is_over() {
             return false;
         }
@@ -147,16 +152,16 @@ impl Drive {
     }
 
     fn is_over(&self) -> bool {
-        self.is_stopped() || Instant::now() >= self.shared.until
+        self.is_stopped() || self.shared.started.elapsed() >= self.shared.duration
     }
 
     /// Whether the run was interrupted.
-    pub(super) fn is_stopped(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         self.shared.stop.is_cancelled()
     }
 
     /// Nanoseconds since the start.
-    pub(super) fn nanos(&self) -> u64 {
+    pub fn nanos(&self) -> u64 {
         u64::try_from(self.shared.started.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
@@ -168,8 +173,9 @@ impl Drive {
 
 /// One client's measurements.
 #[derive(Debug)]
-pub(super) struct Worker {
-    pub(super) drive: Drive,
+pub struct Worker {
+    /// The run that the client belongs to.
+    pub drive: Drive,
     latencies: Histogram<u64>,
     errors: BTreeMap<String, u64>,
 }
@@ -180,7 +186,7 @@ impl Worker {
     }
 
     /// Runs one operation. Returns `None` if it failed or the run was interrupted.
-    pub(super) async fn measure<T>(
+    pub async fn measure<T>(
         &mut self,
         operation: impl Future<Output = Result<T, client::Error>>,
     ) -> Option<T> {
@@ -204,14 +210,14 @@ impl Worker {
     }
 
     /// Records an acknowledged operation.
-    pub(super) fn record(&mut self, latency: Duration) {
+    pub fn record(&mut self, latency: Duration) {
         self.drive.acknowledge();
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.latencies.record(micros.max(1)).expect("the histogram grows");
     }
 
     /// Records a failed operation.
-    pub(super) fn failed(&mut self, error: &client::Error) {
+    pub fn failed(&mut self, error: &client::Error) {
         let kind = if error.reason_name().is_empty() {
             format!("{:?}", error.code())
         } else {
@@ -223,11 +229,15 @@ impl Worker {
 
 /// The measurements of a whole run.
 #[derive(Debug)]
-pub(super) struct Measured {
-    pub(super) latencies: Histogram<u64>,
-    pub(super) errors: BTreeMap<String, u64>,
-    pub(super) elapsed: Duration,
-    pub(super) longest_pause: Duration,
+pub struct Measured {
+    /// The latency of each acknowledged operation, in microseconds.
+    pub latencies: Histogram<u64>,
+    /// The number of failed operations, by their reason.
+    pub errors: BTreeMap<String, u64>,
+    /// The time in which the operations were counted.
+    pub elapsed: Duration,
+    /// The longest time between two acknowledged operations.
+    pub longest_pause: Duration,
 }
 
 impl Measured {
@@ -257,9 +267,7 @@ fn histogram() -> Histogram<u64> {
 mod tests {
     use super::*;
 
-    fn load(count: Option<u64>) -> Load {
-        Load { clients: 4, connections: None, duration: Duration::from_secs(60), count }
-    }
+    const MINUTE: Duration = Duration::from_secs(60);
 
     async fn run(drive: &Drive) -> Measured {
         let body = |_, mut worker: Worker| async move {
@@ -273,19 +281,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_run_ends_after_its_count_over_all_clients() {
-        assert_eq!(run(&Drive::new(&load(Some(100)))).await.latencies.len(), 100);
+        assert_eq!(run(&Drive::new(MINUTE, Some(100))).await.latencies.len(), 100);
     }
 
     #[tokio::test]
     async fn an_interrupted_run_ends_with_its_report() {
-        let drive = Drive::new(&load(None));
+        let drive = Drive::new(MINUTE, None);
         let stop = drive.clone();
         let body = move |_, mut worker: Worker| {
             let stop = stop.clone();
             async move {
                 while worker.drive.take() {
                     worker.measure(async { Ok::<_, client::Error>(()) }).await;
-                    stop.shared.stop.cancel();
+                    stop.stop();
                 }
                 (worker, ())
             }
