@@ -1,12 +1,7 @@
 //! Figures of several rounds: their median, and a row that compares two things measured in turn, so that
 //! what the machine does meanwhile falls on both.
 
-/// The upper one of two in the middle.
-pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.into_iter().collect();
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
+pub(crate) use quorate_harness::rounds::median;
 
 /// Prints the medians of both in calls a second, and of what each round says that the second costs.
 pub(crate) async fn compare<F, G>(

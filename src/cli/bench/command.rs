@@ -11,7 +11,6 @@ use crate::cli::{
             AppendArgs, DiscoveryArgs, GetArgs, Load, LockArgs, PutArgs, PutStreamArgs, Run,
         },
         put_stream,
-        report::Report,
     },
     output::show::{is_heard, say},
     program::context::Context,
@@ -176,18 +175,4 @@ fn clients(context: &Context, load: &Load, follows: bool) -> Result<Vec<Client>,
             if follows { context.following(&rotated) } else { context.client_of(&rotated) }
         })
         .collect()
-}
-
-impl Report {
-    fn verdict(&self) -> Result<(), Error> {
-        if let Some(broken) = self.broken() {
-            return Err(Error::failed(broken));
-        }
-        if self.operations == 0 {
-            let why = self.errors.keys().next();
-            let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-            return Err(Error::failed(format!("no operation succeeded{why}")));
-        }
-        Ok(())
-    }
 }

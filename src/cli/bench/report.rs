@@ -1,7 +1,5 @@
 //! The results of a run, as text and as JSON.
 
-use std::collections::BTreeMap;
-
 use serde_json::{Map, Value, json};
 
 use crate::cli::{
@@ -21,8 +19,6 @@ const PERCENTILES: [(f64, &str); 5] =
 /// The results of a run.
 #[derive(Debug)]
 pub(super) struct Report {
-    pub(super) operations: u64,
-    pub(super) errors: BTreeMap<String, u64>,
     measured: Measured,
     checks: Vec<Check>,
 }
@@ -41,12 +37,7 @@ pub(super) struct Check {
 
 impl Report {
     pub(super) fn new(measured: Measured) -> Self {
-        Self {
-            operations: measured.latencies.len(),
-            errors: measured.errors.clone(),
-            measured,
-            checks: Vec::new(),
-        }
+        Self { measured, checks: Vec::new() }
     }
 
     /// Adds a count for information.
@@ -61,10 +52,18 @@ impl Report {
         self
     }
 
-    /// The first violated check.
-    pub(super) fn broken(&self) -> Option<String> {
-        let broken = self.checks.iter().find(|check| check.must_be_zero && check.count > 0)?;
-        Some(format!("{} {}", broken.count, broken.what))
+    /// Fails if a check is violated, or if no operation has succeeded.
+    pub(super) fn verdict(&self) -> Result<(), Error> {
+        if let Some(broken) = self.checks.iter().find(|check| check.must_be_zero && check.count > 0)
+        {
+            return Err(Error::failed(format!("{} {}", broken.count, broken.what)));
+        }
+        if self.measured.latencies.is_empty() {
+            let why = self.measured.errors.keys().next();
+            let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+            return Err(Error::failed(format!("no operation succeeded{why}")));
+        }
+        Ok(())
     }
 
     pub(super) fn print(
@@ -81,9 +80,9 @@ impl Report {
     }
 
     fn people(&self, bench: &str, clients: u64, connections: usize) -> Shown {
-        let errors: u64 = self.errors.values().sum();
+        let errors = self.measured.failures();
         let kinds: Vec<_> =
-            self.errors.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
+            self.measured.errors.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
         let kinds =
             if kinds.is_empty() { String::new() } else { format!(" ({})", kinds.join(", ")) };
         let latencies = &self.measured.latencies;
@@ -94,7 +93,11 @@ impl Report {
         let elapsed = span_text(self.measured.elapsed);
         let mut lines = vec![
             format!("bench {bench}: {clients} clients over {connections} connections"),
-            format!("operations     {} in {elapsed}, {:.0}/s", self.operations, self.rate()),
+            format!(
+                "operations     {} in {elapsed}, {:.0}/s",
+                latencies.len(),
+                self.measured.rate()
+            ),
             format!("errors         {errors}{kinds}"),
             format!("latency        {}", percentiles.join("  ")),
             format!("longest pause  {}", millis(self.measured.longest_pause)),
@@ -124,19 +127,14 @@ impl Report {
             "clients": clients,
             "connections": connections,
             "seconds": self.measured.elapsed.as_secs_f64(),
-            "operations": self.operations,
-            "operationsPerSecond": self.rate().round(),
-            "errors": self.errors.values().sum::<u64>(),
-            "errorsByReason": self.errors,
+            "operations": latencies.len(),
+            "operationsPerSecond": self.measured.rate().round(),
+            "errors": self.measured.failures(),
+            "errorsByReason": self.measured.errors,
             "latencyMicros": micros,
             "longestPauseMillis": u64::try_from(self.measured.longest_pause.as_millis()).ok(),
             "checks": checks,
         })
-    }
-
-    #[expect(clippy::cast_precision_loss, clippy::as_conversions, reason = "a rate for people")]
-    fn rate(&self) -> f64 {
-        self.operations as f64 / self.measured.elapsed.as_secs_f64().max(f64::EPSILON)
     }
 }
 

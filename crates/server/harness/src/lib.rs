@@ -11,6 +11,7 @@ mod cluster;
 mod in_process;
 pub mod load;
 pub mod node;
+pub mod rounds;
 
 pub use builder::ClusterBuilder;
 pub use cluster::Cluster;

@@ -5,17 +5,20 @@
 
 use std::{
     collections::BTreeMap,
+    fmt::Display,
     future::Future,
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
+use futures_util::TryFutureExt as _;
 use hdrhistogram::Histogram;
 use tokio::{
     task::{JoinError, JoinSet},
-    time::{Instant, interval_at, sleep_until},
+    time::{Instant, interval_at, sleep_until, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -28,6 +31,18 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(20);
 /// The interval of progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long [`Drive::repeat`] waits for the operations that are in flight at the end.
+const GRACE: Duration = Duration::from_secs(30);
+
+/// The phases of a run with a warm-up.
+#[derive(Clone, Copy, Debug)]
+pub struct Times {
+    /// How long the load runs before operations count.
+    pub warm_up: Duration,
+    /// How long operations then count.
+    pub measured: Duration,
+}
+
 /// A client's task has panicked.
 #[derive(Debug, thiserror::Error)]
 #[error("a client failed: {0}")]
@@ -37,6 +52,8 @@ pub struct ClientFailed(JoinError);
 #[derive(Clone, Debug)]
 pub struct Drive {
     shared: Arc<Shared>,
+    /// If set, only operations count that end in this time since the start.
+    window: Option<Range<Duration>>,
     progress: Option<fn(Duration, u64)>,
 }
 
@@ -82,7 +99,13 @@ impl Shared {
 impl Drive {
     /// Begins a run. No operation begins after `duration`, or after `count` operations.
     pub fn new(duration: Duration, count: Option<u64>) -> Self {
-        Self { shared: Arc::new(Shared::new(duration, count)), progress: None }
+        Self { shared: Arc::new(Shared::new(duration, count)), window: None, progress: None }
+    }
+
+    /// Begins a run that counts only the operations that end after the warm-up and before the end.
+    pub fn with_warm_up(times: Times) -> Self {
+        let end = times.warm_up + times.measured;
+        Self { window: Some(times.warm_up..end), ..Self::new(end, None) }
     }
 
     /// Calls `report` each second, with the time since the start and the number of acknowledged
@@ -100,10 +123,47 @@ impl Drive {
     pub fn restarted(&self) -> Self {
         let stop = self.shared.stop.clone();
         let shared = Shared { stop, ..Shared::new(self.shared.duration, self.shared.count) };
-        Self { shared: Arc::new(shared), progress: self.progress }
+        Self { shared: Arc::new(shared), ..self.clone() }
     }
 
-    /// Runs a closed loop for each client and merges the measurements.
+    /// Has each client repeat `operation` until the run ends. Its arguments are the client's number,
+    /// from 0, and the number of that client's earlier operations. Errors are counted by their text.
+    ///
+    /// # Errors
+    /// If an operation panics.
+    pub async fn repeat<F, E>(
+        &self,
+        clients: usize,
+        operation: impl Fn(usize, u64) -> F + Clone + Send + 'static,
+    ) -> Result<Measured, ClientFailed>
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display + 'static,
+    {
+        let give_up = self.shared.started + self.shared.duration + GRACE;
+        let body = |number: u64, mut worker: Worker| {
+            let operation = operation.clone();
+            async move {
+                let mut sequence = 0;
+                while worker.drive.take() {
+                    let pending = timeout_at(give_up, operation(number as usize, sequence));
+                    let outcome = async {
+                        let ended = pending.await.map_err(|_| "no response".to_owned())?;
+                        ended.map_err(|error| error.to_string())
+                    };
+                    worker.measure_with_reason(outcome).await;
+                    sequence += 1;
+                }
+                (worker, ())
+            }
+        };
+        Ok(self.clients(clients as u64, body).await?.0)
+    }
+
+    /// Runs `body` for each client, with its number from 0, and merges the measurements.
+    ///
+    /// # Errors
+    /// If a client panics.
     pub async fn clients<F, T>(
         &self,
         clients: u64,
@@ -135,7 +195,8 @@ impl Drive {
                 }
             }
         }
-        measured.elapsed = self.shared.started.elapsed();
+        let window = self.window.as_ref().map(|window| window.end - window.start);
+        measured.elapsed = window.unwrap_or_else(|| self.shared.started.elapsed());
         self.shared.pauses.note(self.nanos());
         let longest = self.shared.pauses.longest.load(Ordering::Relaxed);
         measured.longest_pause = Duration::from_nanos(longest);
@@ -190,6 +251,13 @@ impl Worker {
         &mut self,
         operation: impl Future<Output = Result<T, client::Error>>,
     ) -> Option<T> {
+        self.measure_with_reason(operation.map_err(|error| reason(&error))).await
+    }
+
+    async fn measure_with_reason<T>(
+        &mut self,
+        operation: impl Future<Output = Result<T, String>>,
+    ) -> Option<T> {
         let started = Instant::now();
         let stop = self.drive.shared.stop.clone();
         let outcome = tokio::select! {
@@ -201,8 +269,8 @@ impl Worker {
                 self.record(started.elapsed());
                 Some(answer)
             }
-            Err(error) => {
-                self.failed(&error);
+            Err(reason) => {
+                *self.errors.entry(reason).or_default() += 1;
                 sleep_until(Instant::now() + PAUSE_AFTER_ERROR).await;
                 None
             }
@@ -212,18 +280,25 @@ impl Worker {
     /// Records an acknowledged operation.
     pub fn record(&mut self, latency: Duration) {
         self.drive.acknowledge();
+        let Drive { window, shared, .. } = &self.drive;
+        if window.as_ref().is_some_and(|window| !window.contains(&shared.started.elapsed())) {
+            return;
+        }
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.latencies.record(micros.max(1)).expect("the histogram grows");
     }
 
     /// Records a failed operation.
     pub fn failed(&mut self, error: &client::Error) {
-        let kind = if error.reason_name().is_empty() {
-            format!("{:?}", error.code())
-        } else {
-            error.reason_name().to_owned()
-        };
-        *self.errors.entry(kind).or_default() += 1;
+        *self.errors.entry(reason(error)).or_default() += 1;
+    }
+}
+
+/// The name of an error's reason, or else of its code.
+fn reason(error: &client::Error) -> String {
+    match error.reason_name() {
+        "" => format!("{:?}", error.code()),
+        name => name.to_owned(),
     }
 }
 
@@ -241,6 +316,24 @@ pub struct Measured {
 }
 
 impl Measured {
+    /// The acknowledged operations per second.
+    pub fn rate(&self) -> f64 {
+        self.latencies.len() as f64 / self.elapsed.as_secs_f64().max(f64::EPSILON)
+    }
+
+    /// The number of failed operations.
+    pub fn failures(&self) -> u64 {
+        self.errors.values().sum()
+    }
+
+    /// The rate of a run in which nothing may fail.
+    ///
+    /// # Errors
+    /// The reason of a failed operation.
+    pub fn rate_without_failures(&self) -> Result<f64, String> {
+        self.errors.keys().next().map_or(Ok(self.rate()), |reason| Err(reason.clone()))
+    }
+
     fn new() -> Self {
         Self {
             latencies: histogram(),
@@ -300,6 +393,28 @@ mod tests {
         };
         let (measured, _) = drive.clients(1, body).await.expect("no client fails");
         assert_eq!(measured.latencies.len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_operations_between_the_warm_up_and_the_end_count() {
+        let times =
+            Times { warm_up: Duration::from_millis(1_050), measured: Duration::from_secs(2) };
+        let operation = |_, _| async {
+            sleep_until(Instant::now() + Duration::from_millis(100)).await;
+            Ok::<_, String>(())
+        };
+        let measured = Drive::with_warm_up(times).repeat(3, operation).await.expect("none panics");
+        assert_eq!((measured.latencies.len(), measured.rate_without_failures()), (60, Ok(30.0)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn errors_and_operations_without_a_response_are_counted() {
+        let operation = |_, sequence| async move {
+            if sequence < 2 { Err("refused") } else { std::future::pending().await }
+        };
+        let measured = Drive::new(MINUTE, None).repeat(1, operation).await.expect("none panics");
+        assert_eq!(measured.errors, [("no response".into(), 1), ("refused".into(), 2)].into());
+        assert!(measured.rate_without_failures().is_err());
     }
 
     #[test]
