@@ -8,8 +8,6 @@
 
 use std::{
     fs,
-    io::{Read as _, Write as _},
-    net::TcpStream,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     process::ExitCode,
@@ -22,6 +20,7 @@ use quorate::{
     pb::cluster::v1::{StateHashRequest, StatusRequest},
     testing::Cluster,
 };
+use quorate_harness::http::Request;
 use quorate_types::Rng;
 use tokio::{
     task::JoinSet,
@@ -163,10 +162,8 @@ async fn hashes_are_equal(cluster: &Cluster) -> bool {
 }
 
 fn print_metrics(cluster: &Cluster, node: u64) {
-    let mut stream = TcpStream::connect(cluster.admin_address(node)).expect("the node runs");
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("the node runs");
-    let mut page = String::new();
-    stream.read_to_string(&mut page).expect("the node runs");
+    let page = Request::new("GET /metrics").fetch_blocking(cluster.admin_address(node));
+    let page = page.expect("the node runs").body;
     for (what, metric) in [
         ("bytes as log", "quorate_log_received_bytes_total "),
         ("bytes as snapshot", "quorate_snapshot_received_bytes_total "),

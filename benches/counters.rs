@@ -4,18 +4,14 @@
 //! all four together; fsyncs are counted by the nodes themselves. Prints a table and judges nothing.
 //! Run with `cargo bench --bench counters`.
 
-use std::{
-    alloc::System,
-    fs,
-    io::{Read as _, Write as _},
-    net::{SocketAddr, TcpStream},
-};
+use std::{alloc::System, fs, net::SocketAddr};
 
 use quorate::{
     client::{Append, Client, EventsOf},
     pb::event::v1::ReadRequest,
     testing::Cluster,
 };
+use quorate_harness::http::Request;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::task::JoinSet;
 
@@ -134,12 +130,7 @@ impl Counts {
 
 /// How many fsyncs of its log a node counted.
 fn fsyncs(admin: SocketAddr) -> u64 {
-    let mut stream = TcpStream::connect(admin).expect("the node runs");
-    stream
-        .write_all(b"GET /metrics HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n")
-        .expect("the node takes it");
-    let mut text = String::new();
-    stream.read_to_string(&mut text).expect("the node answers");
+    let text = Request::new("GET /metrics").fetch_blocking(admin).expect("the node runs").body;
     number(&text, "quorate_wal_fsync_seconds_count ")
 }
 

@@ -19,10 +19,7 @@ mod sessions;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use quorate::testing::Cluster;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
+use quorate_harness::http::Request;
 
 use crate::{
     load::{Counts, Op, Target},
@@ -171,7 +168,8 @@ async fn run(control: &str, program: &Path, options: &Options) {
 async fn gauges(cluster: &Cluster) -> String {
     let mut reported = Vec::new();
     for id in cluster.ids() {
-        let page = page(cluster, id).await.unwrap_or_default();
+        let page = Request::new("GET /metrics").fetch(cluster.admin_address(id)).await;
+        let page = page.map(|page| page.body).unwrap_or_default();
         let gauge = |name: &str| {
             let row = page.lines().find_map(|line| line.strip_prefix(name));
             row.map_or("?", str::trim).to_owned()
@@ -184,12 +182,4 @@ async fn gauges(cluster: &Cluster) -> String {
         ));
     }
     reported.join("; ")
-}
-
-async fn page(cluster: &Cluster, id: u64) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(cluster.admin_address(id)).await?;
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-    let mut page = String::new();
-    stream.read_to_string(&mut page).await?;
-    Ok(page)
 }

@@ -16,9 +16,10 @@ use quorate::{
     },
     testing::Cluster,
 };
+use quorate_harness::http::Request;
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    net::{TcpListener, TcpStream},
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    net::TcpListener,
 };
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic_health::ServingStatus;
@@ -91,10 +92,8 @@ async fn until_shared(cluster: &Cluster, instances: usize) {
     eventually("the nodes to share the probes", async || {
         let mut sum = 0;
         for id in cluster.ids().into_iter().filter(|id| cluster.is_running(*id)) {
-            let mut stream = TcpStream::connect(cluster.admin_address(id)).await.ok()?;
-            stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.ok()?;
-            let mut text = String::new();
-            stream.read_to_string(&mut text).await.ok()?;
+            let text =
+                Request::new("GET /metrics").fetch(cluster.admin_address(id)).await.ok()?.body;
             let share = text
                 .lines()
                 .find_map(|line| line.strip_prefix("quorate_discovery_probed_instances "));

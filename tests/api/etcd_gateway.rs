@@ -3,6 +3,7 @@
 use std::{fs, sync::Arc};
 
 use quorate::testing::Cluster;
+use quorate_harness::http::Request;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -31,9 +32,9 @@ impl Http {
 
     /// Sends a request, and reads until the response has `end`.
     async fn ask(&mut self, line: &str, headers: &str, json: &str, end: &str) -> String {
-        let length = json.len();
-        let head = format!("{line} HTTP/1.1\r\nHost: db\r\nContent-Length: {length}\r\n{headers}");
-        self.0.write_all(format!("{head}\r\n{json}").as_bytes()).await.expect("the node serves");
+        let request =
+            Request { host: "db", headers, body: json, keep_alive: true, ..Request::new(line) };
+        self.0.write_all(request.to_string().as_bytes()).await.expect("the node serves");
         self.0.flush().await.expect("the node serves");
         self.until(end).await
     }

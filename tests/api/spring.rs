@@ -13,28 +13,20 @@ use quorate::{
     },
     testing::Cluster,
 };
+use quorate_harness::http::Request;
 use quorate_net::Token;
 use serde_json::Value;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-    time::timeout,
-};
 
-use crate::{LIMIT, eventually, tls::metrics};
+use crate::{eventually, tls::metrics};
 
 const CASES: &str = include_str!("../conformance/spring/cases.txt");
 const ANSWERS: &str = include_str!("../conformance/spring/answers.txt");
 
 /// Sends a request without a body, and returns the status and the body of the response.
 async fn ask(node: SocketAddr, line: &str, headers: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(node).await.expect("it listens");
-    let request = format!("{line} HTTP/1.1\r\nHost: db\r\nConnection: close\r\n{headers}\r\n");
-    stream.write_all(request.as_bytes()).await.expect("sent");
-    let mut response = String::new();
-    timeout(LIMIT, stream.read_to_string(&mut response)).await.expect("in time").expect("text");
-    let (head, body) = response.split_once("\r\n\r\n").expect("a head");
-    (head[9..12].parse().expect("a status"), body.to_owned())
+    let request = Request { host: "db", headers, ..Request::new(line) };
+    let response = request.fetch(node).await.expect("the node answers");
+    (response.status, response.body)
 }
 
 async fn publish(client: &Client, name: &str, text: &str) -> Result<(), Error> {

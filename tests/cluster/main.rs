@@ -30,12 +30,9 @@ mod services;
 mod skip;
 mod web;
 
-use std::{
-    io::{Read as _, Write as _},
-    net::{SocketAddr, TcpStream},
-    time::Duration,
-};
+use std::{net::SocketAddr, time::Duration};
 
+use quorate_harness::http::Request;
 use tokio::time::{Instant, interval};
 
 /// The program under test.
@@ -62,15 +59,8 @@ async fn eventually<T>(what: &str, mut done: impl AsyncFnMut() -> Option<T>) -> 
 
 /// The status code and the body of a page of the admin listener.
 fn page(address: SocketAddr, path: &str) -> Option<(u16, String)> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(LIMIT)).ok()?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    let code = head.split(' ').nth(1)?.parse().ok()?;
-    Some((code, body.to_owned()))
+    let response = Request::new(&format!("GET {path}")).fetch_blocking(address).ok()?;
+    Some((response.status, response.body))
 }
 
 /// A duration in a request.

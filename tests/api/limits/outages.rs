@@ -6,20 +6,12 @@ use quorate::{
     pb::lab::v1::{Direction, LinkFault, MessageKind},
     testing::Cluster,
 };
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
+use quorate_harness::http::Request;
 
 use crate::{LIMIT, PROGRAM, cli::Cli, eventually, settle, settled};
 
 pub(crate) async fn readiness(address: SocketAddr) -> String {
-    let mut stream = TcpStream::connect(address).await.expect("the node listens");
-    let request = b"GET /readyz HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n";
-    stream.write_all(request).await.expect("it is sent");
-    let mut page = String::new();
-    stream.read_to_string(&mut page).await.expect("it is text");
-    page
+    Request::new("GET /readyz").fetch(address).await.expect("the node answers").to_string()
 }
 
 #[tokio::test]

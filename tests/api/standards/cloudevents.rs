@@ -4,14 +4,10 @@ use std::fs;
 
 use futures_util::future::join_all;
 use quorate::testing::Cluster;
+use quorate_harness::http::Request;
 use serde_json::{Value, json};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-    time::timeout,
-};
 
-use crate::{LIMIT, cli::Cli};
+use crate::cli::Cli;
 
 const STRUCTURED: &str = "Content-Type: application/cloudevents+json; charset=utf-8\r\n";
 const BATCH: &str = "Content-Type: application/cloudevents-batch+json\r\n";
@@ -27,16 +23,8 @@ fn batch(ids: impl IntoIterator<Item = u32>) -> String {
 
 /// The whole response to a POST to the stream `shop/paid`.
 async fn post(cluster: &Cluster, headers: &str, body: &str) -> String {
-    let mut tcp = TcpStream::connect(cluster.http_address(1)).await.expect("it listens");
-    let request = format!(
-        "POST /events/shop%2Fpaid HTTP/1.1\r\nHost: db\r\nConnection: close\r\n\
-         Content-Length: {}\r\n{headers}\r\n{body}",
-        body.len()
-    );
-    tcp.write_all(request.as_bytes()).await.expect("it reads");
-    let mut response = String::new();
-    timeout(LIMIT, tcp.read_to_string(&mut response)).await.expect("it answers").expect("as text");
-    response
+    let request = Request { host: "db", headers, body, ..Request::new("POST /events/shop%2Fpaid") };
+    request.fetch(cluster.http_address(1)).await.expect("the node answers").to_string()
 }
 
 /// How many events were appended, and how many were duplicates.

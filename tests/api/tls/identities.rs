@@ -3,12 +3,10 @@
 use std::{fs, net::SocketAddr};
 
 use quorate::server::{Config, Server};
+use quorate_harness::http::Request;
 use quorate_net::{Token, client_config};
 use rcgen::SanType;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::{SecureCli, pki::Pki};
@@ -20,12 +18,10 @@ async fn get(admin: SocketAddr, ca: &str, path: &str, header: &str) -> String {
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     let tcp = TcpStream::connect(admin).await.expect("it listens");
     let connector = TlsConnector::from(std::sync::Arc::new(config));
-    let mut stream = connector.connect(admin.ip().into(), tcp).await.expect("it has TLS");
-    let request = format!("GET {path} HTTP/1.1\r\nhost: q\r\n{header}\r\n");
-    stream.write_all(request.as_bytes()).await.expect("sent");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.expect("answered");
-    response
+    let stream = connector.connect(admin.ip().into(), tcp).await.expect("it has TLS");
+    let route = format!("GET {path}");
+    let request = Request { headers: header, ..Request::new(&route) };
+    request.fetch_over(stream).await.expect("the node answers").to_string()
 }
 
 #[tokio::test]

@@ -12,10 +12,7 @@ mod web;
 use std::net::SocketAddr;
 
 use quorate::testing::Cluster;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
+use quorate_harness::http::Request;
 
 use crate::{cli::Cli, eventually};
 
@@ -66,12 +63,7 @@ async fn logged(cluster: &Cluster, node: u64, listener: &str, reason: &str) -> S
 
 /// The metrics of a node.
 pub(crate) async fn metrics(admin: SocketAddr) -> String {
-    let mut stream = TcpStream::connect(admin).await.expect("it listens");
-    let request = b"GET /metrics HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n";
-    stream.write_all(request).await.expect("sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("answered");
-    answer
+    Request::new("GET /metrics").fetch(admin).await.expect("the node answers").to_string()
 }
 
 /// Waits until a counter of a node is at least one.

@@ -9,6 +9,7 @@ use quorate::{
     },
     testing::Cluster,
 };
+use quorate_harness::http::Request;
 use quorate_net::client_config;
 use rcgen::{CertificateParams, SanType};
 use tokio::{net::TcpStream, process::Command};
@@ -166,16 +167,8 @@ async fn a_node_in_plaintext_is_not_let_back_in() {
 }
 
 async fn readiness(admin: SocketAddr) -> String {
-    eventually("the node to answer", async || {
-        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-        let mut stream = TcpStream::connect(admin).await.ok()?;
-        let request = b"GET /readyz HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n";
-        stream.write_all(request).await.ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.ok()?;
-        Some(answer)
-    })
-    .await
+    let fetch = async || Request::new("GET /readyz").fetch(admin).await.ok();
+    eventually("the node to answer", fetch).await.to_string()
 }
 
 #[tokio::test]

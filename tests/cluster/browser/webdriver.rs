@@ -14,6 +14,7 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use quorate_harness::http::Request;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -220,12 +221,10 @@ impl Drop for Browser {
 pub(crate) fn http(port: u16, method: &str, path: &str, body: &str) -> io::Result<(u16, Value)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(LIMIT))?;
-    let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nContent-Type: application/json\r\n\
-         Content-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes())?;
+    let (route, host) = (format!("{method} {path}"), format!("127.0.0.1:{port}"));
+    let headers = "Content-Type: application/json\r\n";
+    let request = Request { host: &host, headers, body, keep_alive: true, ..Request::new(&route) };
+    stream.write_all(request.to_string().as_bytes())?;
     let mut reader = BufReader::new(stream);
     let mut head = String::new();
     while reader.read_line(&mut head)? > "\r\n".len() {}

@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate::testing::Cluster;
+use quorate_harness::http::Request;
 use serde_json::{Value, json};
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
+    io::{AsyncBufReadExt as _, BufReader, Lines},
     net::TcpStream,
     time::timeout,
 };
@@ -18,14 +19,10 @@ struct Posted(Lines<BufReader<TcpStream>>);
 
 impl Posted {
     async fn to(address: SocketAddr, path: &str, body: Value) -> Self {
-        let body = body.to_string();
-        let request = format!(
-            "POST /v3/{path} HTTP/1.1\r\nHost: etcd\r\nConnection: close\r\n\
-             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        let mut stream = TcpStream::connect(address).await.expect("it listens");
-        stream.write_all(request.as_bytes()).await.expect("it is sent");
+        let (route, body) = (format!("POST /v3/{path}"), body.to_string());
+        let headers = "Content-Type: application/json\r\n";
+        let request = Request { host: "etcd", headers, body: &body, ..Request::new(&route) };
+        let stream = request.send(address).await.expect("it listens");
         Self(BufReader::new(stream).lines())
     }
 

@@ -4,14 +4,14 @@
 use std::{
     env,
     fs::{self, File},
-    io::{Read as _, Write as _},
-    net::{SocketAddr, TcpStream},
+    net::SocketAddr,
     path::Path,
     process::Stdio,
     time::Duration,
 };
 
 use quorate::{pb::lock::v1::AcquireRequest, testing::Cluster};
+use quorate_harness::http::Request;
 use serde_json::Value;
 use tokio::{
     process::{Child, Command},
@@ -267,13 +267,10 @@ impl Prometheus {
 
     /// The data of a call of the HTTP API; `None` until Prometheus is ready.
     fn get(&self, call: &str) -> Option<Value> {
-        let mut stream = TcpStream::connect(self.address).ok()?;
-        stream.set_read_timeout(Some(LIMIT)).ok()?;
-        // A response in HTTP/1.0 has no chunks.
-        stream.write_all(format!("GET /api/v1/{call} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).ok()?;
-        let mut body: Value = serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()?;
+        let route = format!("GET /api/v1/{call}");
+        let request = Request { version: "HTTP/1.0", ..Request::new(&route) };
+        let response = request.fetch_blocking(self.address).ok()?;
+        let mut body: Value = serde_json::from_str(&response.body).ok()?;
         assert_eq!(body["status"], "success", "{body}");
         Some(body["data"].take())
     }

@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 
 use prost::Message as _;
 use prost_reflect::DynamicMessage;
+use quorate_harness::http::Request;
 use serde_json::Value;
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    io::{AsyncBufReadExt as _, BufReader},
     net::TcpStream,
     time::timeout,
 };
@@ -33,12 +34,10 @@ pub(super) async fn send(
         body += r#"{"progress_request":{}}"#;
     }
     let token = token.map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
-    let (route, length) = (route(rpc).expect(rpc), body.len());
-    let request = format!(
-        "POST /v3{route} HTTP/1.0\r\nHost: localhost\r\n{token}Content-Length: {length}\r\n\r\n{body}"
-    );
-    let mut stream = TcpStream::connect(address).await.expect("it listens");
-    stream.write_all(request.as_bytes()).await.expect("sent");
+    let route = format!("POST /v3{}", route(rpc).expect(rpc));
+    let request =
+        Request { version: "HTTP/1.0", headers: &token, body: &body, ..Request::new(&route) };
+    let stream = request.send(address).await.expect("it listens");
     let received = timeout(LIMIT, receive(stream, rpc)).await;
     received.unwrap_or_else(|_| panic!("still open: {request}")).conclude()
 }

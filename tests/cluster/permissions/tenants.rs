@@ -3,16 +3,12 @@
 use std::{fmt::Write as _, net::SocketAddr};
 
 use quorate::testing::{Cluster, ClusterBuilder};
+use quorate_harness::http::Request;
 use quorate_net::{Token, token_sha256};
 use serde_json::Value;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-    time::timeout,
-};
 
 use super::caller::Caller;
-use crate::{LIMIT, PROGRAM};
+use crate::PROGRAM;
 
 /// The text that the victim stores, and that no other tenant may see.
 pub(super) const MARKER: &str = "plughxyzzy";
@@ -88,15 +84,7 @@ pub(super) fn grant(text: &str) -> String {
 pub(super) async fn http(address: SocketAddr, caller: &Caller, route: &str, body: &str) -> String {
     let header = if route.contains("/api/") { "Quorate-Token:" } else { "Authorization: Bearer" };
     let token = caller.token.as_ref().map(|token| format!("{header} {token}\r\n"));
-    let request = format!(
-        "{route} HTTP/1.0\r\nHost: localhost\r\nContent-Type: application/json\r\n{}\
-         Content-Length: {}\r\n\r\n{body}",
-        token.unwrap_or_default(),
-        body.len()
-    );
-    let mut stream = TcpStream::connect(address).await.expect("it listens");
-    stream.write_all(request.as_bytes()).await.expect("sent");
-    let mut response = String::new();
-    timeout(LIMIT, stream.read_to_string(&mut response)).await.expect("in time").expect("text");
-    response
+    let headers = format!("Content-Type: application/json\r\n{}", token.unwrap_or_default());
+    let request = Request { version: "HTTP/1.0", headers: &headers, body, ..Request::new(route) };
+    request.fetch(address).await.expect("it answers").to_string()
 }

@@ -1,8 +1,9 @@
 //! A client of the page's API. It uses HTTP/1.0, whose responses have no chunks.
 
+use quorate_harness::http::Request;
 use serde_json::Value;
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
     net::TcpStream,
     time::timeout,
 };
@@ -27,12 +28,15 @@ pub(super) struct Response {
 impl Page {
     /// Sends a request such as `GET /`.
     pub(super) async fn send(self, route: &str, headers: &str, body: &str) -> TcpStream {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.0)).await.expect("it listens");
-        let length = body.len();
-        let text =
-            format!("{route} HTTP/1.0\r\n{headers}\r\nContent-Length: {length}\r\n\r\n{body}");
-        stream.write_all(text.as_bytes()).await.expect("sent");
-        stream
+        let headers = format!("{headers}\r\n");
+        let request = Request {
+            version: "HTTP/1.0",
+            host: "",
+            headers: &headers,
+            body,
+            ..Request::new(route)
+        };
+        request.send(([127, 0, 0, 1], self.0).into()).await.expect("it listens")
     }
 
     pub(super) async fn ask(self, route: &str, headers: &str, body: &str) -> Response {

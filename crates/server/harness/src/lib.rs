@@ -7,6 +7,7 @@
 pub mod addresses;
 mod builder;
 mod cluster;
+pub mod http;
 #[cfg(feature = "server")]
 mod in_process;
 pub mod load;

@@ -2,14 +2,11 @@
 //!
 //! Uses a plain HTTP/1.1 GET over a socket; every failure counts as "no response".
 
-use std::net::SocketAddr;
+use std::{io, net::SocketAddr};
 
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-    time::timeout,
-};
+use tokio::{io::AsyncReadExt as _, time::timeout};
 
+use crate::http::{Request, Response};
 use quorate_addresses::Readiness;
 use quorate_types::Duration;
 
@@ -21,9 +18,8 @@ const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
 /// The readiness of a node; `None` if it does not respond.
 pub async fn readiness(admin: SocketAddr) -> Option<Readiness> {
-    let answer = timeout(LIMIT, get(admin, "/readyz")).await.ok()?.ok()?;
-    let (_, body) = answer.split_once("\r\n\r\n")?;
-    serde_json::from_str(body).ok()
+    let answer = timeout(LIMIT, get(admin)).await.ok()?.ok()?;
+    serde_json::from_str(&answer.body).ok()
 }
 
 /// The readiness of several nodes, queried concurrently; in the order of the addresses.
@@ -36,19 +32,17 @@ pub async fn all(admins: impl IntoIterator<Item = SocketAddr>) -> Vec<Option<Rea
     answers
 }
 
-async fn get(address: SocketAddr, path: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await?;
-    Ok(answer)
+async fn get(admin: SocketAddr) -> io::Result<Response> {
+    let stream = Request::new("GET /readyz").send(admin).await?;
+    let mut text = String::new();
+    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut text).await?;
+    Response::parse(&text)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::net::TcpListener;
+    use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 
     #[tokio::test]
     async fn an_answer_is_read_and_silence_is_none() {
