@@ -30,9 +30,9 @@ const RETURNING: Duration = Duration::from_secs(180);
 const AIM_PERCENT: u64 = 80;
 
 /// Prints both figures.
-pub async fn measure(running: &Running) -> Result<(), Error> {
+pub(crate) async fn measure(running: &Running) -> Result<(), Error> {
     let mut client = running.quorate().ok_or("only Quorate's disk space is measured")?;
-    let state = running.folder().join("data/node-1/state");
+    let state = running.folder().join("node-1/state");
     let (empty, random) = (allocated(&state)?, RandomState::new());
     for batch in 0..EVENTS / BATCH_EVENTS {
         let events = (0..BATCH_EVENTS).map(|number| event(&random, (batch, number))).collect();
@@ -40,6 +40,10 @@ pub async fn measure(running: &Running) -> Result<(), Error> {
             .append(AppendRequest { stream: STREAM.into(), events, ..Default::default() })
             .await?;
     }
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the node does not report when it has written all"
+    )]
     tokio::time::sleep(SETTLING).await;
     let full = allocated(&state)?.saturating_sub(empty).max(1);
     println!("\n| disk, 1 node | |\n|---|--:|");

@@ -2,7 +2,8 @@
 
 use std::{fmt, time::Duration};
 
-use tokio::{task::JoinSet, time::Instant};
+use quorate_harness::load::{Drive, Times};
+use tokio::time::Instant;
 
 use crate::{Error, systems::Running};
 
@@ -11,7 +12,7 @@ const READ: u64 = 50_000;
 
 /// One measurement.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Cell {
+pub(crate) enum Cell {
     /// So many writers append so many events at once, each after the previous answer.
     Append { writers: usize, events: usize },
     /// One reader reads the first events.
@@ -32,49 +33,32 @@ impl fmt::Display for Cell {
 }
 
 /// All measurements, in their order.
-pub fn cells() -> [Cell; 5] {
+pub(crate) fn cells() -> [Cell; 5] {
     let append = |writers, events| Cell::Append { writers, events };
     // The read needs the events that were appended before.
     [append(1, 1), append(16, 1), append(64, 1), append(16, 100), Cell::Read]
 }
 
 /// Events a second.
-pub async fn measure(running: &Running, cell: Cell, seconds: Duration) -> Result<f64, Error> {
+pub(crate) async fn measure(
+    running: &Running,
+    cell: Cell,
+    seconds: Duration,
+) -> Result<f64, Error> {
     let Cell::Append { writers, events } = cell else {
         running.read(READ).await?;
         let (began, mut read) = (Instant::now(), 0);
         while began.elapsed() < seconds {
             read += running.read(READ).await?;
         }
-        return Ok(rate(read, began.elapsed()));
+        return Ok(read as f64 / began.elapsed().as_secs_f64());
     };
-    let from = Instant::now() + Duration::from_secs(1);
-    let until = from + seconds;
-    let mut tasks = JoinSet::new();
-    for writer in 0..writers {
+    let running = running.clone();
+    let append = move |writer, sequence| {
         let running = running.clone();
-        tasks.spawn(async move {
-            let mut appended = 0;
-            for sequence in 0.. {
-                running.append(writer, sequence, events).await?;
-                let now = Instant::now();
-                if now >= until {
-                    break;
-                }
-                if now >= from {
-                    appended += events as u64;
-                }
-            }
-            Ok::<_, Error>(appended)
-        });
-    }
-    let mut all = 0;
-    while let Some(appended) = tasks.join_next().await {
-        all += appended??;
-    }
-    Ok(rate(all, seconds))
-}
-
-fn rate(events: u64, time: Duration) -> f64 {
-    events as f64 / time.as_secs_f64()
+        async move { running.append(writer, sequence, events).await }
+    };
+    let times = Times { warm_up: Duration::from_secs(1), measured: seconds };
+    let appends = Drive::with_warm_up(times).repeat(writers, append).await?;
+    Ok(appends.rate_without_failures()? * events as f64)
 }

@@ -14,6 +14,7 @@ use std::{
 
 use clap::Parser;
 use load::{Cell, cells};
+use quorate_harness::rounds::{median, ratios};
 use systems::{Running, System};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -78,17 +79,11 @@ async fn compare(options: &Options, programs: [&Path; 3]) -> Result<(), Error> {
     for cell in cells() {
         let of = |system| rates[&(system, cell)].as_slice();
         let compare = |ours, theirs| {
-            let ratios = of(ours).iter().zip(of(theirs)).map(|(ours, theirs)| ours / theirs);
-            let (ours, theirs) = (median(of(ours).to_vec()), median(of(theirs).to_vec()));
-            format!("{ours:.0} | {theirs:.0} | {:.2}", median(ratios.collect()))
+            let ratio = median(ratios(of(ours), of(theirs)));
+            format!("{:.0} | {:.0} | {ratio:.2}", median(of(ours)), median(of(theirs)))
         };
         let three = compare(System::Quorate, System::JetStream);
         println!("| {cell} | {three} | {} |", compare(System::QuorateAlone, System::UmaDb));
     }
     Ok(())
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
 }

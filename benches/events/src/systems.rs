@@ -15,6 +15,7 @@ use async_nats::{
 };
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use quorate_harness::Cluster;
 use quorate_proto::event::v1 as quorate;
 use tempfile::TempDir;
 use tokio::time::{Instant, interval};
@@ -23,7 +24,7 @@ use tonic::transport::Channel;
 use crate::Error;
 
 /// The protocol of UmaDB.
-#[allow(missing_docs, clippy::all, clippy::pedantic)]
+#[expect(unreachable_pub, reason = "it is generated")]
 mod umadb {
     tonic::include_proto!("umadb.v1");
 }
@@ -36,7 +37,7 @@ const CONNECTIONS: usize = 8;
 
 /// A system with its number of servers.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum System {
+pub(crate) enum System {
     Quorate,
     JetStream,
     QuorateAlone,
@@ -44,9 +45,17 @@ pub enum System {
 }
 
 impl System {
-    pub const ALL: [Self; 4] = [Self::Quorate, Self::JetStream, Self::QuorateAlone, Self::UmaDb];
+    pub(crate) const ALL: [Self; 4] =
+        [Self::Quorate, Self::JetStream, Self::QuorateAlone, Self::UmaDb];
 
-    pub const fn name(self) -> &'static str {
+    const fn servers(self) -> u8 {
+        match self {
+            Self::Quorate | Self::JetStream => 3,
+            Self::QuorateAlone | Self::UmaDb => 1,
+        }
+    }
+
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Quorate => "Quorate, 3 nodes",
             Self::JetStream => "JetStream, 3 servers",
@@ -58,30 +67,28 @@ impl System {
 
 /// A running system. It is stopped and its data removed when the last clone is dropped.
 #[derive(Clone)]
-pub struct Running {
+pub(crate) struct Running {
     clients: Arc<Vec<Client>>,
     servers: Arc<Servers>,
 }
 
 enum Client {
     Quorate(quorate::event_service_client::EventServiceClient<Channel>),
-    JetStream(async_nats::Client, jetstream::Context),
+    JetStream(async_nats::Client, Box<jetstream::Context>),
     UmaDb(umadb::dcb_client::DcbClient<Channel>),
 }
 
 struct Servers {
+    /// The servers of another system.
     children: Vec<Child>,
+    _cluster: Option<Cluster>,
     data: TempDir,
 }
 
 impl Drop for Servers {
     fn drop(&mut self) {
         for child in &mut self.children {
-            // `quorate up` stops its nodes when it is terminated.
-            let terminate = Command::new("kill").arg(child.id().to_string()).status();
-            if terminate.is_err() {
-                let _gone = child.kill();
-            }
+            let _gone = child.kill();
             let _status = child.wait();
         }
     }
@@ -89,16 +96,20 @@ impl Drop for Servers {
 
 impl Running {
     /// Starts a system over empty data and waits until it accepts an event.
-    pub async fn start(system: System, programs: [&Path; 3]) -> Result<Self, Error> {
+    pub(crate) async fn start(system: System, programs: [&Path; 3]) -> Result<Self, Error> {
         // In this folder and not in /tmp, which may be in memory.
         let data = tempfile::tempdir_in(".")?;
         let [quorate, nats, umadb] = programs;
         let port = free_ports()?;
+        let mut cluster = None;
         let children = match system {
-            System::Quorate => vec![up(quorate, 3, port, data.path())?],
-            System::QuorateAlone => vec![up(quorate, 1, port, data.path())?],
+            System::Quorate | System::QuorateAlone => {
+                let nodes = Cluster::builder(system.servers()).program(quorate).dir(data.path());
+                cluster = Some(nodes.start().await);
+                Vec::new()
+            }
             System::JetStream => {
-                let members = 0..3;
+                let members = 0..u16::from(system.servers());
                 members
                     .map(|n| nats_server(nats, n, port, data.path()))
                     .collect::<Result<_, _>>()?
@@ -109,13 +120,19 @@ impl Running {
                 vec![spawn(umadb, &[listen, path], &data.path().join("log"))?]
             }
         };
-        let servers = Arc::new(Servers { children, data });
+        let endpoints = match &cluster {
+            Some(cluster) => cluster.endpoints(),
+            None => Vec::from_iter(
+                (port..).take(children.len()).map(|port| format!("127.0.0.1:{port}")),
+            ),
+        };
+        let servers = Arc::new(Servers { children, _cluster: cluster, data });
         let give_up = Instant::now() + READY_LIMIT;
         let mut ticks = interval(Duration::from_millis(200));
         loop {
             ticks.tick().await;
             let ready = async {
-                let clients = Arc::new(connect(system, port).await?);
+                let clients = Arc::new(connect(system, &endpoints).await?);
                 let running = Self { clients, servers: Arc::clone(&servers) };
                 running.append(0, 0, 1).await?;
                 Ok::<_, Error>(running)
@@ -129,18 +146,25 @@ impl Running {
     }
 
     /// The folder with the data of all servers.
-    pub fn folder(&self) -> &Path {
+    pub(crate) fn folder(&self) -> &Path {
         self.servers.data.path()
     }
 
     /// A client, if the system is Quorate.
-    pub fn quorate(&self) -> Option<quorate::event_service_client::EventServiceClient<Channel>> {
+    pub(crate) fn quorate(
+        &self,
+    ) -> Option<quorate::event_service_client::EventServiceClient<Channel>> {
         let Client::Quorate(client) = &self.clients[0] else { return None };
         Some(client.clone())
     }
 
     /// Appends events in one step and waits until they are durable.
-    pub async fn append(&self, writer: usize, sequence: u64, events: usize) -> Result<(), Error> {
+    pub(crate) async fn append(
+        &self,
+        writer: usize,
+        sequence: u64,
+        events: usize,
+    ) -> Result<(), Error> {
         let payload = Bytes::from(vec![b'x'; PAYLOAD]);
         match &self.clients[writer % self.clients.len()] {
             Client::Quorate(client) => {
@@ -195,7 +219,7 @@ impl Running {
     }
 
     /// Reads the first events; returns how many there were.
-    pub async fn read(&self, limit: u64) -> Result<u64, Error> {
+    pub(crate) async fn read(&self, limit: u64) -> Result<u64, Error> {
         let mut read = 0;
         match &self.clients[0] {
             Client::Quorate(client) => {
@@ -230,20 +254,11 @@ impl Running {
     }
 }
 
-async fn connect(system: System, port: u16) -> Result<Vec<Client>, Error> {
+async fn connect(system: System, endpoints: &[String]) -> Result<Vec<Client>, Error> {
     let mut clients = Vec::new();
-    let servers = match system {
-        System::Quorate | System::JetStream => 3,
-        System::QuorateAlone | System::UmaDb => 1,
-    };
-    for number in 0..CONNECTIONS {
-        let server = u16::try_from(number % servers)?;
-        let address = match system {
-            System::Quorate | System::QuorateAlone => port + 1 + server,
-            System::JetStream | System::UmaDb => port + server,
-        };
+    for address in endpoints.iter().cycle().take(CONNECTIONS) {
         let channel = async || {
-            let url = format!("http://127.0.0.1:{address}");
+            let url = format!("http://{address}");
             Ok::<_, Error>(Channel::from_shared(url)?.connect().await?)
         };
         clients.push(match system {
@@ -257,7 +272,7 @@ async fn connect(system: System, port: u16) -> Result<Vec<Client>, Error> {
                 Client::UmaDb(client.max_decoding_message_size(64 << 20))
             }
             System::JetStream => {
-                let client = async_nats::connect(format!("127.0.0.1:{address}")).await?;
+                let client = async_nats::connect(address).await?;
                 let context = jetstream::new(client.clone());
                 let config = stream::Config {
                     name: STREAM.to_owned(),
@@ -268,22 +283,11 @@ async fn connect(system: System, port: u16) -> Result<Vec<Client>, Error> {
                     ..Default::default()
                 };
                 context.get_or_create_stream(config).await?;
-                Client::JetStream(client, context)
+                Client::JetStream(client, Box::new(context))
             }
         });
     }
     Ok(clients)
-}
-
-fn up(program: &Path, nodes: u8, port: u16, data: &Path) -> Result<Child, Error> {
-    let nodes = format!("--nodes={nodes}");
-    let flags = [
-        "up".to_owned(),
-        nodes,
-        format!("--base-port={port}"),
-        format!("--data-dir={}", data.join("data").display()),
-    ];
-    spawn(program, &flags, &data.join("log"))
 }
 
 /// A server that syncs each message before it acknowledges it, as the others do.

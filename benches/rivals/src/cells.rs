@@ -17,9 +17,9 @@ use crate::{
     Error,
     cluster::{Cluster, MEMBERS},
     connection::Connection,
-    load::{self, Measured, Times, scattered},
     options::{Options, Workload},
 };
+use quorate_harness::load::{Drive, Measured, Times};
 
 /// The number of concurrent puts when keys are written before a cell.
 const PREPARE_CLIENTS: u64 = 64;
@@ -29,11 +29,11 @@ const PREPARE_LIMIT: Duration = Duration::from_secs(30);
 
 /// The connections to a cluster and what the clients send.
 #[derive(Debug)]
-pub struct Bench {
+pub(crate) struct Bench {
     connections: Vec<Connection>,
     value: Bytes,
     /// How many keys are written and read.
-    pub keys: u64,
+    pub(crate) keys: u64,
     sessions: Vec<u64>,
     /// Differs from cell to cell, so that a cell does not repeat the keys of the one before.
     cells: usize,
@@ -42,11 +42,14 @@ pub struct Bench {
 impl Bench {
     /// Opens the connections: the first to the leader, the others in turn to all members. So both
     /// systems' leaders get the same part of the load.
-    pub async fn open(cluster: &Cluster, leader: usize, options: &Options) -> Result<Self, Error> {
+    pub(crate) async fn open(
+        cluster: &Cluster,
+        leader: usize,
+        options: &Options,
+    ) -> Result<Self, Error> {
         let mut connections = Vec::new();
         for number in 0..usize::from(options.connections) {
-            let endpoint = cluster.endpoint((leader + number) % MEMBERS);
-            let opened = Connection::open(cluster.system(), endpoint).await?;
+            let opened = cluster.connect((leader + number) % MEMBERS).await?;
             connections.push(opened.with_request_ids(options.request_ids));
         }
         let value = vec![b'x'; options.value_size].into();
@@ -54,12 +57,14 @@ impl Bench {
     }
 
     /// Has puts and reads use these values of `authorization` in turn.
-    pub fn set_callers(&mut self, callers: &Arc<[AsciiMetadataValue]>) {
-        self.connections.iter_mut().for_each(|it| it.set_callers(Arc::clone(callers)));
+    pub(crate) fn set_callers(&mut self, callers: &Arc<[AsciiMetadataValue]>) {
+        self.connections
+            .iter_mut()
+            .for_each(|connection| connection.set_callers(Arc::clone(callers)));
     }
 
     /// Writes this many values, over the keys in turn.
-    pub async fn write(&self, count: u64) -> Result<(), Error> {
+    pub(crate) async fn write(&self, count: u64) -> Result<(), Error> {
         let next = Arc::new(AtomicU64::new(0));
         let mut tasks = JoinSet::new();
         for _ in 0..PREPARE_CLIENTS {
@@ -84,7 +89,7 @@ impl Bench {
     }
 
     /// Runs one cell.
-    pub async fn cell(
+    pub(crate) async fn cell(
         mut self,
         workload: Workload,
         clients: usize,
@@ -98,10 +103,10 @@ impl Bench {
         self.cells += 1;
         let shared = Arc::new(self);
         let measured = match workload {
-            Workload::Put => load::run(clients, times, shared.clone(), put).await,
-            Workload::Get => load::run(clients, times, shared.clone(), get).await,
-            Workload::Lock => load::run(clients, times, shared.clone(), own_lock).await,
-            Workload::Handover => load::run(clients, times, shared.clone(), one_lock).await,
+            Workload::Put => run(clients, times, shared.clone(), put).await,
+            Workload::Get => run(clients, times, shared.clone(), get).await,
+            Workload::Lock => run(clients, times, shared.clone(), own_lock).await,
+            Workload::Handover => run(clients, times, shared.clone(), one_lock).await,
             other => return Err(format!("{other:?} is no closed loop").into()),
         }?;
         let mut bench = Arc::into_inner(shared).ok_or("a client has not ended")?;
@@ -145,6 +150,37 @@ async fn pair(bench: &Bench, client: usize, sequence: u64, name: &str) -> Result
     connection.release(held).await
 }
 
-pub fn key(number: u64) -> Bytes {
+pub(crate) fn key(number: u64) -> Bytes {
     format!("rivals/key/{number:08}").into()
+}
+
+/// Runs a closed loop. Failed operations are printed, and fail the cell only if none has succeeded.
+pub(crate) async fn run<S, F>(
+    clients: usize,
+    times: Times,
+    shared: Arc<S>,
+    operation: fn(Arc<S>, usize, u64) -> F,
+) -> Result<Measured, Error>
+where
+    S: Send + Sync + 'static,
+    F: Future<Output = Result<(), Status>> + Send + 'static,
+{
+    let operation = move |client, sequence| operation(Arc::clone(&shared), client, sequence);
+    let measured = Drive::with_warm_up(times).repeat(clients, operation).await?;
+    if let Err(reason) = measured.rate_without_failures() {
+        eprintln!("      {} errors, such as: {reason}", measured.failures());
+        if measured.latencies.is_empty() {
+            return Err(format!("no operation succeeded: {reason}").into());
+        }
+    }
+    Ok(measured)
+}
+
+/// A number that looks random and is the same in every run: SplitMix64.
+pub(crate) const fn scattered(client: usize, sequence: u64) -> u64 {
+    let mut z = (client as u64).wrapping_mul(0x9e37_79b9).wrapping_add(sequence);
+    z = z.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    z ^ (z >> 31)
 }

@@ -22,11 +22,9 @@ use crate::{
     Error,
     options::System,
     pb::{
-        cluster::{StatusRequest as QStatus, cluster_service_client::ClusterServiceClient},
         etcdserverpb::{
             LeaseGrantRequest, LeaseRevokeRequest, PutRequest as EPut, RangeRequest as ERange,
-            StatusRequest as EStatus, kv_client::KvClient, lease_client::LeaseClient,
-            maintenance_client::MaintenanceClient,
+            kv_client::KvClient, lease_client::LeaseClient,
         },
         kv::{PutRequest as QPut, RangeRequest as QRange, kv_service_client::KvServiceClient},
         lock::{AcquireRequest, ReleaseRequest, lock_service_client::LockServiceClient},
@@ -42,7 +40,7 @@ const LEASE_SECONDS: i64 = 600;
 
 /// A connection. Cheap to clone; clones share it.
 #[derive(Clone, Debug)]
-pub struct Connection {
+pub(crate) struct Connection {
     system: System,
     channel: Channel,
     request_ids: bool,
@@ -52,7 +50,7 @@ pub struct Connection {
 
 /// A lock that is held.
 #[derive(Debug)]
-pub enum Held {
+pub(crate) enum Held {
     /// By its name and fencing token.
     Quorate(String, u64),
     /// By its key.
@@ -60,7 +58,7 @@ pub enum Held {
 }
 
 impl Connection {
-    pub async fn open(system: System, address: SocketAddr) -> Result<Self, Error> {
+    pub(crate) async fn open(system: System, address: SocketAddr) -> Result<Self, Error> {
         Ok(Self {
             system,
             channel: channel(address).await?,
@@ -69,33 +67,16 @@ impl Connection {
         })
     }
 
-    pub const fn with_request_ids(mut self, request_ids: bool) -> Self {
+    pub(crate) const fn with_request_ids(mut self, request_ids: bool) -> Self {
         self.request_ids = request_ids;
         self
     }
 
-    pub fn set_callers(&mut self, callers: Arc<[AsciiMetadataValue]>) {
+    pub(crate) fn set_callers(&mut self, callers: Arc<[AsciiMetadataValue]>) {
         self.callers = callers;
     }
 
-    /// The member's own id and that of the leader it knows, 0 where it knows none.
-    pub async fn leader(&mut self) -> Result<(u64, u64), Status> {
-        let channel = self.channel.clone();
-        match self.system {
-            System::Quorate => {
-                let request = QStatus { local: true };
-                let status = ClusterServiceClient::new(channel).status(request).await?.into_inner();
-                Ok((status.node_id, status.leader_id))
-            }
-            System::Etcd => {
-                let status = MaintenanceClient::new(channel).status(EStatus {}).await?.into_inner();
-                let own = status.header.map(|header| header.member_id).unwrap_or_default();
-                Ok((own, status.leader))
-            }
-        }
-    }
-
-    pub async fn put(&self, key: Bytes, value: Bytes) -> Result<(), Status> {
+    pub(crate) async fn put(&self, key: Bytes, value: Bytes) -> Result<(), Status> {
         let channel = self.channel.clone();
         match self.system {
             System::Quorate => {
@@ -103,12 +84,14 @@ impl Connection {
                 let request = QPut { key, value, request_id, ..QPut::default() };
                 KvServiceClient::new(channel).put(self.of_next_caller(request)).await.map(drop)
             }
-            System::Etcd => KvClient::new(channel).put(EPut { key, value }).await.map(drop),
+            System::Etcd => {
+                KvClient::new(channel).put(EPut { key, value, ..EPut::default() }).await.map(drop)
+            }
         }
     }
 
     /// Reads a key, linearizable. Returns whether it is there.
-    pub async fn get(&self, key: Bytes) -> Result<bool, Status> {
+    pub(crate) async fn get(&self, key: Bytes) -> Result<bool, Status> {
         let channel = self.channel.clone();
         match self.system {
             System::Quorate => {
@@ -125,7 +108,7 @@ impl Connection {
     }
 
     /// Opens a session, or has a lease granted.
-    pub async fn open_session(&self) -> Result<u64, Status> {
+    pub(crate) async fn open_session(&self) -> Result<u64, Status> {
         let channel = self.channel.clone();
         match self.system {
             System::Quorate => {
@@ -142,7 +125,7 @@ impl Connection {
         }
     }
 
-    pub async fn close_session(&self, session_id: u64) -> Result<(), Status> {
+    pub(crate) async fn close_session(&self, session_id: u64) -> Result<(), Status> {
         let channel = self.channel.clone();
         match self.system {
             System::Quorate => {
@@ -157,7 +140,7 @@ impl Connection {
     }
 
     /// Waits for a lock and holds it.
-    pub async fn acquire(&self, name: &str, session_id: u64) -> Result<Held, Status> {
+    pub(crate) async fn acquire(&self, name: &str, session_id: u64) -> Result<Held, Status> {
         let channel = self.channel.clone();
         match self.system {
             System::Quorate => {
@@ -178,7 +161,7 @@ impl Connection {
         }
     }
 
-    pub async fn release(&self, held: Held) -> Result<(), Status> {
+    pub(crate) async fn release(&self, held: Held) -> Result<(), Status> {
         let channel = self.channel.clone();
         match held {
             Held::Quorate(name, fencing_token) => {
@@ -213,6 +196,6 @@ impl Connection {
 }
 
 /// What every client here speaks through, the echo's included.
-pub async fn channel(address: SocketAddr) -> Result<Channel, Error> {
+pub(crate) async fn channel(address: SocketAddr) -> Result<Channel, Error> {
     Ok(Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true).connect().await?)
 }

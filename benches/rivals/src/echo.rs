@@ -14,9 +14,8 @@ use tonic::{
 };
 
 use crate::{
-    Error,
+    Error, cells,
     connection::channel,
-    load::{self, Measured, Times},
     pb::echo::{
         Message,
         echo_service_client::EchoServiceClient,
@@ -24,6 +23,7 @@ use crate::{
     },
     process::Process,
 };
+use quorate_harness::load::{Measured, Times};
 
 /// How long the server may take to listen.
 const START_LIMIT: Duration = Duration::from_secs(10);
@@ -48,7 +48,7 @@ impl EchoService for Echo {
 }
 
 /// Answers until the process is killed.
-pub async fn serve(listen: SocketAddr) -> Result<(), Error> {
+pub(crate) async fn serve(listen: SocketAddr) -> Result<(), Error> {
     let listener = TcpListener::bind(listen).await?;
     let incoming = TcpListenerStream::new(listener).map(|connection| {
         let connection = connection?;
@@ -64,14 +64,18 @@ pub async fn serve(listen: SocketAddr) -> Result<(), Error> {
 
 /// An echo server and the connections to it.
 #[derive(Debug)]
-pub struct Bench {
+pub(crate) struct Bench {
     _server: Process,
     connections: Vec<Channel>,
     value: Bytes,
 }
 
 impl Bench {
-    pub async fn open(dir: &Path, connections: u16, value_size: usize) -> Result<Self, Error> {
+    pub(crate) async fn open(
+        dir: &Path,
+        connections: u16,
+        value_size: usize,
+    ) -> Result<Self, Error> {
         let listen = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
         let args = ["echo-server".to_owned(), listen.to_string()];
         let mut server = Process::start(&std::env::current_exe()?, &args, &dir.join("echo.log"))?;
@@ -88,12 +92,16 @@ impl Bench {
         Ok(Self { _server: server, connections: opened, value })
     }
 
-    pub async fn cell(self: &Arc<Self>, clients: usize, times: Times) -> Result<Measured, Error> {
-        load::run(clients, times, self.clone(), unary).await
+    pub(crate) async fn cell(
+        self: &Arc<Self>,
+        clients: usize,
+        times: Times,
+    ) -> Result<Measured, Error> {
+        cells::run(clients, times, self.clone(), unary).await
     }
 
     /// Messages a second through one stream, there and back.
-    pub async fn stream(&self, times: Times) -> Result<f64, Error> {
+    pub(crate) async fn stream(&self, times: Times) -> Result<f64, Error> {
         let message = Message { value: self.value.clone() };
         let until = Instant::now() + times.warm_up + times.measured;
         let from = Instant::now() + times.warm_up;

@@ -30,19 +30,19 @@ const GIVE_UP: Duration = Duration::from_secs(60);
 const REST: Duration = Duration::from_secs(1);
 
 /// Kills the leader, measures, starts it again. Returns the time without a leader.
-pub async fn measure(cluster: &mut Cluster) -> Result<Duration, Error> {
+pub(crate) async fn measure(cluster: &mut Cluster) -> Result<Duration, Error> {
     sleep_until(Instant::now() + REST).await;
     let leader = cluster.wait_until_ready().await?;
     let mut survivors = Vec::new();
     for member in (0..MEMBERS).filter(|member| *member != leader) {
-        let connection = Connection::open(cluster.system(), cluster.endpoint(member)).await?;
+        let connection = cluster.connect(member).await?;
         connection.put("rivals/failover".into(), "before".into()).await?;
         survivors.push(connection);
     }
     let killed = Instant::now();
-    cluster.kill(leader);
+    cluster.kill(leader).await;
     let took = first_accepted(&survivors, killed).await?;
-    cluster.start_member(leader)?;
+    cluster.start_member(leader).await?;
     cluster.wait_until_ready().await?;
     Ok(took)
 }

@@ -9,12 +9,12 @@ use crate::{
     Error,
     cells::Bench,
     cluster::Cluster,
-    load::Times,
     options::{Options, Workload},
     plot::{Axis, BLUE, GREEN, Panel, Plot},
     profile, put_stream,
     report::number,
 };
+use quorate_harness::load::Times;
 
 const CLIENTS: usize = 64;
 
@@ -23,14 +23,14 @@ const HISTORY_PUTS: u64 = 200_000;
 
 /// The microseconds per put.
 #[derive(Debug)]
-pub struct Cost {
+pub(crate) struct Cost {
     keys: u64,
     unary: f64,
     streamed: f64,
 }
 
 /// Measures at each number of keys, for ten times as long as a cell.
-pub async fn by_size(
+pub(crate) async fn by_size(
     mut cluster: Cluster,
     options: &Options,
     sizes: &[u64],
@@ -47,7 +47,7 @@ pub async fn by_size(
 }
 
 /// Measures each minute: 50 seconds of clients, then 10 of a stream.
-pub async fn over_time(
+pub(crate) async fn over_time(
     mut cluster: Cluster,
     options: &Options,
     keys: u64,
@@ -102,12 +102,12 @@ impl<'a> Load<'a> {
         bench.keys = keys;
         let cell = bench.cell(Workload::Put, CLIENTS, unary);
         let ((bench, puts), used) = tokio::try_join!(cell, watch(unary))?;
-        let (unary, endpoint) = (cost(used()?, puts.rate), self.cluster.endpoint(leader));
+        let (unary, endpoint) = (cost(used()?, puts.rate()), self.cluster.endpoint(leader));
         let cell = put_stream::measure(endpoint, stream, self.options.value_size, keys);
         let (rate, used) = tokio::try_join!(cell, watch(stream))?;
         let streamed = cost(used()?, rate);
         let resident = self.cluster.kilobytes("VmRSS").into_iter().max().unwrap_or(0) as f64;
-        let row = [puts.rate, unary, rate, streamed, resident * 1.024e-3].map(number);
+        let row = [puts.rate(), unary, rate, streamed, resident * 1.024e-3].map(number);
         println!("| {name} | {} |", row.join(" | "));
         self.bench = Some(bench);
         Ok(Cost { keys, unary, streamed })
@@ -115,7 +115,7 @@ impl<'a> Load<'a> {
 }
 
 /// Both series as SVG.
-pub fn chart(sizes: &[Cost], minutes: &[Cost]) -> String {
+pub(crate) fn chart(sizes: &[Cost], minutes: &[Cost]) -> String {
     let panel = |title: String, costs: &[Cost]| {
         let line = |of: fn(&Cost) -> f64| costs.iter().map(of).collect();
         Panel { title, lines: vec![line(|cost| cost.unary), line(|cost| cost.streamed)] }

@@ -13,11 +13,11 @@ use tokio::time::sleep;
 
 use crate::{
     Error,
+    cells::scattered,
     cluster::{Cluster, MEMBERS},
-    load::scattered,
 };
 
-pub async fn run(mut cluster: Cluster, program: &Path, times: u32) -> Result<(), Error> {
+pub(crate) async fn run(mut cluster: Cluster, program: &Path, times: u32) -> Result<(), Error> {
     let endpoints = Vec::from_iter((0..MEMBERS).map(|member| cluster.endpoint(member).to_string()));
     let quorate = |args: &str| {
         let mut command = Command::new(program);
@@ -39,10 +39,14 @@ pub async fn run(mut cluster: Cluster, program: &Path, times: u32) -> Result<(),
             2 => ("the leader and a follower", 0..2),
             _ => ("all nodes", 0..MEMBERS),
         };
-        let mut members = after_leader.map(|step| (leader + step) % MEMBERS);
-        members.clone().for_each(|member| cluster.kill(member));
+        let members = after_leader.map(|step| (leader + step) % MEMBERS);
+        for member in members.clone() {
+            cluster.kill(member).await;
+        }
         sleep(Duration::from_millis(200)).await;
-        members.try_for_each(|member| cluster.start_member(member))?;
+        for member in members {
+            cluster.start_member(member).await?;
+        }
         let report = finish(bench)?;
         let verdict = report.lines().find_map(|line| line.strip_prefix("checked"));
         let verdict = verdict.ok_or_else(|| format!("nothing was checked: {report}"))?.trim();

@@ -13,7 +13,7 @@ const SYNCS: usize = 400;
 const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 
 /// The machine, a line each.
-pub fn describe(dir: &Path) -> Vec<String> {
+pub(crate) fn describe(dir: &Path) -> Vec<String> {
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let cpu = cpu.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
     let cpu = cpu.map_or("unknown", |(_, name)| name.trim());
@@ -30,7 +30,7 @@ pub fn describe(dir: &Path) -> Vec<String> {
 }
 
 /// Refuses a directory whose files do not outlive the machine.
-pub fn require_disk(dir: &Path) -> Result<(), Error> {
+pub(crate) fn require_disk(dir: &Path) -> Result<(), Error> {
     let kind = file_system(dir);
     if IN_MEMORY.contains(&kind.as_str()) {
         let dir = dir.display();
@@ -51,7 +51,7 @@ fn said(program: &str, args: &[&str]) -> String {
 }
 
 /// The median time to append 512 bytes and make them durable.
-pub fn fsync(dir: &Path) -> Result<Duration, Error> {
+pub(crate) fn fsync(dir: &Path) -> Result<Duration, Error> {
     let path = dir.join("fsync");
     let mut file = fs::File::create(&path)?;
     let mut took = Vec::new();

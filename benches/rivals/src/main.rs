@@ -12,13 +12,12 @@ mod etcd;
 mod failover;
 mod flat;
 mod kills;
-mod load;
 mod machine;
 mod options;
 mod permissions;
 mod plan;
 #[path = "../../plot.rs"]
-#[allow(dead_code)]
+#[expect(dead_code, reason = "other benchmarks use the rest")]
 mod plot;
 mod process;
 mod profile;
@@ -27,21 +26,15 @@ mod report;
 mod versus;
 mod watches;
 
-/// The generated messages and stubs, more of them than are used.
-#[allow(dead_code)]
+/// The generated messages and stubs.
 mod pb {
-    pub use quorate_proto::{
-        auth::v1 as auth, cluster::v1 as cluster, kv::v1 as kv, lock::v1 as lock,
-        session::v1 as session,
+    pub(crate) use quorate_etcd_proto::{etcdserverpb, v3lockpb};
+    pub(crate) use quorate_proto::{
+        auth::v1 as auth, kv::v1 as kv, lock::v1 as lock, session::v1 as session,
     };
 
-    pub mod etcdserverpb {
-        tonic::include_proto!("etcdserverpb");
-    }
-    pub mod v3lockpb {
-        tonic::include_proto!("v3lockpb");
-    }
-    pub mod echo {
+    #[expect(unreachable_pub, reason = "it is generated")]
+    pub(crate) mod echo {
         tonic::include_proto!("echo");
     }
 }
@@ -51,7 +44,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use tokio::signal::unix::{SignalKind, signal};
 
-use cluster::{Cluster, Recipe};
+use cluster::{Cluster, Place, Recipe};
 use options::{Command, Options, System};
 
 /// What went wrong, for people.
@@ -59,7 +52,7 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 
 async fn run(options: &Options) -> Result<(), Error> {
     let Some(command) = &options.command else { return plan::run(options).await };
-    let place = plan::Place::new(&options.dir)?;
+    let place = Place::new(&options.dir)?;
     let recipe = Recipe::new(System::Quorate, options)?;
     for line in machine::describe(&place.0).into_iter().chain([recipe.version()?]) {
         println!("* {line}");

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration}
 
 use clap::{Parser, Subcommand, ValueEnum};
 
-use crate::load::Times;
+use quorate_harness::load::Times;
 
 /// The same closed loop against Quorate and etcd, three members each, alternating.
 #[derive(Debug, Parser)]
@@ -12,73 +12,76 @@ use crate::load::Times;
 #[command(
     after_help = "Examples:\n  rivals                                everything, 3 rounds\n  rivals --only put,get --clients 64    two cells of each system\n  rivals --systems quorate --only put   no rival, no ratio: for tuning\n  rivals --only failover --kills 20\n  rivals --systems quorate --profile    where the processor time goes\n  rivals flat --minutes 5"
 )]
-pub struct Options {
+pub(crate) struct Options {
     #[command(subcommand)]
-    pub command: Option<Command>,
+    pub(crate) command: Option<Command>,
     /// The program of Quorate [default: builds this repository]
     #[arg(long, value_name = "PATH")]
-    pub quorate: Option<PathBuf>,
+    pub(crate) quorate: Option<PathBuf>,
     /// The program of etcd [default: builds version 3.7.3 with Go]
     #[arg(long, value_name = "PATH")]
-    pub etcd: Option<PathBuf>,
+    pub(crate) etcd: Option<PathBuf>,
     /// Which systems run
     #[arg(long, value_delimiter = ',', default_values = ["quorate", "etcd"])]
-    pub systems: Vec<System>,
+    pub(crate) systems: Vec<System>,
     /// Which workloads run [default: all]
     #[arg(long, value_delimiter = ',')]
-    pub only: Vec<Workload>,
+    pub(crate) only: Vec<Workload>,
     /// Which numbers of clients run, of those that a workload has [default: all]
     #[arg(long, value_delimiter = ',')]
-    pub clients: Vec<usize>,
+    pub(crate) clients: Vec<usize>,
     /// How often both systems are started and measured
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
-    pub rounds: u32,
+    pub(crate) rounds: u32,
     /// How long a cell is measured, in seconds
     #[arg(long, default_value_t = 4.0)]
-    pub seconds: f64,
+    pub(crate) seconds: f64,
     /// How long a cell runs before it is measured, in seconds
     #[arg(long, default_value_t = 1.0)]
-    pub warm_up: f64,
+    pub(crate) warm_up: f64,
     /// How many connections the clients share; each member gets its part
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
-    pub connections: u16,
+    pub(crate) connections: u16,
     /// How many bytes a value has
     #[arg(long, default_value_t = 256)]
-    pub value_size: usize,
+    pub(crate) value_size: usize,
     /// How many keys are written and read
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
-    pub keys: u64,
+    pub(crate) keys: u64,
     /// How often the leader is killed, over all rounds
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
-    pub kills: u32,
+    pub(crate) kills: u32,
     /// How many puts lie between the two measurements of memory
     #[arg(long, default_value_t = 100_000)]
-    pub memory_puts: u64,
+    pub(crate) memory_puts: u64,
     /// How long a cluster is idle before its memory is measured, in seconds
     #[arg(long, default_value_t = 5.0)]
-    pub idle: f64,
+    pub(crate) idle: f64,
     /// Give each of Quorate's changes a request id, as its own client does
     #[arg(long)]
-    pub request_ids: bool,
+    pub(crate) request_ids: bool,
+    /// Send Quorate's puts, reads and locks through its listener for etcd's API
+    #[arg(long, conflicts_with = "request_ids")]
+    pub(crate) etcd_api: bool,
     /// Further flags of every `quorate node`, separated by spaces
     #[arg(long, value_name = "FLAGS", default_value = "", allow_hyphen_values = true)]
-    pub quorate_flags: String,
+    pub(crate) quorate_flags: String,
     /// Further flags of every etcd, separated by spaces
     #[arg(long, value_name = "FLAGS", default_value = "", allow_hyphen_values = true)]
-    pub etcd_flags: String,
+    pub(crate) etcd_flags: String,
     /// Where the members' data goes, in a directory of the run's own; a real disk
     #[arg(long, value_name = "DIR", default_value = ".")]
-    pub dir: PathBuf,
+    pub(crate) dir: PathBuf,
     /// Divide Quorate's processor time by kind of work; needs perf, and slows the run down
     #[arg(long)]
-    pub profile: bool,
+    pub(crate) profile: bool,
     /// Also write everything that was measured, as JSON
     #[arg(long, value_name = "FILE")]
-    pub json: Option<PathBuf>,
+    pub(crate) json: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// Quorate alone: the cost of a write by the number of keys, and over time
     Flat {
         /// The numbers of keys, ascending
@@ -129,13 +132,13 @@ pub enum Command {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum System {
+pub(crate) enum System {
     Quorate,
     Etcd,
 }
 
 impl System {
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Quorate => "quorate",
             Self::Etcd => "etcd",
@@ -144,7 +147,7 @@ impl System {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Workload {
+pub(crate) enum Workload {
     /// Put a value at a random key
     Put,
     /// Puts through one stream; Quorate only
@@ -166,7 +169,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    pub const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Fsync,
         Self::Echo,
         Self::Memory,
@@ -179,7 +182,7 @@ impl Workload {
     ];
 
     /// The numbers of clients it runs with.
-    pub const fn clients(self) -> &'static [usize] {
+    pub(crate) const fn clients(self) -> &'static [usize] {
         match self {
             Self::Put | Self::Get | Self::Echo => &[1, 64, 256],
             Self::Lock => &[1, 64],
@@ -190,19 +193,19 @@ impl Workload {
 }
 
 impl Options {
-    pub fn times(&self) -> Times {
+    pub(crate) fn times(&self) -> Times {
         Times {
             warm_up: Duration::from_secs_f64(self.warm_up),
             measured: Duration::from_secs_f64(self.seconds),
         }
     }
 
-    pub fn workloads(&self) -> BTreeSet<Workload> {
+    pub(crate) fn workloads(&self) -> BTreeSet<Workload> {
         let only = if self.only.is_empty() { &Workload::ALL[..] } else { &self.only };
         only.iter().copied().collect()
     }
 
-    pub fn clients_of(&self, workload: Workload) -> Vec<usize> {
+    pub(crate) fn clients_of(&self, workload: Workload) -> Vec<usize> {
         let wanted = |clients: &&usize| self.clients.is_empty() || self.clients.contains(clients);
         workload.clients().iter().filter(wanted).copied().collect()
     }

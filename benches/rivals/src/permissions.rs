@@ -19,9 +19,10 @@ use crate::{
         Access, CreateNamespaceRequest, CreateRoleRequest, CreateTokenRequest, CreateUserRequest,
         Grant, InitRequest, Kind, Mode, Quotas, Secret, auth_service_client::AuthServiceClient,
     },
-    report::{Cell, median},
-    versus::in_turns,
+    report::Cell,
+    versus::{in_turns, ratio},
 };
+use quorate_harness::rounds::median;
 
 /// The namespace of the benchmark's keys.
 const NAMESPACE: &str = "rivals";
@@ -36,7 +37,7 @@ const FEW_CALLERS: u64 = 100;
 const ADMINISTRATOR: u64 = u64::MAX;
 
 /// Prints the rates without permissions, and the ratios of the other measurements to them.
-pub async fn run(
+pub(crate) async fn run(
     recipe: &Recipe,
     users: u64,
     roles: u64,
@@ -68,7 +69,8 @@ pub async fn run(
     let many = format!("{users} users, {roles} roles; {FEW_CALLERS} call | all call in turn");
     println!("| | off | enforced | {many} |\n|---|--:|--:|--:|--:|");
     let workloads = [Workload::Put, Workload::Get];
-    for workload in workloads.into_iter().filter(|it| options.workloads().contains(it)) {
+    for workload in workloads.into_iter().filter(|workload| options.workloads().contains(workload))
+    {
         for clients in options.clients_of(workload) {
             let rates = in_turns(&mut benches, workload, clients, options).await?;
             let [one, few, all] = [1, 2, 3].map(|at| ratio(&rates[at], &rates[0]));
@@ -77,14 +79,6 @@ pub async fn run(
         }
     }
     Ok(())
-}
-
-fn ratio(rates: &[f64], base: &[f64]) -> String {
-    let mut ratios = Vec::from_iter(rates.iter().zip(base).map(|(a, b)| a / b));
-    ratios.sort_by(f64::total_cmp);
-    let quarter = ratios.len() / 4;
-    let (low, high) = (ratios[quarter], ratios[ratios.len() - 1 - quarter]);
-    format!("{:.2} ({low:.2} to {high:.2})", median(&ratios))
 }
 
 /// Each user has the namespace's role for writers, and up to two roles with grants elsewhere.

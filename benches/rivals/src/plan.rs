@@ -1,48 +1,22 @@
 //! The order of a run: rounds, in each both systems one after the other, in each all cells.
 
-use std::{
-    collections::BTreeSet,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
     Error, cells,
-    cluster::{Cluster, Recipe},
-    echo, failover,
-    load::Measured,
-    machine,
+    cluster::{Cluster, Place, Recipe},
+    echo, failover, machine,
     options::{Options, System, Workload},
     profile::{self, Used},
     put_stream,
     report::{Cell, Report},
 };
-
-/// The directory of a run; removed with everything in it when the run ends.
-#[derive(Debug)]
-pub struct Place(pub PathBuf);
-
-impl Place {
-    pub fn new(parent: &Path) -> Result<Self, Error> {
-        let dir = parent.join(format!("rivals-data-{}", std::process::id()));
-        std::fs::create_dir_all(&dir)?;
-        let place = Self(dir.canonicalize()?);
-        machine::require_disk(&place.0)?;
-        Ok(place)
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let _left = std::fs::remove_dir_all(&self.0);
-    }
-}
+use quorate_harness::load::Measured;
 
 /// A whole run and its report.
-pub async fn run(options: &Options) -> Result<(), Error> {
+pub(crate) async fn run(options: &Options) -> Result<(), Error> {
     let workloads = options.workloads();
     let place = Place::new(&options.dir)?;
     let recipes = options
@@ -97,7 +71,7 @@ async fn reference(
         for clients in options.clients_of(Workload::Echo) {
             let measured = bench.cell(clients, options.times()).await?;
             print(Cell::Rate(Workload::Echo, clients), &measured);
-            report.reference(Cell::Rate(Workload::Echo, clients), measured.rate);
+            report.reference(Cell::Rate(Workload::Echo, clients), measured.rate());
         }
         if options.clients.is_empty() {
             report.reference(Cell::EchoStream, bench.stream(options.times()).await?);
@@ -183,10 +157,10 @@ impl Turn<'_> {
                 let cell = Cell::Rate(workload, clients);
                 let run = bench.cell(workload, clients, self.options.times());
                 let ((again, measured), used) = self.watched(roles.clone(), run).await?;
-                report.add_cost(self.recipe.system, cell, measured.rate, used);
+                report.add_cost(self.recipe.system, cell, measured.rate(), used);
                 bench = again;
                 print(cell, &measured);
-                report.add(self.recipe.system, cell, measured.rate, Some(&measured));
+                report.add(self.recipe.system, cell, measured.rate(), Some(&measured));
             }
         }
         Ok(())
@@ -211,9 +185,10 @@ impl Turn<'_> {
 fn shape(options: &Options) -> String {
     let Options { rounds, seconds, warm_up, connections, value_size, keys, .. } = options;
     let ids = if options.request_ids { ", Quorate's changes with request ids" } else { "" };
+    let api = if options.etcd_api { ", Quorate through etcd's API" } else { "" };
     format!(
         "{rounds} rounds, {seconds} s a cell after {warm_up} s of warm-up, {connections} \
-         connections, {value_size} B values, {keys} keys{ids}"
+         connections, {value_size} B values, {keys} keys{ids}{api}"
     )
 }
 
@@ -222,7 +197,8 @@ fn micros(span: Duration) -> f64 {
 }
 
 fn print(cell: Cell, measured: &Measured) {
-    let Measured { rate, p50_micros, p99_micros, .. } = measured;
+    let [p50_micros, p99_micros] = [0.5, 0.99].map(|at| measured.latencies.value_at_quantile(at));
+    let rate = measured.rate();
     let name = cell.name();
     say(&format!("  {name:24} {rate:8.0}/s  p50 {p50_micros} us  p99 {p99_micros} us"));
 }

@@ -12,13 +12,13 @@ use crate::Error;
 
 /// A child. Dropping it kills it with SIGKILL and waits until it is gone.
 #[derive(Debug)]
-pub struct Process {
+pub(crate) struct Process {
     child: Child,
 }
 
 impl Process {
     /// Starts a program whose output goes to a file.
-    pub fn start(program: &Path, args: &[String], log: &Path) -> Result<Self, Error> {
+    pub(crate) fn start(program: &Path, args: &[String], log: &Path) -> Result<Self, Error> {
         let out = fs::File::options().create(true).append(true).open(log)?;
         let mut command = if dies_with_parent() {
             let mut command = Command::new("setpriv");
@@ -28,8 +28,7 @@ impl Process {
             Command::new(program)
         };
         for (name, _) in std::env::vars_os() {
-            let name = name.to_string_lossy().into_owned();
-            if name.starts_with("ETCD_") || name.starts_with("QUORATE_") {
+            if name.as_encoded_bytes().starts_with(b"ETCD_") {
                 command.env_remove(name);
             }
         }
@@ -43,37 +42,32 @@ impl Process {
         Ok(Self { child })
     }
 
-    pub fn id(&self) -> u32 {
+    pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Kills it with SIGKILL and waits until it is gone.
-    pub fn kill(&mut self) {
-        let _gone = self.child.kill();
-        let _status = self.child.wait();
-    }
-
     /// Whether it ended by itself.
-    pub fn has_ended(&mut self) -> bool {
+    pub(crate) fn has_ended(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
-    }
-
-    /// A line of `/proc/PID/status` in kilobytes, such as `VmRSS`.
-    pub fn kilobytes(&self, name: &str) -> Option<u64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).ok()?;
-        let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-        line.trim().strip_suffix("kB")?.trim().parse().ok()
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.kill();
+        let _gone = self.child.kill();
+        let _status = self.child.wait();
     }
 }
 
+/// A line of `/proc/PID/status` in kilobytes, such as `VmRSS`.
+pub(crate) fn kilobytes(pid: u32, name: &str) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    line.trim().strip_suffix("kB")?.trim().parse().ok()
+}
+
 /// The processor time of a process so far, in the kernel and outside, in steps of 10 ms.
-pub fn processor_seconds(pid: u32) -> f64 {
+pub(crate) fn processor_seconds(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
     fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0

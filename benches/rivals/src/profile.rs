@@ -10,13 +10,14 @@ use std::{
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::{Error, load::Times, process::processor_seconds};
+use crate::{Error, process::processor_seconds};
+use quorate_harness::load::Times;
 
 /// The processes of a cell.
-pub const ROLES: [&str; 3] = ["client", "leader", "followers"];
+pub(crate) const ROLES: [&str; 3] = ["client", "leader", "followers"];
 
 /// The kinds of work.
-pub const KINDS: [&str; 9] = [
+pub(crate) const KINDS: [&str; 9] = [
     "HTTP/2, gRPC",
     "protobuf",
     "sockets",
@@ -52,14 +53,14 @@ const THREADS: [(&str, usize); 3] = [("applier", 7), ("persist", 7), ("wal", 6)]
 
 /// The processor time of each role, in seconds per second.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Used {
-    pub total: [f64; 3],
+pub(crate) struct Used {
+    pub(crate) total: [f64; 3],
     /// Only with `perf`.
-    pub by_kind: Option<[[f64; KINDS.len()]; 3]>,
+    pub(crate) by_kind: Option<[[f64; KINDS.len()]; 3]>,
 }
 
 /// Measures the processes of each role while a cell is measured. With a file, `perf` records into it.
-pub async fn watch(
+pub(crate) async fn watch(
     roles: [Vec<u32>; 3],
     times: Times,
     file: Option<&Path>,
@@ -114,7 +115,7 @@ fn count(script: &str, roles: &[Vec<u32>; 3]) -> [[f64; KINDS.len()]; 3] {
         };
         let has = |part: &&str| frames.iter().any(|frame| frame.contains(part));
         let rule = rules.iter().find(|(parts, _)| parts.iter().any(has));
-        let duty = THREADS.iter().find(|(name, _)| thread.starts_with(name)).map(|it| it.1);
+        let duty = THREADS.iter().find(|(name, _)| thread.starts_with(name)).map(|(_, kind)| *kind);
         let kind = match rule.map(|rule| rule.1) {
             Some(kind) if kernel > 0 || kind == 1 => kind,
             kind => duty.or(kind).unwrap_or(KINDS.len() - 1),

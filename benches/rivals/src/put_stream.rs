@@ -18,11 +18,11 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
     Error,
-    cells::key,
+    cells::{key, scattered},
     connection::channel,
-    load::{Times, scattered},
     pb::kv::{PutStreamRequest, StreamedPut, kv_service_client::KvServiceClient},
 };
+use quorate_harness::load::Times;
 
 /// How many puts one message holds.
 const BATCH: u64 = 64;
@@ -31,7 +31,7 @@ const BATCH: u64 = 64;
 const WINDOW: usize = 128;
 
 /// Puts a second through one stream to a member, at random ones of so many keys.
-pub async fn measure(
+pub(crate) async fn measure(
     member: SocketAddr,
     times: Times,
     value_size: usize,
@@ -51,7 +51,7 @@ pub async fn measure(
 }
 
 /// Puts the keys with these numbers, and reports how many more are acknowledged.
-pub async fn send(
+pub(crate) async fn send(
     member: SocketAddr,
     value_size: usize,
     mut numbers: impl Iterator<Item = u64> + Send + 'static,

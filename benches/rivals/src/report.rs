@@ -5,14 +5,17 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::{
-    load::Measured,
     options::{System, Workload},
     profile::{KINDS, ROLES, Used},
+};
+use quorate_harness::{
+    load::Measured,
+    rounds::{self, ends, median},
 };
 
 /// One line of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Cell {
+pub(crate) enum Cell {
     /// Microseconds of one fsync.
     Fsync,
     /// Operations a second with so many clients.
@@ -44,7 +47,7 @@ enum Wanted {
 }
 
 impl Cell {
-    pub fn name(self) -> String {
+    pub(crate) fn name(self) -> String {
         match self {
             Self::Fsync => "fsync of 512 B, us".to_owned(),
             Self::Rate(workload, clients) => {
@@ -86,7 +89,7 @@ impl Cell {
 
 /// What a run found.
 #[derive(Debug)]
-pub struct Report {
+pub(crate) struct Report {
     about: Vec<String>,
     references: BTreeMap<Cell, Vec<f64>>,
     figures: BTreeMap<Cell, BTreeMap<System, Vec<f64>>>,
@@ -96,7 +99,7 @@ pub struct Report {
 }
 
 impl Report {
-    pub const fn new(about: Vec<String>) -> Self {
+    pub(crate) const fn new(about: Vec<String>) -> Self {
         Self {
             about,
             references: BTreeMap::new(),
@@ -106,20 +109,27 @@ impl Report {
         }
     }
 
-    pub fn reference(&mut self, cell: Cell, figure: f64) {
+    pub(crate) fn reference(&mut self, cell: Cell, figure: f64) {
         self.references.entry(cell).or_default().push(figure);
     }
 
-    pub fn add(&mut self, system: System, cell: Cell, figure: f64, measured: Option<&Measured>) {
+    pub(crate) fn add(
+        &mut self,
+        system: System,
+        cell: Cell,
+        figure: f64,
+        measured: Option<&Measured>,
+    ) {
         self.figures.entry(cell).or_default().entry(system).or_default().push(figure);
-        if let Some(Measured { p50_micros, p99_micros, errors, .. }) = measured {
+        if let Some(measured) = measured {
+            let [p50, p99] = [0.5, 0.99].map(|at| measured.latencies.value_at_quantile(at));
             let reported =
-                json!({ "p50Micros": p50_micros, "p99Micros": p99_micros, "errors": errors });
+                json!({ "p50Micros": p50, "p99Micros": p99, "errors": measured.failures() });
             self.latencies.entry((cell, system)).or_default().push(reported);
         }
     }
 
-    pub fn add_cost(&mut self, system: System, cell: Cell, rate: f64, used: Used) {
+    pub(crate) fn add_cost(&mut self, system: System, cell: Cell, rate: f64, used: Used) {
         self.costs.entry((cell, system)).or_default().push((rate, used));
     }
 
@@ -136,8 +146,7 @@ impl Report {
         for ((cell, system), rounds) in &self.costs {
             let row = |second: &str, columns: usize, of: &dyn Fn(&Used, usize) -> f64| {
                 let column = |at| rounds.iter().map(move |(rate, used)| of(used, at) * 1e6 / rate);
-                let mut costs: Vec<_> =
-                    (0..columns).map(|at| median(&Vec::from_iter(column(at)))).collect();
+                let mut costs: Vec<_> = (0..columns).map(|at| median(column(at))).collect();
                 costs.push(costs.iter().sum());
                 let costs: Vec<_> = costs.into_iter().map(number).collect();
                 format!("| {} | {second} | {} |", cell.name(), costs.join(" | "))
@@ -152,7 +161,7 @@ impl Report {
         [roles, kinds].into_iter().filter(|table| table.len() > 1).flatten().collect()
     }
 
-    pub fn markdown(&self) -> String {
+    pub(crate) fn markdown(&self) -> String {
         let mut lines: Vec<_> = self.about.iter().map(|line| format!("* {line}")).collect();
         if !self.figures.is_empty() {
             lines.push(String::new());
@@ -232,7 +241,7 @@ impl Report {
         if cell == Cell::Failover {
             return vec![median(own) / median(other)];
         }
-        own.iter().zip(other).map(|(own, other)| own / other).collect()
+        rounds::ratios(own, other)
     }
 
     fn of(&self, cell: Cell, system: System) -> &[f64] {
@@ -240,7 +249,7 @@ impl Report {
         figures.map_or(&[], Vec::as_slice)
     }
 
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let rows: Vec<_> = self.figures.keys().map(|cell| self.row_json(*cell)).collect();
         let references: serde_json::Map<_, _> =
             self.references.iter().map(|(cell, figures)| (cell.name(), json!(figures))).collect();
@@ -270,24 +279,8 @@ impl Report {
     }
 }
 
-/// The middle one, or the mean of the two in the middle.
-pub fn median(figures: &[f64]) -> f64 {
-    let mut sorted = figures.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    let middle = sorted.len() / 2;
-    if sorted.len() % 2 == 1 {
-        sorted[middle]
-    } else {
-        f64::midpoint(sorted[middle - 1], sorted[middle])
-    }
-}
-
-pub fn ends(figures: &[f64]) -> (f64, f64) {
-    figures.iter().fold((f64::INFINITY, 0.0), |(least, most), f| (least.min(*f), most.max(*f)))
-}
-
 /// Three digits or more.
-pub fn number(figure: f64) -> String {
+pub(crate) fn number(figure: f64) -> String {
     if figure < 100.0 { format!("{figure:.1}") } else { format!("{figure:.0}") }
 }
 

@@ -12,9 +12,12 @@ use crate::{
     Error,
     cells::Bench,
     cluster::{Cluster, Recipe},
-    load::Times,
     options::{Options, Workload},
-    report::{Cell, median},
+    report::Cell,
+};
+use quorate_harness::{
+    load::Times,
+    rounds::{median, ratios},
 };
 
 const SLICE: Times =
@@ -22,7 +25,7 @@ const SLICE: Times =
 const SLICES_PER_ROUND: u32 = 10;
 
 /// Prints the rates of the recipe's program, and the median ratio of each other program to it.
-pub async fn run(
+pub(crate) async fn run(
     recipe: &Recipe,
     others: &[PathBuf],
     options: &Options,
@@ -39,15 +42,13 @@ pub async fn run(
         benches.push(bench);
     }
     let names = Vec::from_iter(others.iter().map(|program| program.display().to_string()));
+    println!("\nRatios are medians of the turns, with their quartiles.");
     println!("\n| | rate | {} |\n|---|--:|{}", names.join(" | "), "--:|".repeat(names.len()));
     let closed = [Workload::Put, Workload::Get, Workload::Lock, Workload::Handover];
-    for workload in closed.into_iter().filter(|it| options.workloads().contains(it)) {
+    for workload in closed.into_iter().filter(|workload| options.workloads().contains(workload)) {
         for clients in options.clients_of(workload) {
             let rates = in_turns(&mut benches, workload, clients, options).await?;
-            let ratio = |of: &Vec<f64>| {
-                median(&Vec::from_iter(of.iter().zip(&rates[0]).map(|(a, b)| a / b)))
-            };
-            let ratios = Vec::from_iter(rates[1..].iter().map(|of| format!("{:.2}", ratio(of))));
+            let ratios = Vec::from_iter(rates[1..].iter().map(|other| ratio(other, &rates[0])));
             let name = Cell::Rate(workload, clients).name();
             println!("| {name} | {:.0} | {} |", median(&rates[0]), ratios.join(" | "));
         }
@@ -55,8 +56,17 @@ pub async fn run(
     Ok(())
 }
 
+/// The median and the quartiles of the ratios of `rates` to `base`, turn by turn.
+pub(crate) fn ratio(rates: &[f64], base: &[f64]) -> String {
+    let mut ratios = ratios(rates, base);
+    ratios.sort_by(f64::total_cmp);
+    let quarter = ratios.len() / 4;
+    let (low, high) = (ratios[quarter], ratios[ratios.len() - 1 - quarter]);
+    format!("{:.2} ({low:.2} to {high:.2})", median(&ratios))
+}
+
 /// The rates of each bench, turn by turn.
-pub async fn in_turns(
+pub(crate) async fn in_turns(
     benches: &mut Vec<Bench>,
     workload: Workload,
     clients: usize,
@@ -67,7 +77,7 @@ pub async fn in_turns(
         for rates in &mut rates {
             let (bench, measured) = benches.remove(0).cell(workload, clients, SLICE).await?;
             benches.push(bench);
-            rates.push(measured.rate);
+            rates.push(measured.rate());
         }
     }
     Ok(rates)

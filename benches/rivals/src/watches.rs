@@ -16,11 +16,11 @@ use crate::{
     Error,
     cells::{Bench, key},
     cluster::{Cluster, MEMBERS},
-    connection::{Connection, channel},
+    connection::channel,
     options::{Options, Workload},
     pb::kv::{WatchRequest, WatchResponse, kv_service_client::KvServiceClient},
-    report::{ends, median},
 };
+use quorate_harness::rounds::{ends, median};
 
 /// How many watches share a connection.
 const WATCHES_PER_CONNECTION: usize = 100;
@@ -29,7 +29,7 @@ const CHANGES: usize = 200;
 /// The longest wait for one of them.
 const LIMIT: Duration = Duration::from_secs(10);
 
-pub async fn run(
+pub(crate) async fn run(
     mut cluster: Cluster,
     options: &Options,
     idle: usize,
@@ -44,7 +44,7 @@ pub async fn run(
         for watched in [round % 2, 1 - round % 2] {
             let _tasks = follow(&cluster, idle * watched as usize, idle_range, |_| {}).await?;
             let (again, measured) = bench.cell(Workload::Put, 64, options.times()).await?;
-            (bench, rates[watched as usize]) = (again, measured.rate);
+            (bench, rates[watched as usize]) = (again, measured.rate());
         }
         eprintln!("puts/s without and with idle watches: {rates:.0?}");
         ratios.push(rates[1] / rates[0]);
@@ -57,7 +57,7 @@ pub async fn run(
     let (sender, mut arrivals) = mpsc::unbounded_channel();
     let arrived = move |at| sender.send(at).unwrap_or_default();
     let _tasks = follow(&cluster, watchers, |_| ("hot".into(), Bytes::new()), arrived).await?;
-    let writer = Connection::open(cluster.system(), cluster.endpoint(leader)).await?;
+    let writer = cluster.connect(leader).await?;
     let (mut spreads, mut delays) = (Vec::new(), Vec::new());
     for _ in 0..CHANGES {
         sleep(Duration::from_millis(20)).await;

@@ -9,31 +9,30 @@ use std::{
     time::Duration,
 };
 
+use quorate_harness::load::Drive;
 use quorate_saga::{Definition, Sagas, State};
 use quorate_transaction::{Coordinator, MySql, Postgres};
 use sqlx::{Executor as _, MySqlPool, PgPool};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
     process::{Child, ChildStdout, Command},
-    task::JoinSet,
-    time::Instant,
 };
 
-pub type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const INSERT_POSTGRES: &str = "INSERT INTO items VALUES ($1)";
 const INSERT_MYSQL: &str = "INSERT INTO items VALUES (?)";
 
 /// One measurement. Its rows and sagas have the ids from `first_id` on.
 #[derive(Clone, Copy)]
-pub struct Run {
-    pub clients: usize,
-    pub seconds: u64,
-    pub first_id: i64,
+pub(crate) struct Run {
+    pub(crate) clients: usize,
+    pub(crate) seconds: u64,
+    pub(crate) first_id: i64,
 }
 
 /// A load in this process.
-pub enum Load {
+pub(crate) enum Load {
     /// Prepares and commits both branches at once, and stores no decision.
     Uncoordinated(PgPool, MySqlPool),
     TwoPhase(Coordinator, Postgres, MySql),
@@ -80,18 +79,18 @@ impl Load {
 }
 
 /// What is measured.
-pub enum System {
+pub(crate) enum System {
     Own(Arc<Load>),
     /// A program that answers each line `CLIENTS SECONDS FIRST_ID` with a rate.
     Rival(Box<(Child, Lines<BufReader<ChildStdout>>)>),
 }
 
 impl System {
-    pub fn own(load: Load) -> Self {
+    pub(crate) fn own(load: Load) -> Self {
         Self::Own(Arc::new(load))
     }
 
-    pub fn rival(command: &mut Command) -> Result<Self> {
+    pub(crate) fn rival(command: &mut Command) -> Result<Self> {
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = piped.kill_on_drop(true).spawn()?;
         let output = BufReader::new(child.stdout.take().expect("it is a pipe"));
@@ -99,7 +98,7 @@ impl System {
     }
 
     /// Transactions or sagas per second.
-    pub async fn rate(&mut self, Run { clients, seconds, first_id }: Run) -> Result<f64> {
+    pub(crate) async fn rate(&mut self, Run { clients, seconds, first_id }: Run) -> Result<f64> {
         let load = match self {
             Self::Own(load) => load,
             Self::Rival(rival) => {
@@ -108,18 +107,12 @@ impl System {
                 return Ok(rival.1.next_line().await?.ok_or("a rival has ended")?.parse()?);
             }
         };
-        let (start, next) = (Instant::now(), Arc::new(AtomicI64::new(first_id)));
-        let mut running: JoinSet<Result> = JoinSet::new();
-        for _ in 0..clients {
-            let (load, next) = (Arc::clone(load), Arc::clone(&next));
-            running.spawn(async move {
-                while start.elapsed() < Duration::from_secs(seconds) {
-                    load.once(next.fetch_add(1, Relaxed)).await?;
-                }
-                Ok(())
-            });
-        }
-        running.join_all().await.into_iter().collect::<Result>()?;
-        Ok((next.load(Relaxed) - first_id) as f64 / start.elapsed().as_secs_f64())
+        let (load, next) = (Arc::clone(load), Arc::new(AtomicI64::new(first_id)));
+        let once = move |_, _| {
+            let (load, id) = (Arc::clone(&load), next.fetch_add(1, Relaxed));
+            async move { load.once(id).await }
+        };
+        let measured = Drive::new(Duration::from_secs(seconds), None).repeat(clients, once).await?;
+        Ok(measured.rate_without_failures()?)
     }
 }

@@ -2,15 +2,18 @@
 
 mod loads;
 
-use std::{future::pending, net::TcpListener, path::PathBuf, process::Stdio, time::Duration};
+use std::{future::pending, path::PathBuf};
 
 use clap::Parser;
-use quorate_client::Client;
+use quorate_harness::{
+    Cluster,
+    rounds::{ends, median, ratios},
+};
 use quorate_saga::{Definition, Outcome, Queue, Runner, Sagas, Step};
 use quorate_transaction::{Coordinator, MySql, Postgres};
 use shop::servers::Server;
 use sqlx::{Executor as _, pool::PoolOptions};
-use tokio::{process::Command, time::timeout};
+use tokio::process::Command;
 
 use crate::loads::{Load, Result, Run, System};
 
@@ -42,15 +45,8 @@ struct Args {
 async fn main() -> Result {
     let args = Args::parse();
     let folder = tempfile::tempdir()?;
-    let is_free = |base: &u16| (0..50).all(|n| TcpListener::bind(("127.0.0.1", base + n)).is_ok());
-    let base = (15_000..25_000).step_by(100).find(is_free).ok_or("no ports are free")?;
-    let mut up = Command::new(&args.quorate);
-    up.args(["up", &format!("--base-port={base}"), "--data-dir"]).arg(folder.path().join("data"));
-    let _nodes = up.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn()?;
-    let endpoints = (1..=3).map(|node| format!("127.0.0.1:{}", base + node));
-    let client = Client::builder().endpoints(endpoints).build()?;
-    let is_up = async { while client.kv().set("ready", "").await.is_err() {} };
-    timeout(Duration::from_secs(60), is_up).await?;
+    let cluster = Cluster::processes(&args.quorate, 3).await;
+    let client = cluster.client();
     let (postgres, mysql) = tokio::try_join!(Server::postgres(), Server::mysql())?;
 
     let (orders_url, stock_url) =
@@ -110,19 +106,13 @@ async fn compare(args: &Args, unit: &str, mut systems: Vec<(&str, System)>) -> R
                 rates[at].push(systems[at].1.rate(next(clients, args.seconds)).await?);
             }
         }
-        print!("| {clients} at once | {:.0} |", spread(rates[0].clone())[1]);
+        print!("| {clients} at once | {:.0} |", median(&rates[0]));
         for theirs in &rates[1..] {
-            let ratios = rates[0].iter().zip(theirs).map(|(ours, theirs)| ours / theirs);
-            let [least, median, most] = spread(ratios.collect());
-            print!(" {:.0} | {median:.2} ({least:.2} to {most:.2}) |", spread(theirs.clone())[1]);
+            let ratios = ratios(&rates[0], theirs);
+            let (ratio, (least, most)) = (median(&ratios), ends(&ratios));
+            print!(" {:.0} | {ratio:.2} ({least:.2} to {most:.2}) |", median(theirs));
         }
         println!();
     }
     Ok(())
-}
-
-/// The least value, the median and the greatest.
-fn spread(mut values: Vec<f64>) -> [f64; 3] {
-    values.sort_by(f64::total_cmp);
-    [0, values.len() / 2, values.len() - 1].map(|at| values[at])
 }

@@ -9,6 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use quorate_harness::Cluster;
+
 /// A process that is killed when this is dropped.
 struct Running(Child);
 
@@ -18,8 +20,8 @@ impl Drop for Running {
     }
 }
 
-#[test]
-fn the_tour_works_as_written() {
+#[tokio::test]
+async fn the_tour_works_as_written() {
     let Ok(program) = env::var("QUORATE_PROGRAM") else {
         return println!("skipped: QUORATE_PROGRAM is not set; .ci/run sets it");
     };
@@ -27,15 +29,16 @@ fn the_tour_works_as_written() {
     for file in ["shop.toml", "schema.json"] {
         fs::copy(file, folder.path().join(file)).unwrap();
     }
-    let listeners = [(); 5].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let [node, peer, admin, one, two] = listeners.map(|listener| listener.local_addr().unwrap());
+    let cluster = Cluster::processes(&program, 1).await;
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let [one, two] = listeners.map(|listener| listener.local_addr().unwrap());
     let folders = [&program, env!("CARGO_BIN_EXE_service")]
         .map(|path| Path::new(path).parent().unwrap().display().to_string());
     let path = format!("{}:{}", folders.join(":"), env::var("PATH").unwrap());
     let shell = |line: &str| {
         let mut command = Command::new("sh");
         command.args(["-c", line]).current_dir(&folder).env("PATH", &path).env("no_proxy", "*");
-        command.env("QUORATE_ENDPOINTS", node.to_string()).env_remove("DATABASE_URL");
+        command.env("QUORATE_ENDPOINTS", cluster.endpoint(1)).env_remove("DATABASE_URL");
         command
     };
     let start = |line: &str| Running(shell(&format!("exec {line}")).spawn().unwrap());
@@ -52,10 +55,6 @@ fn the_tour_works_as_written() {
         }
     };
 
-    let _node = start(&format!(
-        "quorate node --id 1 --data-dir data --listen {node} --peer-listen {peer} \
-         --admin-listen {admin} --bootstrap --initial-cluster 1={peer}"
-    ));
     prints("quorate elect shop --leader", "shop has no leader");
     let first = start(&format!("service {one}"));
     prints(&format!("curl -s {one}"), &format!("by {one}"));

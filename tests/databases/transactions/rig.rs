@@ -1,13 +1,9 @@
 //! The shared servers, and a test's own databases on them.
 
-use std::{
-    env,
-    net::TcpListener,
-    process::{Child, Command, Stdio},
-    time::Duration,
-};
+use std::{env, fs, path::Path, time::Duration};
 
 use quorate_client::{Client, EventsOf};
+use quorate_harness::Cluster;
 use quorate_proto::{
     event::v1::RecordedEvent,
     transaction::v1::{Branch, CommitRequest, State},
@@ -26,34 +22,24 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// A transaction of another cluster, as after a restore.
 pub const FOREIGN_ID: &str = "6f1d7b1e000040008000000000000001-2a-7";
 
-/// These are never dropped. They end, and their folders are deleted, when this process ends.
+/// These are never dropped. They end when this process ends. The node's files stay until the next run.
 struct Shared {
     postgres: Server,
     mysql: Server,
     endpoint: String,
-    _node: Child,
+    _node: Cluster,
 }
 
 async fn shared() -> &'static Shared {
     static SHARED: OnceCell<Shared> = OnceCell::const_new();
     let start = || async {
         sqlx::any::install_default_drivers();
-        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port is free"));
-        let [endpoint, peer, admin] =
-            listeners.map(|listener| listener.local_addr().expect("it is bound").to_string());
-        let script = format!(
-            "data=$(mktemp -d); \"$0\" node --id 1 --data-dir \"$data/node\" --listen {endpoint} \
-             --peer-listen {peer} --admin-listen {admin} --bootstrap --initial-cluster 1={peer} &
-             trap '' INT; read -r end; kill -9 $!; wait; rm -rf \"$data\""
-        );
-        let mut node = Command::new("sh");
-        node.args(["-c", &script, &program()]).env("QUORATE_LOG_LEVEL", "error");
-        let node = node.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("sh starts");
-        let (postgres, mysql) = tokio::join!(Server::postgres(), Server::mysql());
-        let client = connect(&endpoint);
-        eventually("the node", async || client.kv().set("ready", "").await.is_ok()).await;
+        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("transactions");
+        let _absent = fs::remove_dir_all(&dir);
+        let node = Cluster::builder(1).program(program()).dir(dir).start();
+        let (node, postgres, mysql) = tokio::join!(node, Server::postgres(), Server::mysql());
         let (postgres, mysql) = (postgres.expect("it starts"), mysql.expect("it starts"));
-        Shared { postgres, mysql, endpoint, _node: node }
+        Shared { postgres, mysql, endpoint: node.endpoint(1), _node: node }
     };
     SHARED.get_or_init(start).await
 }

@@ -220,7 +220,7 @@ async fn run_faults(system: &mut System, selection: &Selection, report: &mut Rep
         if has_failed {
             // The case may have ended during its fault.
             system.resolvers.clear();
-            system.cluster.heal()?;
+            system.heal_cluster().await;
             system.postgres.restart().await?;
             system.mariadb.restart().await?;
             system.heal_resolvers()?;
@@ -253,7 +253,7 @@ async fn run(system: &mut System, case: Case) -> Result<()> {
     if client_lives {
         system.outcome_of(&mut client).await?;
     }
-    system.cluster.leader().await?;
+    system.leader().await;
     system.books.wait_until_resolved().await?;
     system.books.check_orders(Some(client.order)).await.map(drop)
 }
@@ -281,14 +281,20 @@ async fn halt_resolver(system: &mut System, case: Case) -> Result<Halted> {
 
 async fn inject(system: &mut System, case: Case, client: &mut Halted) -> Result<()> {
     use Signal::{Kill, Stop};
-    let leader = system.cluster.leader().await?;
+    let leader = system.leader().await;
     match (case.victim, case.signal) {
         (Victim::Client | Victim::Python, Kill) => client.process.kill().await,
         (Victim::Client | Victim::Python, Stop) => client.process.freeze(),
         (Victim::Resolver, Kill) => system.kill_resolvers().await,
         (Victim::Resolver, Stop) => system.resolvers.iter().try_for_each(Process::freeze),
-        (Victim::Leader, Kill) => system.cluster.kill(leader).await,
-        (Victim::Leader, Stop) => system.cluster.freeze(leader),
+        (Victim::Leader, Kill) => {
+            system.cluster.kill(leader).await;
+            Ok(())
+        }
+        (Victim::Leader, Stop) => {
+            system.cluster.pause(leader);
+            Ok(())
+        }
         (Victim::Postgres, Kill) => Ok(system.postgres.kill()?),
         (Victim::Postgres, Stop) => Ok(system.postgres.pause()?),
         (Victim::Mariadb, Kill) => Ok(system.mariadb.kill()?),
@@ -297,10 +303,10 @@ async fn inject(system: &mut System, case: Case, client: &mut Halted) -> Result<
 }
 
 /// Lets the fault last until the others have noticed it.
-async fn hold(system: &System, case: Case, client: &Halted) -> Result<()> {
+async fn hold(system: &mut System, case: Case, client: &Halted) -> Result<()> {
     match (case.victim, case.signal) {
         (Victim::Leader, _) => {
-            system.cluster.leader().await?;
+            system.leader().await;
         }
         (Victim::Client, Signal::Stop) => {
             eventually(async || {
@@ -330,7 +336,7 @@ async fn heal(system: &mut System, case: Case, client: &Halted) -> Result<()> {
         (Victim::Mariadb, Signal::Stop) => system.mariadb.resume()?,
         _ => {}
     }
-    system.cluster.heal()?;
+    system.heal_cluster().await;
     system.heal_resolvers()
 }
 
@@ -368,11 +374,11 @@ async fn find_torn_order(books: &Books) -> Result<()> {
 /// A restore loses the decision of an order. Its branches wait for an operator (rule T6).
 async fn restore(system: &mut System) -> Result<()> {
     let backup = system.file("backup.qrb");
-    output(system.cluster.quorate("backup save").arg(&backup)).await?;
+    output(system.quorate("backup save").arg(&backup)).await?;
     system.kill_resolvers().await?;
     let mut client = system.halt_client(Step::Decided, None).await?;
     client.process.kill().await?;
-    system.cluster.restore(&backup).await?;
+    system.cluster.restore_backup(&backup).await;
     system.heal_resolvers()?;
 
     let (books, id) = (&system.books, client.transaction.as_str());
@@ -397,7 +403,7 @@ async fn restore(system: &mut System) -> Result<()> {
     // The restore has lost the order's key and event, so the operator rolls back.
     let program = env::current_exe()?.with_file_name("quorate-db");
     for (name, server) in [("orders", &system.postgres), ("stock", &system.mariadb)] {
-        let mut settle = system.cluster.command(&program);
+        let mut settle = system.command(&program);
         settle.args(["transactions", "settle", id, name, "--rollback", "--database"]);
         output(settle.arg(server.url(name))).await?;
     }

@@ -5,7 +5,6 @@
 
 mod books;
 mod child;
-mod cluster;
 mod matrix;
 mod process;
 mod system;

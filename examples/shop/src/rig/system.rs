@@ -1,8 +1,13 @@
 //! All processes of the shop: two databases, three nodes, a resolver for each database, and clients.
 
-use std::{env, ffi::OsStr, path::PathBuf, rc::Rc};
+use std::{
+    env,
+    ffi::{OsStr, OsString},
+    path::PathBuf,
+    rc::Rc,
+};
 
-use quorate_client::Client;
+use quorate_harness::Cluster;
 use quorate_proto::transaction::v1::State;
 use quorate_transaction::{Coordinator, MySql, Postgres, Step};
 use sqlx::Executor as _;
@@ -12,7 +17,6 @@ use tokio::process::Command;
 use super::{
     books::{Books, ITEMS, Ledger, Outcome, PIECES},
     child::{open, pool},
-    cluster::Cluster,
     process::{Process, eventually},
 };
 use crate::{
@@ -43,10 +47,10 @@ impl System {
     /// Starts everything, creates the tables, and registers the databases.
     pub(crate) async fn start() -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("shop-").tempdir()?;
-        let cluster = Cluster::start(folder.path())?;
+        let cluster = Cluster::builder(3).program(program()).dir(folder.path()).start().await;
         let (postgres, mariadb) = tokio::try_join!(Server::postgres(), Server::mysql())?;
         let books = Rc::new(Books {
-            client: Client::builder().endpoints(cluster.endpoints()).build()?,
+            client: cluster.client(),
             orders: pool(&postgres.create_database("orders").await?)?,
             stock: pool(&mariadb.create_database("stock").await?)?,
             ledger: Ledger::default(),
@@ -63,7 +67,6 @@ impl System {
         stock.execute(orders::MYSQL_TABLES).await?;
         let rows = Vec::from_iter((0..ITEMS).map(|item| format!("({item}, {PIECES})")));
         stock.execute(format!("INSERT INTO stock VALUES {}", rows.join(", ")).as_str()).await?;
-        self.cluster.leader().await?;
         Postgres::init(client, "orders", orders.clone()).await?;
         MySql::init(client, "stock", stock.clone()).await?;
         self.heal_resolvers()
@@ -86,9 +89,39 @@ impl System {
         open(client, coordinator, orders.clone(), stock.clone()).await
     }
 
-    /// A command that finds the cluster and the databases.
-    fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let mut command = self.cluster.command(program);
+    /// Waits until all nodes that are neither killed nor frozen are ready, and returns their leader.
+    pub(crate) async fn leader(&mut self) -> u64 {
+        self.cluster.wait_until_ready().await;
+        self.cluster.wait_for_leader().await
+    }
+
+    /// Continues frozen nodes and starts killed ones.
+    pub(crate) async fn heal_cluster(&mut self) {
+        for id in self.cluster.ids() {
+            if self.cluster.is_paused(id) {
+                self.cluster.resume(id);
+            } else if !self.cluster.is_running(id) {
+                self.cluster.restart(id).await;
+            }
+        }
+    }
+
+    /// The command `quorate` with these words, which are separated by spaces.
+    pub(crate) fn quorate(&self, words: &str) -> Command {
+        let mut command = self.command(program());
+        command.args(words.split(' '));
+        command
+    }
+
+    /// A command that finds the cluster and the databases, and inherits no other settings of Quorate.
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(program);
+        for (name, _) in env::vars_os() {
+            if name.as_encoded_bytes().starts_with(b"QUORATE_") {
+                command.env_remove(name);
+            }
+        }
+        command.env("QUORATE_ENDPOINTS", self.cluster.endpoints().join(","));
         command.env("ORDERS_URL", self.postgres.url("orders"));
         command.env("STOCK_URL", self.mariadb.url("stock"));
         command
@@ -169,4 +202,9 @@ fn outcome(line: &str) -> Result<Outcome> {
         "unknown" => Ok(Outcome::Unknown),
         _ => Err(format!("the client printed {line:?}, which is no outcome").into()),
     }
+}
+
+/// The path of `quorate`.
+fn program() -> OsString {
+    env::var_os("QUORATE_PROGRAM").unwrap_or("quorate".into())
 }

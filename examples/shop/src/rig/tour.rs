@@ -88,7 +88,7 @@ async fn ship(system: &System, ids: &[i64]) -> Result<Vec<i64>> {
     tokio::spawn(
         axum::serve(listener, shipping::routes(stock.clone(), orders.clone())).into_future(),
     );
-    let mut runner = system.cluster.quorate(&format!("saga run --allow {base}"));
+    let mut runner = system.quorate(&format!("saga run --allow {base}"));
     let _runner = Process::start(&mut runner, &system.file("runner.log"))?;
 
     let sagas = Sagas::new(client, Queue::default());
@@ -161,14 +161,14 @@ async fn kill_client_after_decision(system: &mut System) -> Result<()> {
 async fn kill_leader(system: &mut System) -> Result<()> {
     println!("\n5. Quorate's leader dies during a commit");
     let mut client = system.halt_client(Step::Prepared, None).await?;
-    let leader = system.cluster.leader().await?;
-    system.cluster.kill(leader).await?;
+    let leader = system.leader().await;
+    system.cluster.kill(leader).await;
     println!("   Order {} is prepared. SIGKILL for node {leader}, the leader.", client.order);
     client.process.send("continue").await?;
-    let successor = system.cluster.leader().await?;
+    let successor = system.leader().await;
     let outcome = system.outcome_of(&mut client).await?;
     println!("   Node {successor} takes over. The client reports: {outcome:?}.");
-    system.cluster.heal()?;
+    system.heal_cluster().await;
     conclude(system, &client).await
 }
 
@@ -197,7 +197,7 @@ async fn conclude(system: &System, client: &Halted) -> Result<()> {
 
 /// Prints a command of `quorate` and its output.
 async fn show(system: &System, words: &str) -> Result<()> {
-    let text = eventually(async || output(&mut system.cluster.quorate(words)).await).await?;
+    let text = eventually(async || output(&mut system.quorate(words)).await).await?;
     println!("\n     $ quorate {words}");
     for line in text.lines() {
         println!("     {line}");
