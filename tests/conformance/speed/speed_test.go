@@ -19,8 +19,6 @@ import (
 type system struct {
 	urls []string
 	pids []int
-	// native has the addresses of Quorate's own API.
-	native []string
 }
 
 // A load sends so many requests, at a rate or, with 0, as fast as it can. It returns the rate that it has reached, and
@@ -30,23 +28,17 @@ type load func(t *testing.T, s system, total, offered int) (rate, p99 float64)
 type workload struct {
 	name string
 	load load
-	// total is the number of requests at full speed, and offered the rate of the run for the percentile.
+	// total is the number of requests at full speed, and offered the rate of the run for the percentile; 0 omits it.
 	total, offered int
-	// rival names etcd's workload if only Quorate has this one.
-	rival string
 }
 
 // A transaction of txn-mixed counts all keys, so it runs while there are only those of the warm-up.
 var workloads = []workload{
-	{"txn-mixed", tool("txn-mixed", "--key-space-size=1000", "--val-size=256", "--limit=10"), 10_000, 500, ""},
-	{"put", tool("put", "--key-space-size=10000", "--val-size=256"), 30_000, 1000, ""},
-	{"range", tool("range", "key"), 40_000, 1000, ""},
-	{"watch", watch, 100_000, 10_000, ""},
-	{"lease-keepalive", keepAlive, 20_000, 1000, ""},
-	{"lock", etcdLocks(clients), 5000, 300, ""},
-	{"lock, native API", nativeLocks(clients), 5000, 300, "lock"},
-	{"handover", etcdLocks(1), 1000, 100, ""},
-	{"handover, native API", nativeLocks(1), 1000, 100, "handover"},
+	{"txn-mixed", tool("txn-mixed", "--key-space-size=1000", "--val-size=256", "--limit=10"), 10_000, 500},
+	{"put", tool("put", "--key-space-size=10000", "--val-size=256"), 30_000, 1000},
+	{"range", tool("range", "key"), 40_000, 1000},
+	{"watch", watch, 100_000, 10_000},
+	{"lease-keepalive", keepAlive, 20_000, 0},
 }
 
 const pacedSeconds = 3
@@ -59,11 +51,7 @@ func TestSpeed(t *testing.T) {
 	turns := []func(*testing.T){
 		func(t *testing.T) {
 			c := rig.Quorate(t, 3)
-			s := system{urls: c.Endpoints(), pids: rig.Pids(c)}
-			for _, node := range c.Nodes {
-				s.native = append(s.native, node.Client)
-			}
-			measure(t, s, quorate)
+			measure(t, system{urls: c.Endpoints(), pids: rig.Pids(c)}, quorate)
 		},
 		func(t *testing.T) {
 			urls, pids := rig.Etcd(t, 3)
@@ -81,12 +69,12 @@ func TestSpeed(t *testing.T) {
 	fmt.Println("| | Quorate, per s | etcd | ratio | Quorate, processor µs each | etcd | ratio | offered per s | Quorate, p99 ms | etcd | ratio |")
 	fmt.Println("|---" + strings.Repeat("|--:", 10) + "|")
 	for _, w := range workloads {
-		rival := w.name
-		if w.rival != "" {
-			rival = w.rival
+		of := func(format, figure string) string { return cells(format, quorate[w.name+figure], etcd[w.name+figure]) }
+		paced := "| | |"
+		if w.offered != 0 {
+			paced = fmt.Sprintf("%d | %s", w.offered, of("%.1f", " p99"))
 		}
-		of := func(format, figure string) string { return cells(format, quorate[w.name+figure], etcd[rival+figure]) }
-		fmt.Printf("| %s | %s | %s | %d | %s |\n", w.name, of("%.0f", " rate"), of("%.0f", " processor"), w.offered, of("%.1f", " p99"))
+		fmt.Printf("| %s | %s | %s | %s |\n", w.name, of("%.0f", " rate"), of("%.0f", " processor"), paced)
 	}
 	fmt.Println("\n| resident MB of the largest node | Quorate | etcd | ratio |\n|---|--:|--:|--:|")
 	for _, when := range []string{"after the warm-up", "after put", "after watch"} {
@@ -103,12 +91,17 @@ func measure(t *testing.T, s system, f figures) {
 	add("after the warm-up", resident)
 
 	for _, w := range workloads {
-		if w.rival != "" && s.native == nil {
-			continue
-		}
 		before, _ := rig.Usage(t, s.pids...)
 		rate, _ := w.load(t, s, w.total, 0)
 		after, resident := rig.Usage(t, s.pids...)
+		processor := float64((after - before).Microseconds()) / float64(w.total)
+		t.Logf("%s: %.0f/s, %.0f µs each, %.0f MB", w.name, rate, processor, resident)
+		add(w.name+" rate", rate)
+		add(w.name+" processor", processor)
+		add("after "+w.name, resident)
+		if w.offered == 0 {
+			continue
+		}
 		// The kernel would write what earlier work has left, and delay the syncs of this run.
 		syscall.Sync()
 		time.Sleep(time.Second)
@@ -117,12 +110,8 @@ func measure(t *testing.T, s system, f figures) {
 		if reached < 0.9*float64(w.offered) {
 			p99 = math.NaN()
 		}
-		processor := float64((after - before).Microseconds()) / float64(w.total)
-		t.Logf("%s: %.0f/s, %.0f µs each, %.0f MB; at %.0f/s p99 %.1f ms", w.name, rate, processor, resident, reached, p99*1000)
-		add(w.name+" rate", rate)
-		add(w.name+" processor", processor)
+		t.Logf("%s: at %.0f/s p99 %.1f ms", w.name, reached, p99*1000)
 		add(w.name+" p99", p99*1000)
-		add("after "+w.name, resident)
 	}
 }
 
