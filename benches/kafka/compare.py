@@ -48,8 +48,8 @@ def tool(name, *flags, check=True):
 
 
 def quorate(cleanup):
-    nodes = Nodes(cleanup, 3, "--kafka-listen")
-    return list(nodes.addresses.values()), list(nodes.processes.values()), nodes.folder
+    nodes = Nodes(cleanup, "kafka")
+    return list(nodes.addresses.values()), nodes.nodes, nodes.directory
 
 
 def kafka(cleanup):

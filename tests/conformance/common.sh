@@ -97,6 +97,7 @@ install_node_packages() {
 # Runs each method `test_...` of a file with unittest, and records it. Usage: python_test FILE
 python_test() {
     local name
+    "$WORK/python/bin/pip" install --quiet "$ROOT/clients/python" # It starts the nodes.
     for name in $(sed -nE 's/^    def (test_\w+).*/\1/p' "$1"); do
         check "$name" env PYTHONPATH="$HERE/../rig" "$WORK/python/bin/python" -B "$1" -k "*.$name"
     done

@@ -54,10 +54,10 @@ class Sdks(unittest.TestCase):
     maxDiff = None
 
     def setUp(self):
-        self.nodes = Nodes(self, 3, "--http-listen")
+        self.nodes = Nodes(self, "http")
 
     def url(self):
-        return f"http://{self.nodes.addresses[min(self.nodes.processes)]}/events/orders"
+        return f"http://{self.nodes.addresses[self.nodes.running()[0].id]}/events/orders"
 
     def post(self, message):
         request = Request(self.url(), message.body, message.headers, method="POST")
@@ -77,7 +77,7 @@ class Sdks(unittest.TestCase):
         self.assertEqual([self.post(to_structured_event(it)) for it in structured], [1] * 4)
         sent = binary + structured + batched
         self.assertEqual(self.post(batch(texts(sent + batched))), 4)
-        self.nodes.kill(1)
+        self.nodes.node(1).kill()
         self.nodes.leader()
         for mode in to_binary_event, to_structured_event:
             self.assertEqual([self.post(mode(it)) for it in sent], [0] * 12)

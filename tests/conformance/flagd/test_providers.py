@@ -26,7 +26,7 @@ flags:
 
 class Providers(unittest.TestCase):
     def setUp(self):
-        self.nodes = Nodes(self, 3, "--flagd-listen")
+        self.nodes = Nodes(self, "flagd")
         self.applications = []
 
     def connect(self, ids):
@@ -41,7 +41,7 @@ class Providers(unittest.TestCase):
             "FLAGD_RETRY_BACKOFF_MAX_MS": "1000",
         }
         for command in [sys.executable, "-B", "application.py"], ["node", "application.js"]:
-            with open(self.nodes.folder / f"{command[-1]}.log", "w") as log:
+            with open(self.nodes.directory / f"{command[-1]}.log", "w") as log:
                 pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": log}
                 process = subprocess.Popen(command, env=os.environ | settings, text=True, **pipes)
             self.addCleanup(process.communicate)
@@ -94,9 +94,9 @@ class Providers(unittest.TestCase):
     def test_providers_leave_a_killed_leader(self):
         self.publish(10)
         leader = self.nodes.leader()
-        self.connect(sorted(self.nodes.ids, key=lambda n: n != leader))
+        self.connect(sorted(self.nodes.addresses, key=lambda n: n != leader.id))
         tenth = self.reach(10)
-        self.nodes.kill(leader)
+        leader.kill()
         self.publish(50)
         self.reach(50, tenth)
 
@@ -104,10 +104,10 @@ class Providers(unittest.TestCase):
         self.publish(10)
         self.connect([1])
         tenth = self.reach(10)
-        self.nodes.kill(2)
-        self.nodes.kill(3)
+        self.nodes.node(2).kill()
+        self.nodes.node(3).kill()
         self.keep_when_disconnected(tenth)
-        self.nodes.start(2)
+        self.nodes.node(2).start()
         self.publish(50)
         self.reach(50, tenth)
 

@@ -113,7 +113,7 @@ class Clients(unittest.TestCase):
         self.assertIn("retention.bytes=1000000", tool("ConfigCommand", "--describe --topic t"))
         self.assertRegex(tool("TopicCommand", "--describe"), "PartitionCount: 2.*ms=86400000")
         kcat(login, "-P", "-t", "t", "-p0", "-K:", text="a:0\nb:1\nc:2\nd:3")
-        offsets = brokers.folder / "offsets.json"
+        offsets = brokers.directory / "offsets.json"
         offsets.write_text('{"version":1,"partitions":[{"topic":"t","partition":0,"offset":1}]}')
         tool("DeleteRecordsCommand", f"--offset-json-file {offsets}")
         self.assertEqual(tool("GetOffsetShell", "--time earliest").split(), ["t:0:1", "t:1:0"])
@@ -175,7 +175,7 @@ class Clients(unittest.TestCase):
             expected.update(word for line in lines for word in line)
             text = "\n".join(f"{n}:{' '.join(line)}" for n, line in enumerate(lines))
             kcat(login, "-P", "-t", "lines", "-K:", text=text)
-            command = [*JAVA, "WordCount", brokers.servers, brokers.folder / instance]
+            command = [*JAVA, "WordCount", brokers.servers, brokers.directory / instance]
             streams = subprocess.Popen(command, stdin=subprocess.PIPE)
             self.addCleanup(streams.kill)
 

@@ -55,7 +55,7 @@ class Failover(unittest.TestCase):
 
         eventually("a balanced group", lambda: shares() == [PARTITIONS // 2] * 2)
         # The tool turns retries off, and with them idempotence. This restores the client's default.
-        settings = brokers.folder / "producer.properties"
+        settings = brokers.directory / "producer.properties"
         settings.write_text("retries=2147483647\n")
         flags = ["--throughput", "1000", "--repeating-keys", "64", "--command-config", settings]
         producer = Tool(self, brokers, "VerifiableProducer", *flags)
@@ -69,9 +69,9 @@ class Failover(unittest.TestCase):
         for _ in range(KILLS):
             progress()
             leader = brokers.leader()
-            brokers.kill(leader)
+            leader.kill()
             progress()
-            brokers.start(leader)
+            leader.start()
         producer.stop()
         eventually("the last record", lambda: sum(map(len, consumed)) >= len(acknowledged))
         for consumer in consumers:

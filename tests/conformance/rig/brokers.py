@@ -14,7 +14,7 @@ class Brokers(Nodes):
     """Three nodes, of which each has published its address."""
 
     def __init__(self, test):
-        super().__init__(test, 3, "--kafka-listen")
+        super().__init__(test, "kafka")
         self.servers = ",".join(self.addresses.values())
         admin = self.admin()
         eventually("three brokers", lambda: len(admin.list_topics(timeout=PATIENCE).brokers) == 3)

@@ -1,12 +1,12 @@
-"""A cluster of real nodes with one further listener, for parts that are written in Python."""
+"""The Python client's test cluster with one further listener, for parts that are written in Python."""
 
-import json
 import os
 import socket
 import subprocess
 import tempfile
 import time
-from pathlib import Path
+
+from quorate.testing import Cluster
 
 PROGRAM = os.environ["QUORATE_PROGRAM"]
 # The limit of each wait, in seconds. It is long, because a busy machine must not fail a test.
@@ -30,45 +30,25 @@ def free_addresses(count):
     return addresses
 
 
-class Nodes:
-    """Nodes that end with the test. `addresses` has each one's listener `flag`, by its id."""
+class Nodes(Cluster):
+    """Three nodes that end with the test. `addresses` has each one's address of `listener`, by its id."""
 
-    def __init__(self, test, count, flag):
-        self.folder = Path(tempfile.mkdtemp(dir=os.environ["WORK"]))
-        self.ids, self.processes = range(1, count + 1), {}
-        free = iter(free_addresses(4 * count))
-        flags = ["--listen", "--peer-listen", "--admin-listen", flag]
-        self.flags = {n: dict(zip(flags, free)) for n in self.ids}
-        self.addresses = {n: self.flags[n][flag] for n in self.ids}
-        test.addCleanup(lambda: [self.kill(n) for n in list(self.processes)])
-        for n in self.ids:
-            self.start(n)
-        self.leader()
+    def __init__(self, test, listener):
+        super().__init__(listeners=[listener], directory=tempfile.mkdtemp(dir=os.environ["WORK"]))
+        self.__enter__()
+        test.addCleanup(self.__exit__)
+        self.addresses = {node.id: node.listeners[listener] for node in self.nodes}
 
-    def start(self, n):
-        members = ",".join(f"{m}={self.flags[m]['--peer-listen']}" for m in self.ids)
-        command = [PROGRAM, "node", f"--id={n}", f"--data-dir=node-{n}", "--bootstrap"]
-        command += [f"--initial-cluster={members}", *map("=".join, self.flags[n].items())]
-        with open(self.folder / f"node-{n}.log", "a") as log:
-            self.processes[n] = subprocess.Popen(command, cwd=self.folder, stdout=log, stderr=log)
+    def node(self, id):
+        return self.nodes[id - 1]
 
-    def kill(self, n):
-        process = self.processes.pop(n)
-        process.kill()
-        process.wait()
+    def running(self):
+        return [node for node in self.nodes if node.pid]
 
     def run(self, *arguments, text="", check=True):
         """Runs the command line, with `text` as its input."""
-        endpoints = ",".join(self.flags[n]["--listen"] for n in self.processes)
+        endpoints = ",".join(node.address for node in self.running())
         command = [PROGRAM, "--endpoints", endpoints, "--timeout", f"{PATIENCE}s", *arguments]
-        ended = subprocess.run(command, cwd=self.folder, input=text, capture_output=True, text=True)
+        ended = subprocess.run(command, cwd=self.directory, input=text, capture_output=True, text=True)
         assert not check or ended.returncode == 0, ended
         return ended
-
-    def leader(self):
-        def running():
-            status = json.loads(self.run("-o", "proto-json", "status", check=False).stdout or "{}")
-            leader = int(status.get("leaderId", 0))
-            return leader in self.processes and leader
-
-        return eventually("a leader", running)

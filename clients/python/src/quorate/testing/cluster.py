@@ -35,16 +35,26 @@ def eventually(condition: Callable[[], T | None], timeout: float = _PATIENCE_SEC
 
 
 class Node:
-    """A node of a `Cluster`. `address` is that for clients, and `log` the file with its output."""
+    """A node of a `Cluster`.
+
+    `address` is that for clients, `listeners` has the address of each optional listener by its name, and `log` is
+    the file with its output.
+    """
 
     def __init__(self, cluster: "Cluster", id: int) -> None:
         self.id = id
         self.address, self._peer_address, self._admin_address = (cluster._address() for _ in range(3))
+        self.listeners = {name: cluster._address() for name in cluster._listeners}
         self.log = cluster.directory / f"node-{id}.log"
         self._cluster = cluster
         self._processes: list[subprocess.Popen[bytes]] = []
         self._is_frozen = False
         self._is_cut_off = False
+
+    @property
+    def pid(self) -> int | None:
+        """The id of the node's process; `None` while it is killed."""
+        return self._processes[0].pid if self._processes else None
 
     def start(self) -> None:
         """Starts the node with its data and addresses, unless it runs, and waits until it responds."""
@@ -74,6 +84,7 @@ class Node:
             "admin-listen": self._admin_address,
             "initial-cluster": ",".join(f"{node.id}={node._peer_address}" for node in cluster.nodes),
             "min-free-disk": 0,
+            **{f"{name}-listen": address for name, address in self.listeners.items()},
         }
         command = [
             cluster._program,
@@ -137,11 +148,20 @@ class Cluster:
         nodes: The number of nodes.
         program: The program `quorate`; by default `QUORATE_PROGRAM`, or else it is searched in `PATH`.
         flags: More flags for each node.
+        listeners: The optional listeners of each node, among `etcd`, `kafka`, `xds`, `flagd` and `http`.
+        directory: An existing directory for the data and the logs, instead of a temporary one. The caller removes it.
         settings: Arguments for each client, such as `tls_ca`.
     """
 
     def __init__(
-        self, nodes: int = 3, *, program: str | None = None, flags: Sequence[str] = (), **settings: Any
+        self,
+        nodes: int = 3,
+        *,
+        program: str | None = None,
+        flags: Sequence[str] = (),
+        listeners: Sequence[str] = (),
+        directory: str | Path | None = None,
+        **settings: Any,
     ) -> None:
         name = program or os.environ.get("QUORATE_PROGRAM") or "quorate"
         found = shutil.which(name)
@@ -149,6 +169,8 @@ class Cluster:
             raise FileNotFoundError(f"the program {name!r} was not found; set QUORATE_PROGRAM, or add it to PATH")
         self._program = os.path.abspath(found)
         self._flags = flags
+        self._listeners = listeners
+        self._directory = directory
         self._settings = settings
         self._size = nodes
         self._stack = contextlib.ExitStack()
@@ -210,7 +232,9 @@ class Cluster:
 
     def __enter__(self) -> "Cluster":
         with contextlib.ExitStack() as stack:
-            self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-")))
+            self.directory = Path(
+                self._directory or stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-"))
+            )
             self._ports = stack.enter_context(contextlib.ExitStack())
             self.nodes = [Node(self, id) for id in range(1, self._size + 1)]
             # Linux lets a node listen on a port that is bound here, which reserves it during a restart.
