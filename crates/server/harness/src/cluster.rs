@@ -2,7 +2,10 @@
 
 mod adapters;
 mod backup;
+mod builder;
 mod members;
+
+pub use builder::ClusterBuilder;
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +24,7 @@ use tokio::{
 #[cfg(feature = "server")]
 use crate::in_process::InProcess;
 use crate::{
-    ClusterBuilder, addresses,
+    addresses,
     node::{
         admin_token,
         certificates::Certificates,
@@ -106,7 +109,7 @@ impl Cluster {
         ClusterBuilder::new(nodes)
     }
 
-    pub(super) async fn begin(builder: ClusterBuilder) -> Self {
+    async fn begin(builder: ClusterBuilder) -> Self {
         let dir = builder.dir.clone().unwrap_or_else(fresh_dir);
         fs::create_dir_all(&dir).expect("the cluster's directory can be created");
         let mut flags = builder.flags.clone();

@@ -5,7 +5,6 @@
 //! `server`, it also runs nodes inside the caller's process. The crate `quorate` exports it as `testing`.
 
 pub mod addresses;
-mod builder;
 mod cluster;
 pub mod http;
 #[cfg(feature = "server")]
@@ -14,5 +13,4 @@ pub mod load;
 pub mod node;
 pub mod rounds;
 
-pub use builder::ClusterBuilder;
-pub use cluster::Cluster;
+pub use cluster::{Cluster, ClusterBuilder};

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::Cluster;
+use super::Cluster;
 use quorate_addresses::Adapter;
 #[cfg(feature = "server")]
 use quorate_server::Settings;
