@@ -24,12 +24,13 @@ mod role;
 mod snapshot;
 mod state;
 mod step;
+mod timeouts;
 mod timing;
 mod transfer;
 
-pub use config::{Config, ConfigError, Restored, Stored};
+pub use config::{Config, ConfigError};
 pub use log::entry::{Entry, HardMark, HardState, LogMark, LogStart, Membership, Payload};
-pub use log::stored::Need;
+pub use log::restored::{Restored, Stored};
 pub use message::{
     AppendRequest, AppendResponse, AppendResult, Heartbeat, HeartbeatResponse, Message, Needed,
     TimeoutNow, VoteRequest, VoteResponse,
@@ -39,4 +40,5 @@ pub use ready::{
     Append, Apply, CampaignReason, Campaigned, Diverged, Held, Input, ProposeOutcome, ReadLog,
     ReadOutcome, Ready, RoleKind, SendSnapshot, Status, Ticket, TransferOutcome,
 };
+pub use replication::stored::Need;
 pub use state::Raft;

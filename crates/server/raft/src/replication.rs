@@ -4,6 +4,8 @@
 //! only at a conflict and answers only after its log is durable (rules 13 and 17). A conflict below
 //! its commit index changes nothing and is reported, because the node must stop.
 
+pub(crate) mod stored;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

@@ -1,8 +1,8 @@
-//! The log: its entries, the old ones that are only on disk, and those that are not applied yet.
+//! The log: its entries, those that are not applied yet, and the state that it starts from.
 
 pub(crate) mod backlog;
 mod entries;
 pub(crate) mod entry;
-pub(crate) mod stored;
+pub(crate) mod restored;
 
 pub(crate) use entries::{Log, cost_bytes};

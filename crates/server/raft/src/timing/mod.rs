@@ -1,5 +1,4 @@
-//! What a member knows of clocks and disk latencies, and the election timeouts that follow from it.
+//! What a member knows of clocks and disk latencies.
 
 pub(crate) mod clocks;
 pub(crate) mod sync_times;
-pub(crate) mod timeouts;
