@@ -1,5 +1,8 @@
 //! The interface of a node for the services and for the node's own tasks.
 
+mod confirm_grant;
+pub(crate) mod proposal;
+
 use std::sync::{
     Arc, Weak,
     atomic::{AtomicUsize, Ordering},

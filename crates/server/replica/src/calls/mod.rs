@@ -2,11 +2,9 @@
 
 pub(crate) mod capacity;
 pub(crate) mod confirm;
-pub(crate) mod confirm_grant;
 pub mod forwards;
 pub mod grant;
 pub(crate) mod pending;
-pub(crate) mod proposal;
 pub mod stamps;
 mod table;
 

@@ -3,6 +3,5 @@
 mod compare;
 pub(crate) mod damage;
 mod run;
-pub(crate) mod state;
 
 pub use run::ScrubPeers;

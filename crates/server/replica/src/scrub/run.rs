@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::scrub::compare::{Blocks, first_difference};
-use crate::{Handle, scrub::state::Pin};
+use crate::{Handle, threads::scrub_state::Pin};
 use quorate_proto::{
     cluster::v1::{ScrubResponse, SkippedNode, StateDifference},
     command::v1::{Reason, Refusal},

@@ -23,18 +23,18 @@ use crate::{
     limits::{disk::Disk, disk_space},
     members::founding::{self, Founding},
     replica::{Recovered, Replica, ReplicaConfig},
-    scrub::state::ScrubState,
     start::restore::open_state,
     threads::{
         applier::{Applier, learn_members},
+        clock_watch::ClockWatch,
         disk_guard,
         driver::Driver,
         inputs::Inputs,
         log_reader,
+        scrub_state::ScrubState,
         shared::{DriverInput, IndexLimit, Shared},
         wal_writer::{self, WalJobs},
     },
-    time::clock_watch::ClockWatch,
 };
 use quorate_metrics::Metrics;
 use quorate_proto::{cluster::v1::NodeStatus, command::v1::RegisterMember};

@@ -24,10 +24,10 @@ use crate::{
     limits::disk::Disk,
     replica::{Event, Jobs, Replica, WalJob},
     threads::{
+        clock_watch::ClockWatch,
         shared::{ApplierJob, DriverInput, Shared},
         wal_writer::WalJobs,
     },
-    time::clock_watch::ClockWatch,
 };
 use quorate_metrics::{Queue, ReadStage, Stage};
 use quorate_proto::command::v1::Reason;
@@ -321,7 +321,7 @@ impl Driver {
     fn persist_state(&mut self) {
         #[cfg(any(test, feature = "simulated"))]
         if quorate_runtime::simulated::is_on() {
-            return super::stepped::persist_state(&self.shared);
+            return persist_at_once(&self.shared);
         }
         self.in_background("persist", |shared| {
             let (index, store) = (shared.feed.head().index, shared.store.load_full());
@@ -394,4 +394,14 @@ fn message_of(diverged: Diverged) -> String {
          under one id, or a data directory was replaced by an older copy; compare the nodes with \
          `quorate cluster hash`, and stop those whose state is wrong; {LOST_MEMBER}"
     )
+}
+
+/// Makes the state durable at once.
+#[cfg(any(test, feature = "simulated"))]
+fn persist_at_once(shared: &Shared) {
+    let index = shared.feed.head().index;
+    match shared.store.load().persist() {
+        Ok(()) => shared.send(Event::StatePersisted { index }),
+        Err(error) => shared.fail(format!("the state cannot be made durable: {error}")),
+    }
 }

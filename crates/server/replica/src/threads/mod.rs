@@ -1,11 +1,14 @@
 //! The task that runs the replica, the threads that carry out its jobs, and what they share.
 
 pub(crate) mod applier;
+pub(crate) mod clock_watch;
 pub mod complete;
 pub(crate) mod disk_guard;
 pub(crate) mod driver;
+mod index_limit;
 pub(crate) mod inputs;
 pub(crate) mod log_reader;
+pub(crate) mod scrub_state;
 pub(crate) mod shared;
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) mod stepped;

@@ -16,10 +16,10 @@ use tokio::sync::{oneshot, watch};
 use crate::{
     Directory, Feed, NodeFaults, Support, Tuning,
     calls::{Call, capacity::Capacity, confirm::Confirmations, pending::Pending, stamps::Stamps},
-    limits::{disk_space::Seen, outages::Notice, snapshot_space::SnapshotSpace},
+    limits::{disk_space::Seen, snapshot_space::SnapshotSpace},
+    outages::Notice,
     replica::Event,
-    scrub::state::ScrubState,
-    threads::inputs::Inputs,
+    threads::{inputs::Inputs, scrub_state::ScrubState},
 };
 use quorate_metrics::Metrics;
 use quorate_proto::cluster::v1::{Alarm, NodeStatus, Role};

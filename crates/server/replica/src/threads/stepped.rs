@@ -100,12 +100,3 @@ impl Parts {
         }
     }
 }
-
-/// Makes the state durable at once.
-pub(crate) fn persist_state(shared: &Shared) {
-    let index = shared.feed.head().index;
-    match shared.store.load().persist() {
-        Ok(()) => shared.send(Event::StatePersisted { index }),
-        Err(error) => shared.fail(format!("the state cannot be made durable: {error}")),
-    }
-}

@@ -1,5 +1,4 @@
 //! The leader's clocks: log time, and the timers of sessions.
 
-pub(crate) mod clock_watch;
 pub(crate) mod lessor;
 pub(crate) mod log_clock;

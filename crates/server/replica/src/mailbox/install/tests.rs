@@ -293,7 +293,7 @@ fn died_at(step: Step, snapshot: &[u8]) -> tempfile::TempDir {
     prepare_dir(dir.path());
     fs::write(dir.path().join("snapshot"), snapshot).expect("writes");
     let child = Command::new(env::current_exe().expect("this program"))
-        .args(["start::install::tests::dies_at_a_step", "--exact", "--ignored"])
+        .args(["mailbox::install::tests::dies_at_a_step", "--exact", "--ignored"])
         .env(STEP, format!("{step:?}"))
         .env(DIR, dir.path())
         .output()
