@@ -7,11 +7,11 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::{
-    admission::{
+    auth::{denials::Label, guard::CallGuard, principal::Principal},
+    limits::{
         overload::{Overload, is_rejection},
         quotas::Quotas,
     },
-    auth::{denials::Label, guard::CallGuard, principal::Principal},
     operation::{Kind, Operation, Permission},
 };
 use quorate_net::{Caller, Permit, Share};

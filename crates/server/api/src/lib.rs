@@ -8,6 +8,7 @@
 //! Every failure is a [`Refusal`], which the front end translates. This crate knows no transport,
 //! and gives no front end access to the replica (decision 36).
 
+mod access;
 mod activity;
 mod admission;
 mod areas;
@@ -16,22 +17,22 @@ mod blocking_reads;
 mod call;
 mod change;
 mod documents;
+mod fetch_turns;
 mod forward;
 pub mod joining;
 mod leader;
+mod limits;
 mod node;
 mod operation;
 mod peers;
 mod read;
 mod retry;
 pub mod sql;
+mod sql_pool;
 mod watch;
 
 pub use activity::Activity;
-pub use admission::{
-    Admission, Arrival, Drain, Limits, Memory, OverloadControl, Rejection, Ticket, Why,
-    deadline_exceeded,
-};
+pub use admission::{Admission, Arrival, Drain, Memory, Rejection, Ticket, deadline_exceeded};
 pub use areas::{
     cluster::{KeysHash, Responder},
     config::FindDocument,
@@ -46,6 +47,10 @@ pub use call::{AdmittedCall, Call};
 pub use change::Change;
 pub use documents::traffic;
 pub use forward::{FORWARDED_BYTES_MAX, PeerAnswer, PeerReads};
+pub use limits::{
+    overload::{OverloadControl, Why},
+    quotas::Limits,
+};
 pub use node::{Api, ApiOptions, ProbePolicy};
 pub use operation::{Class, Kind, Operation, Permission};
 pub use peers::{Peers, Pending};

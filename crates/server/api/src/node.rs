@@ -10,15 +10,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     activity::Activity,
-    admission::{Admission, Drain, Limits},
-    areas::fetch_turns::Turns,
+    admission::{Admission, Drain},
     auth::{authorizer::Authorizer, rates::Rates},
     blocking_reads::Reads,
     call::Call,
+    fetch_turns::Turns,
     forward::PeerReads,
     joining,
+    limits::quotas::Limits,
     peers::Peers,
-    sql::pool::Pool,
+    sql_pool::Pool,
 };
 use quorate_metrics::{Metrics, Subject};
 use quorate_proto::{

@@ -4,10 +4,11 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    admission::{Arrival, overload::is_rejection},
+    admission::Arrival,
     auth::principal::Principal,
     call::Call,
     forward::{self, FORWARDED_BYTES_MAX, ReadSource},
+    limits::overload::is_rejection,
     node::{Api, invalid},
     operation::{Class, Kind, Operation, Permission},
 };

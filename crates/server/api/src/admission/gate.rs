@@ -12,12 +12,14 @@ use super::{
     deadline::{self, DEADLINE_DEFAULT, Deadline, deadline_exceeded},
     drain::Drain,
     memory::Memory,
-    overload::{Overload, OverloadControl, Why},
-    quotas::{Limits, Quotas},
 };
 use crate::{
     auth::principal::Principal,
     call::{AdmittedCall, Call},
+    limits::{
+        overload::{Overload, OverloadControl, Why},
+        quotas::{Limits, Quotas},
+    },
     operation::{Class, Kind, Operation},
 };
 use quorate_metrics::Metrics;

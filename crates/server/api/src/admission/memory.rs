@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use super::quotas::Quotas;
 use crate::{
     call::{AdmittedCall, Call},
+    limits::quotas::Quotas,
     operation::{Class, Kind, Operation},
 };
 use quorate_net::{Caller, Permit, Share};

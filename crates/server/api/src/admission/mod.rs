@@ -4,12 +4,8 @@ pub(crate) mod deadline;
 mod drain;
 mod gate;
 mod memory;
-pub(crate) mod overload;
-pub(crate) mod quotas;
 
 pub use deadline::deadline_exceeded;
 pub use drain::Drain;
 pub use gate::{Admission, Arrival, Rejection, Ticket};
 pub use memory::Memory;
-pub use overload::{OverloadControl, Why};
-pub use quotas::Limits;

@@ -6,8 +6,8 @@ use tokio::{
 };
 
 use crate::{
-    areas::fetch_turns::Looked,
     call::Call,
+    fetch_turns::Looked,
     node::{Api, answer},
     read::Read,
 };

@@ -8,7 +8,6 @@ pub(crate) mod config;
 mod discovery;
 mod election;
 mod event;
-pub(crate) mod fetch_turns;
 mod group;
 pub mod kafka;
 mod key_watches;

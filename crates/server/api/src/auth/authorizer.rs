@@ -17,7 +17,7 @@ use quorate_types::LogTime;
 /// The permissions as one node sees them.
 #[derive(Debug)]
 pub(crate) struct Authorizer {
-    pub(super) node: Handle,
+    pub(crate) node: Handle,
     cache: RwLock<RightsCache<Principal>>,
     denials: Denials,
 }

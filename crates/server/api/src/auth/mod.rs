@@ -1,7 +1,6 @@
 //! Applies the permissions of the state machine to calls, before they cost anything (decision 37).
 
 pub(crate) mod authorizer;
-mod calls;
 pub(crate) mod denials;
 pub(crate) mod guard;
 pub(crate) mod principal;

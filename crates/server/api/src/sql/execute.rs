@@ -14,9 +14,9 @@ use crate::{
     sql::{
         interactive::send,
         plan::{Planned, plan},
-        pool::Lease,
         show,
     },
+    sql_pool::Lease,
     watch::Watch,
 };
 use quorate_proto::{

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::time::{Duration, Instant, sleep_until, timeout};
 
-use crate::sql::pool::Pool;
+use crate::sql_pool::Pool;
 use quorate_persistent_query::Batch;
 use quorate_proto::{
     command::v1::{AdvanceTime, Refusal, command::Op},

@@ -9,11 +9,9 @@ use std::{collections::VecDeque, mem, pin::pin};
 use prost::Message as _;
 use tokio::time::{Duration, Instant, timeout};
 
-use crate::sql::{
-    input::Input,
-    pool::{Lease, Pool},
-    resume::Delivery,
-    show::response,
+use crate::{
+    sql::{input::Input, resume::Delivery, show::response},
+    sql_pool::{Lease, Pool},
 };
 use quorate_metrics::QueryKind;
 use quorate_persistent_query::Batch;

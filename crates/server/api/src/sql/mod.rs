@@ -7,11 +7,10 @@ mod grants;
 mod input;
 mod interactive;
 mod plan;
-pub(crate) mod pool;
 mod resume;
 mod show;
 mod streams;
 mod temporaries;
 
+pub use crate::sql_pool::{Lease, Pool, SqlLimits};
 pub use input::Input;
-pub use pool::{Lease, Pool, SqlLimits};

@@ -8,12 +8,12 @@ use crate::{
     sql::{
         grants,
         interactive::{Interactive, Selected},
-        pool::Lease,
         resume::Delivery,
         show,
         streams::Streams,
         temporaries,
     },
+    sql_pool::Lease,
 };
 use quorate_persistent_query::{Definitions, at_start, invalid_sql};
 use quorate_proto::{

@@ -118,7 +118,7 @@ impl Pool {
     }
 
     /// Until when a query that is catching up leaves the processors to requests.
-    pub(super) fn rest_until(&self) -> Option<Instant> {
+    pub(crate) fn rest_until(&self) -> Option<Instant> {
         self.0.threads.rest_until()
     }
 
@@ -155,7 +155,7 @@ impl Pool {
     }
 
     /// Whether the caller is the first within `interval` that wants to advance the log's time.
-    pub(super) fn claim_tick(&self, interval: Duration) -> bool {
+    pub(crate) fn claim_tick(&self, interval: Duration) -> bool {
         let mut usage = self.usage();
         let is_due = usage.ticked.is_none_or(|last| last.elapsed() >= interval);
         if is_due {

@@ -9,8 +9,10 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use super::overload::OverloadControl;
-use crate::operation::{Class, Kind, Operation};
+use crate::{
+    limits::overload::OverloadControl,
+    operation::{Class, Kind, Operation},
+};
 use quorate_metrics::Metrics;
 use quorate_net::{Caller, Full, Permit, Quota, Resource, Share};
 use quorate_proto::{

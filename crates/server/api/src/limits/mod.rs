@@ -1,0 +1,4 @@
+//! What the calls of a node share: quotas of concurrent calls and memory, and overload control.
+
+pub(crate) mod overload;
+pub(crate) mod quotas;
