@@ -1,5 +1,8 @@
 //! The state that the lanes, the calls and the server side share.
 
+pub(crate) mod arrivals;
+pub(crate) mod pace;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -20,7 +23,7 @@ use crate::{
     link::{Link, lock},
     members,
     responses::{Answers, Votes},
-    snapshot::{arrivals::Arrivals, pace::SnapshotPace},
+    shared::{arrivals::Arrivals, pace::SnapshotPace},
 };
 use quorate_api::{Activity, Api};
 use quorate_metrics::Metrics;

@@ -24,8 +24,8 @@ use crate::{
     lanes::{Lane, LaneTask},
     link::{Link, lock},
     service::PeerService,
-    shared::{PeerOptions, Shared, Started},
-    snapshot::{arrivals::remove_leftovers, pace::SnapshotPace, send},
+    shared::{PeerOptions, Shared, Started, arrivals::remove_leftovers, pace::SnapshotPace},
+    snapshot::send,
 };
 use quorate_api::{Activity, Api};
 use quorate_proto::{

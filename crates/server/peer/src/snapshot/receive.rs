@@ -31,8 +31,10 @@ use crate::{
     inbound,
     inbox::Inbox,
     link::lock,
-    shared::Shared,
-    snapshot::arrivals::{Arrival, Key, NotEntered},
+    shared::{
+        Shared,
+        arrivals::{Arrival, Key, NotEntered},
+    },
 };
 
 /// The maximum number of queued responses. They are cumulative, so the next one makes up for a
