@@ -18,6 +18,7 @@ mod listeners;
 mod log_time;
 mod queries;
 mod registration;
+mod reload;
 mod run;
 mod settings;
 mod signals;

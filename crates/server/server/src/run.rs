@@ -6,7 +6,7 @@ use crate::{
     Error, Scope, Server, Sources,
     assemble::Certificates,
     auth, descriptors, join,
-    settings::reload::Reloader,
+    reload::Reloader,
     signals::{Request, Signals, Stop},
     supervisor, telemetry,
 };

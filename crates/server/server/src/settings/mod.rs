@@ -1,9 +1,8 @@
-//! The settings of a node: their declaration, their sources, their validation, and their reload.
+//! The settings of a node: their declaration, their sources and their validation.
 
 mod declare;
-mod error;
+pub(crate) mod error;
 mod flag;
-pub(crate) mod reload;
 pub(crate) mod secure;
 pub(crate) mod sources;
 mod table;
