@@ -9,14 +9,14 @@ use tonic::{metadata::MetadataMap, service::Interceptor};
 
 use crate::{
     Client, Error, Tls,
-    call::{
+    client::{
+        Following, bounded,
         credential::{Connector, Credential, Source},
         request_ids::RequestIds,
         retries::{self, Retries},
         router::Router,
         stack::{Settings, Stack},
     },
-    client::{Following, bounded},
     discovery::registry::follow_registry,
 };
 use quorate_balance::{

@@ -2,6 +2,13 @@
 //!
 //! The handles are in files of their own, each with the method of [`Client`] that creates it.
 
+pub(crate) mod credential;
+pub(crate) mod request_ids;
+pub(crate) mod retries;
+pub(crate) mod router;
+pub(crate) mod stack;
+mod withdrawals;
+
 use std::{
     fmt,
     sync::{Arc, OnceLock},
@@ -13,7 +20,7 @@ use tonic::{Code, metadata::MetadataMap, service::Interceptor};
 
 use crate::{
     Error,
-    call::{
+    client::{
         credential::Credential,
         request_ids::RequestIds,
         retries::{Retries, RetryStats},

@@ -8,8 +8,8 @@ use crate::{
     call::{
         reconcile::{Entry, Reconciling, Watched, is_overtaken},
         resume::{Disposition, Resume, Resuming},
-        stack::Node,
     },
+    client::stack::Node,
 };
 use quorate_proto::config::v1::{
     DeleteRequest, DeleteResponse, Document, DocumentEvent, EffectiveRequest, EffectiveResponse,

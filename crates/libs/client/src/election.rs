@@ -9,8 +9,8 @@ use crate::{
     call::{
         reconcile::is_overtaken,
         resume::{Disposition, Resume},
-        stack::Node,
     },
+    client::stack::Node,
     lease::renewal::awaited,
 };
 use quorate_proto::{

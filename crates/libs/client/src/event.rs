@@ -10,8 +10,8 @@ use crate::{
     call::{
         ANSWER_BYTES_MAX,
         resume::{Disposition, Resume},
-        stack::Node,
     },
+    client::stack::Node,
 };
 use quorate_proto::{
     command::v1::Reason,

@@ -1,13 +1,14 @@
 //! Consumer groups: sharing the work on events.
 
 mod fetch;
+mod interrupted;
 
 use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use crate::{Client, Error};
-use fetch::Interrupted;
+use interrupted::Interrupted;
 use quorate_proto::group::v1::{
     Action, CreateRequest, CreateResponse, DeleteRequest, DeleteResponse, Delivery,
     DescribeRequest, DescribeResponse, ExtendRequest, ExtendResponse, Extension, FetchRequest,

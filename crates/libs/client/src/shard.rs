@@ -12,8 +12,8 @@ use crate::{
         ANSWER_BYTES_MAX,
         reconcile::is_overtaken,
         resume::{Disposition, Resume},
-        stack::Node,
     },
+    client::stack::Node,
 };
 use quorate_proto::shard::v1::{
     DefineRequest, DefineResponse, DeleteRequest, DeleteResponse, DescribeRequest,

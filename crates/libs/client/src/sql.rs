@@ -22,8 +22,8 @@ use crate::{
     call::{
         ANSWER_BYTES_MAX, Attempts, Limit,
         resume::{Disposition, Resume, Resuming},
-        stack::Node,
     },
+    client::stack::Node,
 };
 use quorate_proto::{
     Effect,

@@ -1,7 +1,7 @@
 //! Executes a unary call: tries one node after another until there is a response or the time limit
 //! is reached.
 //!
-//! Each attempt goes through the layers of [`super::stack`]. If a node does not respond for long,
+//! Each attempt goes through the layers of [`crate::client::stack`]. If a node does not respond for long,
 //! another one is asked too, if repeating the call is harmless, so that a paused node does not
 //! cost the whole call. An attempt that a breaker rejected was not sent, and goes to another node
 //! immediately.
@@ -26,8 +26,8 @@ use crate::{
     call::{
         outcome::{Cause, Verdict, decide, settles_both},
         raw,
-        stack::{JUDGED_MIN, Node, judged_after, leave, unjudged},
     },
+    client::stack::{JUDGED_MIN, Node, judged_after, leave, unjudged},
 };
 use quorate_balance::Picked;
 use quorate_net::Fault;
@@ -39,9 +39,6 @@ use quorate_resilience::{
     retry::Pauses,
 };
 use quorate_types::{Duration, Rng};
-
-/// The maximum size of a response.
-pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// A node counts as silent after this fraction of the call's remaining time.
 const SILENT_SHARE: u32 = 4;

@@ -9,8 +9,11 @@ use tonic::{
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
-use crate::call::{ANSWER_BYTES_MAX, stack::Node};
+use crate::client::stack::Node;
 use quorate_proto::Method;
+
+/// The maximum size of a response.
+pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// Sends an encoded request to a node.
 pub(crate) async fn unary(

@@ -19,7 +19,8 @@ use tonic::{Status, Streaming};
 
 use crate::{
     Client, Error,
-    call::{Attempts, Limit, stack::Node},
+    call::{Attempts, Limit},
+    client::stack::Node,
 };
 use quorate_proto::Effect;
 use quorate_resilience::layers::BoxFuture;

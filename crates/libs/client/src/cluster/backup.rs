@@ -7,7 +7,8 @@ use tonic::Streaming;
 
 use crate::{
     Client, Error,
-    call::{Attempts, Limit, stack::Node},
+    call::{Attempts, Limit},
+    client::stack::Node,
 };
 use quorate_proto::cluster::v1::{
     SaveSnapshotRequest, SaveSnapshotResponse, cluster_service_client::ClusterServiceClient,

@@ -21,7 +21,8 @@ use tonic::Code;
 
 use crate::{
     Client, Discovery, Error, Reason,
-    call::{Limit, request_ids::to_proto},
+    call::Limit,
+    client::request_ids::to_proto,
     lease::{
         Lease, LostReason,
         renewal::{Clock, Kept, Renewable, awaited, chance},
@@ -39,6 +40,30 @@ const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
 /// How long a registration waits for its probe by default.
 const READY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+
+impl Discovery {
+    /// Creates a request for a registration that lasts until its handle is dropped. Await it to
+    /// register, or set more options before. `address` is `host:port`, at most 512 bytes.
+    pub fn register(
+        &self,
+        service: impl Into<String>,
+        address: impl Into<String>,
+    ) -> RegistrationRequest {
+        RegistrationRequest::new(self.clone(), service.into(), address.into())
+    }
+
+    /// Registers an instance like [`Discovery::register_instance`], and keeps it registered until its
+    /// handle is dropped. Without a TTL or a session, the TTL is 10 s. Must be called within a
+    /// tokio runtime.
+    ///
+    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
+    ///
+    /// # Errors
+    /// As [`Discovery::register_instance`].
+    pub async fn register_guard(&self, request: RegisterRequest) -> Result<Registration, Error> {
+        Registration::register(self.client.clone(), request).await
+    }
+}
 
 /// A request for a registration, from [`Discovery::register`]; await it to register.
 #[derive(Clone, Debug)]

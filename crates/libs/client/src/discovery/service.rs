@@ -4,14 +4,14 @@ use bytes::Bytes;
 use tonic::{Status, Streaming};
 
 use crate::{
-    Client, Error, Registration, RegistrationRequest, Resuming,
+    Client, Error, Resuming,
     call::{
         ANSWER_BYTES_MAX, Limit,
         reconcile::{Entry, Reconciling, is_overtaken},
         resume::{Disposition, Resume},
-        stack::Node,
         withdraw::Withdraw,
     },
+    client::stack::Node,
 };
 use quorate_proto::discovery::v1::{
     DeregisterRequest, DeregisterResponse, Instance, InstanceEvent, ListMaintenanceRequest,
@@ -48,7 +48,7 @@ pub type InstanceWatch = Resuming<Reconciling<WatchRequest>>;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Discovery {
-    client: Client,
+    pub(super) client: Client,
 }
 
 impl Client {
@@ -60,28 +60,6 @@ impl Client {
 }
 
 impl Discovery {
-    /// Creates a request for a registration that lasts until its handle is dropped. Await it to
-    /// register, or set more options before. `address` is `host:port`, at most 512 bytes.
-    pub fn register(
-        &self,
-        service: impl Into<String>,
-        address: impl Into<String>,
-    ) -> RegistrationRequest {
-        RegistrationRequest::new(self.clone(), service.into(), address.into())
-    }
-
-    /// Registers an instance like [`Discovery::register_instance`], and keeps it registered until its
-    /// handle is dropped. Without a TTL or a session, the TTL is 10 s. Must be called within a
-    /// tokio runtime.
-    ///
-    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
-    ///
-    /// # Errors
-    /// As [`Discovery::register_instance`].
-    pub async fn register_guard(&self, request: RegisterRequest) -> Result<Registration, Error> {
-        Registration::register(self.client.clone(), request).await
-    }
-
     /// Registers an instance, or replaces the one with the same id.
     ///
     /// If dropped, a request without an instance id is [withdrawn](crate#dropping-a-future). Another

@@ -4,28 +4,14 @@
 //! and that call always runs to its end. A call that waits is cancelled instead, because it would take
 //! events for a consumer that has left.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
-
-use tokio::{
-    runtime::Handle,
-    time::{Instant, sleep_until},
-};
-
 use super::Groups;
 use crate::{
     Error,
     call::{Limit, withdraw::Continued},
     client::bounded,
 };
-use quorate_proto::group::v1::{Action, Delivery, FetchRequest, FetchResponse};
-use quorate_resilience::layers::BoxFuture;
+use quorate_proto::group::v1::{Action, FetchRequest, FetchResponse};
 use quorate_types::Duration;
-
-/// How long a dropped fetch of a consumer is kept for its next one.
-const KEPT_FOR: Duration = Duration::from_millis(250);
 
 impl Groups {
     /// One call that waits for `wait`. If it is dropped, the events that it receives are handed back.
@@ -59,53 +45,5 @@ impl Groups {
         // A call that waits only reads a response that has already arrived.
         let limit = if wait.is_zero() { Duration::MAX } else { Duration::ZERO };
         Continued::new(call, limit, hand_back).await
-    }
-}
-
-type Fetch = BoxFuture<Result<Vec<Delivery>, Error>>;
-
-/// The last dropped fetch of a consumer, and until when it is kept.
-#[derive(Default)]
-pub(super) struct Interrupted(Mutex<Option<(Instant, Fetch)>>);
-
-impl Interrupted {
-    fn slot(&self) -> MutexGuard<'_, Option<(Instant, Fetch)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Continues the dropped fetch, or else runs `new`. If this is dropped, that fetch is kept.
-    pub(super) async fn resume_or(self: &Arc<Self>, new: Fetch) -> Result<Vec<Delivery>, Error> {
-        let fetch = self.slot().take().map_or(new, |(_, dropped)| dropped);
-        let mut running = Running { owner: self, fetch: Some(fetch), runtime: Handle::current() };
-        let fetched = running.fetch.as_mut().expect("it was just set").await;
-        running.fetch = None;
-        fetched
-    }
-}
-
-impl fmt::Debug for Interrupted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Interrupted").field(&self.slot().is_some()).finish()
-    }
-}
-
-struct Running<'a> {
-    owner: &'a Arc<Interrupted>,
-    fetch: Option<Fetch>,
-    runtime: Handle,
-}
-
-impl Drop for Running<'_> {
-    fn drop(&mut self) {
-        let Some(fetch) = self.fetch.take().filter(|_| !std::thread::panicking()) else { return };
-        let due = Instant::now() + KEPT_FOR;
-        *self.owner.slot() = Some((due, fetch));
-        let owner = Arc::downgrade(self.owner);
-        self.runtime.spawn(async move {
-            sleep_until(due).await;
-            if let Some(owner) = owner.upgrade() {
-                owner.slot().take_if(|(kept_until, _)| *kept_until <= due);
-            }
-        });
     }
 }

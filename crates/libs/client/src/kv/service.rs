@@ -8,8 +8,8 @@ use crate::{
     call::{
         ANSWER_BYTES_MAX,
         resume::{Disposition, Resume},
-        stack::Node,
     },
+    client::stack::Node,
 };
 use quorate_proto::kv::v1::{
     CompactRequest, CompactResponse, DeleteRangeRequest, DeleteRangeResponse, GetRetentionRequest,

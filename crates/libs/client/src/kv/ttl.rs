@@ -4,10 +4,7 @@
 
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    Error, Kv, Range,
-    call::{request_ids::to_proto, withdraw::Continued},
-};
+use crate::{Error, Kv, Range, call::withdraw::Continued, client::request_ids::to_proto};
 use quorate_proto::{
     kv::v1::{PutRequest, PutResponse},
     session::v1::{CloseSessionRequest, DescribeRequest, OpenSessionRequest},

@@ -11,8 +11,7 @@ use tonic::Code;
 
 use crate::{
     Client, Error, Locks,
-    call::request_ids::to_proto,
-    client::LONGEST,
+    client::{LONGEST, request_ids::to_proto},
     lease::{
         Lease, LostReason,
         renewal::{Clock, Kept, Renewable, awaited, chance},
@@ -25,6 +24,25 @@ use quorate_proto::{
     lock::v1::{AcquireRequest, AcquireResponse, ReleaseRequest, ReleaseResponse, RenewRequest},
 };
 use quorate_types::{Duration, FencingToken, Revision, SessionId};
+
+impl Locks {
+    /// Creates a request for a lock that is held until its guard is dropped. Await it, or first
+    /// set a mode, a TTL, a time limit for waiting, an owner or a session.
+    pub fn lock(&self, name: impl Into<String>) -> LockRequest {
+        LockRequest::new(self.clone(), name.into())
+    }
+
+    /// Acquires a lock like [`Locks::acquire`], and renews it until its guard is dropped. Must be
+    /// called within a tokio runtime.
+    ///
+    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
+    ///
+    /// # Errors
+    /// As [`Locks::acquire`].
+    pub async fn acquire_guard(&self, request: AcquireRequest) -> Result<LockGuard, Error> {
+        LockGuard::acquire(self.client.clone(), request).await
+    }
+}
 
 /// A request for a lock, from [`Locks::lock`]; await it to acquire the lock.
 #[derive(Clone, Debug)]

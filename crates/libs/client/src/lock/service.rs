@@ -4,15 +4,14 @@ use bytes::Bytes;
 use tonic::{Status, Streaming};
 
 use crate::{
-    Client, Error, LockGuard, LockRequest, Resuming,
+    Client, Error, Resuming,
     call::{
         Limit, Wait,
         reconcile::{Entry, Reconciling, is_overtaken},
         resume::{Disposition, Resume},
-        stack::Node,
         withdraw::Withdraw,
     },
-    client::bounded,
+    client::{bounded, stack::Node},
 };
 use quorate_proto::lock::v1::{
     AcquireRequest, AcquireResponse, BreakRequest, BreakResponse, DescribeRequest,
@@ -47,7 +46,7 @@ pub type LockWatch = Resuming<Reconciling<WatchRequest>>;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Locks {
-    client: Client,
+    pub(super) client: Client,
 }
 
 impl Client {
@@ -59,23 +58,6 @@ impl Client {
 }
 
 impl Locks {
-    /// Creates a request for a lock that is held until its guard is dropped. Await it, or first
-    /// set a mode, a TTL, a time limit for waiting, an owner or a session.
-    pub fn lock(&self, name: impl Into<String>) -> LockRequest {
-        LockRequest::new(self.clone(), name.into())
-    }
-
-    /// Acquires a lock like [`Locks::acquire`], and renews it until its guard is dropped. Must be
-    /// called within a tokio runtime.
-    ///
-    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
-    ///
-    /// # Errors
-    /// As [`Locks::acquire`].
-    pub async fn acquire_guard(&self, request: AcquireRequest) -> Result<LockGuard, Error> {
-        LockGuard::acquire(self.client.clone(), request).await
-    }
-
     /// Acquires a lock, waiting for it for `wait`, or as long as the future lives if `wait` is
     /// absent; the client's timeout is added. If the lock was granted and lost before a response
     /// arrived, the request is repeated, unless it has its own id.

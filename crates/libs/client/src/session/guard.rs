@@ -10,7 +10,7 @@ use tonic::Code;
 
 use crate::{
     Client, Error, Sessions,
-    call::request_ids::to_proto,
+    client::request_ids::to_proto,
     lease::{
         Lease, LostReason,
         renewal::{Clock, Kept, Renewable, awaited, chance},
@@ -21,6 +21,34 @@ use quorate_proto::{
     session::v1::{CloseSessionRequest, CloseSessionResponse, OpenSessionRequest},
 };
 use quorate_types::{Duration, Revision, SessionId};
+
+impl Sessions {
+    /// Creates a request for a session that is renewed until its guard is dropped. Await it, or
+    /// first set a TTL or an owner.
+    pub fn start(&self) -> SessionRequest {
+        SessionRequest::new(self.clone())
+    }
+
+    /// Opens a session like [`Sessions::open`], and renews it until its guard is dropped. Must be
+    /// called within a tokio runtime.
+    ///
+    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
+    ///
+    /// # Errors
+    /// As [`Sessions::open`].
+    pub async fn open_guard(&self, request: OpenSessionRequest) -> Result<SessionGuard, Error> {
+        SessionGuard::open(self.client.clone(), request).await
+    }
+
+    /// Renews an open session until its guard is dropped, which closes it. Must be called within a
+    /// tokio runtime. Not cancel-safe, as [`Sessions::keep_alive`].
+    ///
+    /// # Errors
+    /// As [`Sessions::keep_alive`].
+    pub async fn keep(&self, session: SessionId) -> Result<SessionGuard, Error> {
+        SessionGuard::keep(self.client.clone(), session).await
+    }
+}
 
 /// A request for a session, from [`Sessions::start`]; await it to open the session.
 #[derive(Clone, Debug)]

@@ -1,7 +1,7 @@
 //! Sessions: open, keep alive, close, list.
 
 use crate::{
-    Client, Error, SessionGuard, SessionRequest,
+    Client, Error,
     call::{Limit, withdraw::Withdraw},
 };
 use quorate_proto::{
@@ -38,7 +38,7 @@ use quorate_types::SessionId;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Sessions {
-    client: Client,
+    pub(super) client: Client,
 }
 
 impl Client {
@@ -50,32 +50,6 @@ impl Client {
 }
 
 impl Sessions {
-    /// Creates a request for a session that is renewed until its guard is dropped. Await it, or
-    /// first set a TTL or an owner.
-    pub fn start(&self) -> SessionRequest {
-        SessionRequest::new(self.clone())
-    }
-
-    /// Opens a session like [`Sessions::open`], and renews it until its guard is dropped. Must be
-    /// called within a tokio runtime.
-    ///
-    /// If dropped, the request is [withdrawn](crate#dropping-a-future).
-    ///
-    /// # Errors
-    /// As [`Sessions::open`].
-    pub async fn open_guard(&self, request: OpenSessionRequest) -> Result<SessionGuard, Error> {
-        SessionGuard::open(self.client.clone(), request).await
-    }
-
-    /// Renews an open session until its guard is dropped, which closes it. Must be called within a
-    /// tokio runtime. Not cancel-safe, as [`Sessions::keep_alive`].
-    ///
-    /// # Errors
-    /// As [`Sessions::keep_alive`].
-    pub async fn keep(&self, session: SessionId) -> Result<SessionGuard, Error> {
-        SessionGuard::keep(self.client.clone(), session).await
-    }
-
     /// Opens a session, or with `lease_id` a lease. Keys are bound to a lease by that id; it is
     /// renewed by the `session_id` of the response.
     ///
