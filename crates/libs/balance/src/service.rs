@@ -29,9 +29,9 @@ use crate::{
     Prefer, ServedBy, deadline_exceeded,
     load::Call,
     options::Options,
-    policy::{Asked, Backend},
+    policy::{Asked, Backend, mix},
     report::Reported,
-    snapshot::{Snapshot, mix},
+    snapshot::Snapshot,
 };
 use quorate_resilience::layers::{
     Due, NotSent, Outcome, Repeatable, Tried, code_of, hang::Role, timeout_in,

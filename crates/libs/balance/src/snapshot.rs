@@ -6,9 +6,8 @@ use std::{fmt, sync::Arc};
 
 use crate::{
     BoxError, Connection, Connectivity, Endpoint, Load,
-    policy::{Asked, Backend, Picker},
+    policy::{Asked, Backend, Picker, mix},
 };
-use quorate_types::Rng;
 
 /// How often an unsuitable choice is repeated before the next best endpoint is used.
 const CHOICES_MAX: u32 = 4;
@@ -96,9 +95,4 @@ impl fmt::Debug for Snapshot {
             .field("members", &self.members)
             .finish_non_exhaustive()
     }
-}
-
-/// Uniformly distributed bits from a counter.
-pub(crate) const fn mix(number: u64) -> u64 {
-    Rng::new(number).next_u64()
 }

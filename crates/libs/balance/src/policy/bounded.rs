@@ -11,7 +11,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Asked, Backend};
-use crate::snapshot::mix;
+use crate::policy::mix;
 use quorate_types::Instant;
 
 /// Google's default: 25 % above the share.

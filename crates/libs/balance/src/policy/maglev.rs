@@ -11,7 +11,7 @@ use super::{
     Asked, Backend, Candidates, Picker, Policy,
     bounded::{self, Bound},
 };
-use crate::{Endpoint, snapshot::mix};
+use crate::{Endpoint, policy::mix};
 
 /// Maglev's small table, which is also Envoy's.
 const TABLE_DEFAULT: u32 = 65_537;

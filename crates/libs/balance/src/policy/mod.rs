@@ -30,7 +30,7 @@ pub use weighted::Weighted;
 pub use zone_aware::ZoneAware;
 
 use crate::{Endpoint, Load};
-use quorate_types::{Duration, Instant};
+use quorate_types::{Duration, Instant, Rng};
 
 /// A load balancing policy. Implement it for your own policy.
 pub trait Policy: fmt::Debug + Send + Sync + 'static {
@@ -162,6 +162,11 @@ impl Backend {
     pub const fn ready_for(&self, now: Instant) -> Duration {
         now.since(self.ready_since)
     }
+}
+
+/// Uniformly distributed bits from a counter.
+pub(crate) const fn mix(number: u64) -> u64 {
+    Rng::new(number).next_u64()
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::{Asked, Backend, Candidates, Connects, Picker, Policy};
-use crate::{Endpoint, snapshot::mix};
+use crate::{Endpoint, policy::mix};
 
 /// Envoy's default: up to 28 % of a zone can be unavailable before calls go to other zones.
 const OVERPROVISIONING_DEFAULT: f64 = 1.4;

@@ -19,8 +19,7 @@ use crate::{
     Balancer, BalancerBuilder, BalancerView, EndpointView, HashKey, LeastRequests, Maglev,
     PeakEwma, PickFirst, Policy, Random, RingHash, RoundRobin, SlowStart, WaitForReady, Weighted,
     ZoneAware,
-    policy::{Candidates, Connects, Picker},
-    snapshot::mix,
+    policy::{Candidates, Connects, Picker, mix},
 };
 use quorate_resilience::outlier;
 use quorate_types::Duration;
