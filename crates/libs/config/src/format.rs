@@ -1,5 +1,6 @@
 //! Parses documents into JSON values, with limits on nesting and on the expansion of YAML aliases.
 
+pub(crate) mod depth;
 mod json;
 #[cfg(test)]
 mod tests;
@@ -13,11 +14,10 @@ use toml_parser::lexer::TokenKind;
 
 use crate::{
     error::Fault,
+    format::depth::{DEPTH_MAX, too_deep},
     number::{self, LongFractions},
 };
 
-/// The most levels of nested tables and lists.
-pub(crate) const DEPTH_MAX: usize = 32;
 /// The most tables in TOML. A dotted key makes one with two bytes, which takes more than 1 KiB.
 const TOML_TABLES_MAX: usize = 50_000;
 /// The most bytes in the keys that lead to one value, and their sum over all values.
@@ -81,10 +81,6 @@ impl Format {
         check_paths(&value, 0, 0, &mut 0).map_err(Fault::new)?;
         Ok(value)
     }
-}
-
-pub(crate) fn too_deep() -> String {
-    format!("it is nested more than {DEPTH_MAX} levels deep")
 }
 
 /// The TOML parser limits dotted keys and brackets separately. Together they reach thousands of

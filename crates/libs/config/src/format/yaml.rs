@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use granit_parser::{Event, Marker, Parser, StrInput, Tag};
 use serde_json::{Map, Value};
 
-use super::{DEPTH_MAX, too_deep};
+use super::depth::{DEPTH_MAX, too_deep};
 use crate::number::{self, LongFractions};
 
 /// The most keys and values of a document, with its aliases expanded and its anchors counted twice.

@@ -1,6 +1,6 @@
 //! Names of profiles, and expressions over them such as `prod & !(eu | us)`.
 
-use crate::format::{DEPTH_MAX, too_deep};
+use crate::format::depth::{DEPTH_MAX, too_deep};
 
 /// Checks the name of a profile by Spring's rule.
 ///

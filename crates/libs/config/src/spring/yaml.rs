@@ -14,7 +14,7 @@ use super::{
     part::{Budget, Properties, Property},
     scalar::Scalar,
 };
-use crate::format::{DEPTH_MAX, too_deep};
+use crate::format::depth::{DEPTH_MAX, too_deep};
 
 pub(super) fn parse(text: &str, budget: &mut Budget) -> Result<Vec<Properties>, String> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
