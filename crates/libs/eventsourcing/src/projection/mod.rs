@@ -5,6 +5,7 @@
 
 mod apply;
 mod audit;
+mod error;
 mod keys;
 mod memory;
 mod origin;
@@ -16,12 +17,10 @@ use std::{collections::BTreeMap, future::Future, ops::DerefMut, sync::Arc};
 
 use async_trait::async_trait;
 
-use crate::{
-    BoxError, Gap, Panic, Recorded, Restored, Selection, Store, StoreError, UnknownType,
-    error::is_final,
-};
+use crate::{BoxError, Recorded, Selection, Store};
 
 pub use apply::{Applier, Batch};
+pub use error::{ProjectionError, ViewError};
 pub use keys::{Keys, KeysView};
 pub use memory::{MemoryView, ReadError};
 pub use origin::Origin;
@@ -190,71 +189,4 @@ pub struct Progress {
     pub active: bool,
     /// What was saved with the position; `None` also if release 0.1 has saved the position.
     pub origin: Option<Origin>,
-}
-
-/// Why a transaction was not saved.
-#[derive(Debug, thiserror::Error)]
-pub enum ViewError {
-    /// Another process has changed the view in the meantime.
-    #[error("another process has changed the view")]
-    Superseded,
-    /// These changes can never be saved, for example because they are too large.
-    #[error("the changes were refused: {0}")]
-    Refused(BoxError),
-    /// Anything else.
-    #[error(transparent)]
-    Other(#[from] BoxError),
-}
-
-/// Why a projection stopped.
-#[derive(Debug, thiserror::Error)]
-pub enum ProjectionError {
-    /// The projection failed or panicked on an event. The view includes all events before it.
-    #[error("event at position {position}, of type \"{kind}\": {source}")]
-    Event {
-        /// The position of the event.
-        position: u64,
-        /// The type of the event.
-        kind: String,
-        /// The error of the projection.
-        source: BoxError,
-    },
-    /// An event has a type that this program does not know. The view includes all events before it.
-    #[error(transparent)]
-    UnknownType(#[from] UnknownType),
-    /// Events were removed before the view got them. See [`Projector::accept_gaps`] and
-    /// [`Selection::allow_gaps`].
-    #[error(
-        "{0}; the view would be incomplete; to accept that, call `accept_gaps`, or `allow_gaps` on the selection"
-    )]
-    Gap(#[from] Gap),
-    /// The view has events that the store may not have. Build it again with another
-    /// [`Projection::VERSION`], or see [`Projector::accept_restore`].
-    #[error("{0}; build the view again")]
-    Restored(#[from] Restored),
-    /// The view was built from other streams or filters than this program selects.
-    #[error(
-        "the view was built from another selection of events; increase the projection's VERSION"
-    )]
-    OtherSelection,
-    /// The projection or its view panicked outside [`Projection::apply`].
-    #[error(transparent)]
-    Panic(#[from] Panic),
-    /// The view could not be read or changed.
-    #[error("the view failed: {0}")]
-    View(BoxError),
-    /// The events could not be read.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
-
-impl ProjectionError {
-    /// Whether waiting does not help.
-    fn is_final(&self) -> bool {
-        match self {
-            Self::View(error) => error.downcast_ref().is_some_and(is_final),
-            Self::Store(error) => error.of_cluster().is_some_and(is_final),
-            _ => true,
-        }
-    }
 }
