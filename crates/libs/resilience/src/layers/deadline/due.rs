@@ -7,6 +7,7 @@ use std::future::Future;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use tokio::{task_local, time::Instant};
+use tonic::body::Body;
 
 use crate::deadline::Timeout;
 use quorate_types::Duration;
@@ -119,4 +120,24 @@ pub fn timeout_in(headers: &HeaderMap) -> Option<Duration> {
 pub(super) fn set_timeout(headers: &mut HeaderMap, left: Duration) {
     let value = HeaderValue::try_from(Timeout::of(left).to_string());
     headers.insert(GRPC_TIMEOUT, value.expect("digits and a letter"));
+}
+
+/// In the extensions of a request: the time that the owner of this process gives to a call,
+/// whatever its caller asks for. The deadline layers add their default, or else their maximum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeLimit {
+    /// The time.
+    pub limit: Duration,
+    /// Whether the owner has chosen the call's deadline too, so that it limits the whole response.
+    pub is_deadline: bool,
+}
+
+impl TimeLimit {
+    /// Adds it to a request, unless that has a shorter one. Zero is no limit.
+    pub(in crate::layers) fn add_to(self, request: &mut Request<Body>) {
+        let is_shorter = |other: &Self| self.limit <= other.limit;
+        if !self.limit.is_zero() && request.extensions().get().is_none_or(is_shorter) {
+            request.extensions_mut().insert(self);
+        }
+    }
 }

@@ -9,7 +9,7 @@
 mod body;
 #[cfg(feature = "all-layers")]
 mod client;
-mod due;
+pub(crate) mod due;
 #[cfg(feature = "all-layers")]
 mod response;
 #[cfg(feature = "all-layers")]

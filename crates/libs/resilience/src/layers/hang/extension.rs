@@ -15,7 +15,7 @@ use http_body::Body as _;
 use tokio::{runtime::Handle, time::timeout_at};
 use tonic::{Code, body::Body};
 
-use super::{Monitor, Sent, Suspecting, request_body::Pauses};
+use super::{Monitor, Role, Sent, Suspecting, request_body::Pauses};
 use crate::{
     hang::{Method, is_whole},
     layers::{
@@ -28,6 +28,33 @@ use quorate_types::{Duration, Instant};
 const FRAMES_MAX: usize = 2;
 
 type Answer<E> = Result<Response<Body>, E>;
+
+impl Monitor {
+    /// Begins a call. If it is extended, the request has a later deadline now, and the call must
+    /// go through [`Extension::run`].
+    pub fn begin(
+        self: &Arc<Self>,
+        request: &mut Request<Body>,
+        role: Role,
+        now: Instant,
+    ) -> (Sent, Option<Extension>) {
+        let mut sent = Sent::new(request, self.clock, now);
+        sent.may_extend = role != Role::Bounded && self.detector.extends();
+        if role == Role::Probe {
+            self.detector.forget();
+        }
+        if !sent.may_extend || !self.detector.has_unanswered() {
+            return (sent, None);
+        }
+        let is_suspect = self.detector.is_suspect(sent.own, now);
+        let extension = is_suspect.then(|| Extension::try_new(self, &mut sent, request)).flatten();
+        // A probe must get the answer itself, so other answers must not end the suspicion.
+        if role != Role::Probe {
+            request.extensions_mut().insert(Suspecting(Arc::clone(self)));
+        }
+        (sent, extension)
+    }
+}
 
 /// The right to extend one call; see [`Monitor::begin`].
 #[derive(Debug)]

@@ -15,12 +15,12 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use http::Request;
-use tonic::{Code, body::Body};
+use tonic::Code;
 
 pub use super::outcome::{Provoked, Reading};
+pub use crate::layers::deadline::due::TimeLimit;
 pub use extension::Extension;
-pub use sent::{Ending, Sent, TimeLimit};
+pub use sent::{Ending, Sent};
 
 use super::Outcome;
 use crate::hang::{Detector, ValidConfig, is_whole};
@@ -63,31 +63,6 @@ impl Monitor {
     #[must_use]
     pub const fn detector(&self) -> &Detector {
         &self.detector
-    }
-
-    /// Begins a call. If it is extended, the request has a later deadline now, and the call must
-    /// go through [`Extension::run`].
-    pub fn begin(
-        self: &Arc<Self>,
-        request: &mut Request<Body>,
-        role: Role,
-        now: Instant,
-    ) -> (Sent, Option<Extension>) {
-        let mut sent = Sent::new(request, self.clock, now);
-        sent.may_extend = role != Role::Bounded && self.detector.extends();
-        if role == Role::Probe {
-            self.detector.forget();
-        }
-        if !sent.may_extend || !self.detector.has_unanswered() {
-            return (sent, None);
-        }
-        let is_suspect = self.detector.is_suspect(sent.own, now);
-        let extension = is_suspect.then(|| Extension::try_new(self, &mut sent, request)).flatten();
-        // A probe must get the answer itself, so other answers must not end the suspicion.
-        if role != Role::Probe {
-            request.extensions_mut().insert(Suspecting(Arc::clone(self)));
-        }
-        (sent, extension)
     }
 
     /// Records headers without a status. Returns the latency, as [`Sent::responded`] does.

@@ -6,33 +6,13 @@ use tonic::{Code, body::Body};
 use super::request_body::Pauses;
 use crate::{
     hang::{Method, is_whole},
-    layers::{Due, Outcome, outcome::Reading, timeout_in},
+    layers::{Due, Outcome, deadline::due::TimeLimit, outcome::Reading, timeout_in},
 };
 use quorate_runtime::Clock;
 use quorate_types::{Duration, Instant};
 
 /// The resolution of timers.
 const TICK: Duration = Duration::from_millis(1);
-
-/// In the extensions of a request: the time that the owner of this process gives to a call,
-/// whatever its caller asks for. The deadline layers add their default, or else their maximum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimeLimit {
-    /// The time.
-    pub limit: Duration,
-    /// Whether the owner has chosen the call's deadline too, so that it limits the whole response.
-    pub is_deadline: bool,
-}
-
-impl TimeLimit {
-    /// Adds it to a request, unless that has a shorter one. Zero is no limit.
-    pub(in crate::layers) fn add_to(self, request: &mut Request<Body>) {
-        let is_shorter = |other: &Self| self.limit <= other.limit;
-        if !self.limit.is_zero() && request.extensions().get().is_none_or(is_shorter) {
-            request.extensions_mut().insert(self);
-        }
-    }
-}
 
 /// What the end of a call says about its backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
