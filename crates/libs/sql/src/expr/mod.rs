@@ -12,6 +12,7 @@ mod formats;
 mod functions;
 mod input;
 mod json;
+mod list;
 mod literals;
 mod logic;
 mod numbers;

@@ -7,8 +7,8 @@ use regex_automata::meta::Regex;
 use regex_automata::nfa::thompson::{NFA, WhichCaptures};
 use regex_syntax::ast::{self, Ast, ClassSetItem, Flag};
 
-use super::collections::arrays::list;
 use super::input::Input;
+use super::list::list;
 use super::scalar::{
     Argument, Outcome, check_size, count, excerpt, failure, string, string_or_null,
 };

@@ -3,27 +3,20 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use crate::expr::convert::{coerce, unify};
 use crate::expr::input::Input;
-use crate::expr::scalar::{Argument, Outcome, check_size, compare, count, failure, string, weight};
+use crate::expr::scalar::{Argument, Outcome, compare, count, failure, string};
 use crate::expr::strings::append;
 use crate::expr::tree::{Code, Expr, Resolved, constant, metered, prepared};
 use crate::expr::types::{check_nesting, common_type};
+use crate::expr::{
+    convert::{coerce, unify},
+    list::list,
+};
 use crate::value::{Type, Value};
 
 /// The type of the elements; NULL for the literal NULL.
 pub(super) fn element_type(array: &Expr) -> &Type {
     if let Type::Array(element) = &array.ty { element } else { &Type::Null }
-}
-
-/// Stops as soon as the list is too large.
-pub(in crate::expr) fn list(items: impl IntoIterator<Item = Outcome>) -> Outcome {
-    let mut bytes = 0;
-    let items = items.into_iter().map(|item| {
-        bytes += item.as_ref().map_or(0, weight);
-        check_size(bytes).and(item)
-    });
-    items.collect::<Outcome<_>>().map(Value::List)
 }
 
 /// The values of all arguments.

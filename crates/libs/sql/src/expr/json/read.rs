@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use serde_json::value::RawValue;
 
 use super::path::{Path, document, elements, members};
-use crate::expr::collections::arrays::list;
 use crate::expr::convert::{coerce, parse_value};
 use crate::expr::input::Input;
+use crate::expr::list::list;
 use crate::expr::scalar::{Argument, Outcome, excerpt, failure, string, string_or_null};
 use crate::expr::strings::append;
 use crate::expr::tree::{Expr, Resolved, constant_text, lazy, metered};
