@@ -6,7 +6,7 @@
 //! `docs/laboratory/linearizability-checks.md` describes the format, the rules and the verdicts.
 //! This module does not run a cluster, read files or read a clock.
 
-mod black_box;
+pub(crate) mod black_box;
 #[cfg(test)]
 mod brute;
 mod budget;
@@ -20,7 +20,7 @@ mod report;
 mod rules;
 mod search;
 mod seen;
-mod witness;
+pub(crate) mod witness;
 #[cfg(test)]
 mod world;
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 
-use crate::invariants::{Broken, Checks, Shards};
+use crate::invariants::{Broken, Shards};
 use quorate_proto::{
     command::v1::{Command, command::Op, outcome},
     lock::v1::{Holder, Lock, LockEvent, lock_event::Kind},
@@ -19,7 +19,7 @@ use quorate_types::{Duration, LogTime, SessionId};
 
 /// The locks according to the changes in the log.
 #[derive(Debug, Default)]
-pub(super) struct Locks {
+pub(crate) struct Locks {
     /// The state after the last checked entry.
     through: Head,
     locks: BTreeMap<String, Seen>,
@@ -55,7 +55,7 @@ struct Run<'a> {
     sessions: &'a Sessions,
 }
 
-impl Checks {
+impl Locks {
     /// Checks the locks after those entries of a run that no node has applied before.
     pub(crate) fn changed(
         &mut self,
@@ -63,7 +63,7 @@ impl Checks {
         applied: &Applied,
         view: &View,
     ) -> Result<(), Broken> {
-        let Locks { through, locks, sessions } = &mut self.locks;
+        let Self { through, locks, sessions } = self;
         if applied.head.index <= through.index {
             return Ok(());
         }

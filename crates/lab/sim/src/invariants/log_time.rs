@@ -1,6 +1,6 @@
 //! Checks log time: it is never ahead of the clocks of a quorum, and it never stops.
 
-use crate::invariants::{Broken, Checks};
+use crate::invariants::Broken;
 use quorate_raft::{Append, Payload, Raft, RoleKind, quorum};
 use quorate_types::{Duration, Instant, LogTime, NodeId, Term};
 
@@ -36,18 +36,18 @@ impl Speeds {
     }
 }
 
-impl Checks {
+impl LogTimes {
     /// Records that a node read its wall clock.
     pub(crate) fn clock_read(&mut self, node: usize, now: Instant, shown: LogTime, speeds: Speeds) {
         let node = NodeId::new(node as u64 + 1);
         let latest = self.latest_clock(node, now, speeds).max(shown);
-        self.times.clocks.insert(node, (latest, now));
+        self.clocks.insert(node, (latest, now));
     }
 
     /// The latest time that the others may assume for a node's clock. If the clock was set back in
     /// the meantime, they may not know it, because the node can be cut off.
     fn latest_clock(&self, node: NodeId, now: Instant, speeds: Speeds) -> LogTime {
-        let Some(&(shown, at)) = self.times.clocks.get(&node) else { return LogTime::ZERO };
+        let Some(&(shown, at)) = self.clocks.get(&node) else { return LogTime::ZERO };
         shown.after(Speeds::span(now.since(at), speeds.fastest))
     }
 
@@ -78,7 +78,7 @@ impl Checks {
             );
             return Err(Broken::new("log-time-of-a-quorum", message));
         }
-        match self.times.began {
+        match self.began {
             Some((term, began, first)) if term == status.term => {
                 let least = Speeds::span(now.since(began), speeds.slowest) / 2;
                 if time.after(SLACK) < first.after(least) {
@@ -89,7 +89,7 @@ impl Checks {
                     return Err(Broken::new("log-time-moves", message));
                 }
             }
-            _ => self.times.began = Some((status.term, now, time)),
+            _ => self.began = Some((status.term, now, time)),
         }
         Ok(())
     }

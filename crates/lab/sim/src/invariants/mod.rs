@@ -85,7 +85,7 @@ pub(crate) struct Checks {
     seen: BTreeMap<(LogIndex, Term), (Option<Term>, u64)>,
     /// The state after an entry, for every entry at which a node stopped.
     states: BTreeMap<LogIndex, u64>,
-    locks: locks::Locks,
+    pub(crate) locks: locks::Locks,
     pub(crate) groups: Groups,
     /// Set in plans with tenants.
     pub(crate) tenants: Option<Box<Tenants>>,
@@ -99,7 +99,7 @@ pub(crate) struct Checks {
     pub(crate) topics: Option<Box<Topics>>,
     /// The position of each tag that only one event may have.
     once: BTreeMap<String, u64>,
-    times: log_time::LogTimes,
+    pub(crate) times: log_time::LogTimes,
 }
 
 impl Checks {

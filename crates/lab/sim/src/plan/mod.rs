@@ -6,7 +6,7 @@
 
 mod contenders;
 pub(crate) mod damage;
-mod draw;
+pub(crate) mod draw;
 mod fault;
 mod file;
 pub(crate) mod panics;

@@ -1,6 +1,6 @@
 //! Records a simulation as a scene for the web page. Recording only reads, so it changes no run.
 
-mod calls;
+pub(crate) mod calls;
 mod film;
 mod shapes;
 

@@ -4,7 +4,7 @@
 //! earlier responses; the executor of the calls records both in a history.
 
 mod client;
-mod generate;
+pub(crate) mod generate;
 mod intent;
 
 pub use client::{Client, RENEWED_TTL_MS};

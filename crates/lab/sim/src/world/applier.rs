@@ -147,7 +147,7 @@ impl World {
         let view = View::new(process.store.snapshot());
         self.checks.like_shadows(node, &before, &applied, &view)?;
         self.checks.applied(node, &head, hash)?;
-        self.checks.changed(entries, &applied, &view)?;
+        self.checks.locks.changed(entries, &applied, &view)?;
         crate::invariants::check_deletions(entries, &applied, &view)?;
         crate::invariants::check_documents(&applied, &view)?;
         let retained = self.plan.settings.retained_revisions;

@@ -1,6 +1,9 @@
 //! Records the world for a scene, if one is requested. Nothing here changes the run.
 
-use crate::{describe, scene};
+use crate::{
+    describe,
+    scene::{fault as fault_card, member_card, raft_message},
+};
 use quorate_raft::Entry;
 use quorate_timeline::{Fault, Message, Node, What};
 
@@ -30,7 +33,7 @@ impl World {
                     let found = known.iter().find(|known| (known.0, known.1) == place);
                     found.map_or_else(|| describe::payload(entry), |known| known.2.clone())
                 };
-                let card = scene::member_card(id, process.replica.raft(), text);
+                let card = member_card(id, process.replica.raft(), text);
                 film.show(self.now, card);
             }
         }
@@ -40,7 +43,7 @@ impl World {
         let Some(film) = &mut self.film else { return };
         let plain = |kind: &str| Message { kind: kind.to_owned(), count: 1, ..Message::default() };
         let message = match cargo {
-            Cargo::Message(message) => scene::raft_message(message, describe::payload),
+            Cargo::Message(message) => raft_message(message, describe::payload),
             Cargo::Forward(_) => plain("forward"),
             Cargo::Answer(_) => plain("forward_answer"),
             Cargo::Snapshot(_) => plain("snapshot"),
@@ -56,7 +59,7 @@ impl World {
         let fault = &self.plan.faults[at].fault;
         let now = self.now.as_nanos() / 1_000_000;
         let end = (now + fault.lasts_ms().unwrap_or(0)).min(self.plan.settings.faults_until_ms);
-        let shown = scene::fault(fault, self.plan.settings.nodes);
+        let shown = fault_card(fault, self.plan.settings.nodes);
         let shown = Fault { id: at as u64 + 1, until: end.max(now) as f64, ..shown };
         film.add(self.now, What::Fault(shown));
     }

@@ -62,7 +62,7 @@ impl World {
             return Ok(());
         }
         let (shown, wall) = (clock.monotonic(now), clock.wall(now));
-        self.checks.clock_read(node, now, wall, self.speeds);
+        self.checks.times.clock_read(node, now, wall, self.speeds);
         let many = process.inbox.len().min(EVENTS_PER_TURN_MAX);
         let mut events: Vec<Event> = process.inbox.drain(..many).collect();
         if let Some(stalled) = process.disk.check(shown, DISK_STALL) {
@@ -115,7 +115,7 @@ impl World {
             appends.iter().flat_map(|it| &it.entries).for_each(|it| topics.erasures.appended(it));
         }
         let offset = process.machine.head().time_offset;
-        self.checks.proposed_at(self.now, raft, &appends, offset, self.speeds)?;
+        self.checks.times.proposed_at(self.now, raft, &appends, offset, self.speeds)?;
         let grown = self.checks.stepped(node, raft, status, &process.grown, &durable)?;
         self.nodes[node].process.as_deref_mut().expect("as above").grown = grown;
         Ok(())
