@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, btree_map::Entry};
 
-use crate::invariants::{Broken, Checks};
+use crate::invariants::{Broken, Checks, recorded::recorded};
 use quorate_proto::event::v1::{EventFilter, RecordedEvent};
 use quorate_state_machine::{Applied, Selection, View, selects};
 
@@ -17,12 +17,6 @@ pub(crate) const SECOND: &str = "second";
 /// The payload in the second stream, which names the first event.
 pub(crate) fn second_event(data: &[String]) -> Option<String> {
     data.first().map(|first| format!("{first}+"))
-}
-
-/// The events of a run of entries, decoded.
-pub(crate) fn recorded(applied: &Applied) -> Vec<RecordedEvent> {
-    let events = applied.events.iter().flat_map(quorate_state_machine::Block::events);
-    events.map(|event| event.decode().expect("a new block is intact")).collect()
 }
 
 impl Checks {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message as _;
 
 use crate::invariants::Broken;
-use crate::invariants::events::recorded;
+use crate::invariants::recorded::recorded;
 use quorate_proto::{
     command::v1::{Command, Deliveries, command::Op, outcome::Result as Done},
     event::v1::RecordedEvent,

@@ -3,6 +3,7 @@
 //!
 //! Each rule has a name, which identifies the violation when a plan is shrunk.
 
+mod broken;
 mod deletions;
 mod documents;
 mod durable;
@@ -17,6 +18,7 @@ mod outcomes;
 mod probes;
 pub(crate) mod queries;
 mod raft;
+pub(crate) mod recorded;
 mod revisions;
 mod shards;
 mod state;
@@ -24,6 +26,7 @@ mod tenants;
 mod topics;
 mod transactions;
 
+pub use broken::Broken;
 pub(crate) use deletions::check_deletions;
 pub(crate) use documents::check_documents;
 pub(crate) use durable::{DurableChange, DurableLog};
@@ -42,34 +45,10 @@ pub(crate) use topics::{
 };
 pub(crate) use transactions::{Ledger, MODELLED, Stage, Xid, resource_of};
 
-use core::fmt;
 use std::collections::BTreeMap;
 
 use quorate_raft::Membership;
 use quorate_types::{LogIndex, NodeId, Term};
-
-/// A violated rule.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
-    /// The rule's name.
-    pub rule: String,
-    /// A description of the violation.
-    pub message: String,
-    /// The number of the call that shows it, if one does.
-    pub op: Option<u64>,
-}
-
-impl Broken {
-    pub(crate) fn new(rule: &str, message: impl Into<String>) -> Self {
-        Self { rule: rule.to_owned(), message: message.into(), op: None }
-    }
-}
-
-impl fmt::Display for Broken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.rule, self.message)
-    }
-}
 
 /// The observations so far.
 #[derive(Debug, Default)]

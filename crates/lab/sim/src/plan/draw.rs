@@ -2,7 +2,15 @@
 //! disabled, because runs with all faults at once make less progress than those with a few.
 
 use crate::{
-    plan::{DiskFault, Fault, FaultFamily, LEADER, Plan, Settings, Timed, VERSION, damage},
+    plan::{
+        DiskFault, Fault, FaultFamily, LEADER, Plan, Settings, Timed, VERSION, damage,
+        seeds::{
+            DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM,
+            HOVERING_FROM, LEASES_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SHARDS_FROM,
+            SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM, TOPICS_FROM, TRANSACTIONS_FROM,
+            UPGRADES_FROM,
+        },
+    },
     workload::{Expect, Family, Intent, Planned, RENEWED_TTL_MS, Shape, generate},
 };
 use quorate_state_machine::Limits;
@@ -10,47 +18,12 @@ use quorate_types::Rng;
 
 /// The number of renewals of the client that only renews sessions.
 const RENEWALS: u64 = 150;
-/// From this seed on, some plans have small limits or appends with conditions. Earlier seeds do not change, because tests
-/// expect certain bugs to be found with them.
-pub(crate) const SMALL_LIMITS_FROM: u64 = 1_000;
 /// The number of intents of the client that binds keys to sessions.
 const HOARDINGS: u64 = 80;
-/// From this seed on, some plans have probes.
-pub(crate) const PROBES_FROM: u64 = 2_000;
-/// From this seed on, some plans have mixed versions.
-pub(crate) const UPGRADES_FROM: u64 = 4_000;
 /// The number of steps of a client that consumes events.
 const CONSUMPTIONS: u64 = 60;
-/// From this seed on, the leaders of most plans read old entries from their disks.
-pub(crate) const STORED_LOG_FROM: u64 = 9_000;
-/// From this seed on, some plans change configuration documents.
-pub(crate) const DOCUMENTS_FROM: u64 = 2_000;
 /// The number of steps of a client that changes documents.
 const PUBLICATIONS: u64 = 40;
-/// From this seed on, most plans have incremental snapshots.
-pub(crate) const DELTAS_FROM: u64 = 4_000;
-/// From this seed on, some plans have persistent queries.
-pub(crate) const QUERIES_FROM: u64 = 3_000;
-/// From this seed on, some plans change the members.
-pub(crate) const MEMBERS_FROM: u64 = 4_000;
-/// From this seed on, some plans trim and delete the streams of consumer groups.
-pub(crate) const GROUPS_FROM: u64 = 4_200;
-/// From this seed on, free disk space may hover around its limit.
-pub(crate) const HOVERING_FROM: u64 = 15_000;
-/// In each period of seeds, the first one in which a shortage of disk space also limits deletions of keys.
-pub(crate) const DELETION_LIMITS_FROM: u64 = 4_500;
-pub(crate) const DELETION_LIMITS_PERIOD: u64 = 5_000;
-/// From this seed on, every eleventh plan has tenants, except among the seeds that older tests use.
-pub(crate) const TENANTS_FROM: u64 = 1_100;
-/// The same for every thirteenth plan and leases, unless it has tenants or limits deletions.
-pub(crate) const LEASES_FROM: u64 = 1_200;
-/// From this seed on, every ninth plan has transactions and sagas, unless it has tenants or leases
-/// or limits deletions.
-pub(crate) const TRANSACTIONS_FROM: u64 = 100_000;
-/// From this seed on, another ninth of the plans has shards, unless they have tenants or leases.
-pub(crate) const SHARDS_FROM: u64 = 200_000;
-/// From this seed on, a third ninth has topics, compaction and erasure, with the same exceptions.
-pub(crate) const TOPICS_FROM: u64 = 300_000;
 /// The number of other intents in a plan with transactions, shards or topics.
 const INTENTS_BESIDE_APPLICATIONS: usize = 40;
 const OF_OLDER_TESTS: core::ops::Range<u64> = 2_000..16_000;

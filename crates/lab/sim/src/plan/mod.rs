@@ -6,10 +6,11 @@
 
 mod contenders;
 pub(crate) mod damage;
-pub(crate) mod draw;
+mod draw;
 mod fault;
 mod file;
 pub(crate) mod panics;
+mod seeds;
 #[cfg(test)]
 mod tests;
 
@@ -18,18 +19,18 @@ use serde::{Deserialize, Serialize};
 #[cfg(test)]
 pub(crate) use contenders::CONTENDERS_FROM;
 pub use draw::draw;
-pub(crate) use draw::{
+pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER};
+pub use file::PlanError;
+pub(crate) use file::SPAN_MS_MAX;
+pub(crate) use seeds::{
     DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, LEASES_FROM, TRANSACTIONS_FROM,
 };
 #[cfg(test)]
-pub(crate) use draw::{
+pub(crate) use seeds::{
     DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM,
     QUERIES_FROM, SHARDS_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM, TOPICS_FROM,
     UPGRADES_FROM,
 };
-pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER};
-pub use file::PlanError;
-pub(crate) use file::SPAN_MS_MAX;
 
 use crate::workload::Planned;
 use quorate_state_machine::{Limits, MachineConfig};

@@ -6,7 +6,7 @@ use prost::Message as _;
 use crate::{
     Broken,
     invariants::{Given, Groups},
-    world::users::groups::command,
+    world::actors::groups::command,
 };
 use quorate_proto::{
     command::v1::{AdvanceTime, Command, command::Op},

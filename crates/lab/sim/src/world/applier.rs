@@ -155,7 +155,7 @@ impl World {
         self.checks.members_changed(&applied, &view)?;
         let members = applied.members_changed || head.membership != before.membership;
         self.checks.appended_once(&applied)?;
-        self.readers.replay.add(&crate::invariants::events::recorded(&applied));
+        self.readers.replay.add(&crate::invariants::recorded::recorded(&applied));
         self.checks.groups.check(&before, entries, &applied, &view)?;
         self.promises.applied(self.now, entries, &applied)?;
         let mut reported = Reported::default();

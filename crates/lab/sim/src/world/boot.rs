@@ -222,7 +222,7 @@ impl World {
             sequence: first_sequence(name),
             answered: BTreeSet::new(),
             reads: Vec::new(),
-            owners: super::users::owners::Owners::default(),
+            owners: crate::world::actors::owners::Owners::default(),
             grown,
             leaderless_since: None,
             must_refuse: false,

@@ -3,6 +3,7 @@
 //! Events happen one at a time, ordered by time and then by scheduling. All random numbers come
 //! from named streams of the plan's seed. The invariants are checked after each turn of a replica.
 
+pub(crate) mod actors;
 mod applier;
 mod boot;
 mod camera;
@@ -36,7 +37,7 @@ use self::{
     node::Node,
     state::{LeaseCalls, Phase, Scheduled, TenantCalls, WorldEvent},
 };
-use users::{actors::Clients, owners::Analyst, promises::Promises, streams::Readers};
+use actors::{clients::Clients, owners::Analyst, promises::Promises, streams::Readers};
 
 /// The maximum number of events at the same time, to detect a driver that never sleeps.
 const AT_ONCE_MAX: u64 = 100_000;

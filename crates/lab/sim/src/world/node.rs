@@ -24,8 +24,8 @@ use quorate_store::files::MemoryFiles;
 use quorate_types::{ClusterId, Instant, LogIndex, NodeId, Rng};
 
 use super::{
+    actors::{clients::Attempt, owners::Owners},
     links::Transfer,
-    users::{actors::Attempt, owners::Owners},
 };
 
 /// A process: the node, and the number of its start.

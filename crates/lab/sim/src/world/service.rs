@@ -14,10 +14,8 @@ use quorate_types::{Duration, Instant};
 
 use super::{
     World,
-    users::{
-        actors::{Attempt, Confirming},
-        answers,
-    },
+    actors::clients::{Attempt, Confirming},
+    users::answers,
 };
 
 /// A node may be without a leader for this many of the longest election timeouts.

@@ -16,10 +16,8 @@ use quorate_proto::command::v1::{Actor, command::Op};
 use quorate_types::{Instant, NodeId, Rng};
 
 use super::{
-    links::{Net, Packet},
-    node::{Boot, Node, Persist},
-    users::{
-        actors::{Clients, Due},
+    actors::{
+        clients::{Clients, Due},
         owners::Analyst,
         promises::Promises,
         shards::{environment::Call as FleetCall, fleet::Fleet},
@@ -27,6 +25,8 @@ use super::{
         topics::{cast::Cast, outbox::Call as CastCall},
         transactions::{application::Application, messages::Due as ApplicationDue},
     },
+    links::{Net, Packet},
+    node::{Boot, Node, Persist},
 };
 
 /// A scheduled event.

@@ -16,9 +16,9 @@ use quorate_types::{Duration, Instant, NodeId, Term};
 
 use super::{
     World, WorldEvent,
+    actors::promises::renewals,
     links::Cargo,
     node::{ApplyJob, Boot, place},
-    users::promises::renewals,
 };
 
 /// The maximum number of events per turn.

@@ -17,7 +17,7 @@ use super::{
     model::{Objects, Permissions, READABLE, Session, Token, transaction},
     policy, rows,
 };
-use crate::invariants::events::recorded;
+use crate::invariants::recorded::recorded;
 use crate::invariants::{Broken, outcomes::Outcomes};
 use quorate_proto::{
     AUDIT_STREAM,

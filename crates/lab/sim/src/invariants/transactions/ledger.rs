@@ -87,7 +87,7 @@ impl Ledger {
                 self.model.ended.insert(session, entry.index);
             }
         }
-        for event in &crate::invariants::events::recorded(&applied) {
+        for event in &crate::invariants::recorded::recorded(&applied) {
             self.sagas.follow(event)?.into_iter().for_each(|what| self.counts.count(what));
         }
         if matches!(command.op, Some(Op::ReportScan(_) | Op::DeleteResource(_))) {

@@ -395,7 +395,7 @@ impl Model {
             self.keys.remove(&kv.key);
             self.keys.extend(is_put.then(|| (kv.key.clone(), kv.clone())));
         }
-        let events = crate::invariants::events::recorded(applied);
+        let events = crate::invariants::recorded::recorded(applied);
         let events = events.iter().filter(|event| event.stream.starts_with(MODELLED));
         found.extend(events.map(|event| (event.stream.clone().into(), event.data.clone())));
         let expected = core::mem::take(&mut self.effects);

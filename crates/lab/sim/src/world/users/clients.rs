@@ -8,6 +8,7 @@ use crate::{
     checker,
     history::{Answer, Call, Outcome},
     invariants::Broken,
+    world::actors::clients::{Attempt, Due, Open},
 };
 use quorate_proto::{
     command::v1::{Command, Origin, Outcome as Applied, Reason, Refusal, command, outcome},
@@ -23,10 +24,7 @@ use quorate_state_machine::{View, cancellation};
 use quorate_store::Store;
 use quorate_types::{Duration, LogIndex, SessionId, Term};
 
-use super::{
-    actors::{Attempt, Due, Open},
-    answers,
-};
+use super::answers;
 use crate::world::{World, WorldEvent, node::place, state::Phase};
 
 /// The time limit of a call, excluding the time in a lock's queue.

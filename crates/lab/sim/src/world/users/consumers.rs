@@ -1,8 +1,7 @@
 //! Sends the commands of consumer groups to any node. Some arrive after the timeout of their
 //! deliveries.
 
-use super::groups::command;
-use crate::world::{World, WorldEvent, state::Phase};
+use crate::world::{World, WorldEvent, actors::groups::command, state::Phase};
 use quorate_types::{Duration, Rng};
 
 impl World {

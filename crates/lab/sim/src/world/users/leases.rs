@@ -6,11 +6,13 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::groups::{one_of, span};
-use crate::invariants::{Leases, OWNER, PREFIX};
 use crate::world::{
     World, WorldEvent,
     state::{LeaseCalls, Phase},
+};
+use crate::{
+    invariants::{Leases, OWNER, PREFIX},
+    world::actors::groups::{one_of, span},
 };
 use quorate_proto::{
     command::v1::command::Op,

@@ -4,15 +4,15 @@
 
 use core::mem;
 
-use super::{
-    clients::ATTEMPT,
-    owners::{Analyst, Running},
-};
-use crate::invariants::{
-    Broken,
-    queries::{DEFINITIONS, SALES, Sale, check_catalog, check_output, statuses},
-};
+use super::clients::ATTEMPT;
 use crate::world::{World, WorldEvent, state::Phase};
+use crate::{
+    invariants::{
+        Broken,
+        queries::{DEFINITIONS, SALES, Sale, check_catalog, check_output, statuses},
+    },
+    world::actors::owners::{Analyst, Running},
+};
 use quorate_persistent_query::{Batch, Definitions, EntrySize, Owner, Step};
 use quorate_proto::{
     command::v1::command::Op,

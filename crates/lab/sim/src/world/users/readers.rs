@@ -8,6 +8,9 @@ use std::sync::Arc;
 use crate::{
     history::{Event, Line},
     invariants::Broken,
+    world::actors::streams::{
+        KEY, LiveEnd, NodeState, PIECES_BYTES, RANGE_END, Reader, Readers, Watch, What, text,
+    },
 };
 use quorate_client::{Disposition, Resume as _};
 use quorate_proto::{
@@ -21,9 +24,6 @@ use quorate_replica::{
 use quorate_state_machine::{Keyspace, catch_refusal};
 use quorate_types::{Duration, KeyRange, LogIndex, Position, Revision};
 
-use super::streams::{
-    KEY, LiveEnd, NodeState, PIECES_BYTES, RANGE_END, Reader, Readers, Watch, What, text,
-};
 use crate::world::{World, WorldEvent};
 
 impl World {

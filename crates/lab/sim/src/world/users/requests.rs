@@ -3,8 +3,7 @@
 
 use uuid::Uuid;
 
-use super::actors::Attempt;
-use crate::world::{World, state::Phase};
+use crate::world::{World, actors::clients::Attempt, state::Phase};
 use quorate_types::{Duration, LogTime};
 
 /// The version and variant of a `UUIDv7`, and the bits that are not random.

@@ -6,11 +6,13 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::groups::{answer, one_of, span};
-use crate::invariants::{ACK_TIMEOUT_MS, Given, Tenants, Token};
 use crate::world::{
     World, WorldEvent,
     state::{Phase, TenantCalls},
+};
+use crate::{
+    invariants::{ACK_TIMEOUT_MS, Given, Tenants, Token},
+    world::actors::groups::{answer, one_of, span},
 };
 use quorate_proto::{
     auth::v1::{self as auth, Access, Grant, Kind, Mode, Quotas, Secret},

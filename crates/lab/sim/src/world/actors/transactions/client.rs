@@ -31,7 +31,7 @@ pub(super) const GATE: &str = "t/gate";
 const ABANDONED: u32 = 9;
 
 #[derive(Debug, Default)]
-pub(super) struct Client {
+pub(in crate::world) struct Client {
     session: Option<SessionId>,
     number: u64,
     open: Option<Open>,

@@ -25,14 +25,14 @@ const PAUSE_MS_MAX: u64 = 1_300;
 
 #[derive(Debug)]
 pub(in crate::world) struct Fleet {
-    pub(super) environment: Environment,
-    pub(super) members: Vec<Member>,
+    pub(in crate::world) environment: Environment,
+    pub(in crate::world) members: Vec<Member>,
     /// The callers by node, start of the node, and number of the call.
-    pub(super) pending: BTreeMap<(usize, u64, u64), (u64, Purpose)>,
+    pub(in crate::world) pending: BTreeMap<(usize, u64, u64), (u64, Purpose)>,
     /// How long the cluster has had a leader since the faults stopped, and how long the set has been
     /// settled.
-    pub(super) healed_for: Duration,
-    pub(super) settled_for: Duration,
+    pub(in crate::world) healed_for: Duration,
+    pub(in crate::world) settled_for: Duration,
     shard_count: u32,
     processes: u64,
     /// When the ids without a process get one.
@@ -43,7 +43,7 @@ pub(in crate::world) struct Fleet {
 }
 
 impl Fleet {
-    pub(super) fn new(mut rng: Rng, fastest_ppm: u64) -> Self {
+    pub(in crate::world) fn new(mut rng: Rng, fastest_ppm: u64) -> Self {
         let (now, shard_count) = (Instant::ZERO, 7 + rng.below(11) as u32);
         Self {
             environment: Environment { now, has_faults: true, rng, fastest_ppm, sent: Vec::new() },
@@ -60,7 +60,7 @@ impl Fleet {
     }
 
     /// Lets the operator act if its pause has ended.
-    pub(super) fn operate(&mut self, set_exists: bool) {
+    pub(in crate::world) fn operate(&mut self, set_exists: bool) {
         let now = self.environment.now;
         self.members.retain(|member| member.order != Order::Ended);
         let is_deleting = set_exists && now < self.deletes_until;

@@ -14,18 +14,18 @@ const PRODUCERS: usize = 3;
 
 #[derive(Debug)]
 pub(in crate::world) struct Cast {
-    pub(super) outbox: Outbox,
-    pub(super) producers: Vec<Producer>,
-    pub(super) consumers: Consumers,
-    pub(super) operator: Operator,
+    pub(in crate::world) outbox: Outbox,
+    pub(in crate::world) producers: Vec<Producer>,
+    pub(in crate::world) consumers: Consumers,
+    pub(in crate::world) operator: Operator,
     /// The open calls, by node, start of its process, and sequence.
-    pub(super) pending: BTreeMap<(usize, u64, u64), Purpose>,
+    pub(in crate::world) pending: BTreeMap<(usize, u64, u64), Purpose>,
     /// The time with a leader since the faults have stopped.
-    pub(super) healed_for: Duration,
+    pub(in crate::world) healed_for: Duration,
 }
 
 impl Cast {
-    pub(super) fn new(rng: Rng) -> Self {
+    pub(in crate::world) fn new(rng: Rng) -> Self {
         Self {
             outbox: Outbox::new(rng),
             producers: (0..PRODUCERS).map(Producer::new).collect(),

@@ -8,7 +8,7 @@ use crate::invariants::{
     ACK_TIMEOUT_MS, COMPACTED, COMPACTED_PREFIX, COMPACTION_LAG_MS, Groups, KAFKA_GROUPS,
     TOMBSTONE_AGE_MS, Topics, secret,
 };
-use crate::world::users::groups::{answer, span};
+use crate::world::actors::groups::{answer, span};
 use quorate_proto::{
     command::v1::command::Op,
     event::v1::{
@@ -24,14 +24,14 @@ use quorate_proto::{
 };
 
 #[derive(Debug, Default)]
-pub(super) struct Operator {
+pub(in crate::world) struct Operator {
     /// The current personal stream, and the number of commands for it.
     person: String,
     steps: u64,
 }
 
 impl Operator {
-    pub(super) fn act(&mut self, outbox: &mut Outbox, model: &Topics, readers: &Groups) {
+    pub(in crate::world) fn act(&mut self, outbox: &mut Outbox, model: &Topics, readers: &Groups) {
         if outbox.fails(7) {
             let op = on_topics(outbox, model);
             outbox.send(op, None);

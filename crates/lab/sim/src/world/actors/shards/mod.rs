@@ -4,7 +4,6 @@
 //! callback, its watch may lag or start again at a node that is behind, and its requests and their
 //! responses may be late, repeated or lost.
 
-mod driver;
 pub(in crate::world) mod environment;
 pub(in crate::world) mod fleet;
-mod member;
+pub(crate) mod member;

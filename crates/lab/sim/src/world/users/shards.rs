@@ -3,13 +3,15 @@
 
 use core::mem;
 
-use super::{
-    environment::{Answer, Call, Environment, LATE_MS_MAX, Request},
-    fleet::Fleet,
-    member::{Member, Order},
-};
-use crate::invariants::{Broken, SHARD_SET, ShardModel, Shards};
 use crate::world::{World, WorldEvent, state::Phase};
+use crate::{
+    invariants::{Broken, SHARD_SET, ShardModel, Shards},
+    world::actors::shards::{
+        environment::{Answer, Call, Environment, LATE_MS_MAX, Request},
+        fleet::Fleet,
+        member::{Member, Order},
+    },
+};
 use quorate_proto::command::v1::{Outcome, outcome::Result as Done};
 use quorate_raft::Entry;
 use quorate_replica::calls::{CallKind, Reply};

@@ -24,7 +24,7 @@ pub(super) fn queue() -> Queue {
 }
 
 #[derive(Debug)]
-pub(super) struct Runner {
+pub(in crate::world) struct Runner {
     /// Its wall clock at the start of the simulation.
     epoch: LogTime,
     /// The saga that it works on, and its request in flight.
@@ -39,7 +39,7 @@ enum Asked {
 }
 
 impl Runner {
-    pub(super) const fn new(skew_ms: u64) -> Self {
+    pub(in crate::world) const fn new(skew_ms: u64) -> Self {
         Self { epoch: LogTime::from_millis(1_800_000_000_000 + skew_ms), working: None }
     }
 
@@ -93,7 +93,7 @@ impl Program for Runner {
 
 /// The rows of the barrier, by saga and step.
 #[derive(Debug, Default)]
-pub(super) struct Participants(BTreeMap<(String, String), Mark>);
+pub(in crate::world) struct Participants(BTreeMap<(String, String), Mark>);
 
 impl Participants {
     /// Handles a call in one transaction, which stores nothing if it fails or the action is refused.

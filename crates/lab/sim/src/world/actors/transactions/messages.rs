@@ -75,20 +75,20 @@ impl From<Done> for Reply {
 /// One of the requests that a program has sent in one of its turns.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::world) struct Caller {
-    pub(super) program: usize,
-    pub(super) turn: u64,
-    pub(super) request: usize,
+    pub(in crate::world) program: usize,
+    pub(in crate::world) turn: u64,
+    pub(in crate::world) request: usize,
 }
 
 /// A call that a node has not answered.
 #[derive(Debug)]
 pub(in crate::world) struct Pending {
-    pub(super) caller: Caller,
+    pub(in crate::world) caller: Caller,
     /// `None` for a command.
-    pub(super) query: Option<Query>,
+    pub(in crate::world) query: Option<Query>,
     /// The last committed entry when the call arrived, and that time.
-    pub(super) committed: LogIndex,
-    pub(super) since: Instant,
+    pub(in crate::world) committed: LogIndex,
+    pub(in crate::world) since: Instant,
 }
 
 /// A scheduled event of the application.

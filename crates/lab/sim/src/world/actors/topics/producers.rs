@@ -14,24 +14,24 @@ const IN_FLIGHT_MAX: usize = 5;
 const RETRY: Duration = Duration::from_millis(400);
 
 #[derive(Debug)]
-pub(super) struct Producer {
+pub(in crate::world) struct Producer {
     number: usize,
     /// The place of its next batch, once it has an id.
     next: Option<ProducerSequence>,
     /// The topic and partition of this epoch.
     target: (String, u32),
     /// The batches that are not acknowledged, oldest first.
-    pub(super) open: VecDeque<ProduceRequest>,
+    pub(in crate::world) open: VecDeque<ProduceRequest>,
     retry_at: Instant,
 }
 
 impl Producer {
-    pub(super) fn new(number: usize) -> Self {
+    pub(in crate::world) fn new(number: usize) -> Self {
         let (target, open) = ((String::new(), 0), VecDeque::new());
         Self { number, next: None, target, open, retry_at: Instant::ZERO }
     }
 
-    pub(super) fn act(&mut self, outbox: &mut Outbox) {
+    pub(in crate::world) fn act(&mut self, outbox: &mut Outbox) {
         if self.retry_at <= outbox.now {
             self.retry_at = outbox.now.after(RETRY);
             if self.next.is_none() && outbox.has_faults {
@@ -65,11 +65,16 @@ impl Producer {
         outbox.send(Op::Produce(batch), Some(purpose));
     }
 
-    pub(super) fn got_id(&mut self, producer_id: u64) {
+    pub(in crate::world) fn got_id(&mut self, producer_id: u64) {
         self.next.get_or_insert(ProducerSequence { producer_id, epoch: 0, first_sequence: 0 });
     }
 
-    pub(super) fn answered(&mut self, batch: ProducerSequence, is_oldest: bool, done: &Done) {
+    pub(in crate::world) fn answered(
+        &mut self,
+        batch: ProducerSequence,
+        is_oldest: bool,
+        done: &Done,
+    ) {
         let index = self.open.iter().position(|it| it.sequence == Some(batch));
         let Some(index) = index else { return };
         let Done::Refusal(refusal) = done else {

@@ -11,7 +11,7 @@ use quorate_proto::command::v1::command::Op;
 use quorate_types::{Duration, Instant, Rng, SessionId};
 
 /// The longest freeze, and the longest delay of a message, in milliseconds.
-pub(super) const LATE_MS_MAX: u64 = 3_000;
+pub(in crate::world) const LATE_MS_MAX: u64 = 3_000;
 
 /// A process that does one thing at a time.
 pub(super) trait Program: Debug {
@@ -33,7 +33,7 @@ pub(super) trait Program: Debug {
 }
 
 #[derive(Debug)]
-pub(super) enum Next {
+pub(in crate::world) enum Next {
     /// Sends at least one request, all at once.
     Send(Vec<Request>),
     Pause(Duration),
@@ -46,21 +46,21 @@ impl Next {
 }
 
 #[derive(Debug)]
-pub(super) struct Environment {
-    pub(super) now: Instant,
-    pub(super) has_faults: bool,
-    pub(super) rng: Rng,
-    pub(super) databases: [Database; 2],
+pub(in crate::world) struct Environment {
+    pub(in crate::world) now: Instant,
+    pub(in crate::world) has_faults: bool,
+    pub(in crate::world) rng: Rng,
+    pub(in crate::world) databases: [Database; 2],
     /// The events for the world's queue, each with its delay.
-    pub(super) scheduled: Vec<(Duration, Due)>,
+    pub(in crate::world) scheduled: Vec<(Duration, Due)>,
 }
 
 impl Environment {
-    pub(super) fn one_in(&mut self, count: u64) -> bool {
+    pub(in crate::world) fn one_in(&mut self, count: u64) -> bool {
         self.rng.below(count) == 0
     }
 
-    pub(super) fn one_of<T: Clone>(&mut self, all: &[T]) -> T {
+    pub(in crate::world) fn one_of<T: Clone>(&mut self, all: &[T]) -> T {
         all[self.rng.below(all.len() as u64) as usize].clone()
     }
 
@@ -74,7 +74,7 @@ impl Environment {
     }
 
     /// The delay of a message, which is very late with this frequency.
-    pub(super) fn delay(&mut self, one_in: u64) -> Duration {
+    pub(in crate::world) fn delay(&mut self, one_in: u64) -> Duration {
         let millis = if self.fails(one_in) { LATE_MS_MAX } else { 4 };
         let slow = if self.fails(16) { self.up_to(200) } else { Duration::ZERO };
         self.up_to(millis).max(slow)

@@ -3,12 +3,14 @@
 
 use core::mem;
 
-use super::{
-    cast::Cast,
-    outbox::{Call, LATE_MS_MAX, Outbox, Purpose},
-};
-use crate::invariants::{Broken, Erased, KAFKA_GROUPS, Topics};
 use crate::world::{World, WorldEvent, state::Phase};
+use crate::{
+    invariants::{Broken, Erased, KAFKA_GROUPS, Topics},
+    world::actors::topics::{
+        cast::Cast,
+        outbox::{Call, LATE_MS_MAX, Outbox, Purpose},
+    },
+};
 use quorate_proto::{command::v1::outcome::Result as Done, kafka::v1::Group};
 use quorate_raft::Entry;
 use quorate_state_machine::View;

@@ -5,7 +5,12 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use crate::{invariants::Broken, plan::Settings, store::SimStore};
+use crate::{
+    invariants::Broken,
+    plan::Settings,
+    store::SimStore,
+    world::actors::projections::{Projected, Replay},
+};
 use quorate_client::Watching;
 use quorate_proto::kv::v1::{KvEvent, WatchRequest, kv_event::Kind};
 use quorate_replica::{
@@ -15,8 +20,6 @@ use quorate_replica::{
 use quorate_state_machine::View;
 use quorate_store::Store;
 use quorate_types::{LogIndex, Rng};
-
-use super::projections::{Projected, Replay};
 
 /// The prefix of the keys that a watch covers: all keys of a workload.
 pub(in crate::world) const KEY: &str = "k";

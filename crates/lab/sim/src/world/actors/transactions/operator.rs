@@ -27,7 +27,7 @@ const OPEN_SAGAS_MAX: usize = 4;
 const STEP_TIMEOUT: Duration = Duration::from_millis(600);
 
 #[derive(Debug, Default)]
-pub(super) struct Operator {
+pub(in crate::world) struct Operator {
     sagas: u64,
 }
 

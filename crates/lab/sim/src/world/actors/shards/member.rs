@@ -30,7 +30,7 @@ const ABSENCE_MAX: Duration = Duration::from_millis(500);
 const CALLS_PER_WRITE: u64 = 150;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Order {
+pub(in crate::world) enum Order {
     #[default]
     Stay,
     /// Hand over all shards, and then end.
@@ -41,24 +41,24 @@ pub(super) enum Order {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Member {
+pub(in crate::world) struct Member {
     /// The number of the process.
-    pub(super) number: u64,
-    pub(super) id: String,
+    pub(in crate::world) number: u64,
+    pub(in crate::world) id: String,
     pub(super) weight: u32,
     pub(super) zone: &'static str,
-    pub(super) order: Order,
+    pub(in crate::world) order: Order,
     /// A later process has its id.
     pub(super) is_replaced: bool,
-    pub(super) frozen_until: Instant,
+    pub(in crate::world) frozen_until: Instant,
     /// When it is critical or in maintenance.
     pub(super) trouble: Option<(Health, Range<Instant>)>,
     /// The node that it watches, and how far.
-    pub(super) watch: Option<(usize, Revision)>,
-    pub(super) assignment: Assignment,
-    pub(super) inbox: Vec<(Purpose, Answer)>,
+    pub(in crate::world) watch: Option<(usize, Revision)>,
+    pub(in crate::world) assignment: Assignment,
+    pub(in crate::world) inbox: Vec<(Purpose, Answer)>,
     /// The token of each shard that the application has loaded.
-    pub(super) loaded: BTreeMap<u32, u64>,
+    pub(in crate::world) loaded: BTreeMap<u32, u64>,
     machine: Machine,
     lease: Duration,
     valid_until: Instant,
@@ -82,12 +82,12 @@ fn write(shard: u32, fencing_token: u64) -> Op {
 }
 
 impl Member {
-    pub(super) fn new(number: u64, id: &str, weight: u32, zone: &'static str) -> Self {
+    pub(in crate::world) fn new(number: u64, id: &str, weight: u32, zone: &'static str) -> Self {
         Self { number, id: id.to_owned(), weight, zone, ..Self::default() }
     }
 
     /// Offers a call to each shard. After a freeze, this precedes all news from the cluster.
-    pub(super) fn serve(
+    pub(in crate::world) fn serve(
         &mut self,
         environment: &mut Environment,
         model: &mut ShardModel,
@@ -125,7 +125,7 @@ impl Member {
     }
 
     /// Takes the responses and the newest assignment, and does what follows from them.
-    pub(super) fn act(
+    pub(in crate::world) fn act(
         &mut self,
         environment: &mut Environment,
         model: &ShardModel,

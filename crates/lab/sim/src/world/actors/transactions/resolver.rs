@@ -17,7 +17,7 @@ const TIMING: Timing = Timing {
 };
 
 #[derive(Debug)]
-pub(super) struct Resolver {
+pub(in crate::world) struct Resolver {
     database: usize,
     protocol: Option<Resolve>,
 }

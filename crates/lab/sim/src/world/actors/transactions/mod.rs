@@ -6,8 +6,7 @@
 pub(in crate::world) mod application;
 mod client;
 mod database;
-mod driver;
-mod environment;
+pub(crate) mod environment;
 pub(in crate::world) mod messages;
 mod operator;
 mod resolver;

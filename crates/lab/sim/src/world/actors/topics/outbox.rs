@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{invariants::secret, world::users::groups::one_of};
+use crate::{invariants::secret, world::actors::groups::one_of};
 use quorate_proto::{
     command::v1::command::Op,
     event::v1::{Event, Header},
@@ -13,18 +13,18 @@ use quorate_types::{Duration, Instant, Rng};
 /// Each has one or two partitions, or does not exist.
 pub(super) const TOPICS: [&str; 2] = ["t", "u"];
 /// The longest freeze, and delay of a request, in milliseconds.
-pub(super) const LATE_MS_MAX: u64 = 2_500;
+pub(in crate::world) const LATE_MS_MAX: u64 = 2_500;
 
 /// A command for any node.
 #[derive(Debug)]
 pub(in crate::world) struct Call {
-    pub(super) op: Op,
-    pub(super) purpose: Option<Purpose>,
+    pub(in crate::world) op: Op,
+    pub(in crate::world) purpose: Option<Purpose>,
 }
 
 /// Who waits for the outcome of a command.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Purpose {
+pub(in crate::world) enum Purpose {
     Init {
         producer: usize,
     },
@@ -44,17 +44,17 @@ pub(super) enum Purpose {
 }
 
 #[derive(Debug)]
-pub(super) struct Outbox {
-    pub(super) now: Instant,
-    pub(super) has_faults: bool,
-    pub(super) rng: Rng,
+pub(in crate::world) struct Outbox {
+    pub(in crate::world) now: Instant,
+    pub(in crate::world) has_faults: bool,
+    pub(in crate::world) rng: Rng,
     last_number: u64,
     /// The commands for the world's queue, each with its time.
-    pub(super) sent: Vec<(Instant, Call)>,
+    pub(in crate::world) sent: Vec<(Instant, Call)>,
 }
 
 impl Outbox {
-    pub(super) const fn new(rng: Rng) -> Self {
+    pub(in crate::world) const fn new(rng: Rng) -> Self {
         Self { now: Instant::ZERO, has_faults: true, rng, last_number: 0, sent: Vec::new() }
     }
 
@@ -62,12 +62,12 @@ impl Outbox {
         self.rng.below(count) == 0
     }
 
-    pub(super) fn pick<T: Clone>(&mut self, all: &[T]) -> T {
+    pub(in crate::world) fn pick<T: Clone>(&mut self, all: &[T]) -> T {
         one_of(all, &mut self.rng)
     }
 
     /// Whether a fault happens that has this frequency.
-    pub(super) fn fails(&mut self, one_in: u64) -> bool {
+    pub(in crate::world) fn fails(&mut self, one_in: u64) -> bool {
         self.has_faults && self.one_in(one_in)
     }
 
@@ -77,7 +77,7 @@ impl Outbox {
     }
 
     /// A number that was never used; from 1.
-    pub(super) const fn number(&mut self) -> u64 {
+    pub(in crate::world) const fn number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }

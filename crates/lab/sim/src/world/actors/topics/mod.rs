@@ -3,7 +3,6 @@
 
 pub(in crate::world) mod cast;
 mod consumers;
-mod driver;
 mod operator;
 pub(in crate::world) mod outbox;
 mod producers;

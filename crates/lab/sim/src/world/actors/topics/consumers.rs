@@ -20,7 +20,7 @@ use quorate_types::{Duration, Instant};
 const MEMBERS: usize = 3;
 
 #[derive(Debug)]
-pub(super) struct Consumers {
+pub(in crate::world) struct Consumers {
     members: Vec<Member>,
     hosts: [Host; 2],
     /// The host that should coordinate, and until when the other one does too.
@@ -74,7 +74,7 @@ fn limit(outbox: &Outbox, millis: u64) -> Duration {
 }
 
 impl Consumers {
-    pub(super) fn new() -> Self {
+    pub(in crate::world) fn new() -> Self {
         let mut members: Vec<Member> = (0..MEMBERS).map(|_| Member::default()).collect();
         members[0].identity.instance_id = Some("static".to_owned());
         let (hosts, answers) = (Default::default(), Vec::new());
@@ -82,14 +82,14 @@ impl Consumers {
     }
 
     /// Whether all members have committed in the stored generation.
-    pub(super) fn have_settled(&self, model: &KafkaGroups) -> bool {
+    pub(in crate::world) fn have_settled(&self, model: &KafkaGroups) -> bool {
         let has_committed =
             |it: &Member| it.committed.is_some() && it.committed == model.generation();
         self.members.iter().all(has_committed)
     }
 
     /// `read` returns the group and its revision from a node that may be behind, if one can serve.
-    pub(super) fn act(
+    pub(in crate::world) fn act(
         &mut self,
         outbox: &mut Outbox,
         model: &KafkaGroups,
@@ -136,7 +136,7 @@ impl Consumers {
         waiting.for_each(|member| member.due = Instant::ZERO);
     }
 
-    pub(super) fn saved(&mut self, number: u64, done: &Done) {
+    pub(in crate::world) fn saved(&mut self, number: u64, done: &Done) {
         for at in 0..self.hosts.len() {
             let host = &mut self.hosts[at];
             let Some(saving) = host.saving.take_if(|it| it.number == number) else { continue };
@@ -150,7 +150,7 @@ impl Consumers {
         }
     }
 
-    pub(super) fn committed(&mut self, member: usize, generation: u32, done: &Done) {
+    pub(in crate::world) fn committed(&mut self, member: usize, generation: u32, done: &Done) {
         let member = &mut self.members[member];
         let Done::Refusal(refusal) = done else {
             member.committed = Some(generation);

@@ -10,16 +10,16 @@ use quorate_transaction::protocol::commit::Operation;
 use quorate_types::Instant;
 
 #[derive(Debug)]
-pub(super) struct Database {
+pub(in crate::world) struct Database {
     pub(super) resource: Resource,
-    pub(super) is_mariadb: bool,
+    pub(in crate::world) is_mariadb: bool,
     pub(super) down_until: Instant,
     /// Those that are open or prepared.
     pub(super) branches: BTreeMap<Xid, Branch>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Branch {
+pub(in crate::world) struct Branch {
     pub(super) is_prepared: bool,
     /// Whether one of its statements has failed.
     pub(super) has_failed: bool,
@@ -30,7 +30,7 @@ pub(super) struct Branch {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Connection {
+pub(in crate::world) enum Connection {
     #[default]
     Open,
     /// The client has closed it, but the server may still execute a statement.
@@ -39,13 +39,13 @@ pub(super) enum Connection {
 }
 
 impl Database {
-    pub(super) fn new(name: &str, is_mariadb: bool) -> Self {
+    pub(in crate::world) fn new(name: &str, is_mariadb: bool) -> Self {
         let resource = resource_of(name);
         Self { resource, is_mariadb, down_until: Instant::ZERO, branches: BTreeMap::new() }
     }
 
     /// Kills the server. Only prepared branches survive.
-    pub(super) fn kill(&mut self, down_until: Instant) {
+    pub(in crate::world) fn kill(&mut self, down_until: Instant) {
         self.down_until = down_until;
         self.branches.retain(|_, branch| {
             (branch.connection, branch.is_hidden) = (Connection::Closed, false);

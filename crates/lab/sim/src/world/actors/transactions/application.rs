@@ -16,7 +16,7 @@ use crate::invariants::{Broken, Ledger};
 use quorate_types::{Duration, Instant, Rng, SessionId};
 
 /// The time limit of a call to the cluster.
-pub(super) const CALL_LIMIT: Duration = Duration::from_secs(3);
+pub(in crate::world) const CALL_LIMIT: Duration = Duration::from_secs(3);
 /// The time limit of a statement.
 const STATEMENT_LIMIT: Duration = Duration::from_millis(800);
 /// A program freezes before one in this many steps.
@@ -28,13 +28,13 @@ const MESSAGES_PER_LOSS: u64 = 80;
 
 #[derive(Debug)]
 pub(in crate::world) struct Application {
-    pub(super) environment: Environment,
+    pub(in crate::world) environment: Environment,
     processes: Vec<Process>,
     participants: Participants,
     /// By node, start of the node, and number of the call.
-    pub(super) pending: BTreeMap<(usize, u64, u64), Pending>,
+    pub(in crate::world) pending: BTreeMap<(usize, u64, u64), Pending>,
     /// How long the cluster has had a leader since the faults stopped.
-    pub(super) healed_for: Duration,
+    pub(in crate::world) healed_for: Duration,
 }
 
 #[derive(Debug)]
@@ -47,7 +47,7 @@ struct Process {
 }
 
 impl Application {
-    pub(super) fn new(rng: Rng) -> Self {
+    pub(in crate::world) fn new(rng: Rng) -> Self {
         let mut programs: Vec<Box<dyn Program>> = vec![Box::<Operator>::default()];
         for number in 0..4 {
             programs.push(Box::<Client>::default());
@@ -71,13 +71,13 @@ impl Application {
     }
 
     /// The sessions of the programs that are not frozen.
-    pub(super) fn sessions(&self) -> Vec<SessionId> {
+    pub(in crate::world) fn sessions(&self) -> Vec<SessionId> {
         let running = self.processes.iter().filter(|process| !process.is_frozen);
         running.filter_map(|process| process.program.session()).collect()
     }
 
     /// Lets a program take its next step, unless it freezes or crashes first.
-    pub(super) fn wake(
+    pub(in crate::world) fn wake(
         &mut self,
         program: usize,
         turn: u64,
@@ -138,7 +138,7 @@ impl Application {
     }
 
     /// Sends a response after a while.
-    pub(super) fn reply(&mut self, caller: Caller, reply: Reply, after: Duration) {
+    pub(in crate::world) fn reply(&mut self, caller: Caller, reply: Reply, after: Duration) {
         let environment = &mut self.environment;
         if !environment.fails(MESSAGES_PER_LOSS) {
             let delay = after + environment.delay(80);
@@ -147,7 +147,7 @@ impl Application {
     }
 
     /// Delivers a response. The program continues once it has all of them.
-    pub(super) fn deliver(
+    pub(in crate::world) fn deliver(
         &mut self,
         Caller { program, turn, request }: Caller,
         reply: Reply,
@@ -165,7 +165,7 @@ impl Application {
     }
 
     /// Handles a request for a database or a participant.
-    pub(super) fn serve(
+    pub(in crate::world) fn serve(
         &mut self,
         caller: Option<Caller>,
         request: Request,

@@ -5,24 +5,24 @@ use quorate_shard::Report;
 use quorate_types::{Duration, Instant, Rng, SessionId};
 
 /// The longest freeze, hang, and delay of a request, in milliseconds.
-pub(super) const LATE_MS_MAX: u64 = 3_000;
+pub(in crate::world) const LATE_MS_MAX: u64 = 3_000;
 
 /// A request for any node.
 #[derive(Debug)]
 pub(in crate::world) struct Call {
-    pub(super) request: Request,
+    pub(in crate::world) request: Request,
     /// The process that waits for the response, and why.
-    pub(super) caller: Option<(u64, Purpose)>,
+    pub(in crate::world) caller: Option<(u64, Purpose)>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Request {
+pub(in crate::world) enum Request {
     Command(Box<Op>),
     Renew(SessionId),
 }
 
 #[derive(Debug)]
-pub(super) enum Purpose {
+pub(in crate::world) enum Purpose {
     /// The session lasts for `lease` from `sent` on.
     Open {
         sent: Instant,
@@ -40,34 +40,34 @@ pub(super) enum Purpose {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(in crate::world) enum Answer {
     Done,
     Opened(SessionId),
     Refused(Reason),
 }
 
 #[derive(Debug)]
-pub(super) struct Environment {
-    pub(super) now: Instant,
-    pub(super) has_faults: bool,
-    pub(super) rng: Rng,
+pub(in crate::world) struct Environment {
+    pub(in crate::world) now: Instant,
+    pub(in crate::world) has_faults: bool,
+    pub(in crate::world) rng: Rng,
     /// How much faster than real time the fastest clock of a node runs, in parts per million.
     pub(super) fastest_ppm: u64,
     /// The requests for the world's queue, each with its delay.
-    pub(super) sent: Vec<(Duration, Call)>,
+    pub(in crate::world) sent: Vec<(Duration, Call)>,
 }
 
 impl Environment {
-    pub(super) fn one_in(&mut self, count: u64) -> bool {
+    pub(in crate::world) fn one_in(&mut self, count: u64) -> bool {
         self.rng.below(count) == 0
     }
 
-    pub(super) fn one_of<T: Copy>(&mut self, all: &[T]) -> T {
+    pub(in crate::world) fn one_of<T: Copy>(&mut self, all: &[T]) -> T {
         all[self.rng.below(all.len() as u64) as usize]
     }
 
     /// Whether a fault happens that has this frequency.
-    pub(super) fn fails(&mut self, one_in: u64) -> bool {
+    pub(in crate::world) fn fails(&mut self, one_in: u64) -> bool {
         self.has_faults && self.one_in(one_in)
     }
 

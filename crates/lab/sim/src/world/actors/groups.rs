@@ -17,11 +17,11 @@ use quorate_types::{Duration, Rng};
 const STREAMS: [&str; 3] = ["a-1", "a-2", "b"];
 const GROUPS: [&str; 3] = ["x", "y", "z"];
 
-pub(super) fn one_of<T: Clone>(all: &[T], rng: &mut Rng) -> T {
+pub(in crate::world) fn one_of<T: Clone>(all: &[T], rng: &mut Rng) -> T {
     all[rng.below(all.len() as u64) as usize].clone()
 }
 
-pub(super) fn span(millis: u64) -> Option<prost_types::Duration> {
+pub(in crate::world) fn span(millis: u64) -> Option<prost_types::Duration> {
     Duration::from_millis(millis).try_into().ok()
 }
 
@@ -98,7 +98,7 @@ fn settings(name: String, rng: &mut Rng) -> Group {
 }
 
 /// What a consumer or an operator does with an event that was delivered.
-pub(super) fn answer(given: &[Given], rng: &mut Rng) -> Op {
+pub(in crate::world) fn answer(given: &[Given], rng: &mut Rng) -> Op {
     let Given { group, position, mut delivery_id } = one_of(given, rng);
     delivery_id -= u64::from(rng.below(16) == 0);
     let request_id = String::new();

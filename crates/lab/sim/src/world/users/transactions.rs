@@ -2,13 +2,15 @@
 
 use core::mem;
 
-use super::{
-    application::{Application, CALL_LIMIT},
-    environment::{Environment, LATE_MS_MAX},
-    messages::{Caller, Due, Pending, Query, Reply, Request},
-};
-use crate::invariants::{Broken, Ledger};
 use crate::world::{World, WorldEvent, state::Phase};
+use crate::{
+    invariants::{Broken, Ledger},
+    world::actors::transactions::{
+        application::{Application, CALL_LIMIT},
+        environment::{Environment, LATE_MS_MAX},
+        messages::{Caller, Due, Pending, Query, Reply, Request},
+    },
+};
 use quorate_proto::{
     command::v1::{Outcome, Refusal},
     kv::v1::RangeRequest,
