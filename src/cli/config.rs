@@ -7,15 +7,15 @@ use similar::TextDiff;
 
 use crate::cli::{
     Error,
+    common::{
+        file::Input,
+        flags::{NameOrPrefix, Prefix},
+    },
+    context::Context,
     output::{
         fields::fields,
         show::{Markers, Shown, say},
         table::{Table, id, optional, printable, time},
-    },
-    program::{
-        context::Context,
-        file::Input,
-        flags::{NameOrPrefix, Prefix},
     },
 };
 use quorate_proto::config::v1::{

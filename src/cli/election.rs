@@ -4,12 +4,13 @@ use clap::{ArgGroup, Args, Subcommand, builder::NonEmptyStringValueParser};
 
 use crate::cli::{
     Error,
+    common::flags::Prefix,
+    context::Context,
     lock::{HoldArgs, held_locks},
     output::{
         show::Shown,
         table::{Table, id, optional, printable, time},
     },
-    program::{context::Context, flags::Prefix},
 };
 use quorate_proto::{
     ELECTION_PREFIX,

@@ -14,13 +14,11 @@ use crate::{
     cli::{
         Error,
         child::{Ending, Job, Setup, Watchdog, check_program, grace},
+        common::flags::{NameOrPrefix, Prefix},
+        context::Context,
         output::{
             show::{Markers, Shown, is_heard, say},
             table::{self, Table, duration, optional, printable, time},
-        },
-        program::{
-            context::Context,
-            flags::{NameOrPrefix, Prefix},
         },
     },
     server::parse_duration,

@@ -11,13 +11,12 @@ mod auth;
 mod bench;
 mod child;
 mod cluster;
+mod common;
 mod config;
+mod context;
 mod discovery;
 mod election;
 mod event;
-#[cfg(test)]
-mod fuzz;
-mod group;
 mod kv;
 #[cfg(feature = "lab")]
 mod lab;
@@ -34,7 +33,7 @@ mod tests;
 mod transaction;
 mod up;
 
+pub use common::error::Error;
+pub use common::globals::{Globals, OutputFormat};
 pub use program::args::{Cli, Command};
-pub use program::error::Error;
-pub use program::globals::{Globals, OutputFormat};
 pub use program::run::main;

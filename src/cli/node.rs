@@ -9,8 +9,8 @@ use clap::Args;
 use crate::{
     cli::{
         Error, OutputFormat,
+        common::file::{Input, backup_to_restore},
         output::show::Show,
-        program::file::{Input, backup_to_restore},
     },
     server::{self, Settings, Sources},
 };

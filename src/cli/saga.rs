@@ -17,12 +17,13 @@ use crate::{
     cli::{
         Error,
         child::Signals,
+        common::{error::refused, file::Input, globals::parse_limit},
+        context::Context,
         output::{
             fields::fields,
             show::{Shown, say},
             table::{Table, optional, printable, time},
         },
-        program::{context::Context, error::refused, file::Input, globals::parse_limit},
     },
     server::parse_duration,
 };

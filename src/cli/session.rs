@@ -5,13 +5,13 @@ use clap::{Args, Subcommand};
 use crate::{
     cli::{
         Error,
+        context::Context,
         lock::to_proto,
         output::{
             fields::fields,
             show::Shown,
             table::{Table, duration, lease_id, optional, text},
         },
-        program::context::Context,
     },
     server::parse_duration,
 };

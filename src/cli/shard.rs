@@ -8,13 +8,14 @@ use serde_json::json;
 use crate::{
     cli::{
         Error, OutputFormat,
+        common::flags::Prefix,
+        context::Context,
         lock::to_proto,
         output::{
             fields::fields,
             show::{Shown, say},
             table::{Table, duration, id, optional, printable, time},
         },
-        program::{context::Context, flags::Prefix},
     },
     server::parse_duration,
 };

@@ -1,6 +1,7 @@
 //! Tests of the command line as a whole: positions of flags, and help texts.
 
 mod configuration;
+mod fuzz;
 mod names;
 
 use clap::{CommandFactory as _, Parser as _};

@@ -10,11 +10,12 @@ use crate::cli::{
         recover::recover,
         token::{self, Expiry},
     },
+    common::error::refused,
+    context::Context,
     output::{
         show::{Shown, say},
         table::{Table, optional},
     },
-    program::{context::Context, error::refused},
 };
 use quorate_client::Token;
 use quorate_proto::auth::v1::{

@@ -5,11 +5,12 @@ use clap::{Args, Subcommand};
 use crate::cli::{
     Error,
     auth::common::not_found,
+    common::flags::Prefix,
+    context::Context,
     output::{
         show::Shown,
         table::{Table, is_exact, optional},
     },
-    program::{context::Context, flags::Prefix},
 };
 use quorate_proto::auth::v1::{
     CreateNamespaceRequest, DeleteNamespaceRequest, ListNamespacesRequest, ListNamespacesResponse,

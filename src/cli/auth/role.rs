@@ -5,11 +5,12 @@ use clap::{Args, Subcommand};
 use crate::cli::{
     Error,
     auth::common::{Names, not_found},
+    common::flags::Prefix,
+    context::Context,
     output::{
         show::{Shown, say},
         table::{Table, optional, text},
     },
-    program::{context::Context, flags::Prefix},
 };
 use quorate_client::{Auth, Reason};
 use quorate_proto::auth::v1::{

@@ -10,12 +10,12 @@ use crate::{
             common::{joined, not_found},
             user,
         },
+        context::Context,
         output::{
             fields::fields,
             show::say,
             table::{Table, optional, time},
         },
-        program::context::Context,
     },
     server::parse_duration,
 };

@@ -5,11 +5,12 @@ use clap::{Args, Subcommand};
 use crate::cli::{
     Error,
     auth::common::{joined, not_found},
+    common::flags::Prefix,
+    context::Context,
     output::{
         show::Shown,
         table::{Table, optional, time},
     },
-    program::{context::Context, flags::Prefix},
 };
 use quorate_proto::auth::v1::{
     CreateUserRequest, DeleteUserRequest, ListUsersRequest, ListUsersResponse, UpdateUserRequest,

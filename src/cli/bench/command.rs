@@ -12,8 +12,8 @@ use crate::cli::{
         },
         put_stream,
     },
+    context::Context,
     output::show::{is_heard, say},
-    program::context::Context,
 };
 use quorate_client::Client;
 use quorate_harness::load::{ClientFailed, Drive};

@@ -6,11 +6,11 @@ use crate::cli::{
     Error,
     cluster::{members::MembersCommand, snapshot::SnapshotCommand, status},
     config,
+    context::Context,
     output::{
         show::Shown,
         table::{self, Cell, Paint, Table},
     },
-    program::context::Context,
 };
 use quorate_proto::{
     cluster::v1::{

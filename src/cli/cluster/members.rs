@@ -8,11 +8,11 @@ use tokio::time::{Instant, sleep_until};
 use crate::cli::{
     Error,
     cluster::start_command::start_command,
+    context::Context,
     output::{
         show::{Shown, say},
         table::{Cell, Paint, Table, id, optional},
     },
-    program::context::Context,
 };
 use quorate_proto::{
     cluster::v1::{

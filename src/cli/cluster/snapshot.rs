@@ -15,13 +15,11 @@ use super::status::cannot_apply;
 use crate::cli::{
     Error,
     child::Signals,
+    common::file::{self, Input, Output, Stored, blocking},
+    context::Context,
     output::{
         show::{self, Progress, Shown},
         table::{Table, is_exact},
-    },
-    program::{
-        context::Context,
-        file::{self, Input, Output, Stored, blocking},
     },
 };
 use quorate_proto::cluster::v1::{

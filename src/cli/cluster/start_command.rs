@@ -5,7 +5,7 @@
 
 use std::{net::SocketAddr, path::Path};
 
-use crate::{cli::program::context::Context, server::Adapter};
+use crate::{cli::context::Context, server::Adapter};
 use quorate_harness::node::{certificates::NodeFiles, process::shell_word};
 use quorate_proto::{
     cluster::v1::{ListMembersResponse, Member, MemberState},

@@ -8,12 +8,12 @@ use tokio::time::{Instant, interval_at};
 use crate::cli::{
     Error, OutputFormat,
     cluster::members::state_name,
+    context::Context,
     output::{
         fields::fields,
         show::say,
         table::{Cell, Paint, Table, id, optional},
     },
-    program::context::Context,
 };
 use quorate_proto::{
     NODE_SERVICE,

@@ -22,11 +22,9 @@ use crate::{
     cli::{
         Error,
         child::{Ending, Job, Orders, Setup, Signals, Status, Watchdog},
+        common::file::{Output, blocking},
+        context::Context,
         output::show::say,
-        program::{
-            context::Context,
-            file::{Output, blocking},
-        },
     },
     server::parse_duration,
 };

@@ -4,6 +4,7 @@ use clap::Subcommand;
 
 use crate::cli::{
     Error,
+    context::Context,
     discovery::{
         bootstrap::{BootstrapArgs, bootstrap},
         describe::{DescribeArgs, describe},
@@ -12,7 +13,6 @@ use crate::cli::{
         register::{RegisterArgs, register},
         values::State,
     },
-    program::context::Context,
 };
 
 /// `quorate service`.

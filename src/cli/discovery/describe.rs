@@ -5,13 +5,13 @@ use tonic::Status;
 
 use crate::cli::{
     Error,
+    context::Context,
     discovery::values::health_word,
     output::{
         fields::fields,
         show::Shown,
         table::{duration, id, time},
     },
-    program::context::Context,
 };
 use quorate_proto::discovery::v1::{Health, Instance, Probe, ResolveRequest, ResolveResponse};
 

@@ -4,9 +4,9 @@ use clap::Args;
 
 use crate::cli::{
     Error,
+    context::Context,
     discovery::values::{State, checked_health, health_word},
     output::table::printable,
-    program::context::Context,
 };
 use quorate_proto::discovery::v1::{
     DeregisterRequest, Health, InstanceState, SetInstanceHealthRequest, SetInstanceStateRequest,

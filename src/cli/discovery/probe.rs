@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 
 use crate::{
-    cli::{Error, lock::to_proto, program::file::Input},
+    cli::{Error, common::file::Input, lock::to_proto},
     server::parse_duration,
 };
 use quorate_proto::discovery::v1::Probe;

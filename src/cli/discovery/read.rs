@@ -4,12 +4,12 @@ use clap::Args;
 
 use crate::cli::{
     Error,
+    context::Context,
     discovery::values::{health, health_word, key_value},
     output::{
         show::{Markers, Shown},
         table::{Table, duration, optional, printable, time},
     },
-    program::context::Context,
 };
 use quorate_proto::discovery::v1::{
     Health, Instance, InstanceEvent, ListMaintenanceRequest, ListServicesRequest, ResolveRequest,

@@ -23,13 +23,13 @@ use crate::{
     cli::{
         Error,
         child::{Ending, Job, Orders, Setup, Signals, Watchdog, grace},
+        context::Context,
         discovery::{
             probe::ProbeArgs,
             values::{State, checked_health, key_value},
         },
         lock::to_proto,
         output::{show::say, table::printable},
-        program::context::Context,
     },
     server::parse_duration,
 };

@@ -10,14 +10,14 @@ use tonic::Code;
 
 use crate::cli::{
     Error, OutputFormat,
+    common::{error::refused, file::Input},
+    context::Context,
     event::{
         batches::Batches,
-        lines,
         rows::{Rows, RowsArgs},
         sender::{Existing, Summary, send},
     },
-    output::{show::say, table::printable},
-    program::{context::Context, error::refused, file::Input},
+    output::{lines, show::say, table::printable},
 };
 use quorate_proto::event::v1::{
     AppendCondition, AppendRequest, AppendedStream, EventFilter, ExpectedState,
@@ -70,7 +70,7 @@ pub struct AppendArgs {
     #[arg(long, default_value_t = 0, value_name = "POSITION", hide_default_value = true)]
     after: u64,
     #[command(flatten)]
-    fence: crate::cli::program::flags::Fence,
+    fence: crate::cli::common::flags::Fence,
     #[command(flatten)]
     rows: RowsArgs,
 }

@@ -15,8 +15,8 @@ use tonic::Code;
 
 use crate::cli::{
     Error,
+    common::file::{BYTE_ORDER_MARK, Input},
     output::show::say,
-    program::file::{BYTE_ORDER_MARK, Input},
 };
 use quorate_client::Reason;
 use quorate_proto::{
@@ -315,7 +315,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::event::lines;
+    use crate::cli::output::lines;
 
     async fn batches(text: &str) -> Result<Vec<Batch>, Error> {
         let file = tempfile::NamedTempFile::new().unwrap();

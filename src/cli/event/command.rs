@@ -6,29 +6,30 @@ use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error, OutputFormat,
+    common::flags::Prefix,
+    context::Context,
     event::{
         append::{self, AppendArgs, append},
         consume::{ConsumeArgs, consume},
         erase::{self, EraseArgs, ErasureArgs, RedactArgs},
         export::{self, ExportArgs},
         filter::FilterArgs,
+        group::GroupsCommand,
         import::{self, ImportArgs},
-        lines,
-        retention::{self, DeleteArgs, LimitsArgs, TrimArgs},
+        retention::{self, DeleteArgs, LimitsArgs, TrimArgs, table},
         start::{Start, parse_from, parse_read_from},
     },
-    group::GroupsCommand,
     output::{
         fields::fields,
+        lines,
         plain::subscription_lines,
         show::{Markers, Shown},
-        table::{Cell, Table, id, printable, time},
+        table::{id, time},
     },
-    program::{context::Context, flags::Prefix},
 };
 use quorate_proto::event::v1::{
     DescribeStreamRequest, ListStreamsRequest, ListStreamsResponse, ReadRequest, RecordedEvent,
-    Stream, SubscribeRequest,
+    SubscribeRequest,
 };
 
 /// `quorate events`.
@@ -290,23 +291,4 @@ async fn describe(context: &Context, args: DescribeArgs) -> Result<(), Error> {
             ("limits", retention::describe(&stream)),
         ])
     })
-}
-
-/// The streams as a table.
-pub(crate) fn table(streams: &[Stream]) -> Table {
-    let mut table =
-        Table::new(&["STREAM", "VERSION", "FIRST", "LAST POSITION", "BYTES", "CREATED", "LIMITS"]);
-    for stream in streams {
-        let empty = stream.first_version > stream.version;
-        table.row([
-            printable(&stream.name).into(),
-            stream.version.into(),
-            if empty { Cell::from("-") } else { stream.first_version.into() },
-            stream.last_position.into(),
-            stream.bytes.into(),
-            time(stream.create_time.as_ref()).into(),
-            retention::describe(stream).into(),
-        ]);
-    }
-    table
 }

@@ -20,9 +20,12 @@ use self::{
 };
 use crate::cli::{
     Error,
-    event::lines,
-    output::show::{Shown, say},
-    program::{context::Context, file::blocking},
+    common::file::blocking,
+    context::Context,
+    output::{
+        lines,
+        show::{Shown, say},
+    },
 };
 use quorate_proto::group::v1::{Action, FetchResponse};
 

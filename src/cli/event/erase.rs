@@ -9,12 +9,12 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::cli::{
     Error,
+    context::Context,
     output::{
         fields::fields,
         show::{Shown, say},
         table::{printable, time},
     },
-    program::context::Context,
 };
 use quorate_proto::event::v1::{
     DescribeErasureRequest, DescribeErasureResponse, EraseStreamRequest, Erasure, ErasureState,

@@ -19,9 +19,13 @@ use serde_json::value::RawValue;
 
 use crate::cli::{
     Error, OutputFormat,
-    event::{FilterArgs, lines, range},
-    output::show::{Progress, say},
-    program::{context::Context, file::Output},
+    common::file::Output,
+    context::Context,
+    event::{FilterArgs, range},
+    output::{
+        lines,
+        show::{Progress, say},
+    },
 };
 use quorate_client::{Events, Reason, cloudevents};
 use quorate_proto::cluster::v1::StatusRequest;

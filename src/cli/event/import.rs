@@ -6,14 +6,14 @@ use clap::Args;
 
 use crate::cli::{
     Error,
+    common::file::Input,
+    context::Context,
     event::{
         batches::Batches,
         export::LineFormat,
-        lines,
         sender::{Existing, send},
     },
-    output::show::say,
-    program::{context::Context, file::Input},
+    output::{lines, show::say},
 };
 use quorate_client::cloudevents;
 use quorate_proto::event::v1::{AppendRequest, Event};

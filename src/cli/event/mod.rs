@@ -7,14 +7,14 @@ mod consume;
 mod erase;
 pub(crate) mod export;
 mod filter;
+mod group;
 pub(crate) mod import;
-pub(crate) mod lines;
 pub(crate) mod retention;
 mod rows;
 mod sender;
 pub(crate) mod start;
 
 pub(crate) use append::{Expect, parse_expect};
-pub(crate) use command::{EventsCommand, table};
+pub(crate) use command::EventsCommand;
 pub(crate) use filter::FilterArgs;
 pub(crate) use sender::range;

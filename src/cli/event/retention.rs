@@ -8,9 +8,10 @@ use tonic::Code;
 use crate::{
     cli::{
         Error,
-        event::{Expect, parse_expect, table},
-        output::table::{Table, duration, optional, printable},
-        program::{context::Context, flags::NameOrPrefix},
+        common::flags::NameOrPrefix,
+        context::Context,
+        event::{Expect, parse_expect},
+        output::table::{Cell, Table, duration, optional, printable, time},
     },
     server::parse_duration,
 };
@@ -285,6 +286,25 @@ fn parse_bytes_or_none(text: &str) -> Result<u64, String> {
         return Ok(0);
     }
     crate::server::parse_bytes(text).map_err(|why| format!("{why}, nor none"))
+}
+
+/// The streams as a table.
+pub(crate) fn table(streams: &[Stream]) -> Table {
+    let mut table =
+        Table::new(&["STREAM", "VERSION", "FIRST", "LAST POSITION", "BYTES", "CREATED", "LIMITS"]);
+    for stream in streams {
+        let empty = stream.first_version > stream.version;
+        table.row([
+            printable(&stream.name).into(),
+            stream.version.into(),
+            if empty { Cell::from("-") } else { stream.first_version.into() },
+            stream.last_position.into(),
+            stream.bytes.into(),
+            time(stream.create_time.as_ref()).into(),
+            describe(stream).into(),
+        ]);
+    }
+    table
 }
 
 #[cfg(test)]

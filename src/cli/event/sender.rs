@@ -11,12 +11,13 @@ use tonic::Code;
 
 use crate::cli::{
     Error, OutputFormat,
+    common::error::refused,
+    context::Context,
     event::batches::{Batch, Batches, Parser, is_too_large},
     output::{
         show::{Progress, Shown, say},
         table::printable,
     },
-    program::{context::Context, error::refused},
 };
 use quorate_client::Reason;
 use quorate_proto::event::v1::{

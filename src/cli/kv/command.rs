@@ -7,6 +7,11 @@ use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error, OutputFormat,
+    common::{
+        file::Input,
+        flags::{Fence, NameOrPrefix, Prefix},
+    },
+    context::Context,
     kv::{
         batches::delete_in_batches,
         history::{HistoryArgs, RollbackArgs, history, rollback},
@@ -20,11 +25,6 @@ use crate::cli::{
         json, plain,
         show::{Markers, Shown, say},
         table::{Table, id, text},
-    },
-    program::{
-        context::Context,
-        file::Input,
-        flags::{Fence, NameOrPrefix, Prefix},
     },
 };
 use crate::server::parse_duration;

@@ -7,11 +7,12 @@ use tonic::Status;
 
 use crate::cli::{
     Error,
+    common::flags::Fence,
+    context::Context,
     output::{
         show::{Shown, say},
         table::{Table, id, text},
     },
-    program::{context::Context, flags::Fence},
 };
 use quorate_client::{Kv, Range, Reason, Revision, Watch};
 use quorate_proto::kv::v1::{KvEvent, PutRequest, WatchResponse, kv_event::Kind};

@@ -5,11 +5,12 @@ use serde_json::json;
 
 use crate::cli::{
     Error,
+    common::flags::Prefix,
+    context::Context,
     output::{
         fields::fields,
         table::{duration, id, lease_id, text},
     },
-    program::{context::Context, flags::Prefix},
 };
 use quorate_client::{Kv, Range, Reason};
 use quorate_proto::{

@@ -12,11 +12,9 @@ use tokio::{
 
 use crate::cli::{
     Error,
+    common::file::{BYTE_ORDER_MARK, Input},
+    context::Context,
     output::{plain, show::Progress},
-    program::{
-        context::Context,
-        file::{BYTE_ORDER_MARK, Input},
-    },
 };
 use quorate_client::PutStream;
 use quorate_proto::{

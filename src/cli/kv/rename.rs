@@ -3,7 +3,7 @@
 use clap::Args;
 use tonic::Status;
 
-use crate::cli::{Error, program::context::Context};
+use crate::cli::{Error, context::Context};
 use quorate_client::{Condition, Delete, Put, Revision, SessionId, Txn};
 
 /// How often the value is read again because another client has changed it.

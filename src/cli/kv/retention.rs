@@ -5,11 +5,11 @@ use clap::Args;
 use crate::{
     cli::{
         Error,
+        context::Context,
         output::{
             show::Shown,
             table::{Table, duration, id},
         },
-        program::context::Context,
     },
     server::parse_duration,
 };

@@ -9,11 +9,11 @@ use serde::Serialize;
 use crate::{
     cli::{
         Error, Globals, OutputFormat,
+        common::file::{self, Input, Output},
         output::{
             show::{Show, Shown, say},
             table::{Cell, Paint, Table, printable},
         },
-        program::file::{self, Input, Output},
     },
     server::parse_duration,
 };

@@ -9,12 +9,12 @@ use tonic::Code;
 use crate::{
     cli::{
         Error,
+        context::Context,
         lab::experiment::ExperimentCommand,
         output::{
             show::{Shown, say},
             table::Table,
         },
-        program::context::Context,
     },
     server::parse_duration,
 };

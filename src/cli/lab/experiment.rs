@@ -8,11 +8,11 @@ use serde_json::json;
 
 use crate::cli::{
     Error, OutputFormat,
+    common::file::{self, Input, Output},
     output::{
         show::{Show, say},
         table::{Table, printable},
     },
-    program::file::{self, Input, Output},
 };
 use quorate_experiments::{Experiment, Variant, catalogue, find};
 use quorate_timeline::{Event, Op, Verdict, What};

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use uuid::Uuid;
 
 use crate::{
-    cli::{Error, output::show::say, program::context::Context},
+    cli::{Error, context::Context, output::show::say},
     server::parse_duration,
 };
 use quorate_client::{Condition, Delete, Kv, Put, Revision, Txn};

@@ -12,7 +12,10 @@ use prost_reflect::{DynamicMessage, Kind, MapKey, MessageDescriptor, ReflectMess
 use serde::{Serialize, Serializer, ser::SerializeMap};
 use serde_json::{json, value::RawValue};
 
-use crate::cli::{Error, event::lines, output::json};
+use crate::cli::{
+    Error,
+    output::{json, lines},
+};
 use quorate_proto::{
     event::v1::{ReadResponse, RecordedEvent, SubscribeResponse},
     group::v1::{Delivery, FetchResponse, ListParkedResponse},

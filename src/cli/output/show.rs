@@ -12,11 +12,11 @@ use serde::Serialize;
 
 use crate::cli::{
     Error, OutputFormat,
+    common::file,
     output::{
         csv, json, plain,
         table::{Table, exactly},
     },
-    program::file,
 };
 
 /// The last header of CSV. The messages of a stream share one.

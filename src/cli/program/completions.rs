@@ -1,9 +1,9 @@
 //! `quorate completions`: a shell's completion script.
 
-use clap::{Args, CommandFactory as _};
+use clap::{Args, Command};
 use clap_complete::Shell;
 
-use crate::cli::{Cli, Error, OutputFormat, output::show::Show};
+use crate::cli::{Error, OutputFormat, output::show::Show};
 
 /// Flags of `completions`.
 #[derive(Debug, Args)]
@@ -16,9 +16,9 @@ pub struct CompletionsArgs {
 }
 
 impl CompletionsArgs {
-    pub(crate) fn run(&self) -> Result<(), Error> {
+    pub(crate) fn run(&self, mut command: Command) -> Result<(), Error> {
         let mut script = Vec::new();
-        clap_complete::generate(self.shell, &mut Cli::command(), "quorate", &mut script);
+        clap_complete::generate(self.shell, &mut command, "quorate", &mut script);
         Show::new(OutputFormat::Table).bytes(&script)
     }
 }

@@ -1,11 +1,6 @@
-//! What all commands share: the arguments, the settings, files, errors and the exit code.
+//! The program above its commands: it parses the arguments, runs a command, and describes them all.
 
 pub(crate) mod args;
 pub(crate) mod completions;
-pub(crate) mod context;
-pub(crate) mod error;
-pub(crate) mod file;
-pub(crate) mod flags;
-pub(crate) mod globals;
 pub(crate) mod manual;
 pub(crate) mod run;

@@ -11,8 +11,9 @@ use crate::{
     cli::{
         Cli, Command, Error, OutputFormat,
         child::watchdog,
+        common::file,
+        context::Context,
         output::show::{Show, say},
-        program::{context::Context, file},
     },
     server::{ConfigError, LogFormat, telemetry},
 };
@@ -189,7 +190,7 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Check(args) => return args.run(&globals),
         #[cfg(feature = "lab")]
         Command::Sim(args) => return args.run(),
-        Command::Completions(args) => args.run()?,
+        Command::Completions(args) => args.run(Cli::command())?,
         Command::Manual(args) => args.run(Cli::command())?,
         Command::Version => {
             Show::new(OutputFormat::Table).line(Cli::command().render_version().trim_end())?;

@@ -9,7 +9,8 @@ use clap::Args;
 
 use crate::cli::{
     Error, Globals, OutputFormat,
-    program::{context::Context, file::Input},
+    common::file::Input,
+    context::Context,
     sql::{
         flink::FlinkArgs,
         print::Style,

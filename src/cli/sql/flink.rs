@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::cli::{Error, program::context::Context, sql::shell::definitions};
+use crate::cli::{Error, context::Context, sql::shell::definitions};
 use quorate_proto::{
     KAFKA_ADDRESS_KEY, NODE_SERVICE, discovery::v1::ResolveRequest, sql::v1::ObjectKind,
 };

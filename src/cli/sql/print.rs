@@ -7,9 +7,8 @@ use std::{fmt::Write as _, io, mem};
 
 use crate::cli::{
     Error,
-    event::lines,
     output::{
-        csv, json,
+        csv, json, lines,
         show::{Show, say},
         table::printable,
     },

@@ -8,8 +8,8 @@ use unicode_width::UnicodeWidthStr as _;
 
 use crate::cli::{
     Error,
+    context::Context,
     output::{show::say, table::printable},
-    program::context::Context,
     sql::print::{Printer, Style},
 };
 use quorate_client::SqlScript;

@@ -10,13 +10,14 @@ use tonic::Code;
 
 use crate::cli::{
     Error, Globals,
+    common::{error::refused, flags::Prefix},
+    context::Context,
     event::range,
     output::{
         fields::fields,
         show::Shown,
         table::{Cell, Paint, Table, duration, printable, span_text, time},
     },
-    program::{context::Context, error::refused, flags::Prefix},
     transaction::{
         database::DatabaseArgs,
         write::{self, WriteArgs},

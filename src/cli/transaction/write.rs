@@ -6,9 +6,10 @@ use tonic::Code;
 
 use crate::cli::{
     Error,
-    event::{Expect, batches::content, lines, parse_expect, range},
-    output::{json, plain, show::Shown, table::printable},
-    program::{context::Context, error::refused, file::Input},
+    common::{error::refused, file::Input},
+    context::Context,
+    event::{Expect, batches::content, parse_expect, range},
+    output::{json, lines, plain, show::Shown, table::printable},
 };
 use quorate_client::Write;
 use quorate_proto::{event::v1::AppendRequest, kv::v1::TxnRequest, transaction::v1::WriteResponse};

@@ -2,7 +2,7 @@
 //!
 //! Flags come first, then the table `client` of the settings file, then what `quorate up` has saved,
 //! then the defaults. The CA and the token of `up` are used only with its endpoints. The tests are
-//! those of `src/cli/program/context.rs`.
+//! those of `src/cli/context.rs`.
 
 use std::{
     env, fs, io,

@@ -26,8 +26,8 @@ use crate::{
             Ending, Job, NOT_FOUND, NOT_RUN, Orders, Setup, Signals, Status, Watchdog,
             check_program, grace,
         },
+        context::Context,
         output::show::say,
-        program::context::Context,
     },
     server::parse_duration,
 };

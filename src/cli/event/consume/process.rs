@@ -14,7 +14,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::cli::event::lines;
+use crate::cli::output::lines;
 use quorate_proto::event::v1::RecordedEvent;
 use quorate_types::Duration;
 
@@ -63,7 +63,7 @@ fn unnamed_file() -> io::Result<File> {
 #[cfg(not(target_os = "linux"))]
 fn unnamed_file() -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt as _;
-    let name = crate::cli::program::file::Stored::temporary();
+    let name = crate::cli::common::file::Stored::temporary();
     File::options().read(true).write(true).create_new(true).mode(0o600).open(&name.path)
 }
 

@@ -12,6 +12,7 @@ use uuid::{Builder, Uuid};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::cli::{
+    common::file::Input,
     event::{
         batches::{Parser, check, content},
         rows::{
@@ -20,7 +21,6 @@ use crate::cli::{
             times::TimeFormat,
         },
     },
-    program::file::Input,
 };
 use quorate_proto::event::v1::Event;
 

@@ -3,7 +3,7 @@
 use clap::Parser as _;
 
 use super::{Rows, RowsArgs, times::TimeFormat};
-use crate::cli::{event::batches::Batches, program::file::Input};
+use crate::cli::{common::file::Input, event::batches::Batches};
 use quorate_proto::event::v1::Event;
 
 #[derive(clap::Parser)]

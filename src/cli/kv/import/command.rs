@@ -7,6 +7,8 @@ use uuid::Uuid;
 
 use crate::cli::{
     Error,
+    common::error::refused,
+    context::Context,
     kv::{
         batches::delete_in_batches,
         import::{
@@ -17,7 +19,6 @@ use crate::cli::{
         },
     },
     output::{show::say, table::lease_id},
-    program::{context::Context, error::refused},
 };
 use quorate_client::{Delete, KeyRange, Kv, Range, Revision};
 use quorate_proto::{auth::v1 as auth, cluster::v1 as cluster};

@@ -14,9 +14,9 @@ use tonic::Code;
 
 use crate::cli::{
     Error,
+    common::error::refused,
     kv::import::{plan::Plan, source::CALLS_MAX},
     output::table::{duration, lease_id},
-    program::error::refused,
 };
 use quorate_client::{Client, Reason, SessionId, Sessions};
 use quorate_proto::session::v1::{ListRequest, OpenSessionRequest};

@@ -8,12 +8,12 @@ use tonic::Code;
 
 use crate::cli::{
     Error,
+    common::error::refused,
     kv::import::source::{Head, Source},
     output::{
         show::Progress,
         table::{lease_id, text},
     },
-    program::error::refused,
 };
 use quorate_etcd_proto::mvccpb::KeyValue;
 use quorate_proto::kv::v1::StreamedPut;

@@ -15,7 +15,7 @@ use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
 
 use crate::cli::{
     Error,
-    program::{error::refused, file::Input},
+    common::{error::refused, file::Input},
 };
 use quorate_client::{
     self as client, Client,

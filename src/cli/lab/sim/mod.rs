@@ -17,8 +17,8 @@ use clap::{
 
 use crate::cli::{
     Error,
+    common::file::{self, Input, Output},
     output::show,
-    program::file::{self, Input, Output},
 };
 use quorate_sim::{
     BUGS, Counts, Report,

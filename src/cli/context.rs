@@ -12,7 +12,7 @@ use clap::ValueEnum as _;
 use serde::{Deserialize, de::IgnoredAny};
 
 use crate::{
-    cli::{Error, Globals, OutputFormat, output::show::Show, program::globals::parse_limit},
+    cli::{Error, Globals, OutputFormat, common::globals::parse_limit, output::show::Show},
     server::parse_duration,
 };
 use quorate_client as client;

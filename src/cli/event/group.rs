@@ -5,6 +5,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use crate::{
     cli::{
         Error,
+        common::flags::Prefix,
+        context::Context,
         event::{
             FilterArgs,
             start::{Start, parse_from},
@@ -15,7 +17,6 @@ use crate::{
             show::{Shown, say},
             table::{Table, duration, printable},
         },
-        program::{context::Context, flags::Prefix},
     },
     server::parse_duration,
 };
@@ -152,7 +153,7 @@ pub struct SeekArgs {
 
 /// The strategies by the names of their flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum How {
+pub(crate) enum How {
     /// To the consumers in turn
     RoundRobin,
     /// The events of a stream in order
@@ -164,7 +165,7 @@ pub(super) enum How {
 }
 
 impl GroupsCommand {
-    pub(super) async fn run(self, context: &Context) -> Result<(), Error> {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         match self {
             Self::List(prefix) => list(context, prefix.text()).await,
             Self::Describe(args) => describe(context, args).await,

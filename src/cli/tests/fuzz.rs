@@ -4,10 +4,7 @@
 use prost::Message as _;
 use prost_reflect::DynamicMessage;
 
-use crate::cli::{
-    event::lines,
-    output::{json, plain},
-};
+use crate::cli::output::{json, lines, plain};
 use quorate_fuzz as fuzz;
 use quorate_fuzz::Target;
 use quorate_proto::{cluster, discovery, event, kv, lock};
