@@ -28,7 +28,8 @@ use tonic::{
     transport::{Server, server::TcpIncoming},
 };
 
-use crate::SERVICE;
+/// The name of the service.
+pub(crate) const SERVICE: &str = "greeter";
 
 /// The messages and stubs that `build.rs` generates from `greeter.proto`.
 #[allow(missing_docs, unreachable_pub, clippy::all)]

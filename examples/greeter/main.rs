@@ -31,12 +31,9 @@ use tokio::{
 };
 
 use crate::instance::{
-    Instance,
+    Instance, SERVICE,
     pb::{GreetRequest, greeter_service_client::GreeterServiceClient},
 };
-
-/// The name of the service.
-const SERVICE: &str = "greeter";
 
 /// Concurrent calls.
 const CALLERS: usize = 24;
