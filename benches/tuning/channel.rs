@@ -16,7 +16,7 @@ use quorate_types::Rng;
 use tokio::{runtime::Builder, sync::mpsc};
 
 use crate::{
-    Options,
+    options::Options,
     plot::{self, Chart, Curve},
     rounds::median,
     work::{Work, exponential, histogram},

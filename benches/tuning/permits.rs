@@ -14,10 +14,9 @@ use tokio::{
 };
 
 use crate::{
-    Options, cores,
+    options::{Options, cores, runtime},
     plot::{self, Chart, Curve},
     rounds::median,
-    runtime,
     work::{Probe, Work, histogram},
 };
 

@@ -18,10 +18,9 @@ use tokio::{
 };
 
 use crate::{
-    Options,
+    options::{Options, runtime},
     plot::{self, Chart, Curve},
     rounds::median,
-    runtime,
     work::{Probe, Work},
 };
 
