@@ -13,7 +13,7 @@ use kube::{Api, ResourceExt};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tracing::{info, warn};
 
-use crate::{act::write, describe, names::OPERATOR};
+use crate::{act::write, errors::describe, names::OPERATOR};
 
 /// How long a Lease must be unchanged before another process takes it.
 const DURATION: Duration = Duration::from_secs(15);

@@ -5,6 +5,7 @@
 
 mod act;
 mod certificate;
+mod errors;
 mod lease;
 mod manifests;
 mod names;
@@ -29,7 +30,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{lease::Leadership, round::Context};
+use crate::{errors::describe, lease::Leadership, round::Context};
 
 const CRD: &str = include_str!("../../../deploy/helm/quorate-operator/crds/quorateclusters.yaml");
 
@@ -120,12 +121,4 @@ async fn control(context: Arc<Context>, namespace: Option<&str>) {
             }
         })
         .await;
-}
-
-/// An error as one line. Of a refusal by Kubernetes, only the message is of use.
-fn describe(error: &anyhow::Error) -> String {
-    match error.downcast_ref() {
-        Some(kube::Error::Api(status)) => status.message.clone(),
-        _ => format!("{error:#}"),
-    }
 }

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use crate::{
     act::Actor,
-    describe,
+    errors::describe,
     lease::{ACTION_TIMEOUT, Leadership},
     names::{self, OPERATOR},
     observe::Snapshot,

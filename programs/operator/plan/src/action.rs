@@ -5,7 +5,7 @@
 
 use serde::Serialize;
 
-use crate::{Backup, Certificate, Listener, Record, Restore, Template};
+use crate::{Backup, Certificate, Listener, Record, Restore, Template, observed::Kind};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
@@ -87,16 +87,6 @@ pub enum Object {
         template: Template,
         image: String,
     },
-}
-
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Kind {
-    Settings,
-    NodeService,
-    Budget,
-    StatefulSet,
-    ClientService,
-    BackupJob,
 }
 
 impl Object {

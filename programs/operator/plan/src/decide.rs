@@ -5,36 +5,12 @@
 
 use crate::{
     Action, Certificate, Cluster, Kind, Object, Observed, Record, Retained, Spec, Status, Step,
-    WhenDeleted, bytes, digest, members::Members, record::FOUNDER, status::Fault,
+    WhenDeleted, bytes, digest, members::Members, next::Next, record::FOUNDER, status::Fault,
 };
 
 /// The validity of a token that the operator registers: the longest that a cluster grants. A backup
 /// knows only the tokens of its time, so the token should rarely change.
 pub const TOKEN_VALIDITY_SECONDS: u64 = 3650 * 86_400;
-
-/// The outcome of a round.
-#[derive(Debug, Default)]
-pub(crate) struct Next {
-    pub(crate) action: Option<Action>,
-    pub(crate) step: Option<Step>,
-    /// What the operator does or waits for.
-    pub(crate) message: String,
-    pub(crate) fault: Option<Fault>,
-}
-
-impl Next {
-    pub(crate) fn act(step: Step, action: Action, message: impl Into<String>) -> Self {
-        Self { action: Some(action), ..Self::wait(step, message) }
-    }
-
-    pub(crate) fn wait(step: Step, message: impl Into<String>) -> Self {
-        Self { step: Some(step), message: message.into(), ..Self::default() }
-    }
-
-    fn report(reason: &'static str, message: String) -> Self {
-        Self { fault: Some(Fault { reason, message }), ..Self::default() }
-    }
-}
 
 /// Returns the next side effect, if there is one, and the status to report.
 pub fn decide(seen: &Observed) -> (Option<Action>, Status) {

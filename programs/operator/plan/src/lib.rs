@@ -6,21 +6,24 @@
 
 mod action;
 mod decide;
+mod learn;
 mod members;
+mod next;
 mod observed;
 mod record;
+mod report;
 mod spec;
 mod status;
 
-pub use action::{Action, Kind, Object, Retained};
+pub use action::{Action, Object, Retained};
 pub use decide::{TOKEN_VALIDITY_SECONDS, decide};
 pub use observed::{
-    Admin, Certificate, Claim, Cluster, Existing, Member, MemberState, Node, Observed, Pod, Tls,
-    Tokens, View,
+    Admin, Certificate, Claim, Cluster, Existing, Kind, Member, Node, Observed, Pod, Tls, Tokens,
+    View,
 };
 pub use record::{Record, Seat};
 pub use spec::{Backup, Listener, Restore, Spec, Storage, Template, Version, WhenDeleted, bytes};
-pub use status::{Condition, MemberStatus, Status, Step};
+pub use status::{Condition, MemberState, MemberStatus, Status, Step};
 
 /// A hash of the JSON form of `value`. Objects store it, so it must stay the same in every release.
 pub fn digest(value: &impl serde::Serialize) -> String {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    Action, Member, MemberState, Observed, Record, Spec, Step, View, decide::Next, status::Fault,
+    Action, Member, MemberState, Observed, Record, Spec, Step, View, next::Next, status::Fault,
 };
 
 /// How many entries a node may lag and count as caught up. Nodes report at different moments.

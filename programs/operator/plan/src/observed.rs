@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Kind, Record, Spec, Status, Template, Version};
+use crate::{Record, Spec, Status, Template, Version, status::MemberState};
 
 /// The input of [`decide`](crate::decide).
 #[derive(Clone, Debug)]
@@ -167,15 +167,6 @@ pub struct Member {
     pub replaces: u64,
 }
 
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
-pub enum MemberState {
-    Reserved,
-    CatchingUp,
-    Learner,
-    Voter,
-    Leaving,
-}
-
 /// What the cluster knows about the tokens in the Secret.
 #[derive(Clone, Debug)]
 pub struct Tokens {
@@ -241,4 +232,14 @@ impl View {
     pub(crate) fn is_successor(&self, member: &Member) -> bool {
         self.members.iter().flatten().any(|other| other.id == member.replaces)
     }
+}
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Kind {
+    Settings,
+    NodeService,
+    Budget,
+    StatefulSet,
+    ClientService,
+    BackupJob,
 }
