@@ -13,7 +13,7 @@ use std::{
 
 use tokio::time::{Instant, interval};
 
-use crate::{Error, systems::Running};
+use crate::{error::Error, systems::Running};
 use quorate_proto::event::v1::{
     AppendRequest, Event, TrimStreamRequest, trim_stream_request::Before,
 };

@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use quorate_harness::load::{Drive, Times};
 use tokio::time::Instant;
 
-use crate::{Error, systems::Running};
+use crate::{error::Error, systems::Running};
 
 /// How many events a catch-up read reads.
 const READ: u64 = 50_000;

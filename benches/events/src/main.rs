@@ -3,6 +3,7 @@
 //! README.md explains how to run it and what makes the comparison fair.
 
 mod disk;
+mod error;
 mod load;
 mod systems;
 
@@ -12,12 +13,11 @@ use std::{
     time::Duration,
 };
 
+use crate::error::Error;
 use clap::Parser;
 use load::{Cell, cells};
 use quorate_harness::rounds::{median, ratios};
 use systems::{Running, System};
-
-type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Compares event stores.
 #[derive(Debug, Parser)]

@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use tokio::time::{Instant, interval};
 use tonic::transport::Channel;
 
-use crate::Error;
+use crate::error::Error;
 
 /// The protocol of UmaDB.
 #[expect(unreachable_pub, reason = "it is generated")]

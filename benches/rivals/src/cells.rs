@@ -14,9 +14,9 @@ use tokio::{task::JoinSet, time::timeout};
 use tonic::{Status, metadata::AsciiMetadataValue};
 
 use crate::{
-    Error,
     cluster::{Cluster, MEMBERS},
     connection::Connection,
+    error::Error,
     options::{Options, Workload},
 };
 use quorate_harness::load::{Drive, Measured, Times};

@@ -7,8 +7,8 @@ use std::{
 };
 
 use crate::{
-    Error,
     connection::Connection,
+    error::Error,
     etcd, machine,
     options::{Options, System},
     process,

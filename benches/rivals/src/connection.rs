@@ -19,7 +19,7 @@ use tonic::{
 };
 
 use crate::{
-    Error,
+    error::Error,
     options::System,
     pb::{
         etcdserverpb::{

@@ -14,8 +14,9 @@ use tonic::{
 };
 
 use crate::{
-    Error, cells,
+    cells,
     connection::channel,
+    error::Error,
     pb::echo::{
         Message,
         echo_service_client::EchoServiceClient,

@@ -11,8 +11,8 @@ use std::{
 use tokio::time::{Instant, interval, timeout};
 
 use crate::{
-    Error,
     connection::channel,
+    error::Error,
     pb::etcdserverpb::{StatusRequest, maintenance_client::MaintenanceClient},
     process::Process,
 };

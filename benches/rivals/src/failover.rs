@@ -12,9 +12,9 @@ use tokio::{
 };
 
 use crate::{
-    Error,
     cluster::{Cluster, MEMBERS},
     connection::Connection,
+    error::Error,
 };
 
 /// How often a put starts.

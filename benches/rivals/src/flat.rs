@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use crate::{
-    Error,
     cells::Bench,
     cluster::Cluster,
+    error::Error,
     options::{Options, Workload},
     plot::{Axis, BLUE, GREEN, Panel, Plot},
     profile, put_stream,

@@ -12,9 +12,9 @@ use std::{
 use tokio::time::sleep;
 
 use crate::{
-    Error,
     cells::scattered,
     cluster::{Cluster, MEMBERS},
+    error::Error,
 };
 
 pub(crate) async fn run(mut cluster: Cluster, program: &Path, times: u32) -> Result<(), Error> {

@@ -4,7 +4,7 @@ use std::{fs, io::Write as _, path::Path, process::Command, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::Error;
+use crate::error::Error;
 
 /// How many times the file is synced.
 const SYNCS: usize = 400;

@@ -8,6 +8,7 @@ mod cells;
 mod cluster;
 mod connection;
 mod echo;
+mod error;
 mod etcd;
 mod failover;
 mod flat;
@@ -44,11 +45,9 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::error::Error;
 use cluster::{Cluster, Place, Recipe};
 use options::{Command, Options, System};
-
-/// What went wrong, for people.
-type Error = Box<dyn std::error::Error + Send + Sync>;
 
 async fn run(options: &Options) -> Result<(), Error> {
     let Some(command) = &options.command else { return plan::run(options).await };

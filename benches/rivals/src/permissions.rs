@@ -10,10 +10,10 @@ use tokio::task::JoinSet;
 use tonic::{Request, metadata::AsciiMetadataValue, transport::Channel};
 
 use crate::{
-    Error,
     cells::Bench,
     cluster::{Cluster, Recipe},
     connection::channel,
+    error::Error,
     options::{Options, Workload},
     pb::auth::{
         Access, CreateNamespaceRequest, CreateRoleRequest, CreateTokenRequest, CreateUserRequest,

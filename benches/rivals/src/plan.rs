@@ -5,9 +5,11 @@ use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    Error, cells,
+    cells,
     cluster::{Cluster, Place, Recipe},
-    echo, failover, machine,
+    echo,
+    error::Error,
+    failover, machine,
     options::{Options, System, Workload},
     profile::{self, Used},
     put_stream,

@@ -8,7 +8,7 @@ use std::{
     sync::OnceLock,
 };
 
-use crate::Error;
+use crate::error::Error;
 
 /// A child. Dropping it kills it with SIGKILL and waits until it is gone.
 #[derive(Debug)]

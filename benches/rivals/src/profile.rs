@@ -10,7 +10,7 @@ use std::{
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::{Error, process::processor_seconds};
+use crate::{error::Error, process::processor_seconds};
 use quorate_harness::load::Times;
 
 /// The processes of a cell.

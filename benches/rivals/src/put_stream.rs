@@ -17,9 +17,9 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
-    Error,
     cells::{key, scattered},
     connection::channel,
+    error::Error,
     pb::kv::{PutStreamRequest, StreamedPut, kv_service_client::KvServiceClient},
 };
 use quorate_harness::load::Times;

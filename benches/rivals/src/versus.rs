@@ -9,9 +9,9 @@ use std::{
 };
 
 use crate::{
-    Error,
     cells::Bench,
     cluster::{Cluster, Recipe},
+    error::Error,
     options::{Options, Workload},
     report::Cell,
 };

@@ -13,10 +13,10 @@ use tokio::{
 use tonic::Streaming;
 
 use crate::{
-    Error,
     cells::{Bench, key},
     cluster::{Cluster, MEMBERS},
     connection::channel,
+    error::Error,
     options::{Options, Workload},
     pb::kv::{WatchRequest, WatchResponse, kv_service_client::KvServiceClient},
 };
