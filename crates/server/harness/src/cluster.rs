@@ -84,6 +84,20 @@ enum State {
     },
 }
 
+/// The maximum number of nodes: with more, the port ranges would overlap.
+const NODES_MAX: u8 = 9;
+
+impl ClusterBuilder {
+    /// Starts the nodes and waits until there is a leader and all are ready.
+    ///
+    /// # Panics
+    /// If the settings are invalid, a node cannot start, or there is no leader in time.
+    pub async fn start(self) -> Cluster {
+        assert!((1..=NODES_MAX).contains(&self.nodes), "a cluster has 1 to {NODES_MAX} nodes");
+        Cluster::begin(self).await
+    }
+}
+
 impl Cluster {
     /// Starts nodes inside this process and waits until there is a leader and all are ready.
     ///

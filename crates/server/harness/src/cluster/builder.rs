@@ -2,13 +2,9 @@
 
 use std::path::PathBuf;
 
-use super::Cluster;
 use quorate_addresses::Adapter;
 #[cfg(feature = "server")]
 use quorate_server::Settings;
-
-/// The maximum number of nodes: with more, the port ranges would overlap.
-const NODES_MAX: u8 = 9;
 
 /// Configures a test cluster.
 #[derive(Clone, Debug)]
@@ -135,15 +131,6 @@ impl ClusterBuilder {
     pub fn http(mut self) -> Self {
         self.adapters.push(Adapter::Http);
         self
-    }
-
-    /// Starts the nodes and waits until there is a leader and all are ready.
-    ///
-    /// # Panics
-    /// If the settings are invalid, a node cannot start, or there is no leader in time.
-    pub async fn start(self) -> Cluster {
-        assert!((1..=NODES_MAX).contains(&self.nodes), "a cluster has 1 to {NODES_MAX} nodes");
-        Cluster::begin(self).await
     }
 
     /// The settings of the nodes inside this process, for a cluster in `dir`.
