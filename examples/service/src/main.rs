@@ -151,6 +151,7 @@ impl Shop {
                 }
                 Err(error) => eprintln!("cannot campaign: {error}"),
             }
+            #[expect(clippy::disallowed_methods, reason = "the pause between two campaigns")]
             sleep(SECOND).await;
         }
     }
@@ -164,6 +165,7 @@ impl Shop {
                 Ok(false) => return,
                 Err(error) => eprintln!("cannot write the report: {error}"),
             }
+            #[expect(clippy::disallowed_methods, reason = "the pause between two reports")]
             sleep(Duration::from_secs(self.config.get().report_seconds)).await;
         }
     }

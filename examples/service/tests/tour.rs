@@ -1,5 +1,7 @@
 //! The tour of README.md with real processes and curl; `QUORATE_PROGRAM` is the path of `quorate`.
 
+#![expect(clippy::disallowed_methods, reason = "it polls real processes until a deadline")]
+
 use std::{
     env, fs,
     net::TcpListener,
