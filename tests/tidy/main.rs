@@ -4,11 +4,7 @@
 //! The checks are functions of sources, so that the tests below can check that each detects planted
 //! errors. ARCHITECTURE.md and CONTRIBUTING.md explain the rules.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    path::Path,
-};
+use std::{fs, path::Path};
 
 /// The floor of each folder in `src/`. A folder may import from lower floors, and from its own
 /// floor without a cycle. Between the crates in `crates/`, cargo enforces the same.
@@ -73,9 +69,10 @@ const MACHINE_PATHS: &[(&str, &str)] = &[
     ("/Us", "ers/"),
 ];
 
-mod circles;
+mod cycles;
 mod layers;
 mod links;
+mod modules;
 mod phrases;
 mod plants;
 mod programs;
@@ -94,7 +91,7 @@ fn the_house_is_tidy() {
     collect(root, root, &mut sources);
     assert!(sources.iter().any(|source| source.path == "src/lib.rs"), "no sources were found");
     let mut problems = problems(&sources, LONGER);
-    problems.extend(circles::check(&sources, circles::LARGEST));
+    problems.extend(cycles::check(&sources));
     problems.extend(layers::check(&sources));
     problems.extend(plants::check(&sources));
     problems.extend(programs::check(&sources));
@@ -211,7 +208,6 @@ fn problems(sources: &[Source], longer: &[(&str, usize)]) -> Vec<String> {
         }
     }
     found.extend(check_exceptions(sources, longer));
-    found.extend(check_cycles(sources));
     found
 }
 
@@ -231,35 +227,6 @@ fn check_floor(source: &Source) -> Vec<String> {
             found.push(format!(
                 "{path}:{line}: `{folder}` (floor {floor}) must not import `{name}` (floor {above})"
             ));
-        }
-    }
-    found
-}
-
-/// Checks that folders of one floor do not import each other in a cycle.
-fn check_cycles(sources: &[Source]) -> Vec<String> {
-    let mut edges: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-    for source in sources.iter().filter(|source| source.path.ends_with(".rs")) {
-        let Some(folder) = folder_of(&source.path) else { continue };
-        for (_, name) in names_after(&code_of(&source.text), "crate") {
-            if name != folder && floor_of(&name).is_some() && floor_of(&name) == floor_of(folder) {
-                edges.entry(folder).or_default().insert(name);
-            }
-        }
-    }
-    let mut found = Vec::new();
-    for start in edges.keys() {
-        let mut reached = BTreeSet::new();
-        let mut open = vec![(*start).to_owned()];
-        while let Some(folder) = open.pop() {
-            for next in edges.get(folder.as_str()).into_iter().flatten() {
-                if reached.insert(next.clone()) {
-                    open.push(next.clone());
-                }
-            }
-        }
-        if reached.contains(*start) {
-            found.push(format!("src/{start}: imports itself through other folders on its floor"));
         }
     }
     found
@@ -487,18 +454,6 @@ fn importing_downward_and_sideways_is_fine() {
 #[test]
 fn a_folder_without_a_floor_is_found() {
     assert!(planted("src/attic/box.rs", "")[0].contains("to FLOORS"));
-}
-
-#[test]
-fn a_circle_on_one_floor_is_found() {
-    let source =
-        |path: &str, text: &str| Source { path: path.into(), text: format!("//! P.\n{text}") };
-    let circle = [
-        source("src/local/a.rs", "use crate::testing::View;"),
-        source("src/testing/b.rs", "use crate::{local::Entry};"),
-    ];
-    assert_eq!(problems(&circle, &[]).len(), 2, "both folders are in it");
-    assert!(problems(&circle[..1], &[]).is_empty());
 }
 
 #[test]
