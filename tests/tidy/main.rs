@@ -70,6 +70,7 @@ const MACHINE_PATHS: &[(&str, &str)] = &[
 ];
 
 mod cycles;
+mod gate;
 mod layers;
 mod links;
 mod modules;
@@ -92,6 +93,7 @@ fn the_house_is_tidy() {
     assert!(sources.iter().any(|source| source.path == "src/lib.rs"), "no sources were found");
     let mut problems = problems(&sources, LONGER);
     problems.extend(cycles::check(&sources));
+    problems.extend(gate::check(&sources));
     problems.extend(layers::check(&sources));
     problems.extend(plants::check(&sources));
     problems.extend(programs::check(&sources));

@@ -7,6 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Source;
 
+/// The folders in which cargo discovers targets, and the kind of these in a manifest's `auto` keys.
+const DISCOVERED: [(&str, &str); 4] =
+    [("src/bin", "bins"), ("benches", "benches"), ("examples", "examples"), ("tests", "tests")];
+
 /// The texts of the repository's files, by path.
 pub(crate) type Files<'a> = BTreeMap<&'a str, &'a str>;
 
@@ -43,26 +47,23 @@ pub(crate) fn files(sources: &[Source]) -> Files<'_> {
 /// The root files of all targets: those that a manifest names, and those that cargo discovers.
 pub(crate) fn roots<'a>(files: &Files<'a>) -> Vec<&'a str> {
     let mut roots = Vec::new();
-    for (path, manifest) in files.iter().filter(|(_, text)| text.contains("[package]")) {
+    for (path, manifest) in files {
         let Some(package) = path.strip_suffix("Cargo.toml") else { continue };
-        let is_root = |file: &str| {
-            let discovered = [
-                ("src/bin/", "autobins"),
-                ("benches/", "autobenches"),
-                ("examples/", "autoexamples"),
-                ("tests/", "autotests"),
-            ];
-            let is_discovered = discovered.iter().any(|(folder, key)| {
-                let name = file.strip_prefix(folder).map(|name| name.trim_end_matches("/main.rs"));
-                name.is_some_and(|name| !name.contains('/'))
-                    && !manifest.contains(&format!("\n{key} = false"))
-            });
-            is_discovered
-                || ["build.rs", "src/lib.rs", "src/main.rs"].contains(&file)
-                || manifest.contains(&format!("\npath = \"{file}\""))
-        };
-        let rust = files.keys().filter(|file| file.ends_with(".rs"));
-        roots.extend(rust.filter(|file| file.strip_prefix(package).is_some_and(is_root)));
+        let named = manifest.lines().filter_map(|line| line.strip_prefix("path = "));
+        for file in named.chain(["build.rs", "src/lib.rs", "src/main.rs"]) {
+            let file = join(parent(path), file.trim_matches('"'));
+            roots.extend(files.get_key_value(&*file).map(|(file, _)| *file));
+        }
+        for (folder, kind) in DISCOVERED {
+            if manifest.contains(&format!("\nauto{kind} = false")) {
+                continue;
+            }
+            let folder = format!("{package}{folder}/");
+            roots.extend(files.keys().filter(|file| {
+                let name = file.strip_prefix(&folder).unwrap_or_default();
+                name.ends_with(".rs") && !name.trim_end_matches("/main.rs").contains('/')
+            }));
+        }
     }
     roots
 }
@@ -97,6 +98,17 @@ impl<'a> Reader<'a, '_> {
                 }
                 ["#", "[", "path", "=", file, ..] => {
                     explicit_file = Some(join(parent(module.file), file.trim_matches('"')));
+                    5
+                }
+                // With `cfg_attr`, a second file replaces the usual one. It counts as a sibling.
+                ["path", "=", file, ")", "]", "mod", ..] => {
+                    let name = [&name[..], &[*file]].concat();
+                    self.read_file(
+                        name,
+                        is_test,
+                        folder,
+                        Some(join(folder, file.trim_matches('"'))),
+                    );
                     5
                 }
                 ["mod", child, ";" | "{", ..] => {
@@ -270,7 +282,8 @@ fn parent(file: &str) -> &str {
     file.rsplit_once('/').map_or("", |(folder, _)| folder)
 }
 
-fn join(folder: &str, relative: &str) -> String {
+/// The path of `relative`, which may begin with `../`, from `folder`.
+pub(crate) fn join(folder: &str, relative: &str) -> String {
     match relative.strip_prefix("../") {
         Some(rest) => join(parent(folder), rest),
         None if folder.is_empty() => relative.to_owned(),
