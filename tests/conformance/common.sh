@@ -3,7 +3,7 @@
 # Changes to the part's folder. A part reports each test with `go_test`, `check` or `record`; a failed test does not end
 # the script. .ci/conformance reads the reports.
 set -euo pipefail
-: "${QUORATE_PROGRAM:?run this part through .ci/conformance}" "${CONFORMANCE_DIR:?run this part through .ci/conformance}"
+: "${CONFORMANCE_DIR:?run this part through .ci/conformance}"
 
 ETCD_VERSION=v3.7.3
 KUBERNETES_VERSION=1.34.3
