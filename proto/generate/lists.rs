@@ -26,16 +26,20 @@ pub(super) fn requests(rpcs: &[Rpc]) -> String {
     })
 }
 
-/// For `quorate-proto`: the variants of `Outcome`, and the macro that matches those of `Op`.
+/// For `quorate-proto`: the variants of `Outcome` and `Op`, and the macro that matches the latter.
 pub(super) fn commands(pool: &DescriptorPool) -> String {
     let outcomes = lines(variants(pool, "Outcome"), |(name, message)| {
         format!("    {} => {name},", local(&message))
+    });
+    let ops = lines(variants(pool, "Command"), |(name, message)| {
+        let id = if message.get_field_by_name("request_id").is_some() { " request_id" } else { "" };
+        format!("    {name}({}){id},", local(&message))
     });
     let arms = lines(variants(pool, "Command"), |(name, _)| {
         format!("            $crate::command::v1::command::Op::{name}($command) => $body,")
     });
     format!(
-        "outcomes! {{\n{outcomes}}}\n\n\
+        "outcomes! {{\n{outcomes}}}\n\nops! {{\n{ops}}}\n\n\
          /// Evaluates an expression with the command in an `Op`, whichever variant that is:\n\
          /// `match_op!(op, command => command.encoded_len())`.\n\
          #[macro_export]\nmacro_rules! match_op {{\n    \

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    command::v1::{Outcome, PublishConfig, Reason, Refusal, RollbackConfig, outcome},
+    command::v1::{Outcome, PublishConfig, Reason, Refusal, RollbackConfig, command::Op, outcome},
     config::v1 as config,
     group::v1::{CreateRequest, Group, Settlement},
 };
@@ -89,6 +89,30 @@ macro_rules! outcomes {
                 Self { result: Some(outcome::Result::$variant(message)) }
             }
         })*
+    };
+}
+
+macro_rules! ops {
+    ($($variant:ident($message:ty) $($id:ident)?,)*) => {
+        $(impl From<$message> for Op {
+            fn from(command: $message) -> Self {
+                Self::$variant(command)
+            }
+        })*
+
+        impl Op {
+            /// One command of each kind, with empty fields.
+            pub fn all() -> impl Iterator<Item = Self> {
+                vec![$(Self::$variant(Default::default())),*].into_iter()
+            }
+
+            /// The command's own field `request_id`; `None` if its message has no such field.
+            pub fn request_id_mut(&mut self) -> Option<&mut String> {
+                match self {
+                    $(Self::$variant(_command) => None$(.or(Some(&mut _command.$id)))?,)*
+                }
+            }
+        }
     };
 }
 
