@@ -4,7 +4,7 @@ use prost::Message as _;
 
 use quorate_proto::command::v1::{Command, command::Op};
 use quorate_raft::{AppendResult, Entry, Message, Payload};
-use quorate_state_machine::properties;
+use quorate_state_machine::policy;
 
 /// A Raft message. `text` describes its entries.
 pub(crate) fn message(message: &Message, text: fn(&Entry) -> String) -> String {
@@ -83,5 +83,5 @@ fn name(op: &Op) -> String {
         let sessions = expire.sessions.iter().map(|session| session.session_id.to_string());
         return format!("{kind} {}", sessions.collect::<Vec<_>>().join(" "));
     }
-    format!("{kind} {}", String::from_utf8_lossy(properties(op).subject)).trim_end().to_owned()
+    format!("{kind} {}", String::from_utf8_lossy(policy(op).subject)).trim_end().to_owned()
 }

@@ -3,13 +3,15 @@
 //! A command is internal. It contains a public request, and may have further fields: what this
 //! node has found out about it, or options that only another protocol offers (decision 2).
 
-use crate::{auth::guard::wanted_by, call::Call, node::Api, operation::Kind};
+use crate::{
+    areas::discovery::refuse_nodes, auth::guard::wanted_by, call::Call, node::Api, operation::Kind,
+};
 use quorate_proto::{
     Unary,
     command::v1::{Reason, Refusal, command::Op, outcome},
     refusal,
 };
-use quorate_state_machine::{may_wait, only_reads, validate};
+use quorate_state_machine::{Precheck, may_wait, only_reads, policy, validate};
 
 /// A public request that is carried out by one command.
 pub trait Change: Unary {
@@ -60,26 +62,26 @@ impl Api {
     /// The refusal of the node or of the state machine; its reason tells whether the outcome is
     /// unknown.
     pub async fn execute(&self, op: Op, call: Call) -> Result<outcome::Result, Refusal> {
-        self.check_instance(&op)?;
+        let precheck = policy(&op).precheck;
+        if let Precheck::Instance { service } = precheck {
+            refuse_nodes(service)?;
+        } else if let Precheck::Registration(request) = precheck {
+            refuse_nodes(&request.service)?;
+        }
         validate(&op)?;
         // The rare cases are boxed, so that the future of a put stays small.
         if matches!(&op, Op::Txn(txn) if only_reads(txn)) {
             return Box::pin(self.read_txn(op, &call)).await;
         }
         let rights = self.authorize(&call, &op).await?;
-        match &op {
-            Op::PublishConfig(_) | Op::RollbackConfig(_) => {
-                return Box::pin(self.propose_document(op, &rights, &call)).await;
+        match precheck {
+            Precheck::Document => return Box::pin(self.propose_document(op, &rights, &call)).await,
+            Precheck::Majority { without, successor } => {
+                Box::pin(self.check_majority_without(without, successor, &call)).await?;
             }
-            Op::RemoveMember(remove) => {
-                Box::pin(self.check_majority_without(remove.node_id, None, &call)).await?;
-            }
-            Op::ReplaceMember(replace) => {
-                let successor = Some(&*replace.peer_address);
-                Box::pin(self.check_majority_without(replace.node_id, successor, &call)).await?;
-            }
-            Op::Register(register) => self.check_probe(register)?,
-            _ => {}
+            Precheck::Registration(request) => self.check_probe(request)?,
+            // The replica checks new keys, also for its own commands.
+            Precheck::None | Precheck::Instance { .. } | Precheck::NewKeys(_) => {}
         }
         if call.operation.kind != Kind::Wait {
             return self.propose_allowed(op, &rights, &call).await;

@@ -31,7 +31,9 @@ use quorate_proto::{
 use quorate_replica::{
     Directory, Handle, Needs, from_store_error, streaming::StreamScope, to_refusal,
 };
-use quorate_state_machine::{self as machine, Error, Keyspace, Requires, Rights, Verdict, View};
+use quorate_state_machine::{
+    self as machine, Disk, Error, Keyspace, Policy, Requires, Rights, Verdict, View,
+};
 use quorate_store::StoreError;
 use quorate_types::{Duration, NodeId, Revision, SessionId};
 
@@ -158,17 +160,16 @@ impl Api {
     ) -> Result<outcome::Result, Refusal> {
         let denied = |refusal| self.auth.refused(rights.user(), call.label(), refusal);
         joining::admit(&self.node).map_err(|refusal| self.refused(refusal))?;
+        let Policy { subject, disk, rate, .. } = machine::policy(&op);
         // The rest of the reserve is for the administrator, not for the audit events of others.
-        if rights.head().version != 0
-            && !rights.is_administrator()
-            && machine::is_audited_removal(&op)
+        if rights.head().version != 0 && !rights.is_administrator() && disk == Disk::AuditedRemoval
         {
             self.node.admit_reserve()?;
         }
-        if let Some(limited) = self.rates.admit(&self.node, rights, &op)? {
+        if let Some(limited) = self.rates.admit(&self.node, rights, &op, rate)? {
             return Err(denied(limited.refusal));
         }
-        about(machine::properties(&op).subject);
+        about(subject);
         let outcome = self.node.propose_as(Some(rights.actor()), op, call.deadline).await;
         match outcome.map_err(|refusal| self.refused(refusal))?.result {
             Some(outcome::Result::Refusal(refusal)) => Err(denied(refusal)),

@@ -22,7 +22,7 @@ use quorate_proto::{
     status::is_outcome_unknown,
 };
 use quorate_resilience::backoff;
-use quorate_state_machine::only_reads;
+use quorate_state_machine::{Retry, policy};
 use quorate_types::Duration;
 
 /// The time for all attempts of a change whose caller cannot retry it safely. It is that of etcd,
@@ -78,10 +78,10 @@ impl Api {
     /// As [`Api::change_retried`].
     pub async fn execute_retried(
         &self,
-        mut op: Op,
+        op: Op,
         mut call: Call,
     ) -> Result<outcome::Result, Refusal> {
-        if request_id(&mut op).is_none() {
+        if !matches!(policy(&op).retry, Retry::ByNode(_)) {
             return self.execute(op, call).await;
         }
         let limit = Instant::now() + RETRY_TIMEOUT;
@@ -92,7 +92,7 @@ impl Api {
         loop {
             // The clone shares keys and values.
             let mut attempt = op.clone();
-            *request_id(&mut attempt).expect("it was checked above") = id.to_string();
+            *attempt.request_id_mut().expect("the policy names the field") = id.to_string();
             let refused = match self.execute(attempt, call.clone()).await {
                 Ok(result) => return Ok(result),
                 Err(refused) => refused,
@@ -108,24 +108,6 @@ impl Api {
             failures += 1;
         }
     }
-}
-
-/// The request id of a command that is retried.
-fn request_id(op: &mut Op) -> Option<&mut String> {
-    Some(match op {
-        Op::Put(request) => &mut request.request_id,
-        Op::DeleteRange(request) => &mut request.request_id,
-        Op::Txn(request) if !only_reads(request) => &mut request.request_id,
-        Op::Compact(request) => &mut request.request_id,
-        Op::OpenSession(request) => &mut request.request_id,
-        Op::CloseSession(request) => &mut request.request_id,
-        Op::CreateTopic(request) => &mut request.request_id,
-        Op::AlterTopic(request) => &mut request.request_id,
-        Op::DeleteTopic(request) => &mut request.request_id,
-        Op::DeleteKafkaGroup(request) => &mut request.request_id,
-        Op::CommitOffsets(request) => &mut request.request_id,
-        _ => return None,
-    })
 }
 
 /// A UUIDv7 (RFC 9562) of this time. A counter with a random start spares each write a system call.

@@ -28,7 +28,7 @@ use quorate_proto::{
     command::v1::{Actor, Command, Origin, Outcome, Reason, Refusal, command},
     refusal,
 };
-use quorate_state_machine::{ApplyFailure, View, cancellation, may_wait, properties};
+use quorate_state_machine::{ApplyFailure, View, cancellation, may_wait, policy};
 use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, SessionId, Term};
 
 /// The time limit of one read.
@@ -80,7 +80,7 @@ impl Handle {
         };
         open.cancellation = cancellation(&op, self.origin(open.sequence)).map(Box::new);
         let (sequence, cancellation) = (open.sequence, open.cancellation.clone());
-        let is_identified = !properties(&op).request_id.is_empty();
+        let is_identified = !policy(&op).request_id().is_empty();
         let service = match &op {
             command::Op::Register(request) => request.service.clone(),
             _ => String::new(),

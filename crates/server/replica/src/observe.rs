@@ -20,7 +20,7 @@ use quorate_proto::{
     command::v1::Command,
 };
 use quorate_raft::{Entry, Payload};
-use quorate_state_machine::properties;
+use quorate_state_machine::policy;
 use quorate_types::Duration;
 
 /// How long an observation waits for the driver.
@@ -100,5 +100,5 @@ fn describe(payload: &Payload) -> String {
     let mut start = [0; 32];
     let _ = write!(&mut start[..], "{op:?}");
     let name = start.split(|byte| *byte == b'(').next().unwrap_or_default().escape_ascii();
-    format!("{name} {}", Subject::new(properties(&op).subject).to_text()).trim_end().to_owned()
+    format!("{name} {}", Subject::new(policy(&op).subject).to_text()).trim_end().to_owned()
 }

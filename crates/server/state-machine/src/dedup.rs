@@ -72,7 +72,7 @@ pub(crate) type Fingerprint = u64;
 
 /// The fingerprint of a command, equal for its retries; 0 without a request id.
 pub(crate) fn fingerprint(command: &dyn Command) -> Fingerprint {
-    if command.properties().request_id.is_empty() { 0 } else { command.fingerprint() }
+    if command.policy().request_id().is_empty() { 0 } else { command.fingerprint() }
 }
 
 /// A remembered request.

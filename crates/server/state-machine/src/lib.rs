@@ -33,15 +33,14 @@ pub use crate::core::access::requirement::{
     Require, Requirement, Requires, Wanted, cluster as cluster_names,
 };
 pub use crate::core::access::rights::{AuthHead, Home, Rights};
-pub use crate::core::command::{
-    COMMAND_VERSION, Properties, cancellation, may_wait, properties, uses_reserve, validate,
-};
+pub use crate::core::command::{COMMAND_VERSION, cancellation, may_wait, policy, validate};
 pub use crate::core::effect::{Change, ChangeKind, Keyspace, SessionEffect};
 pub use crate::core::error::{Error, catch_refusal, session_not_found};
 pub use crate::core::level::{
     FEATURE_LEVEL, FIRST_LEVEL, LEVEL_DRAFT, Need, TEST_LEVEL, draft_of, need,
 };
 pub use crate::core::limits::COMMAND_BYTES_MAX;
+pub use crate::core::policy::{Disk, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry};
 pub use crate::core::request_id::RequestId;
 pub use crate::core::rows::applied::Applied;
 pub use crate::core::rows::block::{Block, StoredEvent};
@@ -55,7 +54,6 @@ pub use crate::core::rows::tables::{
 };
 pub use crate::core::rows::view::{SessionInfo, View};
 pub use crate::core::settings::{Limits, MachineConfig, PlantedPanic};
-pub use auth::audit::is_audited_removal;
 pub use cluster::clock::repair;
 pub use cluster::roster::Roster;
 pub use config::documents::check_document_name;

@@ -19,7 +19,7 @@ use quorate_proto::{
     },
 };
 use quorate_raft::{Entry, Payload};
-use quorate_state_machine::{Applied, Head, View, catch_refusal, properties, selects};
+use quorate_state_machine::{Applied, Head, View, catch_refusal, policy, selects};
 use quorate_types::LogIndex;
 
 /// The time for a consumer of the workload to settle an event, in milliseconds.
@@ -174,7 +174,7 @@ impl Groups {
     /// Follows a command. Returns whether it concerns groups.
     fn follow(&mut self, op: &Op, done: &Done, now: u64) -> Result<bool, Broken> {
         let Self { log, groups, requests, .. } = self;
-        let id = properties(op).request_id;
+        let id = policy(op).request_id();
         let is_of_group = matches!(done, Done::CreateGroup(_) | Done::Settle(_));
         if is_of_group && !id.is_empty() && !requests.insert(id.to_owned()) {
             return Ok(false);

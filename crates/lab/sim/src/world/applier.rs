@@ -322,7 +322,7 @@ impl World {
 
     /// Whether this node would refuse a command because of too little disk space.
     pub(super) fn refuses_for_space(&self, node: usize, op: &command::Op) -> bool {
-        self.now < self.nodes[node].short_until && quorate_state_machine::properties(op).needs_space
+        self.now < self.nodes[node].short_until && quorate_state_machine::policy(op).needs_space()
     }
 }
 

@@ -33,17 +33,6 @@ const SEPARATOR: char = '\0';
 const PAGE_TOKEN_BYTES_MAX: usize = 513;
 
 impl Api {
-    /// Checks a command that changes an instance, and admits any other.
-    pub(crate) fn check_instance(&self, op: &Op) -> Result<(), Refusal> {
-        refuse_nodes(match op {
-            Op::Register(request) => &request.service,
-            Op::Deregister(request) => &request.service,
-            Op::SetInstanceState(request) => &request.service,
-            Op::SetInstanceHealth(request) => &request.service,
-            _ => return Ok(()),
-        })
-    }
-
     /// Checks that nodes may send the probe of a valid registration.
     pub(crate) fn check_probe(&self, request: &RegisterRequest) -> Result<(), Refusal> {
         let check = |probe| self.probes.check(&request.address, probe).map_err(invalid);
@@ -138,7 +127,7 @@ impl Watch for WatchRequest {
 
 /// Only a node itself may change its instance of the service `quorate`, because clients send calls
 /// to these addresses and nodes connect to them.
-fn refuse_nodes(service: &str) -> Result<(), Refusal> {
+pub(crate) fn refuse_nodes(service: &str) -> Result<(), Refusal> {
     if service != NODE_SERVICE {
         return Ok(());
     }

@@ -16,7 +16,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{Handle, from_store_error};
-use quorate_state_machine::{Requirement, Requires, Rights, namespace_of, properties};
+use quorate_state_machine::{Rate, Requirement, Requires, Rights, namespace_of};
 use quorate_types::Duration;
 
 /// A change of permissions counts as so many writes, because all open calls are judged again.
@@ -101,28 +101,20 @@ impl Buckets {
 }
 
 impl Rates {
-    /// Counts a command that was allowed. Deletions, renewals and deliveries are free.
+    /// Counts a command that was allowed, as its policy says.
     pub(crate) fn admit(
         &self,
         node: &Handle,
         rights: &Rights,
         op: &Op,
+        rate: Rate,
     ) -> Result<Option<Limited>, Refusal> {
-        let is_counted = match op {
-            _ if rights.head().version == 0 => false,
-            Op::Fetch(_) => false,
-            // It was counted before it was decompressed.
-            Op::Produce(_) => false,
-            Op::CreateToken(_) | Op::SetStreamLimits(_) | Op::SetPrefixLimits(_) => true,
-            Op::UpdateGroup(_) | Op::SeekGroup(_) | Op::AlterTopic(_) => true,
-            Op::UpdateUser(it) => {
-                !it.add_roles.is_empty() || it.remove_roles.len() + it.remove_identities.len() == 0
-            }
-            Op::UpdateRole(it) => !it.add_grants.is_empty() || it.remove_grants.is_empty(),
-            _ => properties(op).needs_space,
-        };
-        let counts_locks = matches!(op, Op::Acquire(_) | Op::Proclaim(_));
-        if is_counted { self.take(node, rights, op, counts_locks) } else { Ok(None) }
+        match rate {
+            Rate::Free | Rate::CountedEarlier => Ok(None),
+            Rate::Counted | Rate::CountedWithLocks if rights.head().version == 0 => Ok(None),
+            Rate::Counted => self.take(node, rights, op, false),
+            Rate::CountedWithLocks => self.take(node, rights, op, true),
+        }
     }
 
     /// Counts one write for each name that a request writes.

@@ -21,7 +21,7 @@ use quorate_proto::{
     command::v1::{Command, Reason, Refusal, command},
     refusal,
 };
-use quorate_state_machine::{limit_deletion, properties, uses_reserve};
+use quorate_state_machine::{Disk, limit_deletion, policy};
 use quorate_types::{Duration, Instant, NodeId};
 
 /// How often it measures the free space in the state's file while that matters; this persists the
@@ -55,7 +55,11 @@ impl Shortage {
     /// Whether a command is rejected. Fetches and changes of health continue at first, so that
     /// consumers can drain the streams that are to be trimmed.
     fn rejects(&self, op: &command::Op) -> bool {
-        properties(op).needs_space || (uses_reserve(op) && self.is_severe())
+        match policy(op).disk {
+            Disk::NeedsSpace => true,
+            Disk::UsesReserve => self.is_severe(),
+            Disk::AuditedRemoval | Disk::Unrestricted => false,
+        }
     }
 
     /// Whether a quarter of the reserve is used.

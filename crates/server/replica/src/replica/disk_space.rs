@@ -24,7 +24,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_raft::{Message, RoleKind};
-use quorate_state_machine::properties;
+use quorate_state_machine::policy;
 use quorate_types::{Instant, NodeId};
 
 /// How many bytes of entries a voter accepts while it is short and behind, so that it rejoins after
@@ -86,7 +86,7 @@ impl Replica {
             && Command::decode(command.clone())
                 .ok()?
                 .op
-                .is_some_and(|op| properties(&op).needs_space);
+                .is_some_and(|op| policy(&op).needs_space());
         behind.then(|| {
             let message = "the leader's state machine is too far behind: try again later";
             refusal(Reason::Overloaded, message).with("node_id", self.config.raft.id)

@@ -19,7 +19,7 @@ use quorate_proto::{
     command::v1::{Command, Reason},
     refusal,
 };
-use quorate_state_machine::properties;
+use quorate_state_machine::policy;
 use quorate_types::{Duration, Instant};
 
 /// How long a position or a grant is reserved for a retry, while there is a leader.
@@ -73,7 +73,7 @@ impl Replica {
     /// Reserves what a call waits for, or was granted, if a retry can find it. Returns whether it did.
     pub(super) fn leave_if_identified(&mut self, now: Instant, call: u64, command: &[u8]) -> bool {
         let op = Command::decode(command).ok().and_then(|command| command.op);
-        op.is_some_and(|op| !properties(&op).request_id.is_empty()) && self.leave(now, call)
+        op.is_some_and(|op| !policy(&op).request_id().is_empty()) && self.leave(now, call)
     }
 
     /// Reserves what a call waits for, or was granted. Returns whether the limit allowed it.

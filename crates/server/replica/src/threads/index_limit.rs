@@ -13,6 +13,7 @@ use quorate_proto::{
     kv::v1::{RangeRequest, TxnRequest, request_op::Request},
     refusal,
 };
+use quorate_state_machine::{Precheck, policy};
 
 impl Shared {
     /// Reads the size of the index from the store, and logs if it has crossed the limit.
@@ -36,12 +37,11 @@ impl Shared {
             return Ok(());
         }
         let view = self.view();
-        let is_new = |key: &&Bytes| {
-            let request =
-                RangeRequest { key: (*key).clone(), count_only: true, ..Default::default() };
+        let is_new = |key: &Bytes| {
+            let request = RangeRequest { key: key.clone(), count_only: true, ..Default::default() };
             !matches!(view.range(&request), Ok(found) if found.count > 0)
         };
-        if !written_keys(op).iter().any(is_new) {
+        if !matches!(policy(op).precheck, Precheck::NewKeys(keys) if keys.any(is_new)) {
             return Ok(());
         }
         let (node, bytes, limit) =
@@ -53,15 +53,5 @@ impl Shared {
         );
         let refusal = refusal(Reason::NoSpace, message).with("node_id", node);
         Err(refusal.with("index_bytes", bytes).with("limit", limit))
-    }
-}
-
-fn written_keys(op: &Op) -> Vec<&Bytes> {
-    match op {
-        Op::Put(put) => vec![&put.key],
-        Op::PutBatch(batch) => batch.puts.iter().map(|put| &put.key).collect(),
-        _ => (op.txn().into_iter().flat_map(TxnRequest::leaves))
-            .filter_map(|leaf| if let Request::Put(put) = leaf { Some(&put.key) } else { None })
-            .collect(),
     }
 }

@@ -1,14 +1,21 @@
 //! What all changes of permissions share: the rules for names, refusals, and the new version.
 
+use core::fmt::Display;
+
 use crate::core::{
-    access::names::NAMESPACE_BYTES_MAX,
+    access::{
+        names::NAMESPACE_BYTES_MAX,
+        requirement::{Require, Requirement, Wanted},
+    },
+    audit::list,
     error::{Error, invalid},
     limits::too_many,
     rows::{tables::Key, write_buffer::WriteBuffer},
     tenant::{rows::NamespaceRow, usage::quota_exceeded},
 };
 use quorate_proto::{
-    command::v1::{Outcome, Reason, Refusal},
+    auth::v1::{Grant, Namespace, Token},
+    command::v1::{Outcome, Reason, Refusal, outcome::Result as Answer},
     refusal,
 };
 
@@ -87,4 +94,48 @@ pub(super) fn not_found(what: &str, name: &str) -> Refusal {
 pub(super) fn exists(what: &str, name: &str) -> Refusal {
     let message = format!("{what} {name:?} exists: change it, or choose another name");
     refusal(Reason::AuthObjectExists, message).with(what, name)
+}
+
+pub(crate) fn require_grants<'a>(grants: &'a [Grant], require: Require<'_, 'a>) {
+    grants.iter().for_each(|grant| require(Requirement::Grant(Wanted::of(grant))));
+}
+
+/// A name in certificates is not in any namespace, so only an administrator binds it.
+pub(crate) fn require_roles<'a>(
+    roles: &'a [String],
+    identities: &[String],
+    require: Require<'_, 'a>,
+) {
+    roles.iter().for_each(|role| require(Requirement::Role(role)));
+    if !identities.is_empty() {
+        require(Requirement::ADMINISTRATOR);
+    }
+}
+
+/// Permissions protect themselves in every mode, or the mode `observe` would give them away.
+pub(crate) fn require_in_any_mode<'a>(requirement: Requirement<'a>, require: Require<'_, 'a>) {
+    require(Requirement::AnyMode);
+    require(requirement);
+}
+
+pub(crate) fn changes_detail<T: Display>(added: &[&Vec<T>], removed: &[&Vec<T>]) -> String {
+    let removed = removed.iter().copied().flatten().map(|item| format!("-{item}"));
+    list(removed.chain(added.iter().copied().flatten().map(|item| format!("+{item}"))))
+}
+
+pub(crate) fn token_detail(answer: &Answer) -> String {
+    let Answer::CreateToken(created) = answer else { return String::new() };
+    let Token { token_id, expire_time, .. } = created.token.clone().unwrap_or_default();
+    format!("token {token_id} until {}", expire_time.unwrap_or_default())
+}
+
+pub(crate) fn quotas_detail(answer: &Answer) -> String {
+    let namespace: Option<&Namespace> = match answer {
+        Answer::CreateNamespace(it) => it.namespace.as_ref(),
+        Answer::UpdateNamespace(it) => it.namespace.as_ref(),
+        _ => None,
+    };
+    let it = namespace.and_then(|namespace| namespace.quotas).unwrap_or_default();
+    let (bytes, keys, sessions) = (it.bytes(), it.keys(), it.sessions());
+    format!("{bytes} bytes, {keys} keys, {sessions} sessions, {} writes/s", it.writes_per_second())
 }

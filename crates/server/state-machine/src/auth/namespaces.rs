@@ -4,12 +4,18 @@ use std::collections::BTreeSet;
 
 use crate::{
     auth::{
-        admin::{changed, check_count, check_namespace, exists, not_found},
+        admin::{
+            changed, check_count, check_namespace, exists, not_found, quotas_detail,
+            require_in_any_mode,
+        },
         counting, roles,
     },
     core::{
-        command::{Command, client_request},
+        access::requirement::{Require, Requirement},
+        audit::Record,
+        command::Command,
         error::Error,
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{
             tables::{Fields, Key, Table},
             write_buffer::{WriteBuffer, decode, text},
@@ -23,7 +29,7 @@ use quorate_proto::{
         DeleteNamespaceResponse, Grant, Kind, Quotas, UpdateNamespaceRequest,
         UpdateNamespaceResponse,
     },
-    command::v1::{Origin, Outcome, Reason, Refusal},
+    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     refusal,
 };
 
@@ -52,7 +58,25 @@ fn find(buffer: &WriteBuffer<'_>, name: &str) -> Result<NamespaceRow, Error> {
 }
 
 impl Command for CreateNamespaceRequest {
-    client_request!(CreateNamespace, needs_space: true, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_in_any_mode(Requirement::ADMINISTRATOR, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        vec![Record::new("CreateNamespace", &self.name, quotas_detail(answer))]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_namespace(&self.name)
@@ -93,7 +117,25 @@ impl Command for CreateNamespaceRequest {
 }
 
 impl Command for UpdateNamespaceRequest {
-    client_request!(UpdateNamespace, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_in_any_mode(Requirement::ADMINISTRATOR, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        vec![Record::new("UpdateNamespace", &self.name, quotas_detail(answer))]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_namespace(&self.name)
@@ -108,7 +150,25 @@ impl Command for UpdateNamespaceRequest {
 }
 
 impl Command for DeleteNamespaceRequest {
-    client_request!(DeleteNamespace, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_in_any_mode(Requirement::ADMINISTRATOR, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("DeleteNamespace", &self.name, "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_namespace(&self.name)

@@ -4,13 +4,16 @@ use prost::Message as _;
 
 use crate::{
     auth::admin::{
-        admit_to_namespace, changed, check_count, check_name, check_namespace, exists, not_found,
+        admit_to_namespace, changed, changes_detail, check_count, check_name, check_namespace,
+        exists, not_found, require_grants, require_in_any_mode,
     },
     core::{
-        access::requirement::cluster,
-        command::{Command, client_request},
+        access::requirement::{Require, Requirement, cluster},
+        audit::Record,
+        command::Command,
         error::{Error, invalid},
         limits::check_size,
+        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{
             tables::{last_number, miscounted},
             write_buffer::WriteBuffer,
@@ -24,7 +27,7 @@ use quorate_proto::{
         Access, CreateRoleRequest, CreateRoleResponse, DeleteRoleRequest, DeleteRoleResponse,
         Grant, Kind, Role, UpdateRoleRequest, UpdateRoleResponse,
     },
-    command::v1::{Origin, Outcome, Reason, Refusal},
+    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     refusal,
 };
 
@@ -138,7 +141,30 @@ pub(super) fn delete(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), Err
 }
 
 impl Command for CreateRoleRequest {
-    client_request!(CreateRole, needs_space: true, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        fn names_stream(answer: &Answer, name: &str) -> bool {
+            let Answer::CreateRole(response) = answer else { return false };
+            response.role.as_ref().is_some_and(|role| role_names(role, name))
+        }
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditGrants("CreateRole"), Mention::Outcome(names_stream)],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_in_any_mode(Requirement::Role(&self.name), require);
+        require_grants(&self.grants, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("CreateRole", &self.name, changes_detail::<Grant>(&[&self.grants], &[]))]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_name("role", &self.name)?;
@@ -152,10 +178,34 @@ impl Command for CreateRoleRequest {
 }
 
 impl Command for UpdateRoleRequest {
-    client_request!(UpdateRole, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        fn names_stream(answer: &Answer, name: &str) -> bool {
+            let Answer::UpdateRole(response) = answer else { return false };
+            response.role.as_ref().is_some_and(|role| role_names(role, name))
+        }
+        let only_removes = self.add_grants.is_empty() && !self.remove_grants.is_empty();
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: if only_removes { Rate::Free } else { Rate::Counted },
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditGrants("UpdateRole"), Mention::Outcome(names_stream)],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_in_any_mode(Requirement::Role(&self.name), require);
+        require_grants(&self.add_grants, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new(
+            "UpdateRole",
+            &self.name,
+            changes_detail(&[&self.add_grants], &[&self.remove_grants]),
+        )]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -179,7 +229,25 @@ impl Command for UpdateRoleRequest {
 }
 
 impl Command for DeleteRoleRequest {
-    client_request!(DeleteRole, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_in_any_mode(Requirement::Role(&self.name), require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("DeleteRole", &self.name, "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_changeable(&self.name)
@@ -192,4 +260,9 @@ impl Command for DeleteRoleRequest {
         delete(buffer, &self.name)?;
         changed(buffer, DeleteRoleResponse {})
     }
+}
+
+/// Whether a grant of a role has the name.
+pub(crate) fn role_names(role: &Role, name: &str) -> bool {
+    role.grants.iter().any(|grant| grant.kind() == Kind::Stream && grant.name == name.as_bytes())
 }

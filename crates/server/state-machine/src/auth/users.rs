@@ -7,15 +7,23 @@ use bytes::Bytes;
 
 use crate::{
     auth::{
-        admin::{admit_to_namespace, changed, check_count, check_name, exists, not_found},
+        admin::{
+            admit_to_namespace, changed, changes_detail, check_count, check_name, exists,
+            not_found, require_in_any_mode, require_roles, token_detail,
+        },
         roles,
     },
     core::{
-        access::rights::ANONYMOUS,
-        command::{CHECKED, Command, Properties, client_request, done},
+        access::{
+            requirement::{Require, Requirement},
+            rights::ANONYMOUS,
+        },
+        audit::Record,
+        command::{CHECKED, Command, done},
         duration,
         error::{Error, invalid},
         limits::{check_size, check_text},
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{tables::last_number, write_buffer::WriteBuffer},
         tenant::rows::{
             ADMIN, CredentialRow, UserRow, load_role, members_key, recovered_key, user_key,
@@ -31,7 +39,9 @@ use quorate_proto::{
         RevokeTokenRequest, RevokeTokenResponse, Secret, SetModeRequest, SetModeResponse, Token,
         UpdateUserRequest, UpdateUserResponse,
     },
-    command::v1::{Actor, Done, Origin, Outcome, Reason, RecoverAdmin, Refusal},
+    command::v1::{
+        Actor, Done, Origin, Outcome, Reason, RecoverAdmin, Refusal, outcome::Result as Answer,
+    },
     refusal,
 };
 use quorate_store::StoreError;
@@ -260,8 +270,28 @@ fn known_token(
 }
 
 impl Command for InitRequest {
-    fn properties(&self) -> Properties<'_> {
-        Properties { needs_space: true, ..Properties::INTERNAL }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::WithoutId,
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, _: Require<'_, 'a>) {
+        // The command refuses to run twice.
+    }
+
+    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        // These two have no request id; a retry changes nothing.
+        if buffer.head.auth.version != buffer.entry_number() {
+            return Vec::new();
+        }
+        vec![Record::new("InitAuth", "admin", format_args!("mode {}", self.mode().word()))]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -286,8 +316,20 @@ impl Command for InitRequest {
 }
 
 impl Command for RecoverAdmin {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        // These two have no request id; a retry changes nothing.
+        if buffer.head.auth.version != buffer.entry_number() {
+            return Vec::new();
+        }
+        vec![Record::new("RecoverAdmin", "admin", "")]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -307,7 +349,25 @@ impl Command for RecoverAdmin {
 }
 
 impl Command for SetModeRequest {
-    client_request!(SetAuthMode, needs_space: false);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_in_any_mode(Requirement::ADMINISTRATOR, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("SetAuthMode", self.mode().word(), "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         match self.mode() {
@@ -323,7 +383,30 @@ impl Command for SetModeRequest {
 }
 
 impl Command for CreateUserRequest {
-    client_request!(CreateUser, needs_space: true, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_in_any_mode(Requirement::User(&self.name), require);
+        require_roles(&self.roles, &self.identities, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new(
+            "CreateUser",
+            &self.name,
+            changes_detail(&[&self.roles, &self.identities], &[]),
+        )]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_name("user", &self.name)?;
@@ -350,10 +433,31 @@ impl Command for CreateUserRequest {
 }
 
 impl Command for UpdateUserRequest {
-    client_request!(UpdateUser, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        let removes = !self.remove_roles.is_empty() || !self.remove_identities.is_empty();
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: if removes && self.add_roles.is_empty() { Rate::Free } else { Rate::Counted },
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_in_any_mode(Requirement::User(&self.name), require);
+        require_roles(&self.add_roles, &self.add_identities, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        let added = [&self.add_roles, &self.add_identities];
+        vec![Record::new(
+            "UpdateUser",
+            &self.name,
+            changes_detail(&added, &[&self.remove_roles, &self.remove_identities]),
+        )]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -388,7 +492,25 @@ impl Command for UpdateUserRequest {
 }
 
 impl Command for DeleteUserRequest {
-    client_request!(DeleteUser, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_in_any_mode(Requirement::User(&self.name), require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("DeleteUser", &self.name, "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_name("user", &self.name)
@@ -402,11 +524,25 @@ impl Command for DeleteUserRequest {
 }
 
 impl Command for CreateTokenRequest {
-    client_request!(CreateToken, needs_space: false, subject: user);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.user.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            // An administrator must be able to replace a token while it frees a disk.
+            disk: Disk::UsesReserve,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
 
-    /// An administrator must be able to replace a token while it frees a disk.
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_in_any_mode(Requirement::User(&self.user), require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        vec![Record::new("CreateToken", &self.user, token_detail(answer))]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -426,7 +562,25 @@ impl Command for CreateTokenRequest {
 }
 
 impl Command for RevokeTokenRequest {
-    client_request!(RevokeToken, needs_space: false, subject: user);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.user.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_in_any_mode(Requirement::User(&self.user), require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("RevokeToken", &self.user, format_args!("token {}", self.token_id))]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_name("user", &self.user)

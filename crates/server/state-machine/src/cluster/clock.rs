@@ -7,15 +7,21 @@
 
 use crate::{
     core::{
-        command::{Command, Properties, done},
+        access::requirement::{Require, Requirement},
+        audit::Record,
+        command::{Command, done},
         duration,
         error::Error,
+        policy::Policy,
         rows::{head::Head, write_buffer::WriteBuffer},
     },
     dedup::windows::lower_forgotten,
 };
 use quorate_proto::{
-    command::v1::{AdvanceTime, Done, Origin, Outcome, Reason, Refusal, SetTimeOffset},
+    command::v1::{
+        AdvanceTime, Done, Origin, Outcome, Reason, Refusal, SetTimeOffset,
+        outcome::Result as Answer,
+    },
     refusal,
 };
 use quorate_raft::quorum::{self, VoteResult};
@@ -69,8 +75,16 @@ pub fn repair(
 
 /// Sets the offset, unless another repair was applied first.
 impl Command for SetTimeOffset {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::ADMINISTRATOR);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("RepairTime", "", format_args!("offset {} ms", self.offset_ms))]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -97,8 +111,16 @@ impl Command for SetTimeOffset {
 
 /// Does nothing itself. Its entry carries the time at which timers are due.
 impl Command for AdvanceTime {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::ADMINISTRATOR);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {

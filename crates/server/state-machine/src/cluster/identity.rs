@@ -10,9 +10,12 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     cluster::roster::{Roster, roster_key},
     core::{
-        command::{CHECKED, Command, Properties, done},
+        access::requirement::{Require, Requirement},
+        audit::Record,
+        command::{CHECKED, Command, done},
         effect::Keyspace,
         error::{Error, invalid},
+        policy::Policy,
         rows::{
             keyspace,
             tables::{Key, Table},
@@ -25,7 +28,7 @@ use quorate_proto::{
     cluster::v1::SnapshotHeader,
     command::v1::{
         Done, FoundCluster, Origin, Outcome, RaiseStateFormat, Reason, Refusal, RegisterMember,
-        TestCommand,
+        TestCommand, outcome::Result as Answer,
     },
     refusal,
 };
@@ -59,8 +62,16 @@ pub(crate) fn disown(buffer: &mut WriteBuffer<'_>, restored_from: &str) -> Resul
 
 /// Founds the cluster. The first command wins; repeating it changes nothing.
 impl Command for FoundCluster {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -95,8 +106,16 @@ impl Command for FoundCluster {
 
 /// Raises the feature level. A node that does not support it has stopped before.
 impl Command for RaiseStateFormat {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -111,8 +130,16 @@ impl Command for RaiseStateFormat {
 
 /// Changes a row, so that the state of a node that skips it differs.
 impl Command for TestCommand {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -127,8 +154,16 @@ impl Command for TestCommand {
 
 /// Registers a member's disk once; afterwards only its addresses may change.
 impl Command for RegisterMember {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {

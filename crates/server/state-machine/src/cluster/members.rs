@@ -5,10 +5,13 @@
 use crate::{
     cluster::{id_key, roster::Roster},
     core::{
-        command::{Command, Properties, client_request, done},
+        access::requirement::{Require, Requirement},
+        audit::Record,
+        command::{Command, done},
         effect::Keyspace,
         error::{Error, invalid},
         limits::{check_address, too_many},
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::write_buffer::{self, WriteBuffer},
     },
 };
@@ -18,7 +21,9 @@ use quorate_proto::{
         PromoteMemberResponse, RemoveMemberRequest, RemoveMemberResponse, ReplaceMemberRequest,
         ReplaceMemberResponse, SetPriorityRequest, SetPriorityResponse,
     },
-    command::v1::{Done, Origin, Outcome, Reason, Refusal, RetireMembers},
+    command::v1::{
+        Done, Origin, Outcome, Reason, Refusal, RetireMembers, outcome::Result as Answer,
+    },
     raft::v1::{JoinRequest, JoinResponse},
     refusal,
 };
@@ -246,7 +251,25 @@ fn check_new_id(field: &str, node_id: u64) -> Result<(), Refusal> {
 }
 
 impl Command for AddMemberRequest {
-    client_request!(AddMember, needs_space: false);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::ADMINISTRATOR);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        vec![Record::new("AddMember", new_member(answer), &self.peer_address)]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_new_id("node_id", self.node_id)?;
@@ -265,7 +288,25 @@ impl Command for AddMemberRequest {
 }
 
 impl Command for RemoveMemberRequest {
-    client_request!(RemoveMember, needs_space: false);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::Majority { without: self.node_id, successor: None },
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::ADMINISTRATOR);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("RemoveMember", self.node_id, "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_id(self.node_id)
@@ -278,7 +319,32 @@ impl Command for RemoveMemberRequest {
 }
 
 impl Command for ReplaceMemberRequest {
-    client_request!(ReplaceMember, needs_space: false);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::Majority {
+                without: self.node_id,
+                successor: Some(&self.peer_address),
+            },
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::ADMINISTRATOR);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        vec![Record::new(
+            "ReplaceMember",
+            self.node_id,
+            format_args!("by node {}", new_member(answer)),
+        )]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_id(self.node_id)?;
@@ -295,7 +361,25 @@ impl Command for ReplaceMemberRequest {
 }
 
 impl Command for PromoteMemberRequest {
-    client_request!(PromoteMember, needs_space: false);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::ADMINISTRATOR);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("PromoteMember", self.node_id, "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_id(self.node_id)
@@ -311,10 +395,24 @@ impl Command for PromoteMemberRequest {
 }
 
 impl Command for SetPriorityRequest {
-    client_request!(SetPriority, needs_space: false);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::ADMINISTRATOR);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("SetPriority", self.node_id, self.priority)]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -331,8 +429,16 @@ impl Command for SetPriorityRequest {
 }
 
 impl Command for JoinRequest {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -369,8 +475,16 @@ impl Command for JoinRequest {
 }
 
 impl Command for RetireMembers {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -392,6 +506,15 @@ impl Command for RetireMembers {
         buffer.observer.members_retired(buffer)?;
         done(Done {})
     }
+}
+
+pub(crate) fn new_member(answer: &Answer) -> u64 {
+    let member = match answer {
+        Answer::AddMember(it) => it.member.as_ref(),
+        Answer::ReplaceMember(it) => it.member.as_ref(),
+        _ => None,
+    };
+    member.map_or(0, |member| member.node_id)
 }
 
 #[cfg(test)]

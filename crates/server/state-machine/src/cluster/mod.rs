@@ -1,5 +1,6 @@
 //! The cluster: its identity, its members and its time.
 
+mod calls;
 pub(crate) mod clock;
 mod identity;
 pub(crate) mod members;

@@ -9,10 +9,13 @@
 use prost::Message as _;
 
 use crate::core::{
-    command::{CHECKED, Command, Properties, client_request, done},
+    access::requirement::{Require, Requirement},
+    audit::Record,
+    command::{CHECKED, Command, done},
     effect::Keyspace,
     error::{Error, catch_refusal, invalid},
     limits::{check_size, check_text},
+    policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
     rows::{
         keyspace,
         page::{page_size, page_start},
@@ -25,6 +28,7 @@ use quorate_proto::{
     auth::v1::Kind,
     command::v1::{
         ConfigCheck, Origin, Outcome, PublishConfig, Reason, Refusal, RollbackConfig, command::Op,
+        outcome::Result as Answer,
     },
     config::v1::{
         DeleteRequest, DeleteResponse, Document, Format, ListRequest, ListResponse,
@@ -46,27 +50,45 @@ const CONTENT_BYTES_MAX: usize = 512 << 10;
 /// The largest schema, in bytes.
 const SCHEMA_BYTES_MAX: usize = 64 << 10;
 
-/// Like `client_request`, for a request with the check of a node, which may differ between retries.
-macro_rules! checked_request {
-    ($op:ident) => {
-        fn properties(&self) -> Properties<'_> {
-            self.request.as_ref().map_or(Properties::INTERNAL, |request| Properties {
-                request_id: &request.request_id,
-                needs_space: true,
-                subject: request.name.as_bytes(),
-            })
-        }
-
-        fn retried(&self) -> Op {
-            let mut request = self.request.clone().unwrap_or_default();
-            request.request_id.clear();
-            Op::$op(Self { request: Some(request), check: None })
-        }
-    };
-}
-
 impl Command for PublishConfig {
-    checked_request!(PublishConfig);
+    fn policy(&self) -> Policy<'_> {
+        let Some(request) = &self.request else { return Policy::HOUSEKEEPING };
+        Policy {
+            subject: request.name.as_bytes(),
+            retry: Retry::ByClient(&request.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::Document,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        if let Some(request) = &self.request {
+            require(Requirement::write(Kind::Document, &request.name));
+        }
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        match (&self.request, answer) {
+            (Some(request), Answer::PublishConfig(new)) if !new.unchanged => {
+                vec![Record::new(
+                    "PublishDocument",
+                    &request.name,
+                    format_args!("version {}", new.version),
+                )]
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// A retry may have been validated with another schema.
+    fn retried(&self) -> Op {
+        let mut request = self.request.clone().unwrap_or_default();
+        request.request_id.clear();
+        Self { request: Some(request), check: None }.into()
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         let request = self.request.as_ref().ok_or_else(|| invalid("`request` is missing"))?;
@@ -101,7 +123,43 @@ impl Command for PublishConfig {
 }
 
 impl Command for RollbackConfig {
-    checked_request!(RollbackConfig);
+    fn policy(&self) -> Policy<'_> {
+        let Some(request) = &self.request else { return Policy::HOUSEKEEPING };
+        Policy {
+            subject: request.name.as_bytes(),
+            retry: Retry::ByClient(&request.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::Document,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        if let Some(request) = &self.request {
+            require(Requirement::write(Kind::Document, &request.name));
+            require(Requirement::read(Kind::Document, &request.name));
+        }
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        match (&self.request, answer) {
+            (Some(request), Answer::RollbackConfig(new)) if !new.unchanged => {
+                let detail =
+                    format!("version {} restores version {}", new.version, request.version);
+                vec![Record::new("RollbackDocument", &request.name, detail)]
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// A retry may have been validated with another schema.
+    fn retried(&self) -> Op {
+        let mut request = self.request.clone().unwrap_or_default();
+        request.request_id.clear();
+        Self { request: Some(request), check: None }.into()
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         let request = self.request.as_ref().ok_or_else(|| invalid("`request` is missing"))?;
@@ -132,7 +190,25 @@ impl Command for RollbackConfig {
 }
 
 impl Command for DeleteRequest {
-    client_request!(DeleteConfig, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::AuditedRemoval,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::admin(Kind::Document, &self.name));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("DeleteDocument", &self.name, "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_document_name(&self.name)

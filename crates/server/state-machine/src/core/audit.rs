@@ -6,6 +6,7 @@ use core::fmt::Display;
 const KEY_SHOWN_BYTES_MAX: usize = 256;
 
 /// What an event reports.
+#[derive(Clone, Debug)]
 pub(crate) struct Record {
     /// The type of the event: the name of the call.
     pub(crate) action: &'static str,

@@ -1,18 +1,23 @@
 //! What a replicated command is: checked, applied once, and answered again when it is retried.
 //!
-//! Each command is implemented beside the rows that it changes. A new one needs a message in
-//! `command.proto` and an implementation of [`Command`].
+//! Each command has one [`Command`], beside the rows that it changes. Nothing else lists the commands by
+//! hand: every layer asks the command, and no answer that protects the cluster has a default.
 
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::core::{
+    access::requirement::{Require, Requires},
+    audit::Record,
     error::Error,
     limits::{COMMAND_BYTES_MAX, too_large},
+    policy::Policy,
     request_id::RequestId,
     rows::write_buffer::WriteBuffer,
 };
-use quorate_proto::command::v1::{self, Origin, Outcome, Refusal, command::Op};
+use quorate_proto::command::v1::{
+    self, Origin, Outcome, Refusal, command::Op, outcome::Result as Answer,
+};
 
 /// The version of the command format.
 pub const COMMAND_VERSION: u32 = 1;
@@ -20,34 +25,25 @@ pub const COMMAND_VERSION: u32 = 1;
 /// Why a field of an applied command can be read without an error.
 pub(crate) const CHECKED: &str = "the command was checked before";
 
-/// What a command says about itself without the state.
-#[derive(Clone, Copy, Debug)]
-pub struct Properties<'a> {
-    /// The request id; empty if the client gave none.
-    pub request_id: &'a str,
-    /// Whether it may make the state larger, so that it is rejected while a disk is nearly full.
-    /// Commands that delete, end or renew something are accepted: they need a little space in the
-    /// log, but the log is cut after the state is durable, and the disk guard reserves space for
-    /// that.
-    pub needs_space: bool,
-    /// The first key or name that it concerns; empty if it has none.
-    pub subject: &'a [u8],
-}
-
-impl Properties<'_> {
-    /// Those of a command that nodes propose themselves and that needs no space.
-    pub(crate) const INTERNAL: Self = Self { request_id: "", needs_space: false, subject: &[] };
-}
-
 /// A command of the replicated log.
-pub(crate) trait Command {
-    /// What is known of it without the state.
-    fn properties(&self) -> Properties<'_>;
+pub(crate) trait Command: ToOp {
+    /// How it is limited, retried and erased.
+    fn policy(&self) -> Policy<'_>;
+
+    /// Reports what it requires of its caller. `write` does not include `read`: a command that returns
+    /// stored data, or whose result depends on data of other names, needs `read` on them. Take a request
+    /// with several names apart field by field, so that a new field does not compile until it is considered.
+    fn grants<'a>(&'a self, require: Require<'_, 'a>);
+
+    /// Its records for the audit log, after it has succeeded with this answer. Ordinary work has none.
+    fn audit(&self, buffer: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record>;
 
     /// The command as all its retries have it: without the request id, and without fields that may
     /// differ.
     fn retried(&self) -> Op {
-        unreachable!("only a command with a request id is retried")
+        let mut op = self.to_op();
+        op.request_id_mut().into_iter().for_each(String::clear);
+        op
     }
 
     /// A hash that is equal for all its retries. It is part of the state.
@@ -79,12 +75,6 @@ pub(crate) trait Command {
         false
     }
 
-    /// Whether it is accepted in a shortage although repeating it can make the state larger without
-    /// end. It is rejected once a quarter of the reserve is used.
-    fn uses_reserve(&self) -> bool {
-        false
-    }
-
     /// Whether its caller is willing to wait for a later command.
     fn may_wait(&self) -> bool {
         false
@@ -97,26 +87,28 @@ pub(crate) trait Command {
     }
 }
 
-/// Implements [`Command::properties`] and [`Command::retried`] for a request that all its retries
-/// repeat. Its subject is the field with the first key or name.
-macro_rules! client_request {
-    ($op:ident, needs_space: $needs_space:literal $(, subject: $subject:ident)?) => {
-        fn properties(&self) -> $crate::Properties<'_> {
-            let subject: &[&[u8]] = &[$(self.$subject.as_ref())?];
-            $crate::Properties {
-                request_id: &self.request_id,
-                needs_space: $needs_space,
-                subject: subject.first().copied().unwrap_or_default(),
-            }
-        }
-
-        fn retried(&self) -> quorate_proto::command::v1::command::Op {
-            let request = Self { request_id: String::new(), ..self.clone() };
-            quorate_proto::command::v1::command::Op::$op(request)
-        }
-    };
+/// A copy of a command as the log has it.
+pub(crate) trait ToOp {
+    fn to_op(&self) -> Op;
 }
-pub(crate) use client_request;
+
+impl<C: Clone + Into<Op>> ToOp for C {
+    fn to_op(&self) -> Op {
+        self.clone().into()
+    }
+}
+
+impl<C: Command> Requires for C {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        self.grants(require);
+    }
+}
+
+impl Requires for Op {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        of(self).grants(require);
+    }
+}
 
 /// The command in an operation.
 pub(crate) fn of(op: &Op) -> &dyn Command {
@@ -139,7 +131,7 @@ pub fn validate(op: &Op) -> Result<(), Refusal> {
         return Err(too_large("the request", bytes, COMMAND_BYTES_MAX));
     }
     let command = of(op);
-    let request_id = command.properties().request_id;
+    let request_id = command.policy().request_id();
     if !request_id.is_empty() {
         RequestId::parse(request_id)?;
     }
@@ -148,15 +140,8 @@ pub fn validate(op: &Op) -> Result<(), Refusal> {
 
 /// What a command says about itself without the state.
 #[must_use]
-pub fn properties(op: &Op) -> Properties<'_> {
-    of(op).properties()
-}
-
-/// Whether a command needs no [space](Properties::needs_space) to be accepted, but adds rows or
-/// history each time, so that it must stop before a disk is really full.
-#[must_use]
-pub fn uses_reserve(op: &Op) -> bool {
-    of(op).uses_reserve()
+pub fn policy(op: &Op) -> Policy<'_> {
+    of(op).policy()
 }
 
 /// Whether a command's caller is willing to wait for a later command, as for a lock that is held.

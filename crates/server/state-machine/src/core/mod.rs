@@ -12,6 +12,7 @@ pub(crate) mod effect;
 pub(crate) mod error;
 pub(crate) mod level;
 pub(crate) mod limits;
+pub(crate) mod policy;
 pub(crate) mod request_id;
 pub(crate) mod rows;
 pub(crate) mod settings;

@@ -16,11 +16,14 @@ use prost::Message as _;
 
 use crate::{
     core::{
-        command::{CHECKED, Command, Properties, client_request, done},
+        access::requirement::{Require, Requirement, cluster as cluster_names, require_session},
+        audit::Record,
+        command::{CHECKED, Command, done},
         duration,
         effect::{End, Keyspace},
         error::{Error, grant_ended, invalid, session_not_found},
         limits::{ADDRESS_BYTES_MAX, check_address, check_metadata, check_size, check_text},
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{
             keyspace,
             write_buffer::{self, WriteBuffer},
@@ -33,6 +36,8 @@ use crate::{
     session::{self, Kind, ending},
 };
 use quorate_proto::{
+    NODE_SERVICE,
+    auth::v1::Kind as GrantKind,
     command::v1::{Done, Origin, Outcome, Reason, Refusal, ReportProbe, outcome::Result as Answer},
     discovery::v1::{
         DeregisterRequest, DeregisterResponse, Health, Instance, InstanceState, Probe,
@@ -56,7 +61,29 @@ const CRITICAL_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// Registers an instance, or replaces the one with the same id.
 impl Command for RegisterRequest {
-    client_request!(Register, needs_space: true, subject: service);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.service.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::Registration(self),
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(GrantKind::Service, &self.service));
+        if self.probe.is_some() {
+            require(Requirement::write(GrantKind::Cluster, cluster_names::PROBES));
+        }
+        require_session(self.session_id, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_text("service", &self.service, 1, NAME_BYTES_MAX)?;
@@ -226,10 +253,30 @@ fn first_health(
 /// Setting the current state changes nothing. Only an operator's SERVING ends an operator's
 /// maintenance.
 impl Command for SetInstanceStateRequest {
-    client_request!(SetInstanceState, needs_space: false, subject: instance_id);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.instance_id.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::Instance { service: &self.service },
+            streams: &[],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(GrantKind::Service, &self.service));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        // It is ordinary work if a process or a node drains its own instance.
+        if self.registration_id != 0 || self.service == NODE_SERVICE {
+            return Vec::new();
+        }
+        let state = self.state().as_str_name().trim_start_matches("INSTANCE_STATE_");
+        let detail = format!("instance {}: {}", self.instance_id, state.to_ascii_lowercase());
+        vec![Record::new("SetInstanceState", &self.service, detail)]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -272,10 +319,24 @@ impl Command for SetInstanceStateRequest {
 
 /// Sets the health of an instance that checks itself. Setting the current health changes nothing.
 impl Command for SetInstanceHealthRequest {
-    client_request!(SetInstanceHealth, needs_space: false, subject: instance_id);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.instance_id.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::Instance { service: &self.service },
+            streams: &[],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(GrantKind::Service, &self.service));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -311,12 +372,24 @@ impl Command for SetInstanceHealthRequest {
 /// An instance that stays critical is removed by a report too, never by a timer: log time also
 /// passes while nothing probes it.
 impl Command for ReportProbe {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::WithoutId,
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
     }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -410,7 +483,25 @@ fn remove(buffer: &mut WriteBuffer<'_>, instance: &Instance) -> Result<(), Store
 
 /// Removes an instance.
 impl Command for DeregisterRequest {
-    client_request!(Deregister, needs_space: false, subject: instance_id);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.instance_id.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::Instance { service: &self.service },
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(GrantKind::Service, &self.service));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_text("service", &self.service, 1, NAME_BYTES_MAX)?;

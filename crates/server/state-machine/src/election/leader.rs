@@ -2,13 +2,20 @@
 //! resignations are the commands of `lock/`. This file adds the change of the leader's value.
 
 use prost::Message as _;
+use std::borrow::Cow;
 
 use crate::{
     core::{
-        command::{Command, client_request, done},
+        access::{
+            names::Names,
+            requirement::{Require, Requirement},
+        },
+        audit::Record,
+        command::{Command, done},
         effect::Keyspace,
         error::Error,
         limits::{HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_size, check_text},
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{
             keyspace,
             view::View,
@@ -19,7 +26,8 @@ use crate::{
 };
 use quorate_proto::{
     ELECTION_PREFIX,
-    command::v1::{Origin, Outcome, Reason, Refusal},
+    auth::v1::{Access, Kind},
+    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     election::v1::{Leader, LeaderResponse, ProclaimRequest, ProclaimResponse},
     election_lock,
     lock::v1::Lock,
@@ -29,7 +37,31 @@ use quorate_store::StoreError;
 use quorate_types::{SessionId, plant};
 
 impl Command for ProclaimRequest {
-    client_request!(Proclaim, needs_space: true, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::CountedWithLocks,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        let (name, fencing_token) = (election_lock(&self.name), self.fencing_token);
+        require(Requirement::over(
+            Access::Write,
+            Kind::Lock,
+            Names::Exact(name.clone().into_bytes().into()),
+        ));
+        require(Requirement::LockHolder { name: Cow::Owned(name), fencing_token });
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_election(&self.name)?;

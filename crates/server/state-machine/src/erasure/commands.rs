@@ -3,8 +3,11 @@
 use super::rows::{ErasureRow, Erasures, erased_key, hash_of};
 use crate::{
     core::{
-        command::{Command, client_request, done},
+        access::requirement::Require,
+        audit::Record,
+        command::{Command, done},
         error::{Error, invalid},
+        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{block::StoredEvent, write_buffer::WriteBuffer},
         timers::TimerKind,
     },
@@ -13,7 +16,8 @@ use crate::{
         notices, retention,
         span::span_at,
         stream::{
-            StreamRow, check_stream, check_writable, erasure_running, load_stream, stream_key,
+            StreamRow, check_stream, check_writable, erasure_running, load_stream,
+            removal_requirement, stream_key,
         },
         sweep::next_turn,
         write::{Edit, rewrite},
@@ -22,7 +26,7 @@ use crate::{
 };
 use quorate_proto::{
     AUDIT_STREAM,
-    command::v1::{Origin, Outcome, Reason, Refusal},
+    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     event::v1::{
         EraseStreamRequest, EraseStreamResponse, Erasure, ErasureState, RedactEventRequest,
         RedactEventResponse,
@@ -37,7 +41,25 @@ const KEPT_MAX: u64 = 1_000;
 const RUNNING_MAX: u64 = 256;
 
 impl Command for RedactEventRequest {
-    client_request!(RedactEvent, needs_space: false, subject: stream);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.stream.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::AuditedRemoval,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditObject("RedactEvent")],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(removal_requirement(&self.stream));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("RedactEvent", &self.stream, format_args!("version {}", self.version))]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_writable(&self.stream)?;
@@ -76,7 +98,31 @@ impl Command for RedactEventRequest {
 }
 
 impl Command for EraseStreamRequest {
-    client_request!(EraseStream, needs_space: false, subject: stream);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.stream.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::AuditedRemoval,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditObject("EraseStream")],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(removal_requirement(&self.stream));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        match answer {
+            Answer::EraseStream(EraseStreamResponse { erasure: Some(new) }) => {
+                let object = if new.erases_name { &new.stream_hash } else { &self.stream };
+                vec![Record::new("EraseStream", object, format_args!("erasure {}", new.erasure_id))]
+            }
+            _ => Vec::new(),
+        }
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_stream(&self.stream)

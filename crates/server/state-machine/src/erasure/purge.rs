@@ -7,10 +7,14 @@ use super::rows::{ErasureRow, Erasures};
 use crate::{
     cluster::roster::Roster,
     core::{
-        access::rights::Rights,
+        access::{
+            requirement::{Require, Requirement},
+            rights::Rights,
+        },
         audit::Record,
-        command::{Command, Properties, done},
+        command::{Command, done},
         error::{Error, invalid},
+        policy::Policy,
         rows::{
             tables::miscounted,
             view::View,
@@ -22,7 +26,7 @@ use crate::{
 use quorate_proto::{
     auth::v1::Kind,
     cluster::v1::MemberState,
-    command::v1::{Done, Origin, Outcome, Reason, Refusal, ReportPurge},
+    command::v1::{Done, Origin, Outcome, Reason, Refusal, ReportPurge, outcome::Result as Answer},
     event::v1::{Erasure, ErasureState, Remainder},
     refusal,
 };
@@ -35,8 +39,16 @@ fn members(roster: &Roster) -> impl Iterator<Item = u64> {
 }
 
 impl Command for ReportPurge {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {

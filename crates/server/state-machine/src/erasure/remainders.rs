@@ -4,17 +4,15 @@
 
 use bytes::Bytes;
 
-use super::{
-    mentions::{contains, group_names, role_names},
-    rows::ErasureRow,
-};
+use super::{mentions::contains, rows::ErasureRow};
 use crate::{
+    auth::roles::role_names,
     core::rows::{
         tables::{Key, Table},
         write_buffer::{WriteBuffer, decode},
     },
     event::{limits::rule_key, sweep::spend_all},
-    group,
+    group::{self, group_names},
     sql::roster,
 };
 use quorate_proto::{

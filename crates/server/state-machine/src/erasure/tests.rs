@@ -485,7 +485,7 @@ fn an_entry_reads_a_bounded_part_of_the_audit_log_and_the_outcomes_above_a_quota
     let usage = |h: &Harness| h.view().namespaces(&Default::default()).unwrap().namespaces[0].usage;
     let before = usage(&h).unwrap().bytes;
     for op in [redact("shop/large", 1), erase("shop/s")] {
-        assert!(!crate::properties(&op).needs_space);
+        assert!(!crate::policy(&op).needs_space());
         ok(&mut h, op);
     }
     assert!(remove(&mut h, 1) < 150);

@@ -13,13 +13,17 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     core::{
-        command::{Command, client_request, done},
+        access::requirement::{Require, Requirement, Requires},
+        audit::Record,
+        command::{Command, done},
         error::{Error, invalid},
         limits::{TAG_BYTES_MAX, check_metadata, check_size, check_text, too_many},
+        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{tables::miscounted, write_buffer::WriteBuffer},
     },
     event::{
         conditions::{self, check_expectation},
+        filter::require_events,
         retention,
         span::{find_id, span_at},
         start::check_time,
@@ -29,7 +33,8 @@ use crate::{
     kv::{check_held_lock, check_lock},
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, Reason, Refusal, command::Op},
+    auth::v1::Kind,
+    command::v1::{Origin, Outcome, Reason, Refusal, command::Op, outcome::Result as Answer},
     event::v1::{
         AppendRequest, AppendResponse, AppendedStream, Event, Header, RecordedEvent,
         append_request, stream_check,
@@ -62,7 +67,45 @@ pub const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Appends events to streams, or repeats the answer if they are already there.
 impl Command for AppendRequest {
-    client_request!(Append, needs_space: true, subject: stream);
+    fn policy(&self) -> Policy<'_> {
+        fn names_stream(answer: &Answer, name: &str) -> bool {
+            let Answer::Append(response) = answer else { return false };
+            append_names(response, name)
+        }
+        Policy {
+            subject: self.stream.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[Mention::Outcome(names_stream)],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        let Self { stream, events: all, expected, request_id: _, checks, condition, require_lock } =
+            self;
+        let mut is_appended = false;
+        for event in all {
+            let is_own = event.stream.is_empty();
+            plant!(EventStreamNotJudged => let is_own = true);
+            let target = if is_own { stream } else { &event.stream };
+            is_appended |= target == stream;
+            require(Requirement::write(Kind::Stream, target));
+        }
+        // The response shows the version of a stream to its writer anyway.
+        if expected.is_some() && !is_appended {
+            require(Requirement::read(Kind::Stream, stream));
+        }
+        checks.iter().for_each(|check| require(Requirement::read(Kind::Stream, &check.stream)));
+        condition.iter().for_each(|condition| require_events("", &condition.none_match, require));
+        require_lock.iter().for_each(|lock| lock.requires(require));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
+    }
 
     /// Hashes the events one by one, because a copy of the request would allocate for each of them.
     fn fingerprint(&self) -> u64 {
@@ -374,6 +417,11 @@ fn difference(recorded: &RecordedEvent, event: &Event) -> Option<&'static str> {
         ("tags", BTreeSet::from_iter(&recorded.tags) == BTreeSet::from_iter(&event.tags)),
     ];
     fields.into_iter().find(|(_, is_equal)| !is_equal).map(|(field, _)| field)
+}
+
+/// Whether a response names a stream.
+pub(crate) fn append_names(response: &AppendResponse, name: &str) -> bool {
+    response.stream == name || response.streams.iter().any(|part| part.stream == name)
 }
 
 #[cfg(test)]

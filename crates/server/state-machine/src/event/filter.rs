@@ -1,11 +1,16 @@
 //! Selects events by stream, type and tags: in reads, subscriptions and conditions.
 
 use crate::core::{
+    access::{
+        names::Names,
+        requirement::{Require, Requirement},
+    },
     error::invalid,
     limits::{STREAM_BYTES_MAX, TAG_BYTES_MAX, check_text, too_many},
     rows::block::matches,
 };
 use quorate_proto::{
+    auth::v1::{Access, Kind},
     command::v1::Refusal,
     event::v1::{EventFilter, RecordedEvent},
 };
@@ -58,4 +63,21 @@ pub(crate) fn check_indexed(field: &str, filters: &[EventFilter]) -> Result<(), 
         return Ok(());
     }
     Err(invalid(format!("`{field}` must have at least one filter, each with `types` or `tags`")))
+}
+
+/// One stream, or else what the filters select of all streams.
+pub(crate) fn require_events<'a>(
+    stream: &'a str,
+    filters: &'a [EventFilter],
+    require: Require<'_, 'a>,
+) {
+    if !stream.is_empty() {
+        require(Requirement::read(Kind::Stream, stream));
+    } else if filters.is_empty() {
+        require(Requirement::over(Access::Read, Kind::Stream, Names::prefix("")));
+    } else {
+        for EventFilter { stream_prefix, types: _, tags: _ } in filters {
+            require(Requirement::over(Access::Read, Kind::Stream, Names::prefix(stream_prefix)));
+        }
+    }
 }

@@ -6,6 +6,7 @@
 
 use crate::{
     core::{
+        audit::list,
         command::CHECKED,
         duration,
         error::invalid,
@@ -196,4 +197,15 @@ pub(crate) fn describe(
     let (limits_prefix, limits) = rule.unzip();
     let limits = limits.unwrap_or(LimitsRow::own(row)).to_wire();
     Ok(Stream { limits, limits_prefix, ..row.describe(name)? })
+}
+
+pub(crate) fn limits_detail(limits: Option<StreamLimits>) -> String {
+    let limits = limits.unwrap_or_default();
+    let age = limits.max_age.map(|age| format!("max age {age}"));
+    let count = limits.max_count.map(|count| format!("max count {count}"));
+    let bytes = limits.max_bytes.map(|bytes| format!("max bytes {bytes}"));
+    let compact = limits.compact.map(|compact| format!("compact {compact}"));
+    let lag = limits.compaction_lag.map(|lag| format!("compaction lag {lag}"));
+    let tombstones = limits.tombstone_age.map(|age| format!("tombstone age {age}"));
+    list([age, count, bytes, compact, lag, tombstones].iter().flatten())
 }

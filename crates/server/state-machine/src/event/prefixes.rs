@@ -8,9 +8,15 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        command::{Command, client_request, done},
+        access::{
+            names::Names,
+            requirement::{Require, Requirement},
+        },
+        audit::Record,
+        command::{Command, done},
         error::{Error, invalid},
         limits::{check_text, too_many},
+        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{
             tables::{Fields, Key, Table},
             view::View,
@@ -20,15 +26,15 @@ use crate::{
         timers::TimerKind,
     },
     event::{
-        limits::{LimitsRow, check_change, rule_key},
+        limits::{LimitsRow, check_change, limits_detail, rule_key},
         retention::follow_rule,
         stream::{StreamRow, stream_key},
         sweep::is_spent,
     },
 };
 use quorate_proto::{
-    auth::v1::Kind,
-    command::v1::{Origin, Outcome, Refusal},
+    auth::v1::{Access, Kind},
+    command::v1::{Origin, Outcome, Refusal, outcome::Result as Answer},
     event::v1::{
         ListPrefixLimitsRequest, ListPrefixLimitsResponse, PrefixLimits, SetPrefixLimitsRequest,
         SetPrefixLimitsResponse,
@@ -54,10 +60,28 @@ fn pass_key(prefix: &str) -> Key {
 }
 
 impl Command for SetPrefixLimitsRequest {
-    client_request!(SetPrefixLimits, needs_space: false, subject: prefix);
+    fn policy(&self) -> Policy<'_> {
+        fn names_stream(answer: &Answer, name: &str) -> bool {
+            let Answer::SetPrefixLimits(response) = answer else { return false };
+            response.rule.as_ref().is_some_and(|rule| rule.prefix == name)
+        }
+        Policy {
+            subject: self.prefix.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditObject("SetPrefixLimits"), Mention::Outcome(names_stream)],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::over(Access::Admin, Kind::Stream, Names::prefix(&self.prefix)));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("SetPrefixLimits", &self.prefix, limits_detail(self.limits))]
     }
 
     fn check(&self) -> Result<(), Refusal> {

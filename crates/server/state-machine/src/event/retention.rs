@@ -7,8 +7,11 @@
 
 use crate::{
     core::{
-        command::{CHECKED, Command, client_request, done},
+        access::requirement::Require,
+        audit::Record,
+        command::{CHECKED, Command, done},
         error::{Error, invalid},
+        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{
             block::StoredEvent,
             view::View,
@@ -19,12 +22,12 @@ use crate::{
     event::{
         compact,
         conditions::{check_expectation, check_expected},
-        limits::{LimitsRow, check_change, describe},
+        limits::{LimitsRow, check_change, describe, limits_detail},
         removals,
         span::{Span, last_that, span_at, spans, version_until},
         stream::{
             StreamBounds, StreamRow, check_stream, check_writable, first_owing, owing_key,
-            stream_key,
+            removal_requirement, stream_key,
         },
         sweep::{RemovalReport, is_spent},
         write::{Edit, rewrite},
@@ -32,7 +35,7 @@ use crate::{
 };
 use quorate_proto::{
     auth::v1::Kind,
-    command::v1::{Origin, Outcome, Reason, Refusal},
+    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     event::v1::{
         DeleteStreamRequest, DeleteStreamResponse, DescribeStreamRequest, DescribeStreamResponse,
         SetStreamLimitsRequest, SetStreamLimitsResponse, TrimStreamRequest, TrimStreamResponse,
@@ -57,10 +60,30 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
 const AGE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Command for SetStreamLimitsRequest {
-    client_request!(SetStreamLimits, needs_space: false, subject: stream);
+    fn policy(&self) -> Policy<'_> {
+        fn names_stream(answer: &Answer, name: &str) -> bool {
+            let Answer::SetStreamLimits(response) = answer else { return false };
+            response.stream.as_ref().is_some_and(|stream| {
+                stream.name == name || stream.limits_prefix.as_deref() == Some(name)
+            })
+        }
+        Policy {
+            subject: self.stream.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditObject("SetStreamLimits"), Mention::Outcome(names_stream)],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(removal_requirement(&self.stream));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("SetStreamLimits", &self.stream, limits_detail(self.limits))]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -88,7 +111,38 @@ impl Command for SetStreamLimitsRequest {
 }
 
 impl Command for TrimStreamRequest {
-    client_request!(TrimStream, needs_space: false, subject: stream);
+    fn policy(&self) -> Policy<'_> {
+        fn names_stream(answer: &Answer, name: &str) -> bool {
+            let Answer::TrimStream(response) = answer else { return false };
+            response.stream == name
+        }
+        Policy {
+            subject: self.stream.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::AuditedRemoval,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditObject("TrimStream"), Mention::Outcome(names_stream)],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(removal_requirement(&self.stream));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        match answer {
+            Answer::TrimStream(trim) if trim.trimmed_count > 0 => {
+                vec![Record::new(
+                    "TrimStream",
+                    &self.stream,
+                    format_args!("{} events", trim.trimmed_count),
+                )]
+            }
+            _ => Vec::new(),
+        }
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_stream(&self.stream)?;
@@ -137,7 +191,29 @@ impl Command for TrimStreamRequest {
 }
 
 impl Command for DeleteStreamRequest {
-    client_request!(DeleteStream, needs_space: false, subject: stream);
+    fn policy(&self) -> Policy<'_> {
+        fn names_stream(answer: &Answer, name: &str) -> bool {
+            let Answer::DeleteStream(response) = answer else { return false };
+            response.stream == name
+        }
+        Policy {
+            subject: self.stream.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::AuditedRemoval,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditObject("DeleteStream"), Mention::Outcome(names_stream)],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(removal_requirement(&self.stream));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("DeleteStream", &self.stream, "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_writable(&self.stream)?;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::core::{
+    access::requirement::Requirement,
     error::invalid,
     limits::{STREAM_BYTES_MAX, check_text},
     rows::{
@@ -14,6 +15,7 @@ use crate::core::{
 };
 use quorate_proto::{
     AUDIT_STREAM,
+    auth::v1::Kind,
     command::v1::{Reason, Refusal},
     event::v1::Stream,
     refusal,
@@ -347,5 +349,14 @@ impl<'a> Trims<'a> {
             }
         };
         Ok(event.version <= trimmed)
+    }
+}
+
+/// The right to remove events of a stream.
+pub(crate) fn removal_requirement(stream: &str) -> Requirement<'_> {
+    if stream == AUDIT_STREAM {
+        Requirement::ADMINISTRATOR
+    } else {
+        Requirement::admin(Kind::Stream, stream)
     }
 }

@@ -6,16 +6,21 @@
 
 use crate::{
     core::{
-        command::{CHECKED, Command, client_request, done},
+        access::requirement::{Require, Requirement},
+        audit::{Record, list},
+        command::{CHECKED, Command, done},
         duration,
         error::{Error, invalid},
         limits::check_text,
+        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::write_buffer::WriteBuffer,
     },
     event::{start::check_from, stream::first_owing},
+    group::settings::group_names,
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, Refusal},
+    auth::v1::Kind,
+    command::v1::{Origin, Outcome, Refusal, outcome::Result as Answer},
     group::v1::{SeekRequest, SeekResponse, UpdateRequest, UpdateResponse},
 };
 use quorate_types::plant;
@@ -29,10 +34,31 @@ use super::{
 const COUNT_WORK_MAX: u64 = 1_000;
 
 impl Command for UpdateRequest {
-    client_request!(UpdateGroup, needs_space: false, subject: group);
+    fn policy(&self) -> Policy<'_> {
+        fn names_stream(answer: &Answer, name: &str) -> bool {
+            let Answer::UpdateGroup(response) = answer else { return false };
+            response.group.as_ref().is_some_and(|group| group_names(group, name))
+        }
+        Policy {
+            subject: self.group.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[Mention::Outcome(names_stream)],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::admin(Kind::Group, &self.group));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        let timeout = self.ack_timeout.map(|timeout| format!("ack timeout {timeout}"));
+        let attempts =
+            (self.max_attempts > 0).then(|| format!("max attempts {}", self.max_attempts));
+        vec![Record::new("UpdateGroup", &self.group, list([timeout, attempts].iter().flatten()))]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -62,10 +88,30 @@ impl Command for UpdateRequest {
 }
 
 impl Command for SeekRequest {
-    client_request!(SeekGroup, needs_space: false, subject: group);
+    fn policy(&self) -> Policy<'_> {
+        fn names_stream(answer: &Answer, name: &str) -> bool {
+            let Answer::SeekGroup(response) = answer else { return false };
+            let group = response.progress.as_ref().and_then(|progress| progress.group.as_ref());
+            group.is_some_and(|group| group_names(group, name))
+        }
+        Policy {
+            subject: self.group.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[Mention::Outcome(names_stream)],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::admin(Kind::Group, &self.group));
+        require(Requirement::GroupInput(&self.group));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        vec![Record::new("SeekGroup", &self.group, seek_detail(self, answer))]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -99,4 +145,15 @@ impl Command for SeekRequest {
             row.progress(buffer, buffer.head.position, is_sweeping, COUNT_WORK_MAX)?;
         done(SeekResponse { progress: Some(progress), dropped_parked_count })
     }
+}
+
+pub(crate) fn seek_detail(request: &SeekRequest, answer: &Answer) -> String {
+    let to = match (request.from_time, request.from_end, request.from) {
+        (Some(time), ..) => time.to_string(),
+        (None, true, _) => "the end".to_owned(),
+        (None, false, 0) => "the start".to_owned(),
+        (None, false, from) => from.to_string(),
+    };
+    let parked = if let Answer::SeekGroup(done) = answer { done.dropped_parked_count } else { 0 };
+    format!("to {to}, {parked} parked events dropped")
 }

@@ -4,17 +4,21 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        command::{Command, Properties, done},
+        access::requirement::{Require, Requirement},
+        audit::Record,
+        command::{Command, done},
         duration,
         error::Error,
         limits::{check_text, too_many},
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{tables::last_number, write_buffer::WriteBuffer},
         timers::TimerKind,
     },
     event::stream::{Lookup, Trims},
 };
 use quorate_proto::{
-    command::v1::{Deliveries, Delivery, Origin, Outcome, Refusal},
+    auth::v1::Kind,
+    command::v1::{Deliveries, Delivery, Origin, Outcome, Refusal, outcome::Result as Answer},
     group::v1::{FetchRequest, Strategy},
 };
 use quorate_store::StoreError;
@@ -42,12 +46,25 @@ const READ_BYTES_MAX: usize = 4 << 20;
 const TIMED_OUT: &str = "not settled within the ack timeout";
 
 impl Command for FetchRequest {
-    fn properties(&self) -> Properties<'_> {
-        Properties { subject: self.group.as_bytes(), ..Properties::INTERNAL }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.group.as_bytes(),
+            retry: Retry::WithoutId,
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
     }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(Kind::Group, &self.group));
+        require(Requirement::GroupInput(&self.group));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {

@@ -28,7 +28,7 @@ pub use read::{Seen, Supply};
 pub(crate) use recount::recount;
 pub(crate) use removed::{Readers, forget_removals, note_removal};
 pub(crate) use rows::settings;
-pub(crate) use settings::{is_behind, sweep};
+pub(crate) use settings::{group_names, is_behind, sweep};
 
 #[cfg(test)]
 mod tests;

@@ -8,10 +8,13 @@ use prost_types::Timestamp;
 
 use crate::{
     core::{
-        command::{Command, client_request, done},
+        access::requirement::{Require, Requirement, Requires},
+        audit::Record,
+        command::{Command, done},
         duration,
         error::{Error, invalid},
         limits::{check_size, check_text, too_many},
+        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{
             tables::{Key, Table, last_number, miscounted},
             write_buffer::{self, WriteBuffer},
@@ -20,14 +23,15 @@ use crate::{
         timers::TimerKind,
     },
     event::{
-        filter::check_filters,
+        filter::{check_filters, require_events},
         start::{check_from, check_past, first_since},
         stream::{StreamBounds, StreamRow, check_start, check_stream, stream_key},
     },
 };
 use quorate_proto::{
     TTL_DEFAULT,
-    command::v1::{Origin, Outcome, Reason, Refusal},
+    auth::v1::Kind,
+    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     group::v1::{
         CreateRequest, CreateResponse, DeleteRequest, DeleteResponse, Group as Settings, Strategy,
     },
@@ -58,7 +62,32 @@ const SWEPT_PER_ENTRY: usize = 64;
 const SWEPT_PER_TIMER: usize = 1_024;
 
 impl Command for CreateRequest {
-    client_request!(CreateGroup, needs_space: true);
+    fn policy(&self) -> Policy<'_> {
+        fn names_stream(answer: &Answer, name: &str) -> bool {
+            let Answer::CreateGroup(response) = answer else { return false };
+            response.group.as_ref().is_some_and(|group| group_names(group, name))
+        }
+        Policy {
+            subject: &[],
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[Mention::Outcome(names_stream)],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        if let Some(group) = &self.group {
+            require(Requirement::write(Kind::Group, &group.name));
+            group.requires(require);
+        }
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         let Some(group) = &self.group else { return Err(invalid("`group` is missing")) };
@@ -191,7 +220,25 @@ pub(super) fn read_timeout(timeout: &prost_types::Duration) -> Result<Duration, 
 }
 
 impl Command for DeleteRequest {
-    client_request!(DeleteGroup, needs_space: false, subject: group);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.group.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::admin(Kind::Group, &self.group));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("DeleteGroup", &self.group, "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_text("group", &self.group, 1, NAME_BYTES_MAX)
@@ -246,4 +293,15 @@ pub(crate) fn sweep(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
         buffer.delete(key);
     }
     Ok(())
+}
+
+impl Requires for Settings {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        require_events(&self.stream, &self.filters, require)
+    }
+}
+
+/// Whether the settings of a group have the name.
+pub(crate) fn group_names(group: &Settings, name: &str) -> bool {
+    group.stream == name || group.filters.iter().any(|filter| filter.stream_prefix == name)
 }

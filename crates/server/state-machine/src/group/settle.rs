@@ -3,14 +3,18 @@
 //! A delivery can be settled once, even after its timeout, as long as it is the event's last one.
 
 use crate::core::{
-    command::{CHECKED, Command, Properties, client_request, done},
+    access::requirement::{Require, Requirement},
+    audit::Record,
+    command::{CHECKED, Command, done},
     duration,
     error::{Error, invalid},
     limits::{check_size, check_text, too_many},
+    policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
     rows::write_buffer::WriteBuffer,
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, Refusal},
+    auth::v1::Kind,
+    command::v1::{Origin, Outcome, Refusal, outcome::Result as Answer},
     group::v1::{
         Action, ExtendRequest, ExtendResponse, Extension, ParkedAction, SettleParkedRequest,
         SettleParkedResponse, SettleRequest, SettleResponse, Settlement, Strategy,
@@ -41,8 +45,24 @@ impl Group {
 
 /// It has no request id: a retry extends the deliveries again, so that its response is true.
 impl Command for ExtendRequest {
-    fn properties(&self) -> Properties<'_> {
-        Properties { subject: self.group.as_bytes(), ..Properties::INTERNAL }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.group.as_bytes(),
+            retry: Retry::WithoutId,
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(Kind::Group, &self.group));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -81,10 +101,25 @@ impl Command for ExtendRequest {
 }
 
 impl Command for SettleRequest {
-    client_request!(Settle, needs_space: false, subject: group);
+    fn policy(&self) -> Policy<'_> {
+        let has_reason = self.settlements.iter().any(|settlement| !settlement.reason.is_empty());
+        Policy {
+            subject: self.group.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: if has_reason { Disk::UsesReserve } else { Disk::Unrestricted },
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        self.settlements.iter().any(|settlement| !settlement.reason.is_empty())
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(Kind::Group, &self.group));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -151,7 +186,36 @@ impl Command for SettleRequest {
 }
 
 impl Command for SettleParkedRequest {
-    client_request!(SettleParked, needs_space: false, subject: group);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.group.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::AuditedRemoval,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(Kind::Group, &self.group));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        match answer {
+            Answer::SettleParked(parked) if parked.settled_count > 0 => {
+                let drops = self.action() == ParkedAction::Drop;
+                let action = if drops { "DropParked" } else { "ReplayParked" };
+                vec![Record::new(
+                    action,
+                    &self.group,
+                    format_args!("{} events", parked.settled_count),
+                )]
+            }
+            _ => Vec::new(),
+        }
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_text("group", &self.group, 1, NAME_BYTES_MAX)?;

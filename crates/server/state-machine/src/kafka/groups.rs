@@ -9,20 +9,24 @@ use prost::Message;
 
 use crate::{
     core::{
-        command::{CHECKED, Command, client_request, done},
+        access::requirement::{Require, Requirement},
+        audit::Record,
+        command::{CHECKED, Command, done},
         error::{Error, invalid},
         limits::{TAG_BYTES_MAX, check_size, too_many},
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::write_buffer::WriteBuffer,
         tenant::usage,
         timers::{TimerKind, WORK_INTERVAL},
     },
     kafka::{
         offsets,
-        rows::{check_group, check_topic, find_topic, group_key, store},
+        rows::{check_group, check_topic, find_topic, group_key, partitions_requirement, store},
     },
 };
 use quorate_proto::{
-    command::v1::{Done, Origin, Outcome, Reason, Refusal},
+    auth::v1::{Access, Kind},
+    command::v1::{Done, Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     kafka::v1::{
         CommitOffsetsRequest, CommitOffsetsResponse, DeleteGroupRequest, Group, Offset,
         SaveGroupRequest, SaveGroupResponse,
@@ -60,11 +64,25 @@ pub(super) struct GroupRow {
 }
 
 impl Command for SaveGroupRequest {
-    client_request!(SaveKafkaGroup, needs_space: false);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::ByClient(&self.request_id),
+            // Consumers must be able to continue, so that their records can be deleted.
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::ChecksItself,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
 
-    /// Consumers must be able to continue, so that their records can be deleted.
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        self.group.iter().for_each(|group| require(Requirement::write(Kind::Group, &group.name)));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -90,14 +108,32 @@ impl Command for SaveGroupRequest {
         let (is_new, revision) = (old.revision == 0, buffer.entry_number());
         save_used(buffer, GroupRow { group: group.clone(), revision, ..old })?;
         if is_new || group.encoded_len() > GROUP_BYTES_FREE {
-            check_quota(buffer)?;
+            usage::enforce(buffer)?;
         }
         done(SaveGroupResponse { revision })
     }
 }
 
 impl Command for DeleteGroupRequest {
-    client_request!(DeleteKafkaGroup, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByNode(&self.request_id),
+            disk: Disk::AuditedRemoval,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::admin(Kind::Group, &self.name));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("DeleteKafkaGroup", &self.name, "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_group(&self.name)
@@ -124,10 +160,31 @@ impl Command for DeleteGroupRequest {
 }
 
 impl Command for CommitOffsetsRequest {
-    client_request!(CommitOffsets, needs_space: false, subject: group);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.group.as_bytes(),
+            retry: Retry::ByNode(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::ChecksItself,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(Kind::Group, &self.group));
+        for offset in &self.offsets {
+            require(partitions_requirement(
+                Access::Read,
+                (&offset.topic, Some(offset.partition)),
+                0,
+            ));
+        }
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -170,7 +227,7 @@ impl Command for CommitOffsetsRequest {
         }
         if has_grown {
             offsets::check_group(buffer, &self.group)?;
-            check_quota(buffer)?;
+            usage::enforce(buffer)?;
         }
         done(CommitOffsetsResponse { unknown })
     }
@@ -194,11 +251,6 @@ fn fence(request: &CommitOffsetsRequest, group: &Group) -> Result<(), Refusal> {
         Some(_) => return Ok(()),
     };
     Err(refusal(reason, format!("group {name:?} {fault}")).with("group", name))
-}
-
-/// Refuses what the command has added so far, if a namespace exceeds its quota by that.
-fn check_quota(buffer: &mut WriteBuffer<'_>) -> Result<(), Error> {
-    usage::settle(buffer)?.map_or(Ok(()), |exceeded| Err(exceeded.into()))
 }
 
 fn save_used(buffer: &mut WriteBuffer<'_>, row: GroupRow) -> Result<(), StoreError> {

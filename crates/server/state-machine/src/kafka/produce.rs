@@ -2,20 +2,24 @@
 
 use crate::{
     core::{
-        command::{Command, Properties, done},
+        access::requirement::Require,
+        audit::Record,
+        command::{Command, done},
         error::{Error, invalid},
         limits::too_many,
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::write_buffer::WriteBuffer,
     },
     event::append::{append_batch, check_content},
     kafka::{
         producers::{self, Verdict},
-        rows::{check_topic, load_partition},
+        rows::{check_topic, load_partition, partitions_requirement},
     },
 };
 use quorate_proto::{
     RECORD_TYPE,
-    command::v1::{Origin, Outcome, Refusal},
+    auth::v1::Access,
+    command::v1::{Origin, Outcome, Refusal, outcome::Result as Answer},
     kafka::v1::{ProduceRequest, ProduceResponse},
 };
 
@@ -26,8 +30,28 @@ pub const RECORDS_MAX: usize = 1 << 17;
 const TYPE_CHANGES_MAX: usize = 1 << 14;
 
 impl Command for ProduceRequest {
-    fn properties(&self) -> Properties<'_> {
-        Properties { request_id: "", needs_space: true, subject: self.topic.as_bytes() }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.topic.as_bytes(),
+            retry: Retry::WithoutId,
+            disk: Disk::NeedsSpace,
+            rate: Rate::CountedEarlier,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(partitions_requirement(
+            Access::Write,
+            (&self.topic, Some(self.partition)),
+            self.events.len(),
+        ));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {

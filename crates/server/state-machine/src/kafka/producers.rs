@@ -8,8 +8,11 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        command::{Command, Properties, done},
+        access::requirement::{Require, Requirement},
+        audit::Record,
+        command::{Command, done},
         error::{Error, invalid},
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{
             tables::{Fields, Key, Table, last_number},
             write_buffer::WriteBuffer,
@@ -19,7 +22,7 @@ use crate::{
     kafka::rows::load_stream,
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, Reason, Refusal},
+    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     kafka::v1::{InitProducerRequest, InitProducerResponse, ProducerSequence},
     refusal,
 };
@@ -100,8 +103,24 @@ pub(super) enum Verdict {
 }
 
 impl Command for InitProducerRequest {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::WithoutId,
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::AnyWrite);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {

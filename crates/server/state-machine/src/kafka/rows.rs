@@ -6,7 +6,7 @@ use crate::{
     core::{
         access::{
             names::{NAMESPACE_BYTES_MAX, Names},
-            requirement::Wanted,
+            requirement::{Requirement, Wanted},
             rights::Rights,
         },
         error::{Error, invalid},
@@ -182,4 +182,13 @@ pub(super) fn store(
         None => buffer.delete(key),
     }
     Ok(())
+}
+
+/// An access to one partition of a topic or to all, which counts as so many `writes`.
+pub(crate) const fn partitions_requirement(
+    access: Access,
+    (topic, partition): (&str, Option<u32>),
+    writes: usize,
+) -> Requirement<'_> {
+    Requirement::Partitions { access, topic, partition, writes }
 }

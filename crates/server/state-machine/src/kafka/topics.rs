@@ -6,21 +6,29 @@ use prost::Message as _;
 
 use crate::{
     core::{
-        command::{Command, Properties, client_request, done},
+        access::{
+            names::Names,
+            requirement::{Require, Requirement},
+        },
+        audit::Record,
+        command::{Command, done},
         error::{Error, invalid},
         limits::check_metadata,
+        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::write_buffer::WriteBuffer,
     },
+    event::limits::limits_detail,
     kafka::{
         offsets, producers,
         rows::{
-            check_topic, find_topic, load_partition, load_stream, load_topic, store, streams,
-            topic_key,
+            check_topic, find_topic, load_partition, load_stream, load_topic,
+            partitions_requirement, store, streams, topic_key,
         },
     },
 };
 use quorate_proto::{
-    command::v1::{Done, Origin, Outcome, Reason, Refusal},
+    auth::v1::{Access, Kind},
+    command::v1::{Done, Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     event::v1::{
         DeleteStreamRequest, SetStreamLimitsRequest, StreamLimits, TrimStreamRequest,
         trim_stream_request::Before,
@@ -29,7 +37,7 @@ use quorate_proto::{
         AlterTopicRequest, CreateTopicRequest, DeleteRecordsRequest, DeleteRecordsResponse,
         DeleteTopicRequest, Topic,
     },
-    refusal,
+    partition_stream, refusal,
 };
 use quorate_store::StoreError;
 use quorate_types::plant;
@@ -38,7 +46,42 @@ use quorate_types::plant;
 pub const PARTITIONS_MAX: u32 = 256;
 
 impl Command for CreateTopicRequest {
-    client_request!(CreateTopic, needs_space: true, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByNode(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditObject("CreateTopic")],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        // A producer may create the topic that it writes. Limits delete records, so they need more.
+        let access = if self.limits.unwrap_or_default() == Default::default() {
+            Access::Write
+        } else {
+            Access::Admin
+        };
+        for partition in 0..self.partitions.min(PARTITIONS_MAX) {
+            let stream = partition_stream(&self.name, partition, self.partitions as usize);
+            require(Requirement::over(
+                access,
+                Kind::Stream,
+                Names::Exact(stream.into_bytes().into()),
+            ));
+        }
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        // Without limits, self is ordinary work of a producer.
+        if self.limits.unwrap_or_default() == StreamLimits::default() {
+            return Vec::new();
+        }
+        vec![Record::new("CreateTopic", &self.name, limits_detail(self.limits))]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         if !(1..=PARTITIONS_MAX).contains(&self.partitions) {
@@ -73,10 +116,24 @@ impl Command for CreateTopicRequest {
 }
 
 impl Command for AlterTopicRequest {
-    client_request!(AlterTopic, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByNode(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditObject("AlterTopic")],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(partitions_requirement(Access::Admin, (&self.name, None), 1));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("AlterTopic", &self.name, limits_detail(self.limits))]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -91,7 +148,25 @@ impl Command for AlterTopicRequest {
 }
 
 impl Command for DeleteTopicRequest {
-    client_request!(DeleteTopic, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByNode(&self.request_id),
+            disk: Disk::AuditedRemoval,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditObject("DeleteTopic")],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(partitions_requirement(Access::Admin, (&self.name, None), 0));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("DeleteTopic", &self.name, "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_topic(&self.name)
@@ -115,8 +190,26 @@ impl Command for DeleteTopicRequest {
 }
 
 impl Command for DeleteRecordsRequest {
-    fn properties(&self) -> Properties<'_> {
-        Properties { subject: self.topic.as_bytes(), ..Properties::INTERNAL }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.topic.as_bytes(),
+            retry: Retry::WithoutId,
+            disk: Disk::AuditedRemoval,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditObject("DeleteRecords")],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(partitions_requirement(Access::Admin, (&self.topic, Some(self.partition)), 0));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        let start = if let Answer::DeleteRecords(done) = answer { done.start_offset } else { 0 };
+        let detail = format!("partition {} before offset {start}", self.partition);
+        vec![Record::new("DeleteRecords", &self.topic, detail)]
     }
 
     fn check(&self) -> Result<(), Refusal> {

@@ -8,9 +8,12 @@
 //! revision replaced, but leaves their own small rows until the next compaction.
 
 use crate::core::{
-    command::{Command, client_request, done},
+    access::requirement::{Require, Requirement, cluster as cluster_names},
+    audit::Record,
+    command::{Command, done},
     effect::{ChangeKind, Keyspace},
     error::Error,
+    policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
     rows::{
         head::{HISTORIES, Swept},
         keyspace::{self, ChangeId},
@@ -19,7 +22,8 @@ use crate::core::{
     },
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, Refusal},
+    auth::v1::Kind,
+    command::v1::{Origin, Outcome, Refusal, outcome::Result as Answer},
     kv::v1::{CompactRequest, CompactResponse},
 };
 use quorate_store::StoreError;
@@ -37,7 +41,29 @@ const SWEEP_STEPS_TIMED: usize = 512;
 const SWEEP_BYTES: usize = 4 << 20;
 
 impl Command for CompactRequest {
-    client_request!(Compact, needs_space: false);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::ByNode(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(Kind::Cluster, cluster_names::COMPACTION));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new(
+            "Compact",
+            self.revision,
+            if self.coordination { "coordination" } else { "keys" },
+        )]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         Ok(())

@@ -6,9 +6,12 @@
 
 use crate::{
     core::{
-        command::{CHECKED, Command, Properties},
+        access::requirement::{Require, Requirement},
+        audit::Record,
+        command::{CHECKED, Command},
         effect::Keyspace,
         error::{Error, invalid},
+        policy::Policy,
         rows::write_buffer::WriteBuffer,
     },
     kv::compaction,
@@ -16,6 +19,7 @@ use crate::{
 use quorate_proto::{
     command::v1::{
         LimitedDeletion, Origin, Outcome, Reason, Refusal, command::Op, limited_deletion::Request,
+        outcome::Result as Answer,
     },
     kv::v1::request_op,
     refusal,
@@ -48,8 +52,19 @@ fn inner(deletion: &LimitedDeletion) -> Option<&dyn Command> {
 }
 
 impl Command for LimitedDeletion {
-    fn properties(&self) -> Properties<'_> {
-        inner(self).map_or(Properties::INTERNAL, Command::properties)
+    fn policy(&self) -> Policy<'_> {
+        inner(self).map_or(Policy::HOUSEKEEPING, Command::policy)
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        match inner(self) {
+            Some(request) => request.grants(require),
+            None => require(Requirement::Node),
+        }
+    }
+
+    fn audit(&self, buffer: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        inner(self).expect(CHECKED).audit(buffer, answer)
     }
 
     /// A retry is recognized whatever the limits of its attempts were.

@@ -1,5 +1,6 @@
 //! Keys: puts, deletions, ranges, transactions, put streams, and the retention of history.
 
+pub(crate) mod audit;
 pub(crate) mod compaction;
 pub(crate) mod deletions;
 pub(crate) mod put_stream;

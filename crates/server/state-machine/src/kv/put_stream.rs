@@ -10,10 +10,13 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        command::{Command, Properties, done},
+        access::requirement::{Require, Requirement, Requires, require_session},
+        audit::Record,
+        command::{Command, done},
         effect::Keyspace,
         error::{Error, invalid, session_not_found},
         limits::{check_key, check_value},
+        policy::{Disk, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry},
         request_id::Requester,
         rows::{
             tables::{Key, Table},
@@ -23,7 +26,10 @@ use crate::{
     session,
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, PutBatch, PutBatchDone, Reason, Refusal},
+    auth::v1::Kind,
+    command::v1::{
+        Origin, Outcome, PutBatch, PutBatchDone, Reason, Refusal, outcome::Result as Answer,
+    },
     kv::v1::StreamedPut,
     refusal,
 };
@@ -89,8 +95,24 @@ pub fn validate_streamed_put(put: &StreamedPut) -> Result<(), Refusal> {
 }
 
 impl Command for PutBatch {
-    fn properties(&self) -> Properties<'_> {
-        Properties { needs_space: true, ..Properties::INTERNAL }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::WithoutId,
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::NewKeys(PutKeys::Batch(&self.puts)),
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        self.puts.requires(require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -228,6 +250,14 @@ fn row_key(id: &[u8]) -> Bytes {
 
 fn order_key(window: u32, long: bool, number: u64) -> Bytes {
     Key::of(Table::PutStream).u8(if long { 4 } else { 2 }).u64(window.into()).u64(number).bytes()
+}
+
+impl Requires for StreamedPut {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        let Self { key, value: _, session_id } = self;
+        require(Requirement::write(Kind::Key, key));
+        require_session(*session_id, require);
+    }
 }
 
 #[cfg(test)]

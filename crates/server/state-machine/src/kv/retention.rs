@@ -7,9 +7,12 @@
 use core::ops::RangeInclusive;
 
 use crate::core::{
-    command::{CHECKED, Command, client_request, done},
+    access::requirement::{Require, Requirement, cluster as cluster_names},
+    audit::Record,
+    command::{CHECKED, Command, done},
     duration,
     error::{Error, invalid},
+    policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
     rows::{
         head::{self, Retained},
         tables::Fields,
@@ -20,7 +23,8 @@ use crate::core::{
     timers::TimerKind,
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, Refusal},
+    auth::v1::Kind,
+    command::v1::{Origin, Outcome, Refusal, outcome::Result as Answer},
     kv::v1::{
         GetRetentionResponse, Retention, SetRetentionRequest, SetRetentionResponse,
         SkipRevisionsRequest, SkipRevisionsResponse, retention::Limit,
@@ -49,7 +53,31 @@ fn limits(request: &SetRetentionRequest) -> Result<(u64, u64), Refusal> {
 }
 
 impl Command for SetRetentionRequest {
-    client_request!(SetRetention, needs_space: false);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(Kind::Cluster, cluster_names::COMPACTION));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        match self.retention.unwrap_or_default().limit {
+            Some(Limit::Revisions(count)) => {
+                vec![Record::new("SetRetention", "", format_args!("{count} revisions"))]
+            }
+            Some(Limit::Age(age)) => vec![Record::new("SetRetention", "", age)],
+            None => vec![Record::new("SetRetention", "", "manual")],
+        }
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         limits(self).map(drop)
@@ -73,7 +101,25 @@ impl Command for SetRetentionRequest {
 }
 
 impl Command for SkipRevisionsRequest {
-    client_request!(SkipRevisions, needs_space: false);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::ADMINISTRATOR);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("SkipRevisions", self.revision, "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         match self.revision {

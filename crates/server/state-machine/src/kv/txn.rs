@@ -10,22 +10,29 @@ use bytes::Bytes;
 
 use crate::{
     core::{
+        access::{
+            names::Names,
+            requirement::{Require, Requirement, Requires},
+        },
+        audit::Record,
         budget::Budget,
-        command::{Command, Properties, done},
+        command::{Command, done},
         effect::Keyspace,
         error::{Error, invalid},
         limits::check_range,
+        policy::{Disk, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry},
         rows::{
             keyspace::{self, Current},
             read::{self, validate_range},
             write_buffer::WriteBuffer,
         },
     },
-    kv::{self, check_held_lock},
+    kv::{self, audit::range_deletions, check_held_lock},
     lock,
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, Refusal, command::Op},
+    auth::v1::{Access, Kind},
+    command::v1::{Origin, Outcome, Refusal, outcome::Result as Answer},
     kv::v1::{
         Compare, KeyValue, RequestOp, ResponseOp, TxnRequest, TxnResponse,
         compare::{Operator, Target},
@@ -46,13 +53,33 @@ const ELEMENTS_MAX: usize = 1_024;
 const DEPTH_MAX: usize = 16;
 
 impl Command for TxnRequest {
-    fn properties(&self) -> Properties<'_> {
-        let needs_space = self.leaves().any(|leaf| matches!(leaf, Request::Put(_)));
-        Properties { request_id: &self.request_id, needs_space, subject: &[] }
+    fn policy(&self) -> Policy<'_> {
+        let disk = disk_of(self);
+        Policy {
+            subject: &[],
+            retry: if disk == Disk::Unrestricted && only_reads(self) {
+                Retry::ByClient(&self.request_id)
+            } else {
+                Retry::ByNode(&self.request_id)
+            },
+            disk,
+            rate: if disk == Disk::NeedsSpace { Rate::Counted } else { Rate::Free },
+            quota: if disk == Disk::NeedsSpace { QuotaCheck::Enforced } else { QuotaCheck::Exempt },
+            precheck: Precheck::NewKeys(PutKeys::Txn(self)),
+            streams: &[],
+        }
     }
 
-    fn retried(&self) -> Op {
-        Op::Txn(Self { request_id: String::new(), ..self.clone() })
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        let Self { compare, success, failure, request_id: _ } = self;
+        compare.requires(require);
+        success.requires(require);
+        failure.requires(require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        let Answer::Txn(response) = answer else { return Vec::new() };
+        range_deletions(self, response)
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -231,6 +258,21 @@ fn execute(
     Ok(TxnResponse { succeeded, responses, revision: buffer.head.kv_revision().value() })
 }
 
+/// What a transaction needs of the disk, whatever the result of its comparisons.
+pub(crate) fn disk_of(request: &TxnRequest) -> Disk {
+    let mut disk = Disk::Unrestricted;
+    for leaf in request.leaves() {
+        match leaf {
+            Request::Put(_) => return Disk::NeedsSpace,
+            Request::DeleteRange(range) if !range.range_end.is_empty() => {
+                disk = Disk::AuditedRemoval
+            }
+            Request::DeleteRange(_) | Request::Range(_) | Request::Txn(_) => {}
+        }
+    }
+    disk
+}
+
 /// Whether a transaction changes nothing, whatever the result of its comparisons.
 #[must_use]
 pub fn only_reads(request: &TxnRequest) -> bool {
@@ -331,6 +373,30 @@ fn holds(compare: &Compare, kv: Option<&KeyValue>) -> bool {
         Operator::Greater => ordering == Ordering::Greater,
         Operator::Less => ordering == Ordering::Less,
         Operator::Unspecified => false,
+    }
+}
+
+impl Requires for Compare {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        let Self { key, range_end, operator: _, target } = self;
+        plant!(CompareNeedsNoGrant => return);
+        match target {
+            Some(Target::HeldLock(lock)) => lock.requires(require),
+            _ => require(Requirement::over(Access::Read, Kind::Key, Names::keys(key, range_end))),
+        }
+    }
+}
+
+impl Requires for RequestOp {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        let Self { request } = self;
+        match request {
+            Some(Request::Range(it)) => it.requires(require),
+            Some(Request::Put(it)) => it.requires(require),
+            Some(Request::DeleteRange(it)) => it.requires(require),
+            Some(Request::Txn(it)) => it.requires(require),
+            None => {}
+        }
     }
 }
 

@@ -4,21 +4,29 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        command::{Command, client_request, done},
+        access::{
+            names::Names,
+            requirement::{Require, Requirement, Requires, require_holder, require_session},
+        },
+        audit::Record,
+        command::{Command, done},
         effect::Keyspace,
         error::{Error, invalid, session_not_found},
         limits::{LOCK_NAME_BYTES_MAX, check_key, check_range, check_value},
+        policy::{Disk, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry},
         rows::{
             keyspace::{self, Binding, current_range},
             write_buffer::WriteBuffer,
         },
         settings::PlantedPanic,
     },
+    kv::audit::range_deletion,
     lock,
     session::{self, lease},
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, Reason, Refusal},
+    auth::v1::{Access, Kind},
+    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     kv::v1::{DeleteRangeRequest, DeleteRangeResponse, HeldLock, PutRequest, PutResponse},
     refusal,
 };
@@ -26,7 +34,42 @@ use quorate_store::StoreError;
 use quorate_types::{KeyRange, SessionId, plant};
 
 impl Command for PutRequest {
-    client_request!(Put, needs_space: true, subject: key);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &self.key,
+            retry: Retry::ByNode(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::NewKeys(PutKeys::One(&self.key)),
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        // A lease id leads only to a lease of the caller.
+        let Self {
+            key,
+            value: _,
+            session_id,
+            prev_kv,
+            require_lock,
+            request_id: _,
+            lease_id: _,
+            keep_value,
+            keep_session,
+        } = self;
+        require(Requirement::write(Kind::Key, key));
+        if *prev_kv || *keep_value || *keep_session {
+            require(Requirement::read(Kind::Key, key));
+        }
+        require_lock.iter().for_each(|lock| lock.requires(require));
+        require_session(*session_id, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_key("key", &self.key)?;
@@ -88,7 +131,30 @@ pub(crate) fn put(
 }
 
 impl Command for DeleteRangeRequest {
-    client_request!(DeleteRange, needs_space: false, subject: key);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &self.key,
+            retry: Retry::ByNode(&self.request_id),
+            disk: if self.range_end.is_empty() { Disk::Unrestricted } else { Disk::AuditedRemoval },
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        // The response counts the keys.
+        let Self { key, range_end, prev_kv: _, require_lock, request_id: _ } = self;
+        require(Requirement::over(Access::Write, Kind::Key, Names::keys(key, range_end)));
+        require(Requirement::over(Access::Read, Kind::Key, Names::keys(key, range_end)));
+        require_lock.iter().for_each(|lock| lock.requires(require));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        let Answer::DeleteRange(response) = answer else { return Vec::new() };
+        Vec::from_iter(range_deletion(self, response))
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_range("range", &self.key, &self.range_end)?;
@@ -168,4 +234,11 @@ pub(crate) fn check_lock(
         .with("lock", name)
         .with("fencing_token", fencing_token);
     Err(refusal.into())
+}
+
+impl Requires for HeldLock {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        let Self { name, fencing_token } = self;
+        require_holder(name, *fencing_token, require)
+    }
 }

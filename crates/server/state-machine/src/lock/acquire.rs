@@ -11,12 +11,15 @@ use super::{
 };
 use crate::{
     core::{
-        command::{CHECKED, Command, Properties},
+        access::requirement::{Require, Requirement, require_session},
+        audit::Record,
+        command::{CHECKED, Command},
         duration,
         error::{Error, grant_ended, invalid, session_not_found},
         limits::{
             HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_owner, check_size, check_text,
         },
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         request_id::reused,
         rows::{tables::miscounted, write_buffer::WriteBuffer},
     },
@@ -25,6 +28,7 @@ use crate::{
 };
 use quorate_proto::{
     SHARD_PREFIX,
+    auth::v1::Kind as GrantKind,
     command::v1::{
         CancelAcquire, Origin, Outcome, Reason, Refusal, command::Op, outcome::Result as Answer,
     },
@@ -38,9 +42,25 @@ use quorate_types::{Duration, SessionId, plant};
 const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
 
 impl Command for AcquireRequest {
-    fn properties(&self) -> Properties<'_> {
-        let subject = self.name.as_bytes();
-        Properties { request_id: &self.request_id, needs_space: true, subject }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::CountedWithLocks,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(GrantKind::Lock, &self.name));
+        require_session(self.session_id, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     /// A retry may have less time left to wait.

@@ -13,10 +13,13 @@ use super::{
 };
 use crate::{
     core::{
-        command::{Command, Properties, client_request, done},
+        access::requirement::{Require, Requirement, require_holder},
+        audit::Record,
+        command::{Command, done},
         effect::{End, Keyspace},
         error::Error,
         limits::{OWNER_BYTES_MAX, check_text},
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{
             tables::miscounted,
             write_buffer::{self, WriteBuffer},
@@ -24,10 +27,13 @@ use crate::{
         timers::TimerKind,
     },
     dedup,
-    session::ending,
+    session::{self, ending},
 };
 use quorate_proto::{
-    command::v1::{CancelAcquire, Done, Origin, Outcome, Reason, Refusal},
+    auth::v1::Kind,
+    command::v1::{
+        CancelAcquire, Done, Origin, Outcome, Reason, Refusal, outcome::Result as Answer,
+    },
     lock::v1::{BreakRequest, BreakResponse, ReleaseRequest, ReleaseResponse},
     refusal,
 };
@@ -36,7 +42,25 @@ use quorate_types::{Duration, SessionId, plant};
 
 /// Releases a lock that is held with this token. Another token changes nothing (rule L5).
 impl Command for ReleaseRequest {
-    client_request!(Release, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_holder(&self.name, self.fencing_token, require);
+    }
+
+    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        buffer.intervention.iter().cloned().collect()
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_name(&self.name)
@@ -48,6 +72,10 @@ impl Command for ReleaseRequest {
         let Some(hold) = holds::in_force(buffer, hold)? else {
             return Err(wrong_token(buffer, &self.name, self.fencing_token)?.into());
         };
+        if session::is_intervention(buffer, hold.session())? {
+            let detail = format_args!("token {}", self.fencing_token);
+            buffer.intervention = Some(Record::new("Release", &self.name, detail));
+        }
         give_up(buffer, &self.name, &hold)?;
         done(ReleaseResponse { revision: buffer.head.revision.value() })
     }
@@ -56,8 +84,24 @@ impl Command for ReleaseRequest {
 /// Takes back the acquire of one call: its position in the queue, or its grant if no other call
 /// received it.
 impl Command for CancelAcquire {
-    fn properties(&self) -> Properties<'_> {
-        Properties { subject: self.name.as_bytes(), ..Properties::INTERNAL }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::WithoutId,
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -103,7 +147,25 @@ fn received_by(
 
 /// Takes a lock from one holder or from all, or ends their lock delays.
 impl Command for BreakRequest {
-    client_request!(BreakLock, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::admin(Kind::Lock, &self.name));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("BreakLock", &self.name, &self.reason)]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_name(&self.name)?;

@@ -10,11 +10,12 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    auth::{audit, counting},
+    auth::counting,
     core::{
         command::{self, COMMAND_VERSION, Command, validate},
         error::{Error, catch_refusal, invalid},
         level::{self, FIRST_LEVEL},
+        policy::QuotaCheck,
         request_id::Requests,
         rows::{
             applied::Applied,
@@ -358,7 +359,7 @@ fn decide(
     // Before the request id, so that a stored outcome goes only to a caller that is still allowed.
     caller::judge(buffer, op)?;
     let command = command::of(op);
-    let request_id = command.properties().request_id;
+    let request_id = command.policy().request_id();
     if request_id.is_empty() {
         return execute(buffer, call, op);
     }
@@ -383,8 +384,7 @@ fn decide(
 
 /// Executes a command within its budget and the quotas, and audits it.
 fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Option<Outcome>, Error> {
-    let (command, intervention) = (command::of(op), audit::intervention(buffer, op)?);
-    let adds_member = shard::adds_member(buffer, op)?;
+    let command = command::of(op);
     let decision = catch_refusal(command.apply(buffer, call))?;
     let bytes = match &decision {
         Ok(Some(outcome)) => outcome.encoded_len(),
@@ -397,14 +397,14 @@ fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Optio
     let outcome = buffer.budget.check(bytes).and(decision)?;
     // A deletion may pass a lock to a waiter, but is never refused for that.
     if let Some(exceeded) = usage::settle(buffer)?
-        && (command.properties().needs_space
-            || adds_member
-            || matches!(op, Op::SetStreamLimits(_) | Op::AlterTopic(_)))
+        && command.policy().quota == QuotaCheck::Enforced
     {
         return Err(exceeded.into());
     }
-    if let Some(outcome) = outcome.as_ref().filter(|_| buffer.head.auth.version != 0) {
-        for record in audit::records(buffer, op, outcome).into_iter().chain(intervention) {
+    if buffer.head.auth.version != 0
+        && let Some(Outcome { result: Some(answer) }) = &outcome
+    {
+        for record in command.audit(buffer, answer) {
             event::audit::append(buffer, record)?;
         }
     }

@@ -17,10 +17,13 @@ use bytes::Bytes;
 
 use crate::{
     core::{
+        access::requirement::{Require, Requirement, require_session},
+        audit::Record,
         budget::Allowance,
-        command::{Command, Properties, client_request, done},
+        command::{Command, done},
         effect::{End, Keyspace, SessionEffect},
         error::{Error, invalid, session_not_found},
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         request_id::check_is_uuid,
         rows::{
             keyspace::{self, LeaseSize},
@@ -33,7 +36,7 @@ use crate::{
     session::{self, lease, sequences},
 };
 use quorate_proto::{
-    command::v1::{Done, ExpireSessions, Origin, Outcome, Refusal},
+    command::v1::{Done, ExpireSessions, Origin, Outcome, Refusal, outcome::Result as Answer},
     session::v1::{CloseSessionRequest, CloseSessionResponse},
 };
 use quorate_store::StoreError;
@@ -46,7 +49,25 @@ const SHARE_OF_WRITERS: u64 = 16;
 /// Closes a session of any kind and releases everything bound to it. Clients cannot see or close
 /// the session of a node's own registration.
 impl Command for CloseSessionRequest {
-    client_request!(CloseSession, needs_space: false);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::ByNode(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require_session(self.session_id, require);
+    }
+
+    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        buffer.intervention.iter().cloned().collect()
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_is_uuid(&self.request_id)?;
@@ -66,6 +87,9 @@ impl Command for CloseSessionRequest {
         {
             return Err(session_not_found(session).into());
         }
+        if session::is_intervention(buffer, session)? {
+            buffer.intervention = Some(Record::new("CloseSession", session, ""));
+        }
         if buffer.has_level(2) {
             // The response promises a release, whatever the timers of this entry have used.
             buffer.allowance = Allowance::new(buffer.config.limits.released);
@@ -76,7 +100,7 @@ impl Command for CloseSessionRequest {
 }
 
 /// The session that a request names; `None` if it names a lease that does not exist.
-pub(crate) fn closed_by(
+fn closed_by(
     buffer: &WriteBuffer<'_>,
     request: &CloseSessionRequest,
 ) -> Result<Option<SessionId>, StoreError> {
@@ -89,8 +113,16 @@ pub(crate) fn closed_by(
 /// Ends the sessions that the leader found expired. An expiry with another term or epoch has no
 /// effect (rule 24).
 impl Command for ExpireSessions {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {

@@ -9,12 +9,17 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        access::rights::Rights,
-        command::{CHECKED, Command, Properties, client_request, done},
+        access::{
+            requirement::{Require, Requirement},
+            rights::Rights,
+        },
+        audit::Record,
+        command::{CHECKED, Command, done},
         duration,
         effect::{Keyspace, SessionEffect},
         error::{Error, grant_ended, invalid, session_not_found},
         limits::check_owner,
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         request_id::check_is_uuid,
         rows::{
             page::{page_size, page_start},
@@ -123,7 +128,25 @@ fn requested_ttl(request: &OpenSessionRequest) -> Result<Duration, Refusal> {
 }
 
 impl Command for OpenSessionRequest {
-    client_request!(OpenSession, needs_space: true);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::ByNode(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::AnyWrite);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_is_uuid(&self.request_id)?;
@@ -164,8 +187,16 @@ impl Command for OpenSessionRequest {
 /// Records the remaining part of long TTLs, so that a new leader does not restart them in full. The
 /// epoch grows, so an expiry that was decided before the checkpoint is void.
 impl Command for CheckpointSessions {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -511,6 +542,17 @@ pub(super) fn bound(session: SessionId, keyspace: Keyspace) -> Key {
 /// The locks that a session waits for.
 fn waits(session: SessionId) -> Key {
     Key::of(Table::SessionDetail).u64(session.value())
+}
+
+/// Whether the caller is an administrator, and the session is that of another user.
+pub(crate) fn is_intervention(
+    buffer: &WriteBuffer<'_>,
+    session: SessionId,
+) -> Result<bool, StoreError> {
+    let Some(rights) = buffer.rights.as_ref().filter(|rights| rights.is_administrator()) else {
+        return Ok(false);
+    };
+    Ok(user_of(buffer, session)?.is_some_and(|user| user != rights.actor().user_id))
 }
 
 #[cfg(test)]

@@ -7,6 +7,6 @@ mod read;
 pub(crate) mod sequences;
 
 pub(crate) use lifecycle::{
-    Kind, SessionRow, WAITING_TTL, exists, is_hidden, key, load, load_own, remove, restart,
-    save_started, start, start_holding, user_of,
+    Kind, SessionRow, WAITING_TTL, exists, is_hidden, is_intervention, key, load, load_own, remove,
+    restart, save_started, start, start_holding, user_of,
 };

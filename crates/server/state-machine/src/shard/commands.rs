@@ -10,18 +10,22 @@ use super::{
 };
 use crate::{
     core::{
-        command::{CHECKED, Command, Properties, client_request, done},
+        access::requirement::{Require, Requirement, require_session},
+        audit::Record,
+        command::{CHECKED, Command, done},
         effect::{End, Keyspace},
         error::{Error, invalid, session_not_found},
         limits::{check_text, too_many},
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{keyspace, write_buffer::WriteBuffer},
-        tenant::usage::check_share,
+        tenant::usage::{self, check_share},
     },
     discovery::instance_key,
     lock, session,
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, Reason, Refusal, command::Op},
+    auth::v1::Kind,
+    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     refusal,
     shard::v1::{
         DefineRequest, DefineResponse, DeleteRequest, DeleteResponse, Grant, JoinRequest,
@@ -43,13 +47,37 @@ const STEPS_MAX: usize = 256;
 
 /// Creates a set, or replaces its settings.
 impl Command for DefineRequest {
-    fn properties(&self) -> Properties<'_> {
-        let subject = self.set.as_ref().map_or("", |set| set.name.as_str()).as_bytes();
-        Properties { request_id: &self.request_id, needs_space: true, subject }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.set.as_ref().map_or(&[], |set| set.name.as_bytes()),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
     }
 
-    fn retried(&self) -> Op {
-        Op::DefineShards(Self { request_id: String::new(), ..self.clone() })
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        if let Some(set) = &self.set {
+            require(Requirement::admin(Kind::Shards, &set.name));
+            // Its readers see the addresses of the instances.
+            require(Requirement::read(Kind::Service, &set.service));
+        }
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        match answer {
+            // Each member may send `if_not_exists` when self starts.
+            Answer::DefineShards(DefineResponse { set: Some(set), created })
+                if *created || !self.if_not_exists =>
+            {
+                let detail = format!("{} shards on service {}", set.shard_count, set.service);
+                vec![Record::new("DefineShards", &set.name, detail)]
+            }
+            _ => Vec::new(),
+        }
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -110,7 +138,25 @@ fn limit(whose: &str, limit: usize, what: &str, advice: &str) -> Refusal {
 
 /// Deletes a set that is not in use. Its rows are fewer than one deletion of keys may have.
 impl Command for DeleteRequest {
-    client_request!(DeleteShards, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::admin(Kind::Shards, &self.name));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("DeleteShards", &self.name, "")]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_name(&self.name)
@@ -158,10 +204,26 @@ fn find_use(buffer: &WriteBuffer<'_>, set: &ShardSet) -> Result<Option<String>, 
 
 /// Makes an instance a member. A full quota refuses only a new one ([`adds_member`]).
 impl Command for JoinRequest {
-    client_request!(JoinShards, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::ChecksItself,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(Kind::Shards, &self.name));
+        require(Requirement::ShardService(&self.name));
+        require_session(self.session_id, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -197,14 +259,12 @@ impl Command for JoinRequest {
             row.save(buffer, name)?;
             request_pass(buffer, name)?;
         }
+        // A member that joins again must succeed above the quota.
+        if stored.is_none() {
+            usage::enforce(buffer)?;
+        }
         done(JoinResponse { set: Some(set) })
     }
-}
-
-/// Whether a command would add a member to a set.
-pub(crate) fn adds_member(buffer: &WriteBuffer<'_>, op: &Op) -> Result<bool, StoreError> {
-    let Op::JoinShards(join) = op else { return Ok(false) };
-    Ok(MemberRow::load(buffer, &join.name, &join.instance_id)?.is_none())
 }
 
 fn check_session(session_id: u64) -> Result<(), Refusal> {
@@ -237,10 +297,25 @@ fn check_instance(
 
 /// Carries out the steps of moves that still apply (rule S3).
 impl Command for ReportRequest {
-    client_request!(ReportShards, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(Kind::Shards, &self.name));
+        require_session(self.session_id, require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -318,7 +393,29 @@ fn released(
 
 /// Pins a shard to a member, or removes its pin.
 impl Command for PinRequest {
-    client_request!(PinShard, needs_space: true, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::admin(Kind::Shards, &self.name));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new(
+            "PinShard",
+            &self.name,
+            format_args!("shard {} to {:?}", self.shard, self.instance_id),
+        )]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_name(&self.name)?;

@@ -15,7 +15,6 @@ mod rows;
 mod schedule;
 mod settings;
 
-pub(crate) use commands::adds_member;
 pub(crate) use moves::revoke_all;
 pub(crate) use pass::run_pass;
 pub use read::{ShardCounts, shard_event};

@@ -13,9 +13,12 @@ use super::{
 };
 use crate::{
     core::{
-        command::{CHECKED, Command, Properties, client_request, done},
+        access::requirement::{Require, Requirement, Requires},
+        audit::Record,
+        command::{CHECKED, Command, done},
         error::{Error, invalid},
         limits::{STREAM_BYTES_MAX, check_size, check_text},
+        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{
             page::{page_size, page_start},
             tables::{Key, Table},
@@ -30,7 +33,7 @@ use quorate_proto::{
     auth::v1::Kind,
     command::v1::{
         CatalogChanged, CreateDefinition, CreateDefinitions, DropDefinition, Origin, Outcome,
-        Reason, Refusal, command::Op,
+        Reason, Refusal, command::Op, outcome::Result as Answer,
     },
     refusal,
     sql::v1::{Definition, ListDefinitionsRequest, ListDefinitionsResponse, ObjectKind},
@@ -105,9 +108,28 @@ fn find<'a>(all: &'a [Definition], name: &str) -> Option<&'a Definition> {
 }
 
 impl Command for CreateDefinition {
-    fn properties(&self) -> Properties<'_> {
-        let subject = self.definition.as_ref().map(|new| new.name.as_bytes()).unwrap_or_default();
-        Properties { request_id: &self.request_id, needs_space: true, subject }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.definition.as_ref().map_or(&[], |new| new.name.as_bytes()),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        for definition in self.definition.iter() {
+            require(Requirement::write(Kind::Sql, &definition.name));
+            definition.uses.iter().for_each(|name| require(Requirement::read(Kind::Sql, name)));
+        }
+        self.streams.iter().for_each(|streams| streams.requires(require));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn retried(&self) -> Op {
@@ -141,9 +163,29 @@ impl Command for CreateDefinition {
 }
 
 impl Command for CreateDefinitions {
-    fn properties(&self) -> Properties<'_> {
-        let subject = self.members.first().map(|it| it.properties().subject).unwrap_or_default();
-        Properties { request_id: &self.request_id, needs_space: true, subject }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.members.first().map_or(&[], |first| first.policy().subject),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        self.members.requires(require);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        match (answer, self.members.first().map(|first| &first.definition)) {
+            (Answer::CatalogChanged(done), Some(Some(new))) if done.replaced => {
+                vec![Record::new("DropDefinition", &new.name, "replaced")]
+            }
+            _ => Vec::new(),
+        }
     }
 
     fn retried(&self) -> Op {
@@ -368,7 +410,30 @@ fn admit_query(
 }
 
 impl Command for DropDefinition {
-    client_request!(DropDefinition, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditObject("DropDefinition")],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(Kind::Sql, &self.name));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        match answer {
+            Answer::CatalogChanged(drop) if drop.changed => {
+                vec![Record::new("DropDefinition", &self.name, "")]
+            }
+            _ => Vec::new(),
+        }
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_name(&self.name)

@@ -11,8 +11,11 @@ use bytes::Bytes;
 
 use super::{inputs::trimmed_key, roster::Roster};
 use crate::core::{
-    command::{Command, Properties, done},
+    access::requirement::{Require, Requirement},
+    audit::Record,
+    command::{Command, done},
     error::{Error, invalid},
+    policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
     rows::{
         tables::{Fields, Key, Table, last_number, miscounted},
         view::View,
@@ -22,7 +25,7 @@ use crate::core::{
     timers::TimerKind,
 };
 use quorate_proto::{
-    command::v1::{CommitQuery, Done, Origin, Outcome, Refusal},
+    command::v1::{CommitQuery, Done, Origin, Outcome, Refusal, outcome::Result as Answer},
     event::v1::AppendRequest,
     sql::v1::{Progress, QueryOptions},
 };
@@ -133,8 +136,24 @@ fn output_key(id: u64, sequence: u64) -> Key {
 
 /// The owner reads the effect from the state, since it has to after an unknown outcome anyway.
 impl Command for CommitQuery {
-    fn properties(&self) -> Properties<'_> {
-        Properties { needs_space: true, ..Properties::INTERNAL }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::WithoutId,
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {

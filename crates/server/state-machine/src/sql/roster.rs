@@ -8,8 +8,14 @@ use std::collections::BTreeMap;
 
 use crate::{
     core::{
-        command::{Command, Properties, done},
+        access::{
+            names::Names,
+            requirement::{Require, Requirement, Requires},
+        },
+        audit::Record,
+        command::{Command, done},
         error::{Error, invalid},
+        policy::Policy,
         rows::{
             tables::{Key, Table},
             view::View,
@@ -20,7 +26,10 @@ use crate::{
 };
 use quorate_proto::{
     NODE_SERVICE,
-    command::v1::{AssignQueries, Origin, Outcome, QueryStreams, Refusal},
+    auth::v1::{Access, Kind as GrantKind},
+    command::v1::{
+        AssignQueries, Origin, Outcome, QueryStreams, Refusal, outcome::Result as Answer,
+    },
     session::v1::OpenSessionResponse,
 };
 use quorate_store::{Reader, StoreError};
@@ -147,8 +156,16 @@ impl Roster {
 }
 
 impl Command for AssignQueries {
-    fn properties(&self) -> Properties<'_> {
-        Properties::INTERNAL
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -214,5 +231,17 @@ impl View {
         let assign =
             (expired || !offered).then_some(AssignQueries { node_id, session_id, leaves: false });
         Ok(Share { is_needed: true, paused, assign, queries: roster.queries })
+    }
+}
+
+impl Requires for QueryStreams {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        let Self { inputs, input_prefixes, output, late } = self;
+        inputs.iter().for_each(|stream| require(Requirement::read(GrantKind::Stream, stream)));
+        input_prefixes.iter().for_each(|prefix| {
+            require(Requirement::over(Access::Read, GrantKind::Stream, Names::prefix(prefix)))
+        });
+        let outputs = [output, late].into_iter().filter(|stream| !stream.is_empty());
+        outputs.for_each(|stream| require(Requirement::write(GrantKind::Stream, stream)));
     }
 }

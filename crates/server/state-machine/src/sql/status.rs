@@ -7,10 +7,15 @@ use super::{
     roster::{self, Assignment, Roster},
 };
 use crate::core::{
-    access::{names::Names, requirement::Wanted},
-    command::{Command, client_request, done},
+    access::{
+        names::Names,
+        requirement::{Require, Requirement, Wanted},
+    },
+    audit::Record,
+    command::{Command, done},
     error::Error,
     limits::{STREAM_BYTES_MAX, check_size, check_text},
+    policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
     rows::{page::page_size, view::View, write_buffer::WriteBuffer},
     tenant::rows::UserRow,
 };
@@ -18,7 +23,7 @@ use quorate_proto::{
     auth::v1::{Access, Kind},
     command::v1::{
         CatalogChanged, CommitQuery, Done, Origin, Outcome, PauseQuery, Reason, Refusal,
-        ResumeQuery,
+        ResumeQuery, outcome::Result as Answer,
     },
     sql::v1::{
         ListQueriesRequest, ListQueriesResponse, ObjectKind, QueryOptions, QueryState, QueryStatus,
@@ -31,10 +36,24 @@ use quorate_types::plant;
 pub const REASON_BYTES_MAX: usize = 2_048;
 
 impl Command for PauseQuery {
-    client_request!(PauseQuery, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(Kind::Sql, &self.name));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -107,10 +126,25 @@ pub(crate) fn pause_if_refused(
 }
 
 impl Command for ResumeQuery {
-    client_request!(ResumeQuery, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
 
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(Kind::Sql, &self.name));
+        require(Requirement::QueryStreams(&self.name));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {

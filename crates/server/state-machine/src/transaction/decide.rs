@@ -4,17 +4,26 @@
 //! remembered, so a delayed copy of the request could commit after its client has rolled back. The
 //! limits of an entry and quotas still refuse; the client then asks for an abort.
 
-use crate::core::{
-    access::{names::Names, requirement::Wanted},
-    command::{CHECKED, Command, Properties, done},
-    error::{Error, invalid},
-    limits::{check_size, too_many},
-    rows::write_buffer::WriteBuffer,
-    tenant::resolve::rights_of,
+use crate::{
+    core::{
+        access::{
+            names::Names,
+            requirement::{Require, Requirement, Requires, Wanted},
+        },
+        audit::{Record, shown},
+        command::{CHECKED, Command, done},
+        error::{Error, invalid},
+        limits::{check_size, too_many},
+        policy::{Disk, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry},
+        rows::write_buffer::WriteBuffer,
+        tenant::resolve::rights_of,
+    },
+    kv::{audit::range_deletions, txn::only_reads},
+    transaction::rows::{require_owner, resource_requirement},
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},
-    command::v1::{Actor, Origin, Outcome, Reason, Refusal},
+    command::v1::{Actor, Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     group::v1::Settlement,
     kv::v1::request_op::Request,
     refusal,
@@ -37,8 +46,39 @@ use super::{
 };
 
 impl Command for CommitRequest {
-    fn properties(&self) -> Properties<'_> {
-        Properties { request_id: "", needs_space: true, subject: self.transaction_id.as_bytes() }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.transaction_id.as_bytes(),
+            retry: Retry::WithoutId,
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: self
+                .keys
+                .as_deref()
+                .map_or(Precheck::None, |keys| Precheck::NewKeys(PutKeys::Txn(keys))),
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        let Self { transaction_id, branches, keys, events } = self;
+        branches.iter().for_each(|branch| {
+            require(resource_requirement(Access::Write, branch.resource.as_ref()))
+        });
+        keys.iter().for_each(|keys| keys.requires(require));
+        events.iter().for_each(|events| events.requires(require));
+        // It stores a decision even if it writes nothing else, so it must count towards a rate.
+        if branches.is_empty() && events.is_none() && keys.as_deref().is_none_or(only_reads) {
+            require(Requirement::AnyWrite);
+        }
+        require_owner(transaction_id, require);
+    }
+
+    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        // Only its first attempt has changed keys.
+        let keys = self.keys.as_ref().zip(buffer.committed_keys.as_ref());
+        keys.map(|(txn, response)| range_deletions(txn, response)).unwrap_or_default()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -136,13 +176,29 @@ fn commit(
 }
 
 impl Command for AbortRequest {
-    fn properties(&self) -> Properties<'_> {
-        Properties { request_id: "", needs_space: false, subject: self.transaction_id.as_bytes() }
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.transaction_id.as_bytes(),
+            retry: Retry::WithoutId,
+            // It releases locks in databases, so it works in a shortage. But each one adds a row.
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
     }
 
-    /// It releases locks in databases, so it works in a shortage. But each one adds a row.
-    fn uses_reserve(&self) -> bool {
-        true
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        if self.resource.is_empty() {
+            require_owner(&self.transaction_id, require);
+        } else {
+            require(Requirement::admin(Kind::Resource, &self.resource));
+        }
+    }
+
+    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        buffer.intervention.iter().cloned().collect()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -152,6 +208,11 @@ impl Command for AbortRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        if is_intervention(buffer, self)? {
+            let reason = shown(self.reason.as_bytes());
+            buffer.intervention =
+                Some(Record::new("AbortTransaction", &self.transaction_id, reason));
+        }
         let id = parse_id(&self.transaction_id).expect(CHECKED);
         let mut standing = Standing::of_assigned(buffer, id, buffer.entry_number())?;
         if standing.is_foreign(buffer.rights.as_deref())
@@ -194,10 +255,7 @@ fn may_use(
 }
 
 /// Whether a checked request, if it succeeds, aborts a transaction of another user.
-pub(crate) fn is_intervention(
-    buffer: &WriteBuffer<'_>,
-    request: &AbortRequest,
-) -> Result<bool, StoreError> {
+fn is_intervention(buffer: &WriteBuffer<'_>, request: &AbortRequest) -> Result<bool, StoreError> {
     let Some(rights) = buffer.rights.as_ref().filter(|_| buffer.head.auth.version != 0) else {
         return Ok(false);
     };

@@ -9,11 +9,11 @@ mod decide;
 mod read;
 mod resources;
 mod retention;
-mod rows;
+pub(crate) mod rows;
 mod standing;
 mod write;
 
-pub(crate) use decide::{is_intervention, rename_stream_in_reason};
+pub(crate) use decide::rename_stream_in_reason;
 pub use read::TransactionCounts;
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) use resources::recount;

@@ -7,20 +7,28 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::core::{
-    access::{names::Names, requirement::Wanted},
-    command::{CHECKED, Command, Properties, client_request, done},
-    error::Error,
-    limits::too_many,
-    rows::{
-        tables::{Fields, miscounted},
-        write_buffer::{WriteBuffer, text},
+use crate::{
+    core::{
+        access::{
+            names::Names,
+            requirement::{Require, Requirement, Wanted},
+        },
+        audit::Record,
+        command::{CHECKED, Command, done},
+        error::Error,
+        limits::too_many,
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
+        rows::{
+            tables::{Fields, miscounted},
+            write_buffer::{WriteBuffer, text},
+        },
+        tenant::usage::check_share,
     },
-    tenant::usage::check_share,
+    transaction::rows::resource_requirement,
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},
-    command::v1::{Origin, Outcome, Reason, Refusal},
+    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     refusal,
     transaction::v1::{
         DeleteResourceRequest, DeleteResourceResponse, FinishRequest, FinishResponse,
@@ -44,14 +52,30 @@ const RESOURCES_MAX: usize = 1_000;
 /// The most branches in a report.
 const REPORTED_MAX: usize = 100;
 
-fn properties(resource: Option<&Resource>, needs_space: bool) -> Properties<'_> {
-    let subject = resource.map(|it| it.name.as_bytes()).unwrap_or_default();
-    Properties { request_id: "", needs_space, subject }
-}
-
 impl Command for RegisterResourceRequest {
-    fn properties(&self) -> Properties<'_> {
-        properties(self.resource.as_ref(), true)
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: name_of(self.resource.as_ref()),
+            retry: Retry::WithoutId,
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(resource_requirement(Access::Admin, self.resource.as_ref()));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        match (&self.resource, answer) {
+            (Some(resource), Answer::RegisterResource(new)) if new.created => {
+                vec![Record::new("RegisterResource", &resource.name, &resource.resource_id)]
+            }
+            _ => Vec::new(),
+        }
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -81,7 +105,27 @@ impl Command for RegisterResourceRequest {
 }
 
 impl Command for DeleteResourceRequest {
-    client_request!(DeleteResource, needs_space: false, subject: name);
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::admin(Kind::Resource, &self.name));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        let count =
+            if let Answer::DeleteResource(done) = answer { done.abandoned_count } else { 0 };
+        vec![Record::new("DeleteResource", &self.name, format_args!("{count} branches abandoned"))]
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_name(&self.name)
@@ -115,8 +159,27 @@ impl Command for DeleteResourceRequest {
 }
 
 impl Command for FinishRequest {
-    fn properties(&self) -> Properties<'_> {
-        properties(self.resources.first().and_then(|it| it.resource.as_ref()), false)
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: name_of(self.resources.first().and_then(|first| first.resource.as_ref())),
+            retry: Retry::WithoutId,
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        // Without `admin`, the command ignores the branches of other users.
+        for finished in &self.resources {
+            require(resource_requirement(Access::Write, finished.resource.as_ref()));
+        }
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -186,8 +249,24 @@ fn finish(
 }
 
 impl Command for ReportRequest {
-    fn properties(&self) -> Properties<'_> {
-        properties(self.resource.as_ref(), false)
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: name_of(self.resource.as_ref()),
+            retry: Retry::WithoutId,
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(resource_requirement(Access::Admin, self.resource.as_ref()));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -224,4 +303,8 @@ pub(crate) fn recount(recount: &crate::testing::Recount<'_>) -> Result<(), Store
         recount.equal_rows(&format!("the branches in {name:?}"), count, unfinished_of(&name))?;
     }
     Ok(())
+}
+
+fn name_of(resource: Option<&Resource>) -> &[u8] {
+    resource.map_or(&[], |resource| resource.name.as_bytes())
 }

@@ -4,6 +4,10 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::core::{
+    access::{
+        names::Names,
+        requirement::{Require, Requirement, require_session},
+    },
     error::{Error, invalid},
     limits::too_many,
     rows::{
@@ -12,6 +16,7 @@ use crate::core::{
     },
 };
 use quorate_proto::{
+    auth::v1::{Access, Kind},
     command::v1::{Reason, Refusal},
     refusal,
     transaction::v1::{Branch, BranchId, Resource},
@@ -243,4 +248,17 @@ pub(super) fn check_resource(resource: Option<&Resource>) -> Result<&Resource, R
         return Err(invalid(format!("the id of resource {:?} must be a UUID", resource.name)));
     }
     Ok(resource)
+}
+
+/// A missing resource is refused later, as malformed.
+pub(crate) fn resource_requirement(access: Access, resource: Option<&Resource>) -> Requirement<'_> {
+    let name = resource.map_or("", |resource| resource.name.as_str());
+    Requirement::over(access, Kind::Resource, Names::exact(name))
+}
+
+pub(crate) fn require_owner<'a>(transaction_id: &str, require: Require<'_, 'a>) {
+    require_session(
+        transaction_id.parse::<TransactionId>().map_or(0, |id| id.session.value()),
+        require,
+    );
 }

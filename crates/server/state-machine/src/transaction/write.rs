@@ -2,15 +2,21 @@
 
 use crate::{
     core::{
-        command::{Command, Properties, done},
+        access::requirement::{Require, Requires},
+        audit::Record,
+        command::{Command, done},
         error::{Error, invalid},
+        policy::{Disk, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry},
         rows::write_buffer::WriteBuffer,
     },
-    event,
-    kv::txn::txn,
+    event::{self, append::append_names},
+    kv::{
+        audit::range_deletions,
+        txn::{disk_of, txn},
+    },
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, Reason, Refusal, command::Op},
+    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     event::v1::{AppendRequest, AppendResponse},
     kv::v1::TxnRequest,
     refusal,
@@ -18,21 +24,42 @@ use quorate_proto::{
 };
 
 impl Command for WriteRequest {
-    fn properties(&self) -> Properties<'_> {
-        let puts = self.keys.as_ref().is_some_and(|keys| keys.properties().needs_space);
-        Properties {
-            request_id: &self.request_id,
-            needs_space: puts || self.events.is_some(),
-            subject: self
-                .events
-                .as_ref()
-                .map(|events| events.stream.as_bytes())
-                .unwrap_or_default(),
+    fn policy(&self) -> Policy<'_> {
+        fn names_stream(answer: &Answer, name: &str) -> bool {
+            let Answer::Write(response) = answer else { return false };
+            response.events.as_ref().is_some_and(|events| append_names(events, name))
+        }
+        let disk = match self.events {
+            Some(_) => Disk::NeedsSpace,
+            None => self.keys.as_deref().map_or(Disk::Unrestricted, disk_of),
+        };
+        Policy {
+            subject: self.events.as_ref().map_or(&[], |events| events.stream.as_bytes()),
+            retry: Retry::ByClient(&self.request_id),
+            disk,
+            rate: if disk == Disk::NeedsSpace { Rate::Counted } else { Rate::Free },
+            quota: if disk == Disk::NeedsSpace { QuotaCheck::Enforced } else { QuotaCheck::Exempt },
+            precheck: self
+                .keys
+                .as_deref()
+                .map_or(Precheck::None, |keys| Precheck::NewKeys(PutKeys::Txn(keys))),
+            streams: &[Mention::Outcome(names_stream)],
         }
     }
 
-    fn retried(&self) -> Op {
-        Op::Write(Self { request_id: String::new(), ..self.clone() })
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        let Self { keys, events, request_id: _ } = self;
+        keys.iter().for_each(|keys| keys.requires(require));
+        events.iter().for_each(|events| events.requires(require));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+        match (&self.keys, answer) {
+            (Some(txn), Answer::Write(WriteResponse { keys: Some(response), .. })) => {
+                range_deletions(txn, response)
+            }
+            _ => Vec::new(),
+        }
     }
 
     fn check(&self) -> Result<(), Refusal> {

@@ -20,7 +20,7 @@ use quorate_proto::{
 use quorate_raft::{Entry, Payload};
 use quorate_state_machine::{
     Applied, ChangeFilter, ChangePlace, Head, Keyspace, Machine, MachineConfig, SessionEffect,
-    View, catch_refusal, properties,
+    View, catch_refusal, policy,
 };
 use quorate_store::MemoryStore;
 use quorate_types::{KeyRange, Revision, SessionId};
@@ -145,7 +145,7 @@ impl Leases {
 
     /// Whether a command of the workload has taken effect before. It then gets the same response.
     fn is_retry(&mut self, op: &Op, done: &Done) -> Result<bool, Broken> {
-        let Some(first) = self.answers.get(properties(op).request_id) else { return Ok(false) };
+        let Some(first) = self.answers.get(policy(op).request_id()) else { return Ok(false) };
         let holds = match first {
             Done::OpenSession(it) if !self.model.sessions.contains_key(&it.session_id) => {
                 matches!(done, Done::Refusal(it) if it.reason() == Reason::GrantEnded)
@@ -158,7 +158,7 @@ impl Leases {
     }
 
     fn remember(&mut self, op: &Op, done: &Done) {
-        let request_id = properties(op).request_id;
+        let request_id = policy(op).request_id();
         if !request_id.is_empty() && !matches!(done, Done::Refusal(_)) {
             self.answers.insert(request_id.to_owned(), done.clone());
         }

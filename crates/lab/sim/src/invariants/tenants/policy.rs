@@ -22,7 +22,7 @@ use quorate_proto::{
     },
     transaction::v1 as transaction,
 };
-use quorate_state_machine::{RequestId, View, properties};
+use quorate_state_machine::{RequestId, View, policy};
 use quorate_types::LogTime;
 
 /// What a command needs.
@@ -57,7 +57,7 @@ pub(super) fn sessions(op: &Op, is_retry: bool) -> Vec<u64> {
         Op::Register(it) => vec![it.session_id],
         _ => Vec::new(),
     };
-    if let Ok(RequestId::Sequence { session, .. }) = RequestId::parse(properties(op).request_id) {
+    if let Ok(RequestId::Sequence { session, .. }) = RequestId::parse(policy(op).request_id()) {
         named.push(session.value());
     }
     named.retain(|&session| session != 0);

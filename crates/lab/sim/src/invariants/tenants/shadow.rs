@@ -27,7 +27,7 @@ use quorate_proto::{
 };
 use quorate_raft::{Entry, Payload};
 use quorate_state_machine::{
-    Applied, Head, Machine, MachineConfig, SessionEffect, Verdict, View, properties, validate,
+    Applied, Head, Machine, MachineConfig, SessionEffect, Verdict, View, policy, validate,
 };
 use quorate_store::{Batch, MemoryStore, Reader, Rows, Store, StoreError};
 use quorate_types::{Duration, LogIndex, LogTime};
@@ -118,8 +118,8 @@ impl Case {
         match &self.op {
             Op::PutBatch(batch) => (self.user(), batch.stream_id.to_vec()),
             // A number in a sequence belongs to its session.
-            op if properties(op).request_id.contains(':') => (0, properties(op).request_id.into()),
-            op => (self.user(), properties(op).request_id.into()),
+            op if policy(op).request_id().contains(':') => (0, policy(op).request_id().into()),
+            op => (self.user(), policy(op).request_id().into()),
         }
     }
 
@@ -450,7 +450,7 @@ impl Tenants {
                 let message = format!("{name} counts {usage:?} and has {counted:?} after {op:?}");
                 return Err(Broken::new("usage-equals-recount", message));
             }
-            let adds = |case: &&Case| case.is_alone && properties(&case.op).needs_space;
+            let adds = |case: &&Case| case.is_alone && policy(&case.op).needs_space();
             if let (Some(case), Some(old)) = (case.filter(adds), before.remove(&name)) {
                 let fits = |old, new, quota| new <= old || quota == 0 || new <= quota;
                 let holds = fits(old.bytes, usage.bytes, quotas.bytes())

@@ -99,6 +99,29 @@ pub enum Requirement<'a> {
     Node,
 }
 
+impl<'a> Requirement<'a> {
+    pub(crate) const ADMINISTRATOR: Self = Self::Grant(Wanted::ADMINISTRATOR);
+
+    /// `read` on one name.
+    pub(crate) fn read(kind: Kind, name: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
+        Self::over(Access::Read, kind, Names::exact(name))
+    }
+
+    /// `write` on one name.
+    pub(crate) fn write(kind: Kind, name: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
+        Self::over(Access::Write, kind, Names::exact(name))
+    }
+
+    /// `admin` on one name.
+    pub(crate) fn admin(kind: Kind, name: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
+        Self::over(Access::Admin, kind, Names::exact(name))
+    }
+
+    pub(crate) const fn over(access: Access, kind: Kind, names: Names<'a>) -> Self {
+        Self::Grant(Wanted::new(access, kind, names))
+    }
+}
+
 /// Receives the requirements of a request.
 pub type Require<'r, 'a> = &'r mut dyn FnMut(Requirement<'a>);
 
@@ -124,4 +147,16 @@ impl<T: Requires> Requires for Vec<T> {
     fn requires<'a>(&'a self, require: Require<'_, 'a>) {
         self.iter().for_each(|part| part.requires(require));
     }
+}
+
+pub(crate) fn require_session<'a>(session_id: u64, require: Require<'_, 'a>) {
+    if session_id != 0 {
+        require(Requirement::Session(session_id));
+    }
+}
+
+/// A fencing token is no secret, so it works only for the user that got it.
+pub(crate) fn require_holder<'a>(name: &'a str, fencing_token: u64, require: Require<'_, 'a>) {
+    require(Requirement::write(Kind::Lock, name));
+    require(Requirement::LockHolder { name: name.into(), fencing_token });
 }

@@ -3,8 +3,12 @@
 use bytes::Bytes;
 
 use crate::{
-    core::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},
-    properties,
+    QuotaCheck, Rate, Retry,
+    core::{
+        command::of,
+        limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},
+    },
+    policy,
     testing::{Harness, delete, put, range},
     validate, validate_range,
 };
@@ -73,7 +77,7 @@ fn a_transaction_needs_space_if_either_list_puts() {
     let txn = |success: &[&RequestOp], failure: &[&RequestOp]| {
         let list = |ops: &[&RequestOp]| ops.iter().map(|&op| op.clone()).collect();
         let (success, failure) = (list(success), list(failure));
-        properties(&Op::Txn(TxnRequest { success, failure, ..TxnRequest::default() })).needs_space
+        policy(&Op::Txn(TxnRequest { success, failure, ..TxnRequest::default() })).needs_space()
     };
     assert!(!txn(&[&delete], &[&delete]));
     assert!(txn(&[&put], &[]) && txn(&[&delete], &[&put]));
@@ -85,4 +89,26 @@ fn applying_checks_again() {
     let before = harness.state();
     assert_eq!(harness.refused(put("", "x")).reason(), Reason::InvalidArgument);
     assert_eq!(harness.state(), before);
+}
+
+#[test]
+fn a_command_with_a_field_for_a_request_id_is_deduplicated_by_it() {
+    for mut op in Op::all() {
+        let bare = of(&op).to_op();
+        let Some(id) = op.request_id_mut() else {
+            assert!(!matches!(policy(&op).retry, Retry::ByNode(_)), "{op:?} cannot take an id");
+            continue;
+        };
+        id.push_str("7:1:1");
+        assert_eq!(policy(&op).request_id(), "7:1:1", "{op:?}");
+        assert_eq!(of(&op).fingerprint(), of(&bare).fingerprint(), "{op:?}");
+    }
+}
+
+#[test]
+fn a_command_that_needs_space_is_limited_by_rates_and_quotas() {
+    for op in Op::all().filter(|op| policy(op).needs_space()) {
+        assert_ne!(policy(&op).rate, Rate::Free, "{op:?}");
+        assert_eq!(policy(&op).quota, QuotaCheck::Enforced, "{op:?}");
+    }
 }

@@ -17,6 +17,7 @@ use prost::Message;
 use self::{overlay::Overlay, touched::Touched};
 use crate::core::{
     access::rights::{AuthHead, Rights},
+    audit::Record,
     budget::{Allowance, Budget},
     effect::{End, Keyspace},
     request_id::{RequestKey, Requester, Requests},
@@ -80,6 +81,8 @@ pub(crate) struct WriteBuffer<'a> {
     /// What the unit's commit of a transaction did to keys. Its outcome omits that, but the audit
     /// log needs it.
     pub(crate) committed_keys: Option<TxnResponse>,
+    /// The record of the current command, if it ends something of another user.
+    pub(crate) intervention: Option<Record>,
     /// How many changes there were before the entry.
     changes_before: usize,
     store: &'a dyn Reader,
@@ -156,6 +159,7 @@ impl<'a> WriteBuffer<'a> {
             rights: None,
             growth: BTreeMap::new(),
             committed_keys: None,
+            intervention: None,
             changes_before: 0,
             now: head.time,
             index: head.index,
@@ -198,7 +202,7 @@ impl<'a> WriteBuffer<'a> {
     /// Starts a unit of work, whose changes are atomic and share a revision.
     pub(crate) fn begin(&mut self) {
         self.budget = Budget::new(self.config.limits);
-        self.committed_keys = None;
+        (self.committed_keys, self.intervention) = (None, None);
         self.overlay.mark();
         self.unit.effects = self.effects();
         let (unit, head) = (&mut self.unit, &self.head);

@@ -105,6 +105,11 @@ pub(crate) fn settle(buffer: &mut WriteBuffer<'_>) -> Result<Option<Refusal>, St
     Ok(exceeded)
 }
 
+/// The same, but fails with that refusal.
+pub(crate) fn enforce(buffer: &mut WriteBuffer<'_>) -> Result<(), Error> {
+    settle(buffer)?.map_or(Ok(()), |exceeded| Err(exceeded.into()))
+}
+
 pub(crate) fn quota_exceeded(namespace: &str, quota: &str, limit: u64, message: String) -> Refusal {
     let refusal = refusal(Reason::QuotaExceeded, message);
     refusal.with("namespace", namespace).with("quota", quota).with("limit", limit)

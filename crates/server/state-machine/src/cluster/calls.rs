@@ -1,0 +1,49 @@
+//! Records in the audit log the administrative calls that change no rows.
+
+use crate::core::{
+    access::requirement::{Require, Requirement, cluster as cluster_names},
+    audit::Record,
+    command::{Command, done},
+    error::{Error, invalid},
+    policy::Policy,
+    rows::write_buffer::WriteBuffer,
+};
+use quorate_proto::{
+    auth::v1::Kind,
+    command::v1::{
+        Done, Origin, Outcome, RecordCall, Refusal, outcome::Result as Answer, record_call::Call,
+    },
+};
+
+/// Its only effect is its event.
+impl Command for RecordCall {
+    fn policy(&self) -> Policy<'_> {
+        Policy::HOUSEKEEPING
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(match self.call {
+            Some(Call::TransferLeadership(_)) => {
+                Requirement::write(Kind::Cluster, cluster_names::LEADERSHIP)
+            }
+            Some(Call::SaveSnapshot(_)) | None => Requirement::ADMINISTRATOR,
+        });
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        match &self.call {
+            Some(Call::TransferLeadership(transfer)) => {
+                vec![Record::new("TransferLeadership", transfer.target_id, "")]
+            }
+            Some(Call::SaveSnapshot(_)) | None => vec![Record::new("SaveSnapshot", "", "")],
+        }
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        self.call.map(drop).ok_or_else(|| invalid("`call` is missing"))
+    }
+
+    fn apply(&self, _: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        done(Done {})
+    }
+}

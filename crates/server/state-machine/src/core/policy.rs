@@ -1,0 +1,168 @@
+//! What every command declares about itself, without the state.
+//!
+//! The request layer, the replica, the machine and erasures act on these declarations alone.
+
+use bytes::Bytes;
+
+use quorate_proto::{
+    command::v1::outcome::Result as Answer,
+    discovery::v1::RegisterRequest,
+    kv::v1::{StreamedPut, TxnRequest, request_op::Request},
+};
+
+/// The declarations of a command. There is no default: a command names each field.
+#[derive(Clone, Copy, Debug)]
+pub struct Policy<'a> {
+    /// The first key or name that it concerns, for logs; empty if it has none.
+    pub subject: &'a [u8],
+    /// How it is retried.
+    pub retry: Retry<'a>,
+    /// Whether it runs while a disk is nearly full.
+    pub disk: Disk,
+    /// What it counts against the rates of namespaces.
+    pub rate: Rate,
+    /// Whether the quotas of namespaces can refuse it.
+    pub quota: QuotaCheck,
+    /// What the node that receives it checks before it proposes it.
+    pub precheck: Precheck<'a>,
+    /// Where it leaves the name of a stream outside its tables, so that an erasure finds it. This
+    /// must not depend on the request.
+    pub streams: &'static [Mention],
+}
+
+impl<'a> Policy<'a> {
+    /// That of the cluster's own upkeep, which no limit may stop.
+    pub(crate) const HOUSEKEEPING: Self = Self {
+        subject: &[],
+        retry: Retry::WithoutId,
+        disk: Disk::Unrestricted,
+        rate: Rate::Free,
+        quota: QuotaCheck::Exempt,
+        precheck: Precheck::None,
+        streams: &[],
+    };
+
+    /// The request id; empty if the command has none.
+    #[must_use]
+    pub const fn request_id(&self) -> &'a str {
+        match self.retry {
+            Retry::ByClient(id) | Retry::ByNode(id) => id,
+            Retry::WithoutId => "",
+        }
+    }
+
+    /// Whether the command may make the state larger.
+    #[must_use]
+    pub fn needs_space(&self) -> bool {
+        self.disk == Disk::NeedsSpace
+    }
+}
+
+/// How a command is retried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retry<'a> {
+    /// It has no request id: a repetition is harmless, or the command recognizes it in the state.
+    WithoutId,
+    /// It takes effect at most once for this request id, which is empty if the client gave none.
+    ByClient(&'a str),
+    /// The same, and for a protocol without request ids the node retries it with an id of its own.
+    ByNode(&'a str),
+}
+
+/// Whether a command runs while a disk is nearly full (decision 7).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disk {
+    /// No: it may make the state larger.
+    NeedsSpace,
+    /// Until a quarter of the reserve is used, because each repetition adds rows or history.
+    UsesReserve,
+    /// It removes data, but its audit event may take more than it frees. If the cluster has users,
+    /// only an administrator may run it once a quarter of the reserve is used.
+    AuditedRemoval,
+    /// Yes: it deletes, ends or renews something, and the reserve has space for its entry.
+    Unrestricted,
+}
+
+/// What a command counts against the writes per second of namespaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rate {
+    /// One write for each name that its grants let it write. A lock only fences it, and is free.
+    Counted,
+    /// The same, but its lock counts too.
+    CountedWithLocks,
+    /// Nothing more: the front end has counted it before it decompressed the request.
+    CountedEarlier,
+    /// Nothing, as for deletions, renewals and deliveries.
+    Free,
+}
+
+/// Whether a command is refused if it takes a namespace above a quota. Its rows count in any case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QuotaCheck {
+    /// It is refused.
+    Enforced,
+    /// Only its `apply` knows whether it adds an object, and enforces the quotas then.
+    ChecksItself,
+    /// It is never refused. A deletion, for example, may pass a lock to a waiter.
+    Exempt,
+}
+
+/// A check that needs more than the replicated state, so that the receiving node makes it.
+#[derive(Clone, Copy, Debug)]
+pub enum Precheck<'a> {
+    /// There is none.
+    None,
+    /// These keys must exist already if the node's index of keys is full.
+    NewKeys(PutKeys<'a>),
+    /// The instance must not be that of a node.
+    Instance {
+        /// Its service.
+        service: &'a str,
+    },
+    /// The same, and nodes must be allowed to send its probe.
+    Registration(&'a RegisterRequest),
+    /// The document must parse and match its schema.
+    Document,
+    /// A majority of the remaining voters must be reachable.
+    Majority {
+        /// The member that leaves.
+        without: u64,
+        /// The peer address of the member that replaces it.
+        successor: Option<&'a str>,
+    },
+}
+
+/// The keys that a command may put.
+#[derive(Clone, Copy, Debug)]
+pub enum PutKeys<'a> {
+    /// That of a put.
+    One(&'a Bytes),
+    /// Those of a part of a put stream.
+    Batch(&'a [StreamedPut]),
+    /// Those of both branches of a transaction.
+    Txn(&'a TxnRequest),
+}
+
+impl PutKeys<'_> {
+    /// Whether one of the keys passes a test.
+    pub fn any(self, mut test: impl FnMut(&Bytes) -> bool) -> bool {
+        match self {
+            Self::One(key) => test(key),
+            Self::Batch(puts) => puts.iter().any(|put| test(&put.key)),
+            Self::Txn(txn) => {
+                txn.leaves().any(|leaf| matches!(leaf, Request::Put(put) if test(&put.key)))
+            }
+        }
+    }
+}
+
+/// A place in which a command leaves the name of a stream.
+#[derive(Clone, Copy, Debug)]
+pub enum Mention {
+    /// The object of its audit events with this action.
+    AuditObject(&'static str),
+    /// The grants in the detail of its audit events with this action.
+    AuditGrants(&'static str),
+    /// Its remembered outcome, if this function finds the name there.
+    Outcome(fn(&Answer, &str) -> bool),
+}
