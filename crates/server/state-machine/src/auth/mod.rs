@@ -6,6 +6,7 @@ pub(crate) mod namespaces;
 mod read;
 mod requests;
 pub(crate) mod roles;
+mod setup;
 #[cfg(test)]
 mod tests;
 mod users;

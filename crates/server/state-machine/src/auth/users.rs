@@ -6,12 +6,9 @@
 use bytes::Bytes;
 
 use crate::{
-    auth::{
-        admin::{
-            admit_to_namespace, changed, changes_detail, check_count, check_name, exists,
-            not_found, require_in_any_mode, require_roles, token_detail,
-        },
-        roles,
+    auth::admin::{
+        admit_to_namespace, changed, changes_detail, check_count, check_name, exists, not_found,
+        require_in_any_mode, require_roles, token_detail,
     },
     core::{
         access::{
@@ -19,29 +16,25 @@ use crate::{
             rights::ANONYMOUS,
         },
         audit::Record,
-        command::{CHECKED, Command, done},
+        command::{CHECKED, Command},
         duration,
         error::{Error, invalid},
         limits::{check_size, check_text},
         policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{tables::last_number, write_buffer::WriteBuffer},
         tenant::rows::{
-            ADMIN, CredentialRow, UserRow, load_role, members_key, recovered_key, user_key,
-            user_name_key,
+            ADMIN, CredentialRow, UserRow, load_role, members_key, user_key, user_name_key,
         },
     },
     event::audit::NODE,
 };
 use quorate_proto::{
     auth::v1::{
-        Access, CreateTokenRequest, CreateTokenResponse, CreateUserRequest, CreateUserResponse,
-        DeleteUserRequest, DeleteUserResponse, Grant, InitRequest, InitResponse, Kind, Mode,
-        RevokeTokenRequest, RevokeTokenResponse, Secret, SetModeRequest, SetModeResponse, Token,
-        UpdateUserRequest, UpdateUserResponse,
+        CreateTokenRequest, CreateTokenResponse, CreateUserRequest, CreateUserResponse,
+        DeleteUserRequest, DeleteUserResponse, RevokeTokenRequest, RevokeTokenResponse, Secret,
+        Token, UpdateUserRequest, UpdateUserResponse,
     },
-    command::v1::{
-        Actor, Done, Origin, Outcome, Reason, RecoverAdmin, Refusal, outcome::Result as Answer,
-    },
+    command::v1::{Actor, Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     refusal,
 };
 use quorate_store::StoreError;
@@ -54,16 +47,15 @@ const ADMINISTRATORS_MAX: usize = 256;
 /// The most roles, identities and tokens of a user.
 const USER_ROLES_MAX: usize = 32;
 const IDENTITIES_MAX: usize = 8;
-const TOKENS_MAX: usize = 32;
+pub(super) const TOKENS_MAX: usize = 32;
 /// The longest identity and the longest label, in bytes.
 const IDENTITY_BYTES_MAX: usize = 512;
 const LABEL_BYTES_MAX: usize = 128;
 /// How long a token is valid: by default, at most, and if it comes from a node's disk.
 const TOKEN_TTL: Duration = Duration::from_secs(90 * 86_400);
 const TOKEN_TTL_MAX: Duration = Duration::from_secs(3_653 * 86_400);
-const RECOVERY_TTL: Duration = Duration::from_secs(86_400);
 
-fn check_secret(secret: Option<&Secret>) -> Result<(), Refusal> {
+pub(super) fn check_secret(secret: Option<&Secret>) -> Result<(), Refusal> {
     let Some(Secret { sha256, scram }) = secret.filter(|it| it.sha256.len() == 32) else {
         return Err(invalid("`secret.sha256` must have the 32 bytes of the token's hash"));
     };
@@ -82,7 +74,7 @@ fn check_secret(secret: Option<&Secret>) -> Result<(), Refusal> {
     ))
 }
 
-fn read_ttl(ttl: Option<&prost_types::Duration>) -> Result<Duration, Refusal> {
+pub(super) fn read_ttl(ttl: Option<&prost_types::Duration>) -> Result<Duration, Refusal> {
     let ttl = ttl.map_or(Ok(TOKEN_TTL), |ttl| duration::read(ttl, "ttl"))?;
     if (duration::TTL_MIN..=TOKEN_TTL_MAX).contains(&ttl) {
         return Ok(ttl);
@@ -116,7 +108,7 @@ fn find(buffer: &WriteBuffer<'_>, name: &str) -> Result<UserRow, Error> {
     Ok(UserRow::named(buffer, name)?.ok_or_else(|| not_found("user", name))?)
 }
 
-fn new_user(buffer: &mut WriteBuffer<'_>, name: &str) -> UserRow {
+pub(super) fn new_user(buffer: &mut WriteBuffer<'_>, name: &str) -> UserRow {
     UserRow { id: next_id(buffer), name: name.to_owned(), ..UserRow::default() }
 }
 
@@ -133,7 +125,7 @@ fn add_parts(buffer: &mut WriteBuffer<'_>, user: &mut UserRow, roles: &[String],
 }
 
 /// Adds a token, and removes those that have expired.
-fn add_token(
+pub(super) fn add_token(
     buffer: &mut WriteBuffer<'_>,
     user: &mut UserRow,
     secret: Option<&Secret>,
@@ -152,7 +144,7 @@ fn add_token(
 }
 
 /// Replaces a user; `None` is a missing one.
-fn store(
+pub(super) fn store(
     buffer: &mut WriteBuffer<'_>,
     old: Option<&UserRow>,
     new: Option<&UserRow>,
@@ -231,155 +223,6 @@ fn admit_roles(buffer: &WriteBuffer<'_>, roles: &[String]) -> Result<(), Refusal
     }
     let count = buffer.scan_prefix(members_key(ADMIN)).count();
     check_count("the list of users with the role \"admin\"", count, ADMINISTRATORS_MAX)
-}
-
-/// Gives the user `admin` a token, and creates what is missing for that.
-fn admit_administrator(
-    buffer: &mut WriteBuffer<'_>,
-    secret: Option<&Secret>,
-    terms: (Duration, &str),
-) -> Result<Option<Token>, Error> {
-    if load_role(buffer, ADMIN)?.is_none() {
-        let everything = Grant::on_prefix(Access::Admin, Kind::Cluster, "");
-        roles::create(buffer, ADMIN, &[everything])?;
-        buffer.head.auth.mode = Mode::Off;
-    }
-    let old = UserRow::named(buffer, ADMIN)?;
-    let mut user = old.clone().unwrap_or_else(|| new_user(buffer, ADMIN));
-    // Its limits must not block the way back in.
-    user.roles = vec![ADMIN.to_owned()];
-    let tokens = user.credentials.iter().filter(|it| it.secret.is_some()).count();
-    let oldest = user.credentials.iter().position(|it| it.secret.is_some());
-    if let Some(oldest) = oldest.filter(|_| tokens == TOKENS_MAX) {
-        user.credentials.remove(oldest);
-    }
-    let token = add_token(buffer, &mut user, secret, terms);
-    store(buffer, old.as_ref(), Some(&user))?;
-    Ok(token)
-}
-
-/// The token of the user `admin` with this secret, which shows that a command is a retry.
-fn known_token(
-    buffer: &WriteBuffer<'_>,
-    secret: Option<&Secret>,
-) -> Result<Option<Token>, StoreError> {
-    let hash = |secret: Option<&Secret>| secret.map(|it| it.sha256.clone());
-    let credentials = UserRow::named(buffer, ADMIN)?.unwrap_or_default().credentials;
-    let known = credentials.iter().find(|it| hash(it.secret.as_ref()) == hash(secret));
-    Ok(known.and_then(|it| it.token(buffer.head.time_offset)))
-}
-
-impl Command for InitRequest {
-    fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::WithoutId,
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[],
-        }
-    }
-
-    fn grants<'a>(&'a self, _: Require<'_, 'a>) {
-        // The command refuses to run twice.
-    }
-
-    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        // These two have no request id; a retry changes nothing.
-        if buffer.head.auth.version != buffer.entry_number() {
-            return Vec::new();
-        }
-        vec![Record::new("InitAuth", "admin", format_args!("mode {}", self.mode().word()))]
-    }
-
-    fn check(&self) -> Result<(), Refusal> {
-        check_secret(self.secret.as_ref())?;
-        read_ttl(self.ttl.as_ref()).map(drop)
-    }
-
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        if let Some(token) = known_token(buffer, self.secret.as_ref())? {
-            return done(InitResponse { token: Some(token) });
-        }
-        if buffer.head.auth.version != 0 {
-            let message = "this cluster has an administrator; if its token is lost, run `quorate \
-                           auth recover` on a node";
-            return Err(refusal(Reason::AuthObjectExists, message).into());
-        }
-        let terms = (read_ttl(self.ttl.as_ref()).expect(CHECKED), "init");
-        let token = admit_administrator(buffer, self.secret.as_ref(), terms)?;
-        buffer.head.auth.mode = self.mode().max(Mode::Off);
-        changed(buffer, InitResponse { token })
-    }
-}
-
-impl Command for RecoverAdmin {
-    fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
-    }
-
-    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
-        require(Requirement::Node);
-    }
-
-    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        // These two have no request id; a retry changes nothing.
-        if buffer.head.auth.version != buffer.entry_number() {
-            return Vec::new();
-        }
-        vec![Record::new("RecoverAdmin", "admin", "")]
-    }
-
-    fn check(&self) -> Result<(), Refusal> {
-        check_secret(self.secret.as_ref())
-    }
-
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        // A node that crashes before it deletes its file proposes it again, maybe after a revocation.
-        let used = recovered_key(&self.secret.as_ref().expect(CHECKED).sha256);
-        if buffer.get(&used)?.is_some() {
-            return done(Done {});
-        }
-        buffer.put(used, Bytes::new());
-        admit_administrator(buffer, self.secret.as_ref(), (RECOVERY_TTL, "recovery"))?;
-        changed(buffer, Done {})
-    }
-}
-
-impl Command for SetModeRequest {
-    fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Free,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
-    }
-
-    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
-        require_in_any_mode(Requirement::ADMINISTRATOR, require);
-    }
-
-    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        vec![Record::new("SetAuthMode", self.mode().word(), "")]
-    }
-
-    fn check(&self) -> Result<(), Refusal> {
-        match self.mode() {
-            Mode::Unspecified => Err(invalid("`mode` must be off, observe or enforce")),
-            Mode::Off | Mode::Observe | Mode::Enforce => Ok(()),
-        }
-    }
-
-    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let previous = core::mem::replace(&mut buffer.head.auth.mode, self.mode());
-        changed(buffer, SetModeResponse { previous: previous.into() })
-    }
 }
 
 impl Command for CreateUserRequest {

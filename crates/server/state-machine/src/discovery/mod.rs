@@ -1,5 +1,6 @@
 //! Service discovery: instances, their probes, and the maintenance of their ids.
 
+mod health;
 mod instances;
 #[cfg(test)]
 mod lifetime_tests;

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::{Applied, ChangeKind, testing::Harness, validate_resolve};
-use quorate_proto::discovery::v1::ResolveRequest;
 use quorate_proto::{
-    command::v1::{ExpireSessions, ExpiredSession, command::Op, outcome},
+    command::v1::{ExpireSessions, ExpiredSession, ReportProbe, command::Op, outcome},
+    discovery::v1::{ResolveRequest, SetInstanceHealthRequest, SetInstanceStateRequest},
     session::v1::{CloseSessionRequest, OpenSessionRequest},
 };
 

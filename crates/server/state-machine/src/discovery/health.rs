@@ -1,0 +1,199 @@
+//! Changes the state and the health of a registered instance.
+
+use crate::{
+    core::{
+        access::requirement::{Require, Requirement},
+        audit::Record,
+        command::{Command, done},
+        error::{Error, invalid},
+        limits::check_text,
+        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
+        rows::write_buffer::{self, WriteBuffer},
+    },
+    discovery::{
+        instances::{
+            NAME_BYTES_MAX, check_health, check_state, find, kept_health, kept_state, load, remove,
+            update,
+        },
+        maintenance,
+    },
+};
+use quorate_proto::{
+    NODE_SERVICE,
+    auth::v1::Kind as GrantKind,
+    command::v1::{Done, Origin, Outcome, Refusal, ReportProbe, outcome::Result as Answer},
+    discovery::v1::{
+        InstanceState, SetInstanceHealthRequest, SetInstanceHealthResponse,
+        SetInstanceStateRequest, SetInstanceStateResponse,
+    },
+};
+use quorate_types::{LogTime, plant};
+
+/// Sets whether an instance accepts new calls. Everything else stays, including its session.
+/// Setting the current state changes nothing. Only an operator's SERVING ends an operator's
+/// maintenance.
+impl Command for SetInstanceStateRequest {
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.instance_id.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::Instance { service: &self.service },
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(GrantKind::Service, &self.service));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        // It is ordinary work if a process or a node drains its own instance.
+        if self.registration_id != 0 || self.service == NODE_SERVICE {
+            return Vec::new();
+        }
+        let state = self.state().as_str_name().trim_start_matches("INSTANCE_STATE_");
+        let detail = format!("instance {}: {}", self.instance_id, state.to_ascii_lowercase());
+        vec![Record::new("SetInstanceState", &self.service, detail)]
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_text("service", &self.service, 1, NAME_BYTES_MAX)?;
+        check_text("instance_id", &self.instance_id, 1, NAME_BYTES_MAX)?;
+        check_state(self.state)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let (service, id) = (&self.service, &self.instance_id);
+        let is_operator = self.operator || self.registration_id == 0;
+        let was_held = maintenance::holds(buffer, service, id)?;
+        plant!(OwnStateEndsMaintenance if !is_operator => let was_held = false);
+        let in_maintenance = match self.state() {
+            InstanceState::Maintenance if is_operator => true,
+            InstanceState::Serving if is_operator => false,
+            _ => was_held,
+        };
+        if was_held && !in_maintenance {
+            maintenance::end(buffer, service, id)?;
+        }
+        let mut instance = match find(buffer, service, id, self.registration_id) {
+            Err(Error::Refused(_)) if was_held && self.registration_id == 0 => {
+                return done(SetInstanceStateResponse { revision: 0, in_maintenance });
+            }
+            found => found?,
+        };
+        if in_maintenance && !was_held {
+            maintenance::begin(buffer, &instance)?;
+        }
+        let state =
+            if in_maintenance { InstanceState::Maintenance } else { kept_state(self.state()) };
+        if kept_state(instance.state()) != state {
+            instance.set_state(state);
+            update(buffer, &mut instance)?;
+        }
+        done(SetInstanceStateResponse { revision: instance.revision, in_maintenance })
+    }
+}
+
+/// Sets the health of an instance that checks itself. Setting the current health changes nothing.
+impl Command for SetInstanceHealthRequest {
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.instance_id.as_bytes(),
+            retry: Retry::ByClient(&self.request_id),
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::Instance { service: &self.service },
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::write(GrantKind::Service, &self.service));
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_text("service", &self.service, 1, NAME_BYTES_MAX)?;
+        check_text("instance_id", &self.instance_id, 1, NAME_BYTES_MAX)?;
+        check_health(self.health, &self.detail)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let id = &self.instance_id;
+        let mut instance = find(buffer, &self.service, id, self.registration_id)?;
+        plant!(OwnReportOverridesProbe => instance.probe = None);
+        if instance.probe.is_some() {
+            return Err(invalid(format!(
+                "`health` of instance \"{id}\" is set by its probe; use the state MAINTENANCE to \
+                 take it out of service"
+            ))
+            .into());
+        }
+        let health = kept_health(self.health());
+        if instance.checked_health() != health {
+            instance.set_checked_health(health);
+            instance.health_detail.clone_from(&self.detail);
+            update(buffer, &mut instance)?;
+        }
+        done(SetInstanceHealthResponse { revision: instance.revision })
+    }
+}
+
+/// Sets the health that a probe found, unless the instance has changed since the probe began. So a
+/// late report affects neither a new registration nor the result of a later probe.
+///
+/// An instance that stays critical is removed by a report too, never by a timer: log time also
+/// passes while nothing probes it.
+impl Command for ReportProbe {
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: &[],
+            retry: Retry::WithoutId,
+            disk: Disk::UsesReserve,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_health(self.health, &self.detail)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let Some(mut instance) = load(buffer, &self.service, &self.instance_id)? else {
+            return done(Done {});
+        };
+        plant!(StaleProbeReportApplied => instance.revision = self.revision);
+        plant!(ProbeEndsMaintenance => instance.set_state(InstanceState::Unspecified));
+        if instance.revision != self.revision {
+            return done(Done {});
+        }
+        plant!(CriticalRemovedEarly => if let Some(at) = &mut instance.removal_time { *at = buffer.now.to_timestamp() });
+        if !self.remove {
+            instance.set_checked_health(kept_health(self.health()));
+            instance.health_detail.clone_from(&self.detail);
+            update(buffer, &mut instance)?;
+        } else if instance.removal_time.is_some_and(|at| LogTime::from_timestamp(at) <= buffer.now)
+        {
+            remove(buffer, &instance)?;
+        }
+        done(Done {})
+    }
+}
