@@ -25,13 +25,8 @@ use uuid::{Uuid, Variant};
 use self::windows::Window;
 use crate::{
     core::{
-        command::Command,
-        error::Error,
+        Command, Error, Fields, Key, Table, WriteBuffer, decode,
         request_id::{RequestId, RequestKey, Requester, Requests, reused},
-        rows::{
-            tables::{Fields, Key, Table},
-            write_buffer::{WriteBuffer, decode},
-        },
     },
     session::{
         self,

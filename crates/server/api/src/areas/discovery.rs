@@ -10,7 +10,7 @@ use crate::{
 };
 use quorate_proto::{
     NODE_SERVICE,
-    command::v1::{Reason, Refusal, command::Op},
+    command::v1::{Reason, Refusal},
     discovery::v1::{
         Instance, InstanceEvent, ListMaintenanceRequest, ListMaintenanceResponse,
         ListServicesRequest, ListServicesResponse, RegisterRequest, RenewRequest, RenewResponse,

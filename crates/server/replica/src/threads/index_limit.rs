@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::threads::shared::Shared;
 use quorate_proto::{
     command::v1::{Reason, Refusal, command::Op},
-    kv::v1::{RangeRequest, TxnRequest, request_op::Request},
+    kv::v1::RangeRequest,
     refusal,
 };
 use quorate_state_machine::{Precheck, policy};

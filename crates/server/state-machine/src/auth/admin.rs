@@ -3,14 +3,11 @@
 use core::fmt::Display;
 
 use crate::core::{
-    access::{
-        names::NAMESPACE_BYTES_MAX,
-        requirement::{Require, Requirement, Wanted},
-    },
+    Error, Key, Require, Requirement, Wanted, WriteBuffer,
+    access::names::NAMESPACE_BYTES_MAX,
     audit::list,
-    error::{Error, invalid},
+    invalid,
     limits::too_many,
-    rows::{tables::Key, write_buffer::WriteBuffer},
     tenant::{rows::NamespaceRow, usage::quota_exceeded},
 };
 use quorate_proto::{

@@ -6,14 +6,15 @@ use bytes::Bytes;
 
 use crate::{
     core::{
+        Fields, Key, Keyspace, Table, WriteBuffer,
         access::names::namespace_of,
-        effect::Keyspace,
+        decode, miscounted,
         rows::{
             keyspace::{Current, current_key},
-            tables::{Fields, Key, Quota, Size, Table, miscounted},
-            write_buffer::{WriteBuffer, decode, text},
+            tables::{Quota, Size},
         },
         tenant::rows::{NamespaceRow, namespace_key},
+        text,
     },
     event::stream::StreamRow,
 };

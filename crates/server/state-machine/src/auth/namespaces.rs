@@ -11,16 +11,10 @@ use crate::{
         counting, roles,
     },
     core::{
-        access::requirement::{Require, Requirement},
-        audit::Record,
-        command::Command,
-        error::Error,
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{
-            tables::{Fields, Key, Table},
-            write_buffer::{WriteBuffer, decode, text},
-        },
+        Command, Disk, Error, Fields, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, Table, WriteBuffer, decode,
         tenant::rows::{NamespaceRow, namespace_key, role_key},
+        text,
     },
 };
 use quorate_proto::{

@@ -5,15 +5,10 @@ use prost::Message;
 use crate::{
     auth::{admin::not_found, roles::check_wanted},
     core::{
-        access::{names::Names, requirement::Wanted, rights::Rights},
-        error::{Error, invalid},
-        rows::{
-            page::{page_size, page_start},
-            tables::{Fields, Key, Table, miscounted},
-            view::View,
-            write_buffer::{decode, text},
-        },
+        Error, Fields, Key, Names, Rights, Table, View, Wanted, decode, invalid, miscounted,
+        rows::page::{page_size, page_start},
         tenant::rows::{NamespaceRow, UserRow, load_role},
+        text,
     },
 };
 use quorate_proto::auth::v1::{

@@ -2,9 +2,9 @@
 
 use crate::{
     auth::admin::require_in_any_mode,
-    core::access::{
-        names::Names,
-        requirement::{Require, Requirement, Requires, require_holder, require_session},
+    core::{
+        Names, Require, Requirement, Requires,
+        access::requirement::{require_holder, require_session},
     },
     event::filter::require_events,
     transaction::rows::resource_requirement,

@@ -8,16 +8,13 @@ use crate::{
         exists, not_found, require_grants, require_in_any_mode,
     },
     core::{
-        access::requirement::{Require, Requirement, cluster},
-        audit::Record,
-        command::Command,
-        error::{Error, invalid},
+        Command, Disk, Error, Mention, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, WriteBuffer,
+        access::requirement::cluster,
+        invalid,
         limits::check_size,
-        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{
-            tables::{last_number, miscounted},
-            write_buffer::WriteBuffer,
-        },
+        miscounted,
+        rows::tables::last_number,
         tenant::rows::{ADMIN, UserRow, load_role, members_key, role_key},
     },
 };

@@ -9,12 +9,8 @@ use crate::{
         users::{TOKENS_MAX, add_token, check_secret, new_user, read_ttl, store},
     },
     core::{
-        access::requirement::{Require, Requirement},
-        audit::Record,
-        command::{CHECKED, Command, done},
-        error::{Error, invalid},
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::write_buffer::WriteBuffer,
+        CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, WriteBuffer, done, invalid,
         tenant::rows::{ADMIN, UserRow, load_role, recovered_key},
     },
 };

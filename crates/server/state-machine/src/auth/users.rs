@@ -11,17 +11,12 @@ use crate::{
         require_in_any_mode, require_roles, token_detail,
     },
     core::{
-        access::{
-            requirement::{Require, Requirement},
-            rights::ANONYMOUS,
-        },
-        audit::Record,
-        command::{CHECKED, Command},
-        duration,
-        error::{Error, invalid},
+        CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, WriteBuffer,
+        access::rights::ANONYMOUS,
+        duration, invalid,
         limits::{check_size, check_text},
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{tables::last_number, write_buffer::WriteBuffer},
+        rows::tables::last_number,
         tenant::rows::{
             ADMIN, CredentialRow, UserRow, load_role, members_key, user_key, user_name_key,
         },

@@ -1,12 +1,8 @@
 //! Records in the audit log the administrative calls that change no rows.
 
 use crate::core::{
-    access::requirement::{Require, Requirement, cluster as cluster_names},
-    audit::Record,
-    command::{Command, done},
-    error::{Error, invalid},
-    policy::Policy,
-    rows::write_buffer::WriteBuffer,
+    Command, Error, Policy, Record, Require, Requirement, WriteBuffer,
+    access::requirement::cluster as cluster_names, done, invalid,
 };
 use quorate_proto::{
     auth::v1::Kind,

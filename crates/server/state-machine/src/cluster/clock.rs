@@ -7,13 +7,8 @@
 
 use crate::{
     core::{
-        access::requirement::{Require, Requirement},
-        audit::Record,
-        command::{Command, done},
-        duration,
-        error::Error,
-        policy::Policy,
-        rows::{head::Head, write_buffer::WriteBuffer},
+        Command, Error, Policy, Record, Require, Requirement, WriteBuffer, done, duration,
+        rows::head::Head,
     },
     dedup::windows::lower_forgotten,
 };

@@ -10,18 +10,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     cluster::roster::{Roster, roster_key},
     core::{
-        access::requirement::{Require, Requirement},
-        audit::Record,
-        command::{CHECKED, Command, done},
-        effect::Keyspace,
-        error::{Error, invalid},
-        policy::Policy,
-        rows::{
-            keyspace,
-            tables::{Key, Table},
-            view::View,
-            write_buffer::{self, WriteBuffer},
-        },
+        CHECKED, Command, Error, Key, Keyspace, Policy, Record, Require, Requirement, Table, View,
+        WriteBuffer, done, invalid,
+        rows::{keyspace, write_buffer},
     },
 };
 use quorate_proto::{

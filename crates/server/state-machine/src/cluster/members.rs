@@ -5,14 +5,10 @@
 use crate::{
     cluster::{id_key, roster::Roster},
     core::{
-        access::requirement::{Require, Requirement},
-        audit::Record,
-        command::{Command, done},
-        effect::Keyspace,
-        error::{Error, invalid},
+        Command, Disk, Error, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, WriteBuffer, done, invalid,
         limits::{check_address, too_many},
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::write_buffer::{self, WriteBuffer},
+        rows::write_buffer,
     },
 };
 use quorate_proto::{

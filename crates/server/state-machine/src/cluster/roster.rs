@@ -4,13 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::core::{
-    effect::Keyspace,
-    rows::{
-        keyspace,
-        tables::{Key, Table},
-        view::View,
-        write_buffer::{self, WriteBuffer},
-    },
+    Key, Keyspace, Table, View, WriteBuffer,
+    rows::{keyspace, write_buffer},
 };
 use quorate_proto::{
     cluster::v1::{Member, MemberState},

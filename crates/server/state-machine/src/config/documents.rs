@@ -9,19 +9,14 @@
 use prost::Message as _;
 
 use crate::core::{
-    access::requirement::{Require, Requirement},
-    audit::Record,
-    command::{CHECKED, Command, done},
-    effect::Keyspace,
-    error::{Error, catch_refusal, invalid},
+    CHECKED, Command, Disk, Error, Key, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record,
+    Require, Requirement, Retry, Table, View, WriteBuffer, catch_refusal, decode, done, invalid,
     limits::{check_size, check_text},
-    policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
+    miscounted,
     rows::{
         keyspace,
         page::{page_size, page_start},
-        tables::{Key, Table, miscounted},
-        view::View,
-        write_buffer::{WriteBuffer, decode, load, read_number},
+        write_buffer::{load, read_number},
     },
 };
 use quorate_proto::{

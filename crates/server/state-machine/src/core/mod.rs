@@ -18,3 +18,21 @@ pub(crate) mod rows;
 pub(crate) mod settings;
 pub(crate) mod tenant;
 pub(crate) mod timers;
+
+// What most commands need.
+pub(crate) use access::{
+    names::Names,
+    requirement::{Require, Requirement, Requires, Wanted},
+    rights::Rights,
+};
+pub(crate) use audit::Record;
+pub(crate) use command::{CHECKED, Command, done};
+pub(crate) use effect::{End, Keyspace};
+pub(crate) use error::{Error, catch_refusal, invalid};
+pub(crate) use policy::{Disk, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry};
+pub(crate) use rows::{
+    tables::{Fields, Key, Table, miscounted},
+    view::View,
+    write_buffer::{WriteBuffer, decode, text},
+};
+pub(crate) use timers::TimerKind;

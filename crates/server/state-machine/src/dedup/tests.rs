@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use crate::{
     RequestId,
-    core::rows::tables::{Key, Table},
+    core::{Key, Table},
     dedup::REQUEST_WINDOW,
     testing::{Harness, range},
 };

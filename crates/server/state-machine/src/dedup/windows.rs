@@ -4,10 +4,7 @@
 //! the limit for window 0, and the other half divided among the rest. So one tenant's requests never
 //! push out another's. The rows of a window are numbered, with the window in the highest bits.
 
-use crate::core::rows::{
-    tables::{Key, Table, last_number},
-    write_buffer::{WriteBuffer, decode},
-};
+use crate::core::{Key, Table, WriteBuffer, decode, rows::tables::last_number};
 use quorate_store::StoreError;
 
 /// The bits of a request's number that count within its window.

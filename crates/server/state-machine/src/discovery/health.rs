@@ -2,13 +2,8 @@
 
 use crate::{
     core::{
-        access::requirement::{Require, Requirement},
-        audit::Record,
-        command::{Command, done},
-        error::{Error, invalid},
-        limits::check_text,
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::write_buffer::{self, WriteBuffer},
+        Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require, Requirement,
+        Retry, WriteBuffer, done, invalid, limits::check_text,
     },
     discovery::{
         instances::{

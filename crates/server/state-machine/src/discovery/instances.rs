@@ -16,18 +16,14 @@ use prost::Message as _;
 
 use crate::{
     core::{
-        access::requirement::{Require, Requirement, cluster as cluster_names, require_session},
-        audit::Record,
-        command::{CHECKED, Command, done},
-        duration,
-        effect::{End, Keyspace},
-        error::{Error, grant_ended, invalid, session_not_found},
+        CHECKED, Command, Disk, End, Error, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record,
+        Require, Requirement, Retry, WriteBuffer,
+        access::requirement::{cluster as cluster_names, require_session},
+        done, duration,
+        error::{grant_ended, session_not_found},
+        invalid,
         limits::{ADDRESS_BYTES_MAX, check_address, check_metadata, check_size, check_text},
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{
-            keyspace,
-            write_buffer::{self, WriteBuffer},
-        },
+        rows::{keyspace, write_buffer},
     },
     discovery::{
         maintenance::{self, CHOSEN_ID_PREFIX},

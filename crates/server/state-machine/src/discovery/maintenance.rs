@@ -6,13 +6,7 @@
 
 use prost::Message as _;
 
-use crate::core::{
-    error::Error,
-    rows::{
-        tables::{Key, Table},
-        write_buffer::{WriteBuffer, decode},
-    },
-};
+use crate::core::{Error, Key, Table, WriteBuffer, decode};
 use quorate_proto::{
     auth::v1::Kind,
     command::v1::Reason,

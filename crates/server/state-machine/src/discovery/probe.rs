@@ -4,8 +4,7 @@ use core::ops::RangeInclusive;
 use std::collections::BTreeSet;
 
 use crate::core::{
-    duration,
-    error::invalid,
+    duration, invalid,
     limits::{check_size, check_text, too_many},
 };
 use quorate_proto::{

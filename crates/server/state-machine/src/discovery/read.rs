@@ -4,14 +4,11 @@ use prost::Message as _;
 
 use super::instances::{NAME_BYTES_MAX, decode_instance, row_key};
 use crate::core::{
-    effect::Keyspace,
-    error::invalid,
+    Key, Keyspace, Table, View, invalid,
     limits::{check_metadata, check_text},
     rows::{
         keyspace,
         page::{page_size, page_start},
-        tables::{Key, Table},
-        view::View,
         write_buffer,
     },
 };

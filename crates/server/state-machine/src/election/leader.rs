@@ -6,21 +6,10 @@ use std::borrow::Cow;
 
 use crate::{
     core::{
-        access::{
-            names::Names,
-            requirement::{Require, Requirement},
-        },
-        audit::Record,
-        command::{Command, done},
-        effect::Keyspace,
-        error::Error,
+        Command, Disk, Error, Keyspace, Names, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, View, WriteBuffer, decode, done,
         limits::{HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_size, check_text},
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{
-            keyspace,
-            view::View,
-            write_buffer::{WriteBuffer, decode},
-        },
+        rows::keyspace,
     },
     lock,
 };

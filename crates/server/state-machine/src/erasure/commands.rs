@@ -3,13 +3,8 @@
 use super::rows::{ErasureRow, Erasures, erased_key, hash_of};
 use crate::{
     core::{
-        access::requirement::Require,
-        audit::Record,
-        command::{Command, done},
-        error::{Error, invalid},
-        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{block::StoredEvent, write_buffer::WriteBuffer},
-        timers::TimerKind,
+        Command, Disk, Error, Mention, Policy, Precheck, QuotaCheck, Rate, Record, Require, Retry,
+        TimerKind, WriteBuffer, done, invalid, rows::block::StoredEvent,
     },
     event::{
         limits::LimitsRow,

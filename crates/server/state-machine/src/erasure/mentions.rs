@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use crate::core::{command::policy, policy::Mention};
+use crate::core::{Mention, command::policy};
 use quorate_proto::command::v1::{Outcome, command::Op};
 use serde_json::Value;
 

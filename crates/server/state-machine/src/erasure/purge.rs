@@ -7,19 +7,8 @@ use super::rows::{ErasureRow, Erasures};
 use crate::{
     cluster::roster::Roster,
     core::{
-        access::{
-            requirement::{Require, Requirement},
-            rights::Rights,
-        },
-        audit::Record,
-        command::{Command, done},
-        error::{Error, invalid},
-        policy::Policy,
-        rows::{
-            tables::miscounted,
-            view::View,
-            write_buffer::{self, WriteBuffer},
-        },
+        Command, Error, Policy, Record, Require, Requirement, Rights, View, WriteBuffer, done,
+        invalid, miscounted, rows::write_buffer,
     },
     event::audit,
 };

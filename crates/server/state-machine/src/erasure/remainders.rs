@@ -7,10 +7,7 @@ use bytes::Bytes;
 use super::{mentions::contains, rows::ErasureRow};
 use crate::{
     auth::roles::role_names,
-    core::rows::{
-        tables::{Key, Table},
-        write_buffer::{WriteBuffer, decode},
-    },
+    core::{Key, Table, WriteBuffer, decode},
     event::{limits::rule_key, sweep::spend_all},
     group::{self, group_names},
     sql::roster,

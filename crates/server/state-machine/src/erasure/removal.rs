@@ -12,14 +12,7 @@ use super::{
     rows::{ErasureRow, Erasures, Stage},
 };
 use crate::{
-    core::{
-        rows::{
-            block::StoredEvent,
-            tables::{Fields, Key, Table, miscounted},
-            write_buffer::WriteBuffer,
-        },
-        timers::TimerKind,
-    },
+    core::{Fields, Key, Table, TimerKind, WriteBuffer, miscounted, rows::block::StoredEvent},
     dedup,
     event::{
         notices, prefixes, retention,

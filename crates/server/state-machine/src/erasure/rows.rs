@@ -7,10 +7,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::{
     cluster,
-    core::rows::{
-        tables::{Key, Table},
-        write_buffer,
-    },
+    core::{Key, Table, rows::write_buffer},
 };
 use quorate_proto::event::v1::{Erasure, ErasureState};
 use quorate_store::{Reader, StoreError};

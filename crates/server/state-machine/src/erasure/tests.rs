@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::mentions::contains;
 use crate::{
     FEATURE_LEVEL, Limits, Machine, MachineConfig, Seen, Supply,
-    core::rows::tables::Table,
+    core::Table,
     testing::{Decided as _, Harness},
 };
 use quorate_proto::{

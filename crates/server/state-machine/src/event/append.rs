@@ -13,13 +13,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     core::{
-        access::requirement::{Require, Requirement, Requires},
-        audit::Record,
-        command::{Command, done},
-        error::{Error, invalid},
+        Command, Disk, Error, Mention, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Requires, Retry, WriteBuffer, done, invalid,
         limits::{TAG_BYTES_MAX, check_metadata, check_size, check_text, too_many},
-        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{tables::miscounted, write_buffer::WriteBuffer},
+        miscounted,
     },
     event::{
         conditions::{self, check_expectation},

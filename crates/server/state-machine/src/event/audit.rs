@@ -5,7 +5,7 @@
 //! neither has a retry. An event never contains a value, a document or a secret.
 
 use crate::{
-    core::{audit::Record, rows::write_buffer::WriteBuffer},
+    core::{Record, WriteBuffer},
     event,
 };
 use quorate_proto::{AUDIT_STREAM, event::v1::Event};

@@ -5,12 +5,10 @@
 
 use crate::{
     core::{
+        Error, WriteBuffer,
         budget::Budget,
-        error::{Error, invalid},
-        rows::{
-            block::{Block, StoredEvent},
-            write_buffer::WriteBuffer,
-        },
+        invalid,
+        rows::block::{Block, StoredEvent},
     },
     event::{
         filter::check_indexed,

@@ -1,11 +1,7 @@
 //! Selects events by stream, type and tags: in reads, subscriptions and conditions.
 
 use crate::core::{
-    access::{
-        names::Names,
-        requirement::{Require, Requirement},
-    },
-    error::invalid,
+    Names, Require, Requirement, invalid,
     limits::{STREAM_BYTES_MAX, TAG_BYTES_MAX, check_text, too_many},
     rows::block::matches,
 };

@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::core::rows::{
-    block::StoredEvent,
-    tables::{Key, Table, last_number},
-    write_buffer::WriteBuffer,
+use crate::core::{
+    Key, Table, WriteBuffer,
+    rows::{block::StoredEvent, tables::last_number},
 };
 use quorate_proto::event::v1::EventFilter;
 use quorate_store::{Reader, StoreError};

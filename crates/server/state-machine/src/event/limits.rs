@@ -6,14 +6,8 @@
 
 use crate::{
     core::{
-        audit::list,
-        command::CHECKED,
-        duration,
-        error::invalid,
-        rows::{
-            tables::{Fields, Key, Table},
-            write_buffer::{self, WriteBuffer},
-        },
+        CHECKED, Fields, Key, Table, WriteBuffer, audit::list, duration, invalid,
+        rows::write_buffer,
     },
     event::stream::StreamRow,
 };

@@ -7,7 +7,10 @@ use core::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use crate::{
-    core::rows::{block::Block, tables::Fields, view::View, write_buffer},
+    core::{
+        Fields, View,
+        rows::{block::Block, write_buffer},
+    },
     event::{
         page::EventPage,
         span::{spans, version_until},

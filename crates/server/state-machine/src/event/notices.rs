@@ -3,14 +3,7 @@
 //! Notices are numbered without gaps, and only the latest are kept. A reader that may have missed one
 //! gets a refusal. A notice takes no position, so it never appears in a read of events.
 
-use crate::core::{
-    error::Error,
-    rows::{
-        tables::{Key, Table, miscounted},
-        view::View,
-        write_buffer::{self, WriteBuffer},
-    },
-};
+use crate::core::{Error, Key, Table, View, WriteBuffer, miscounted, rows::write_buffer};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     event::v1::Deletion,

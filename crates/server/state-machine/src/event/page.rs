@@ -7,12 +7,10 @@ use uuid::Uuid;
 
 use crate::{
     core::{
-        error::Error,
+        Error, Fields, View,
         rows::{
             block::StoredEvent,
             page::{page_size, page_start},
-            tables::Fields,
-            view::View,
             write_buffer,
         },
     },

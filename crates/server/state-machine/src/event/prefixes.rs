@@ -8,22 +8,12 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        access::{
-            names::Names,
-            requirement::{Require, Requirement},
-        },
-        audit::Record,
-        command::{Command, done},
-        error::{Error, invalid},
+        Command, Disk, Error, Fields, Key, Mention, Names, Policy, Precheck, QuotaCheck, Rate,
+        Record, Require, Requirement, Retry, Table, TimerKind, View, WriteBuffer, decode, done,
+        invalid,
         limits::{check_text, too_many},
-        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{
-            tables::{Fields, Key, Table},
-            view::View,
-            write_buffer::{WriteBuffer, decode, text},
-        },
         tenant::usage::check_share,
-        timers::TimerKind,
+        text,
     },
     event::{
         limits::{LimitsRow, check_change, limits_detail, rule_key},

@@ -8,13 +8,8 @@ use ring::digest::{SHA256, digest};
 
 use super::{notices, stream::StreamRow};
 use crate::core::{
-    access::names::Names,
-    rows::{
-        head,
-        tables::{Key, Table},
-        view::View,
-        write_buffer::{self, WriteBuffer},
-    },
+    Key, Names, Table, View, WriteBuffer,
+    rows::{head, write_buffer},
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},

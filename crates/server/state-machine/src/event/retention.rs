@@ -7,17 +7,9 @@
 
 use crate::{
     core::{
-        access::requirement::Require,
-        audit::Record,
-        command::{CHECKED, Command, done},
-        error::{Error, invalid},
-        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{
-            block::StoredEvent,
-            view::View,
-            write_buffer::{self, WriteBuffer},
-        },
-        timers::TimerKind,
+        CHECKED, Command, Disk, Error, Mention, Policy, Precheck, QuotaCheck, Rate, Record,
+        Require, Retry, TimerKind, View, WriteBuffer, done, invalid,
+        rows::{block::StoredEvent, write_buffer},
     },
     event::{
         compact,

@@ -4,10 +4,13 @@
 use uuid::Uuid;
 
 use crate::{
-    core::rows::{
-        block::{Block, derive_id, position_in},
-        tables::{Key, Table, last_number, miscounted},
-        write_buffer,
+    core::{
+        Key, Table, miscounted,
+        rows::{
+            block::{Block, derive_id, position_in},
+            tables::last_number,
+            write_buffer,
+        },
     },
     event::stream::StreamRow,
 };

@@ -7,10 +7,7 @@
 use prost_types::Timestamp;
 
 use crate::{
-    core::{
-        error::invalid,
-        rows::{block::Block, view::View},
-    },
+    core::{View, invalid, rows::block::Block},
     event::{span::span_at, stream::load_stream},
 };
 use quorate_proto::{

@@ -4,12 +4,10 @@
 use std::collections::BTreeMap;
 
 use crate::core::{
-    access::requirement::Requirement,
-    error::invalid,
+    Fields, Key, Requirement, Table, invalid,
     limits::{STREAM_BYTES_MAX, check_text},
     rows::{
         block::{Block, StoredEvent},
-        tables::{Fields, Key, Table},
         write_buffer,
     },
 };

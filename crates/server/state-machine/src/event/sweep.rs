@@ -1,8 +1,8 @@
 //! What all removals of events share: one budget of work for each entry, and their reports.
 
-use crate::core::rows::{
-    block::StoredEvent,
-    write_buffer::{RemovalObserver, WriteBuffer},
+use crate::core::{
+    WriteBuffer,
+    rows::{block::StoredEvent, write_buffer::RemovalObserver},
 };
 use quorate_store::StoreError;
 use quorate_types::{Duration, LogTime};

@@ -7,10 +7,11 @@ use uuid::Uuid;
 
 use crate::{
     cluster,
-    core::rows::{
-        block::{BLOCK_EVENTS_MAX, Block, BlockHead, StoredEvent, block_key, body_bytes, millis},
-        tables::miscounted,
-        write_buffer::WriteBuffer,
+    core::{
+        WriteBuffer, miscounted,
+        rows::block::{
+            BLOCK_EVENTS_MAX, Block, BlockHead, StoredEvent, block_key, body_bytes, millis,
+        },
     },
     event::{
         index::Labels,

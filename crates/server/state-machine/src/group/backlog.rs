@@ -9,10 +9,7 @@
 use prost::Message as _;
 
 use crate::{
-    core::{
-        rows::write_buffer::{self, WriteBuffer},
-        timers::TimerKind,
-    },
+    core::{TimerKind, WriteBuffer, rows::write_buffer},
     event::{
         cursor::{Cursor, Selection, Step},
         stream::{StreamRow, load_stream, owing_key, stream_key},

@@ -6,14 +6,9 @@
 
 use crate::{
     core::{
-        access::requirement::{Require, Requirement},
-        audit::{Record, list},
-        command::{CHECKED, Command, done},
-        duration,
-        error::{Error, invalid},
+        CHECKED, Command, Disk, Error, Mention, Policy, Precheck, QuotaCheck, Rate, Record,
+        Require, Requirement, Retry, WriteBuffer, audit::list, done, duration, invalid,
         limits::check_text,
-        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::write_buffer::WriteBuffer,
     },
     event::{start::check_from, stream::first_owing},
     group::settings::group_names,

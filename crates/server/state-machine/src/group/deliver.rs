@@ -4,15 +4,10 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        access::requirement::{Require, Requirement},
-        audit::Record,
-        command::{Command, done},
-        duration,
-        error::Error,
+        Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require, Requirement,
+        Retry, TimerKind, WriteBuffer, done, duration,
         limits::{check_text, too_many},
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{tables::last_number, write_buffer::WriteBuffer},
-        timers::TimerKind,
+        rows::tables::last_number,
     },
     event::stream::{Lookup, Trims},
 };

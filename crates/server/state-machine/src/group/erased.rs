@@ -8,10 +8,7 @@ use super::{
     rows::{EntryRow, Group, GroupRow, List, group_key},
 };
 use crate::{
-    core::rows::{
-        tables::{last_number, miscounted},
-        write_buffer::{WriteBuffer, decode},
-    },
+    core::{WriteBuffer, decode, miscounted, rows::tables::last_number},
     event::sweep::{is_spent, spend},
 };
 use quorate_proto::group::v1::Group as Settings;

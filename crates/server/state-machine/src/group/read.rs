@@ -2,11 +2,10 @@
 
 use crate::{
     core::{
-        error::Error,
+        Error, View,
         rows::{
             page::{page_size, page_start},
             tables::last_number,
-            view::View,
             write_buffer,
         },
     },

@@ -4,7 +4,7 @@ use super::{
     backlog::Walk,
     rows::{EntryRow, GroupRow, List, State, group_key},
 };
-use crate::{core::rows::write_buffer::decode, testing::Recount};
+use crate::{core::decode, testing::Recount};
 use quorate_store::StoreError;
 use quorate_types::Position;
 

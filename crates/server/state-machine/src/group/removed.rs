@@ -9,10 +9,12 @@ use core::ops::RangeInclusive;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::core::rows::{
-    block::StoredEvent,
-    tables::{Fields, Key, Table, miscounted},
-    write_buffer::{self, RemovalObserver, WriteBuffer},
+use crate::core::{
+    Fields, Key, Table, WriteBuffer, miscounted,
+    rows::{
+        block::StoredEvent,
+        write_buffer::{self, RemovalObserver},
+    },
 };
 use quorate_proto::group::v1::Group as Settings;
 use quorate_store::{Reader, StoreError};

@@ -6,12 +6,8 @@
 use bytes::Bytes;
 
 use crate::core::{
-    duration,
-    rows::{
-        tables::{Key, Table, last_number},
-        write_buffer::{self, WriteBuffer},
-    },
-    timers::TimerKind,
+    Key, Table, TimerKind, WriteBuffer, duration,
+    rows::{tables::last_number, write_buffer},
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},

@@ -8,19 +8,12 @@ use prost_types::Timestamp;
 
 use crate::{
     core::{
-        access::requirement::{Require, Requirement, Requires},
-        audit::Record,
-        command::{Command, done},
-        duration,
-        error::{Error, invalid},
+        Command, Disk, Error, Key, Mention, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Requires, Retry, Table, TimerKind, WriteBuffer, done, duration, invalid,
         limits::{check_size, check_text, too_many},
-        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{
-            tables::{Key, Table, last_number, miscounted},
-            write_buffer::{self, WriteBuffer},
-        },
+        miscounted,
+        rows::{tables::last_number, write_buffer},
         tenant::usage::check_share,
-        timers::TimerKind,
     },
     event::{
         filter::{check_filters, require_events},

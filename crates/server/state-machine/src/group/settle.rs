@@ -3,14 +3,9 @@
 //! A delivery can be settled once, even after its timeout, as long as it is the event's last one.
 
 use crate::core::{
-    access::requirement::{Require, Requirement},
-    audit::Record,
-    command::{CHECKED, Command, done},
-    duration,
-    error::{Error, invalid},
+    CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+    Requirement, Retry, WriteBuffer, done, duration, invalid,
     limits::{check_size, check_text, too_many},
-    policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-    rows::write_buffer::WriteBuffer,
 };
 use quorate_proto::{
     auth::v1::Kind,

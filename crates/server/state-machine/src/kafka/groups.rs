@@ -9,15 +9,11 @@ use prost::Message;
 
 use crate::{
     core::{
-        access::requirement::{Require, Requirement},
-        audit::Record,
-        command::{CHECKED, Command, done},
-        error::{Error, invalid},
+        CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, TimerKind, WriteBuffer, done, invalid,
         limits::{TAG_BYTES_MAX, check_size, too_many},
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::write_buffer::WriteBuffer,
         tenant::usage,
-        timers::{TimerKind, WORK_INTERVAL},
+        timers::WORK_INTERVAL,
     },
     kafka::{
         offsets,

@@ -8,12 +8,10 @@ use prost::Message;
 
 use crate::{
     core::{
-        error::Error,
+        Error, Fields, Key, Table, WriteBuffer,
         limits::{check_size, too_many},
-        rows::{
-            tables::{Fields, Key, Table},
-            write_buffer::{WriteBuffer, load, text},
-        },
+        rows::write_buffer::load,
+        text,
     },
     kafka::rows::store,
 };

@@ -2,13 +2,8 @@
 
 use crate::{
     core::{
-        access::requirement::Require,
-        audit::Record,
-        command::{Command, done},
-        error::{Error, invalid},
-        limits::too_many,
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::write_buffer::WriteBuffer,
+        Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require, Retry,
+        WriteBuffer, done, invalid, limits::too_many,
     },
     event::append::{append_batch, check_content},
     kafka::{

@@ -8,16 +8,9 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        access::requirement::{Require, Requirement},
-        audit::Record,
-        command::{Command, done},
-        error::{Error, invalid},
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{
-            tables::{Fields, Key, Table, last_number},
-            write_buffer::WriteBuffer,
-        },
-        timers::{TimerKind, WORK_INTERVAL},
+        Command, Disk, Error, Fields, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, Table, TimerKind, WriteBuffer, done, invalid,
+        rows::tables::last_number, timers::WORK_INTERVAL,
     },
     kafka::rows::load_stream,
 };

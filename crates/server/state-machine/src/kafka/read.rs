@@ -4,13 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::{
     core::{
-        access::{names::Names, requirement::Wanted, rights::Rights},
-        error::{Error, catch_refusal},
-        limits::too_many,
-        rows::{
-            view::View,
-            write_buffer::{decode, load, text},
-        },
+        Error, Names, Rights, View, Wanted, catch_refusal, decode, limits::too_many,
+        rows::write_buffer::load, text,
     },
     event::{
         cursor::Selection,

@@ -4,17 +4,8 @@ use prost::Message;
 
 use crate::{
     core::{
-        access::{
-            names::{NAMESPACE_BYTES_MAX, Names},
-            requirement::{Requirement, Wanted},
-            rights::Rights,
-        },
-        error::{Error, invalid},
-        limits::check_text,
-        rows::{
-            tables::{Key, Table},
-            write_buffer::{WriteBuffer, load},
-        },
+        Error, Key, Names, Requirement, Rights, Table, Wanted, WriteBuffer,
+        access::names::NAMESPACE_BYTES_MAX, invalid, limits::check_text, rows::write_buffer::load,
     },
     event::stream::{StreamRow, stream_key},
 };

@@ -2,7 +2,7 @@
 
 use crate::{
     RECORDS_MAX,
-    core::rows::tables::Table,
+    core::Table,
     testing::{Decided as _, Harness, Map},
 };
 use quorate_proto::{

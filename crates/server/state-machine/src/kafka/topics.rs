@@ -6,16 +6,8 @@ use prost::Message as _;
 
 use crate::{
     core::{
-        access::{
-            names::Names,
-            requirement::{Require, Requirement},
-        },
-        audit::Record,
-        command::{Command, done},
-        error::{Error, invalid},
-        limits::check_metadata,
-        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::write_buffer::WriteBuffer,
+        Command, Disk, Error, Mention, Names, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, WriteBuffer, done, invalid, limits::check_metadata,
     },
     event::limits::limits_detail,
     kafka::{

@@ -1,6 +1,6 @@
 //! The audit records of deletions of keys.
 
-use crate::core::audit::{Record, shown};
+use crate::core::{Record, audit::shown};
 use quorate_proto::kv::v1::{
     DeleteRangeRequest, DeleteRangeResponse, TxnRequest, TxnResponse, request_op::Request,
     response_op::Response,

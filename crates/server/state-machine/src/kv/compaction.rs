@@ -8,17 +8,15 @@
 //! revision replaced, but leaves their own small rows until the next compaction.
 
 use crate::core::{
-    access::requirement::{Require, Requirement, cluster as cluster_names},
-    audit::Record,
-    command::{Command, done},
-    effect::{ChangeKind, Keyspace},
-    error::Error,
-    policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
+    Command, Disk, Error, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+    Requirement, Retry, WriteBuffer,
+    access::requirement::cluster as cluster_names,
+    done,
+    effect::ChangeKind,
     rows::{
         head::{HISTORIES, Swept},
         keyspace::{self, ChangeId},
         read::{check_revision, compacted},
-        write_buffer::WriteBuffer,
     },
 };
 use quorate_proto::{

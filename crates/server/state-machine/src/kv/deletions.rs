@@ -6,13 +6,8 @@
 
 use crate::{
     core::{
-        access::requirement::{Require, Requirement},
-        audit::Record,
-        command::{CHECKED, Command},
-        effect::Keyspace,
-        error::{Error, invalid},
-        policy::Policy,
-        rows::write_buffer::WriteBuffer,
+        CHECKED, Command, Error, Keyspace, Policy, Record, Require, Requirement, WriteBuffer,
+        invalid,
     },
     kv::compaction,
 };

@@ -10,18 +10,14 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        access::requirement::{Require, Requirement, Requires, require_session},
-        audit::Record,
-        command::{Command, done},
-        effect::Keyspace,
-        error::{Error, invalid, session_not_found},
+        Command, Disk, Error, Key, Keyspace, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record,
+        Require, Requirement, Requires, Retry, Table, WriteBuffer,
+        access::requirement::require_session,
+        done,
+        error::session_not_found,
+        invalid,
         limits::{check_key, check_value},
-        policy::{Disk, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry},
         request_id::Requester,
-        rows::{
-            tables::{Key, Table},
-            write_buffer::WriteBuffer,
-        },
     },
     session,
 };

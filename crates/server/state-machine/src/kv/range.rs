@@ -8,12 +8,12 @@ use core::{cmp::Ordering, ops::ControlFlow};
 use bytes::Bytes;
 
 use crate::core::{
+    Error, View,
     budget::Budget,
-    error::{Error, catch_refusal},
+    catch_refusal,
     rows::{
         head::Head,
         read::{self, Collector, Found, validate_range},
-        view::View,
     },
     settings::Limits,
 };

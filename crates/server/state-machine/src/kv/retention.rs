@@ -7,20 +7,12 @@
 use core::ops::RangeInclusive;
 
 use crate::core::{
-    access::requirement::{Require, Requirement, cluster as cluster_names},
-    audit::Record,
-    command::{CHECKED, Command, done},
-    duration,
-    error::{Error, invalid},
-    policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-    rows::{
-        head::{self, Retained},
-        tables::Fields,
-        view::View,
-        write_buffer::WriteBuffer,
-    },
+    CHECKED, Command, Disk, Error, Fields, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+    Requirement, Retry, TimerKind, View, WriteBuffer,
+    access::requirement::cluster as cluster_names,
+    done, duration, invalid,
+    rows::head::{self, Retained},
     settings::MachineConfig,
-    timers::TimerKind,
 };
 use quorate_proto::{
     auth::v1::Kind,

@@ -10,21 +10,14 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        access::{
-            names::Names,
-            requirement::{Require, Requirement, Requires},
-        },
-        audit::Record,
+        Command, Disk, Error, Keyspace, Names, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record,
+        Require, Requirement, Requires, Retry, WriteBuffer,
         budget::Budget,
-        command::{Command, done},
-        effect::Keyspace,
-        error::{Error, invalid},
+        done, invalid,
         limits::check_range,
-        policy::{Disk, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry},
         rows::{
             keyspace::{self, Current},
             read::{self, validate_range},
-            write_buffer::WriteBuffer,
         },
     },
     kv::{self, audit::range_deletions, check_held_lock},

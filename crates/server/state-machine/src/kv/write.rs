@@ -4,20 +4,14 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        access::{
-            names::Names,
-            requirement::{Require, Requirement, Requires, require_holder, require_session},
-        },
-        audit::Record,
-        command::{Command, done},
-        effect::Keyspace,
-        error::{Error, invalid, session_not_found},
+        Command, Disk, Error, Keyspace, Names, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record,
+        Require, Requirement, Requires, Retry, WriteBuffer,
+        access::requirement::{require_holder, require_session},
+        done,
+        error::session_not_found,
+        invalid,
         limits::{LOCK_NAME_BYTES_MAX, check_key, check_range, check_value},
-        policy::{Disk, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry},
-        rows::{
-            keyspace::{self, Binding, current_range},
-            write_buffer::WriteBuffer,
-        },
+        rows::keyspace::{self, Binding, current_range},
         settings::PlantedPanic,
     },
     kv::audit::range_deletion,

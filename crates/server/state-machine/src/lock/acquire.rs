@@ -11,17 +11,17 @@ use super::{
 };
 use crate::{
     core::{
-        access::requirement::{Require, Requirement, require_session},
-        audit::Record,
-        command::{CHECKED, Command},
+        CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, WriteBuffer,
+        access::requirement::require_session,
         duration,
-        error::{Error, grant_ended, invalid, session_not_found},
+        error::{grant_ended, session_not_found},
+        invalid,
         limits::{
             HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_owner, check_size, check_text,
         },
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
+        miscounted,
         request_id::reused,
-        rows::{tables::miscounted, write_buffer::WriteBuffer},
     },
     dedup,
     session::{self, Kind, WAITING_TTL},

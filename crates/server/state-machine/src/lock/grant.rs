@@ -11,12 +11,7 @@ use super::{
     queue::{self, Caller, QueueSlot, Waiter},
 };
 use crate::{
-    core::{
-        duration,
-        effect::Keyspace,
-        rows::{tables::miscounted, write_buffer::WriteBuffer},
-        timers::TimerKind,
-    },
+    core::{Keyspace, TimerKind, WriteBuffer, duration, miscounted},
     dedup, session,
 };
 use quorate_proto::{

@@ -8,13 +8,7 @@ use super::{
     queue::{self, Caller},
 };
 use crate::{
-    core::{
-        rows::{
-            tables::{Fields, Key, Table},
-            write_buffer::{self, WriteBuffer},
-        },
-        timers::TimerKind,
-    },
+    core::{Fields, Key, Table, TimerKind, WriteBuffer, rows::write_buffer},
     session,
 };
 use quorate_proto::command::v1::Origin;

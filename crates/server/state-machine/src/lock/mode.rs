@@ -5,13 +5,7 @@
 
 use core::fmt;
 
-use crate::core::{
-    error::invalid,
-    rows::{
-        tables::{Key, Table},
-        write_buffer::{self, WriteBuffer},
-    },
-};
+use crate::core::{Key, Table, WriteBuffer, invalid, rows::write_buffer};
 use quorate_proto::{ELECTION_PREFIX, command::v1::Refusal, lock::v1::AcquireRequest};
 use quorate_store::{Reader, StoreError};
 use quorate_types::plant;

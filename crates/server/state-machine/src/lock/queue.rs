@@ -7,12 +7,9 @@
 
 use super::mode::{Mode, Sharing};
 use crate::core::{
+    Fields, Key, Table, TimerKind, WriteBuffer,
     request_id::{RequestId, Requester},
-    rows::{
-        tables::{Fields, Key, Table},
-        write_buffer::{self, WriteBuffer},
-    },
-    timers::TimerKind,
+    rows::write_buffer,
 };
 use quorate_proto::command::v1::Origin;
 use quorate_store::StoreError;

@@ -6,10 +6,9 @@ use super::{
     queue::{self, Queue, QueueSlot, Waiter},
 };
 use crate::core::{
-    duration,
-    effect::{Change, ChangeKind, Keyspace},
-    error::Error,
-    rows::{keyspace, page::page_size, tables::Fields, view::View, write_buffer},
+    Error, Fields, Keyspace, View, duration,
+    effect::{Change, ChangeKind},
+    rows::{keyspace, page::page_size, write_buffer},
 };
 use quorate_proto::{
     auth::v1 as auth,

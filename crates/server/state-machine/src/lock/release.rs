@@ -13,18 +13,13 @@ use super::{
 };
 use crate::{
     core::{
-        access::requirement::{Require, Requirement, require_holder},
-        audit::Record,
-        command::{Command, done},
-        effect::{End, Keyspace},
-        error::Error,
+        Command, Disk, End, Error, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, TimerKind, WriteBuffer,
+        access::requirement::require_holder,
+        done,
         limits::{OWNER_BYTES_MAX, check_text},
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{
-            tables::miscounted,
-            write_buffer::{self, WriteBuffer},
-        },
-        timers::TimerKind,
+        miscounted,
+        rows::write_buffer,
     },
     dedup,
     session::{self, ending},

@@ -12,16 +12,16 @@ use prost::Message as _;
 use crate::{
     auth::counting,
     core::{
-        command::{self, COMMAND_VERSION, Command, validate},
-        error::{Error, catch_refusal, invalid},
+        Command, Error, QuotaCheck, WriteBuffer, catch_refusal,
+        command::{self, COMMAND_VERSION, validate},
+        invalid,
         level::{self, FIRST_LEVEL},
-        policy::QuotaCheck,
         request_id::Requests,
         rows::{
             applied::Applied,
             head::{self, Counters, Head},
             tables::is_miscounted,
-            write_buffer::{self, Finished, WriteBuffer, timers::first_timer},
+            write_buffer::{Finished, timers::first_timer},
         },
         settings::{MachineConfig, PlantedPanic},
         tenant::usage,

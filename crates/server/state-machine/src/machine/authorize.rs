@@ -7,13 +7,7 @@
 
 use crate::{
     core::{
-        access::{
-            names::Names,
-            requirement::{Requirement, Requires, Wanted},
-            rights::Rights,
-        },
-        error::{Error, catch_refusal},
-        rows::view::View,
+        Error, Names, Requirement, Requires, Rights, View, Wanted, catch_refusal,
         tenant::rows::{UserRow, load_role},
     },
     group, kafka, lock, session, shard,

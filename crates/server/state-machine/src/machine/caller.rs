@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use crate::{
     core::{
-        access::{cache::RightsCache, requirement::Requires, rights::Rights},
-        error::Error,
-        rows::write_buffer::WriteBuffer,
+        Error, Requires, Rights, WriteBuffer, access::cache::RightsCache,
         tenant::resolve::rights_of,
     },
     machine::authorize::{self, Verdict},

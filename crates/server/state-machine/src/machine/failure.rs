@@ -14,7 +14,7 @@ use std::{
 use prost::Message as _;
 
 use crate::core::{
-    access::rights::ANONYMOUS, settings::PlantedPanic, tenant::rows::UserRow, timers::TimerKind,
+    TimerKind, access::rights::ANONYMOUS, settings::PlantedPanic, tenant::rows::UserRow,
 };
 use quorate_proto::command::v1::Command;
 use quorate_raft::{Entry, Payload};

@@ -4,11 +4,8 @@ use prost::Message as _;
 
 use crate::{
     core::{
-        command::Command as _,
-        error::{Error, catch_refusal},
-        request_id::Requests,
-        rows::{head, view::View, write_buffer::WriteBuffer},
-        settings::MachineConfig,
+        Error, View, WriteBuffer, catch_refusal, command::Command as _, request_id::Requests,
+        rows::head, settings::MachineConfig,
     },
     kv::txn::{only_reads, txn},
     machine::reports::Areas,

@@ -5,8 +5,8 @@ use core::ops::RangeInclusive;
 use crate::{
     cluster::roster::Roster,
     core::{
-        effect::End,
-        rows::write_buffer::{Observer, RemovalObserver, WriteBuffer},
+        End, WriteBuffer,
+        rows::write_buffer::{Observer, RemovalObserver},
     },
     erasure, group, lock, shard, sql,
 };

@@ -9,13 +9,11 @@
 use crate::{
     cluster,
     core::{
-        audit::Record,
+        End, Fields, Key, Record, Table, WriteBuffer,
         budget::Allowance,
-        effect::End,
         rows::{
             head::{self, HISTORIES, Head},
-            tables::{Fields, Key, Table},
-            write_buffer::{self, Finished, WriteBuffer},
+            write_buffer::{self, Finished},
         },
         settings::MachineConfig,
         tenant::usage,

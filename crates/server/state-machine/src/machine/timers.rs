@@ -2,17 +2,18 @@
 
 use crate::{
     core::{
-        rows::write_buffer::{self, WriteBuffer, timers::Timer},
+        TimerKind, WriteBuffer,
+        rows::write_buffer::{self, timers::Timer},
         settings::PlantedPanic,
         tenant::history,
-        timers::{TimerKind, WORK_INTERVAL},
+        timers::WORK_INTERVAL,
     },
     erasure,
     event::{compact, prefixes, retention},
     group, kafka,
     kv::{self, compaction},
     lock,
-    machine::failure::{self, Work},
+    machine::failure::Work,
     shard, sql, transaction,
 };
 use quorate_store::StoreError;

@@ -9,17 +9,13 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        command,
-        effect::Keyspace,
-        error::catch_refusal,
+        Fields, Keyspace, Table, View, WriteBuffer, catch_refusal, command,
         request_id::Requests,
         rows::{
             block::Block,
             head,
             keyspace::ChangeRow,
-            tables::{Fields, Owner, Table, last_number},
-            view::View,
-            write_buffer::WriteBuffer,
+            tables::{Owner, last_number},
         },
         settings::MachineConfig,
     },

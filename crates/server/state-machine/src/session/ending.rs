@@ -17,20 +17,19 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        access::requirement::{Require, Requirement, require_session},
-        audit::Record,
+        Command, Disk, End, Error, Fields, Key, Keyspace, Policy, Precheck, QuotaCheck, Rate,
+        Record, Require, Requirement, Retry, Table, View, WriteBuffer,
+        access::requirement::require_session,
         budget::Allowance,
-        command::{Command, done},
-        effect::{End, Keyspace, SessionEffect},
-        error::{Error, invalid, session_not_found},
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
+        done,
+        effect::SessionEffect,
+        error::session_not_found,
+        invalid, miscounted,
         request_id::check_is_uuid,
         rows::{
             keyspace::{self, LeaseSize},
             page::page_start,
-            tables::{Fields, Key, Table, miscounted},
-            view::View,
-            write_buffer::{self, WriteBuffer},
+            write_buffer,
         },
     },
     session::{self, lease, sequences},

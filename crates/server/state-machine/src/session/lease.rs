@@ -6,13 +6,8 @@
 use bytes::Bytes;
 
 use crate::core::{
-    access::rights::Rights,
-    error::Error,
-    rows::{
-        keyspace::{Binding, LeaseSize},
-        tables::{Fields, Key, Table},
-        write_buffer::WriteBuffer,
-    },
+    Error, Fields, Key, Rights, Table, WriteBuffer,
+    rows::keyspace::{Binding, LeaseSize},
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},

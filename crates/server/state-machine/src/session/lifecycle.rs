@@ -9,23 +9,19 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        access::{
-            requirement::{Require, Requirement},
-            rights::Rights,
-        },
-        audit::Record,
-        command::{CHECKED, Command, done},
-        duration,
-        effect::{Keyspace, SessionEffect},
-        error::{Error, grant_ended, invalid, session_not_found},
+        CHECKED, Command, Disk, Error, Fields, Key, Keyspace, Policy, Precheck, QuotaCheck, Rate,
+        Record, Require, Requirement, Retry, Rights, Table, View, WriteBuffer, done, duration,
+        effect::SessionEffect,
+        error::{grant_ended, session_not_found},
+        invalid,
         limits::check_owner,
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
+        miscounted,
         request_id::check_is_uuid,
         rows::{
             page::{page_size, page_start},
-            tables::{Fields, Key, Table, last_number, miscounted},
-            view::{SessionInfo, View},
-            write_buffer::{self, WriteBuffer},
+            tables::last_number,
+            view::SessionInfo,
+            write_buffer,
         },
         tenant::rows::UserRow,
     },

@@ -3,15 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    core::{
-        effect::Keyspace,
-        error::Error,
-        limits::too_many,
-        rows::{
-            tables::{Fields, Key, Table},
-            view::{SessionInfo, View},
-        },
-    },
+    core::{Error, Fields, Key, Keyspace, Table, View, limits::too_many, rows::view::SessionInfo},
     session::{lease, lifecycle::bound},
 };
 use quorate_proto::{auth::v1::Kind, session::v1::DescribeResponse};

@@ -2,10 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::core::rows::{
-    tables::{Fields, Key, Table},
-    write_buffer::WriteBuffer,
-};
+use crate::core::{Fields, Key, Table, WriteBuffer};
 use quorate_store::StoreError;
 use quorate_types::SessionId;
 

@@ -10,14 +10,14 @@ use super::{
 };
 use crate::{
     core::{
-        access::requirement::{Require, Requirement, require_session},
-        audit::Record,
-        command::{CHECKED, Command, done},
-        effect::{End, Keyspace},
-        error::{Error, invalid, session_not_found},
+        CHECKED, Command, Disk, End, Error, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record,
+        Require, Requirement, Retry, WriteBuffer,
+        access::requirement::require_session,
+        done,
+        error::session_not_found,
+        invalid,
         limits::{check_text, too_many},
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{keyspace, write_buffer::WriteBuffer},
+        rows::keyspace,
         tenant::usage::{self, check_share},
     },
     discovery::instance_key,

@@ -7,11 +7,8 @@ use super::{
 };
 use crate::{
     core::{
-        effect::Keyspace,
-        rows::{
-            keyspace::{self, Current},
-            write_buffer::WriteBuffer,
-        },
+        Keyspace, WriteBuffer,
+        rows::keyspace::{self, Current},
     },
     discovery::{decode_instance, instance_key},
     session,

@@ -6,10 +6,7 @@ use super::{
     settings::millis,
 };
 use crate::{
-    core::{
-        effect::End,
-        rows::{tables::miscounted, write_buffer::WriteBuffer},
-    },
+    core::{End, WriteBuffer, miscounted},
     lock,
 };
 use quorate_proto::{

@@ -12,10 +12,7 @@ use super::{
     settings::millis,
 };
 use crate::{
-    core::{
-        effect::{End, Keyspace},
-        rows::{tables::miscounted, write_buffer::WriteBuffer},
-    },
+    core::{End, Keyspace, WriteBuffer, miscounted},
     lock,
 };
 use quorate_proto::{

@@ -4,14 +4,11 @@ use prost::Message as _;
 
 use super::rows::{self, Control, MemberRow, Part, ShardRow};
 use crate::core::{
+    Error, Fields, View, decode,
     effect::{Change, ChangeKind},
-    error::Error,
-    rows::{
-        page::{page_size, page_start},
-        tables::{Fields, miscounted},
-        view::View,
-        write_buffer::{decode, text},
-    },
+    miscounted,
+    rows::page::{page_size, page_start},
+    text,
 };
 use quorate_proto::{
     auth::v1::Kind,

@@ -7,13 +7,9 @@
 use prost::Message;
 
 use crate::core::{
-    effect::Keyspace,
-    error::Error,
-    rows::{
-        keyspace,
-        tables::{Fields, Key, Table, miscounted},
-        write_buffer::{self, WriteBuffer, decode, text},
-    },
+    Error, Fields, Key, Keyspace, Table, WriteBuffer, decode, miscounted,
+    rows::{keyspace, write_buffer},
+    text,
 };
 use quorate_proto::{
     command::v1::Reason,

@@ -7,14 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::rows::{Control, MemberRow, ServiceSets, ShardRow};
-use crate::core::{
-    effect::Keyspace,
-    rows::{
-        tables::{Fields, Key, Table},
-        write_buffer::WriteBuffer,
-    },
-    timers::TimerKind,
-};
+use crate::core::{Fields, Key, Keyspace, Table, TimerKind, WriteBuffer};
 use quorate_proto::{SHARD_PREFIX, shard::v1::shard::State};
 use quorate_store::StoreError;
 use quorate_types::LogTime;

@@ -1,8 +1,7 @@
 //! The settings of a shard set: their bounds and defaults.
 
 use crate::core::{
-    duration,
-    error::invalid,
+    duration, invalid,
     limits::{check_text, too_many},
 };
 use quorate_proto::{command::v1::Refusal, shard::v1::ShardSet};

@@ -2,10 +2,12 @@
 
 use crate::{
     Keyspace, View,
-    core::rows::{
-        head::{self, Counts},
-        tables::{Key, Table},
-        write_buffer,
+    core::{
+        Key, Table,
+        rows::{
+            head::{self, Counts},
+            write_buffer,
+        },
     },
     event::stream::StreamRow,
 };

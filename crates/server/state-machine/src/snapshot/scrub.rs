@@ -8,12 +8,11 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::core::{
-    effect::Keyspace,
+    Fields, Key, Keyspace, Table, View,
     rows::{
         head::Head,
         keyspace::ChangeRow,
-        tables::{Fields, Key, Table},
-        view::{View, hex, update},
+        view::{hex, update},
     },
 };
 use quorate_proto::raft::v1::{ScrubStepResponse, ScrubbedRow};

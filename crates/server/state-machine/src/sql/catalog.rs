@@ -13,17 +13,12 @@ use super::{
 };
 use crate::{
     core::{
-        access::requirement::{Require, Requirement, Requires},
-        audit::Record,
-        command::{CHECKED, Command, done},
-        error::{Error, invalid},
+        CHECKED, Command, Disk, Error, Key, Mention, Policy, Precheck, QuotaCheck, Rate, Record,
+        Require, Requirement, Requires, Retry, Table, View, WriteBuffer, done, invalid,
         limits::{STREAM_BYTES_MAX, check_size, check_text},
-        policy::{Disk, Mention, Policy, Precheck, QuotaCheck, Rate, Retry},
         rows::{
             page::{page_size, page_start},
-            tables::{Key, Table},
-            view::View,
-            write_buffer::{self, WriteBuffer},
+            write_buffer,
         },
         tenant::usage::check_share,
     },

@@ -11,18 +11,10 @@ use bytes::Bytes;
 
 use super::{inputs::trimmed_key, roster::Roster};
 use crate::core::{
-    access::requirement::{Require, Requirement},
-    audit::Record,
-    command::{Command, done},
-    error::{Error, invalid},
-    policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-    rows::{
-        tables::{Fields, Key, Table, last_number, miscounted},
-        view::View,
-        write_buffer::{self, WriteBuffer},
-    },
+    Command, Disk, Error, Fields, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+    Requirement, Retry, Table, TimerKind, View, WriteBuffer, done, invalid, miscounted,
+    rows::{tables::last_number, write_buffer},
     settings::PlantedPanic,
-    timers::TimerKind,
 };
 use quorate_proto::{
     command::v1::{CommitQuery, Done, Origin, Outcome, Refusal, outcome::Result as Answer},

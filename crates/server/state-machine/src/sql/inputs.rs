@@ -6,11 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::roster::{Assignment, Roster};
-use crate::core::rows::{
-    tables::{Key, Table},
-    view::View,
-    write_buffer::{WriteBuffer, read_number},
-};
+use crate::core::{Key, Table, View, WriteBuffer, rows::write_buffer::read_number};
 use quorate_store::{Reader, StoreError};
 use quorate_types::Position;
 

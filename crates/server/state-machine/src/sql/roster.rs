@@ -8,19 +8,8 @@ use std::collections::BTreeMap;
 
 use crate::{
     core::{
-        access::{
-            names::Names,
-            requirement::{Require, Requirement, Requires},
-        },
-        audit::Record,
-        command::{Command, done},
-        error::{Error, invalid},
-        policy::Policy,
-        rows::{
-            tables::{Key, Table},
-            view::View,
-            write_buffer::{self, WriteBuffer},
-        },
+        Command, Error, Key, Names, Policy, Record, Require, Requirement, Requires, Table, View,
+        WriteBuffer, done, invalid, rows::write_buffer,
     },
     session::{self, Kind},
 };

@@ -7,16 +7,10 @@ use super::{
     roster::{self, Assignment, Roster},
 };
 use crate::core::{
-    access::{
-        names::Names,
-        requirement::{Require, Requirement, Wanted},
-    },
-    audit::Record,
-    command::{Command, done},
-    error::Error,
+    Command, Disk, Error, Names, Policy, Precheck, QuotaCheck, Rate, Record, Require, Requirement,
+    Retry, View, Wanted, WriteBuffer, done,
     limits::{STREAM_BYTES_MAX, check_size, check_text},
-    policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-    rows::{page::page_size, view::View, write_buffer::WriteBuffer},
+    rows::page::page_size,
     tenant::rows::UserRow,
 };
 use quorate_proto::{

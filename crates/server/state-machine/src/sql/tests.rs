@@ -3,7 +3,7 @@
 use prost::Message as _;
 
 use super::roster::{Assignment, Roster};
-use crate::{core::rows::tables::Table, testing::Harness};
+use crate::{core::Table, testing::Harness};
 use quorate_proto::{
     command::v1::{
         AdvanceTime, AssignQueries, CatalogChanged, CommitQuery, CreateDefinition,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{
     View,
-    core::rows::tables::{Key, Table},
+    core::{Key, Table},
 };
 use quorate_proto::event::v1::Erasure;
 use quorate_store::StoreError;

@@ -7,11 +7,13 @@ use bytes::Bytes;
 use crate::{
     Keyspace, View,
     auth::counting,
-    core::rows::{
-        head::{self, Counters, Counts},
-        keyspace::LeaseSize,
-        tables::{Fields, Key, Table},
-        write_buffer::{decode, text},
+    core::{
+        Fields, Key, Table, decode,
+        rows::{
+            head::{self, Counters, Counts},
+            keyspace::LeaseSize,
+        },
+        text,
     },
     dedup,
     event::{

@@ -6,16 +6,11 @@
 
 use crate::{
     core::{
-        access::{
-            names::Names,
-            requirement::{Require, Requirement, Requires, Wanted},
-        },
-        audit::{Record, shown},
-        command::{CHECKED, Command, done},
-        error::{Error, invalid},
+        CHECKED, Command, Disk, Error, Names, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record,
+        Require, Requirement, Requires, Retry, Wanted, WriteBuffer,
+        audit::shown,
+        done, invalid,
         limits::{check_size, too_many},
-        policy::{Disk, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry},
-        rows::write_buffer::WriteBuffer,
         tenant::resolve::rights_of,
     },
     kv::{audit::range_deletions, txn::only_reads},

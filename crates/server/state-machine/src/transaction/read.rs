@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 
 use crate::{
     core::{
-        error::{Error, invalid},
+        Error, Fields, View, decode, invalid,
         rows::{
             head,
             page::{page_size, page_start},
-            tables::Fields,
-            view::View,
-            write_buffer::{decode, load, text},
+            write_buffer::load,
         },
+        text,
     },
     session::{self, SessionRow},
 };

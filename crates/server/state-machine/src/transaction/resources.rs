@@ -9,20 +9,9 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        access::{
-            names::Names,
-            requirement::{Require, Requirement, Wanted},
-        },
-        audit::Record,
-        command::{CHECKED, Command, done},
-        error::Error,
-        limits::too_many,
-        policy::{Disk, Policy, Precheck, QuotaCheck, Rate, Retry},
-        rows::{
-            tables::{Fields, miscounted},
-            write_buffer::{WriteBuffer, text},
-        },
-        tenant::usage::check_share,
+        CHECKED, Command, Disk, Error, Fields, Names, Policy, Precheck, QuotaCheck, Rate, Record,
+        Require, Requirement, Retry, Wanted, WriteBuffer, done, limits::too_many, miscounted,
+        tenant::usage::check_share, text,
     },
     transaction::rows::resource_requirement,
 };

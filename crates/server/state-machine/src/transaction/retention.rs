@@ -9,11 +9,8 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        rows::{
-            tables::{Fields, Key, Table, last_number, miscounted},
-            write_buffer::WriteBuffer,
-        },
-        timers::{TimerKind, WORK_INTERVAL},
+        Fields, Key, Table, TimerKind, WriteBuffer, miscounted, rows::tables::last_number,
+        timers::WORK_INTERVAL,
     },
     session,
 };

@@ -4,16 +4,8 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::core::{
-    access::{
-        names::Names,
-        requirement::{Require, Requirement, require_session},
-    },
-    error::{Error, invalid},
-    limits::too_many,
-    rows::{
-        tables::{Fields, Key, Table},
-        write_buffer::load,
-    },
+    Error, Fields, Key, Names, Require, Requirement, Table, access::requirement::require_session,
+    invalid, limits::too_many, rows::write_buffer::load,
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},

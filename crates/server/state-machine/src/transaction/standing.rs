@@ -6,8 +6,7 @@
 use crate::{
     cluster,
     core::{
-        access::rights::Rights,
-        error::Error,
+        Error, Rights,
         rows::{head::Head, write_buffer::load},
     },
     session::{self, SessionRow},

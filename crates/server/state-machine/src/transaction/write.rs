@@ -2,12 +2,8 @@
 
 use crate::{
     core::{
-        access::requirement::{Require, Requires},
-        audit::Record,
-        command::{Command, done},
-        error::{Error, invalid},
-        policy::{Disk, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry},
-        rows::write_buffer::WriteBuffer,
+        Command, Disk, Error, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record,
+        Require, Requires, Retry, WriteBuffer, done, invalid,
     },
     event::{self, append::append_names},
     kv::{

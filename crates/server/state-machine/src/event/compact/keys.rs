@@ -7,12 +7,8 @@ use ring::digest::{SHA256, digest};
 
 use crate::{
     core::{
-        rows::{
-            block::StoredEvent,
-            tables::{Fields, Key, Table, last_number},
-            write_buffer::WriteBuffer,
-        },
-        timers::TimerKind,
+        Fields, Key, Table, TimerKind, WriteBuffer,
+        rows::{block::StoredEvent, tables::last_number},
     },
     event::{limits::LimitsRow, span::span_at, stream::StreamRow},
 };

@@ -2,10 +2,7 @@
 
 use super::keys::{self, Mark, ROUND_INTERVAL_MIN};
 use crate::{
-    core::{
-        rows::{block::StoredEvent, tables::miscounted, write_buffer::WriteBuffer},
-        timers::TimerKind,
-    },
+    core::{TimerKind, WriteBuffer, miscounted, rows::block::StoredEvent},
     event::{
         limits::LimitsRow,
         removals, retention,

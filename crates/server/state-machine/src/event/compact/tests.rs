@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
-use crate::{
-    Limits, Machine, MachineConfig, Selection, core::rows::tables::Table, testing::Harness,
-};
+use crate::{Limits, Machine, MachineConfig, Selection, core::Table, testing::Harness};
 use quorate_proto::{
     AUDIT_STREAM,
     command::v1::{command::Op, outcome::Result as Answer},

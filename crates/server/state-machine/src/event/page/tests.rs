@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    core::rows::tables::Table,
+    core::Table,
     selects,
     testing::{Harness, Map},
 };

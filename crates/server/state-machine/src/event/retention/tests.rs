@@ -8,8 +8,7 @@ use uuid::Uuid;
 use super::*;
 use crate::{
     Block, Selection,
-    core::duration,
-    core::rows::tables::{Key, Table, last_number},
+    core::{Key, Table, duration, rows::tables::last_number},
     testing::Harness,
 };
 use quorate_proto::{

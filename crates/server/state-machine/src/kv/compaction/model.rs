@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use crate::{
     Change, ChangeFilter, ChangeKind, ChangePlace, Keyspace, Machine, MachineConfig, View,
-    core::rows::tables::Table,
+    core::Table,
     restore,
     testing::{Decided as _, Harness, MapStore, delete, put, range},
 };

@@ -2,7 +2,7 @@
 
 use crate::{
     MachineConfig,
-    core::rows::tables::{Key, Table},
+    core::{Key, Table},
     testing::{Decided as _, Harness, changes, delete, put, range},
 };
 use quorate_proto::{

@@ -7,10 +7,7 @@ use uuid::Uuid;
 
 use crate::{
     ApplyError, ApplyFailure, Machine, MachineConfig, PlantedPanic,
-    core::{
-        rows::tables::{Key, Table},
-        timers::TimerKind,
-    },
+    core::{Key, Table, TimerKind},
     testing::{Harness, MapStore},
 };
 use quorate_proto::{

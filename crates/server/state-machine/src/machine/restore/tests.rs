@@ -5,9 +5,9 @@ use std::sync::Arc;
 use super::*;
 use crate::{
     Machine, View,
-    core::rows::{
-        keyspace::{self, Current},
-        tables::{Key, Table},
+    core::{
+        Key, Table,
+        rows::keyspace::{self, Current},
     },
     testing::{Harness, MapStore, changes, put, range},
 };

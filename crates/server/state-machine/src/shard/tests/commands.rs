@@ -1,7 +1,7 @@
 //! What the commands refuse, what a deletion leaves, and who may do what.
 
 use super::*;
-use crate::{Keyspace, Names, Wanted, core::rows::tables::Table, shard_event};
+use crate::{Keyspace, Names, Wanted, core::Table, shard_event};
 use quorate_proto::{
     auth::v1::{self as auth, Access, Kind},
     lock::v1::{AcquireRequest, ListRequest as ListLocks},
