@@ -22,7 +22,6 @@ pub(crate) fn check(sources: &[Source]) -> Vec<String> {
     let mut found = BTreeSet::new();
     let mut roots = modules::roots(&files);
     roots.retain(|root| !root.split('/').any(|folder| folder == "tests"));
-    roots.retain(|root| !root.starts_with("crates/server/state-machine/"));
     for root in roots {
         let tree = modules::tree(&files, root);
         for (folder, graph) in graphs(&tree) {
