@@ -17,7 +17,7 @@ mod blocking_reads;
 mod call;
 mod change;
 mod documents;
-mod fetch_turns;
+mod fetch_locks;
 mod forward;
 pub mod joining;
 mod leader;

@@ -14,7 +14,7 @@ use crate::{
     auth::{authorizer::Authorizer, rates::Rates},
     blocking_reads::Reads,
     call::Call,
-    fetch_turns::Turns,
+    fetch_locks::Turns,
     forward::PeerReads,
     joining,
     limits::quotas::Limits,

@@ -7,7 +7,7 @@ use tokio::{
 
 use crate::{
     call::Call,
-    fetch_turns::Looked,
+    fetch_locks::Looked,
     node::{Api, answer},
     read::Read,
 };

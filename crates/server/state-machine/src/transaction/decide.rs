@@ -31,12 +31,12 @@ use quorate_store::StoreError;
 use quorate_types::{TransactionId, plant};
 
 use super::{
+    id_state::{Standing, not_found},
     retention,
     rows::{
         BRANCHES_MAX, DecisionRow, check_name, check_resource, decision_key, encode_branch,
         parse_id, registered, resource_key, unfinished_of,
     },
-    standing::{Standing, not_found},
     write,
 };
 

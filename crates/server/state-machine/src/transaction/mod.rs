@@ -3,14 +3,14 @@
 //! A transaction belongs to a session and has no row until it is decided (`decide.rs`). The branches
 //! of a commit wait for their end in each resource (`resources.rs`). A finished decision is dropped
 //! later, but its number stays (`retention.rs`), so that nothing that may have committed counts as
-//! aborted. `standing.rs` alone derives the state of an id from all this.
+//! aborted. `id_state.rs` alone derives the state of an id from all this.
 
 mod decide;
+mod id_state;
 mod read;
 mod resources;
 mod retention;
 pub(crate) mod rows;
-mod standing;
 mod write;
 
 pub(crate) use decide::rename_stream_in_reason;

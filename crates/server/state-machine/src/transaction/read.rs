@@ -26,12 +26,12 @@ use quorate_store::StoreError;
 use quorate_types::{KeyRange, LogTime, plant};
 
 use super::{
+    id_state::{Standing, not_found, shown},
     rows::{
         BATCH_MAX, BranchKey, ReportRow, ResourceRow, check_name, check_resource, decode_branch,
         encode_branch, parse_branches, parse_id, registered, report_key, resource_key,
         unfinished_of,
     },
-    standing::{Standing, not_found, shown},
 };
 
 /// A page of resources ends after the one at which it has read this many branches.
