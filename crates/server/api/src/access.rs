@@ -1,9 +1,9 @@
-//! The steps of a call that concern permissions: its authentication, the judgement of a command
+//! The steps of a call that concern permissions: its authentication, the authorization of a command
 //! before it is proposed, and that of a read on its view.
 //!
-//! This node's state may lag. What it allows is judged again, when the command is applied or on the
-//! view of the read. What it denies is judged again here, after catching up, so that a new token or
-//! grant works at once on every node.
+//! This node's state may lag. A request that it allows is authorized again, when the command is
+//! applied or on the view of the read. A request that it denies is authorized again here, after
+//! catching up, so that a new token or grant works at once on every node.
 
 use std::sync::{Arc, Mutex};
 
@@ -83,7 +83,7 @@ impl Api {
                 "this node serves no client until the cluster has its first administrator";
             return Err(refusal(Reason::NoQuorum, message));
         }
-        // The judgement of the request will report the same.
+        // The authorization of the request will report the same result.
         if *permission != Permission::OfRequest || !matches!(verdict, Verdict::Observed(_)) {
             self.auth.conclude(&rights, verdict, what)?;
         }
@@ -94,8 +94,8 @@ impl Api {
         Ok(())
     }
 
-    /// Checks that `token` is a valid token of `user`, whatever the mode is. It serves protocols in
-    /// which a client sends a name and a password.
+    /// Checks that `token` is a valid token of `user`, whatever the mode is. This method serves
+    /// protocols in which a client sends a name and a password.
     ///
     /// # Errors
     /// `AUTH_NOT_INITIALIZED` while the cluster has no users; `UNAUTHENTICATED`; `NO_QUORUM` if
@@ -166,8 +166,8 @@ impl Api {
         self.auth.rights(&self.node.view(), &Principal::Anonymous, None)
     }
 
-    /// Judges a request of a call that nothing else serves, such as for metrics, on this node's state.
-    /// `what` names the call in the log.
+    /// Authorizes a request of a call that nothing else serves, such as for metrics, on this node's
+    /// state. `what` names the call in the log.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
@@ -193,7 +193,7 @@ impl Api {
         self.check(&call.principal, request, call.operation.name).map(drop)
     }
 
-    /// The same for a part of this node that acts as a user.
+    /// Like [`Api::check`], for a part of this node that acts as a user.
     ///
     /// # Errors
     /// As [`Api::check`].
@@ -206,7 +206,7 @@ impl Api {
         self.check(&Principal::User(user.into()), request, what)
     }
 
-    /// Judges a read on its view, and returns the view as the caller may see it.
+    /// Authorizes a read on its view, and returns the view as the caller may see it.
     pub(crate) fn judged(
         &self,
         view: View,
@@ -224,7 +224,7 @@ impl Api {
         call.rights.clone().map_or_else(find, Ok)
     }
 
-    /// Judges a request before anything is done for it.
+    /// Authorizes a request before anything is done for it.
     pub(crate) async fn authorize(
         &self,
         call: &Call,
@@ -239,7 +239,7 @@ impl Api {
         Ok(rights)
     }
 
-    /// Judges a request on a state that has all changes that were acknowledged before.
+    /// Authorizes a request on a state that has all changes that were acknowledged before.
     async fn judge_current(
         &self,
         call: &Call,

@@ -1,7 +1,8 @@
 //! Counts and samples requests and messages for `ClusterService.Observe`.
 //!
-//! It records only for a while after each observation; otherwise a request or a message costs the
-//! load of one flag. Its size, and so the cost of an observation, does not depend on the load.
+//! The node records only for a while after each observation; otherwise a request or a message costs
+//! the load of one flag. The size of the counts, and so the cost of an observation, does not depend
+//! on the load.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,7 +25,7 @@ const RECORD_FOR: Duration = Duration::from_secs(10);
 /// The number of sampled requests that are kept.
 const SAMPLES_MAX: usize = 16;
 
-/// In each window, this many answered requests are sampled, and as many failed ones.
+/// In each window, this many successful requests are sampled, and as many failed ones.
 const SAMPLES_PER_WINDOW: usize = 2;
 const WINDOW: Duration = Duration::from_millis(200);
 
@@ -39,14 +40,14 @@ pub struct Activity {
 #[derive(Debug, Default)]
 struct Counts {
     until: Instant,
-    /// By sender, receiver, kind, and whether they were lost.
+    /// Message counts by sender, receiver, kind, and whether the message was lost.
     messages: BTreeMap<(NodeId, NodeId, MessageKind, bool), u64>,
-    /// Answered and failed requests.
+    /// The numbers of successful and failed requests.
     requests: [u64; 2],
     latencies: BTreeMap<u64, u64>,
     samples: VecDeque<ObservedRequest>,
     window_ends: Instant,
-    /// Answered and failed requests that were sampled in this window.
+    /// Successful and failed requests that were sampled in this window.
     sampled: [usize; 2],
 }
 

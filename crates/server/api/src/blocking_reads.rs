@@ -85,7 +85,7 @@ async fn run<T: Send + 'static>(
     read: impl FnOnce(&View) -> Result<T, Refusal> + Send + 'static,
 ) -> Result<T, Refusal> {
     let permit = Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed");
-    // Dropped together with this future.
+    // This handle is dropped together with the future, which stops the read.
     let caller = Arc::new(());
     let rows = Watched { rows: Arc::clone(view.reader()), caller: Arc::downgrade(&caller) };
     let view = view.through(Arc::new(rows));

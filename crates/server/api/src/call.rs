@@ -39,7 +39,7 @@ use quorate_state_machine::Rights;
 pub struct AdmittedCall(pub(crate) Call);
 
 impl AdmittedCall {
-    /// What is called.
+    /// The operation that is called.
     #[must_use]
     pub const fn operation(&self) -> &'static Operation {
         self.0.operation
@@ -55,9 +55,9 @@ impl AdmittedCall {
 /// An authenticated call. A front end cannot change its caller or its operation.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// What is called.
+    /// The operation that is called.
     pub(crate) operation: &'static Operation,
-    /// Who calls.
+    /// The caller's credential.
     pub(crate) principal: Principal,
     /// The deadline of the response; `None` is unlimited.
     pub(crate) deadline: Option<Instant>,
@@ -72,7 +72,7 @@ pub struct Call {
     pub(crate) rights: Option<Arc<Rights>>,
     /// For a call that stays open, its part of its namespace's share.
     pub(crate) share: Option<Arc<Permit>>,
-    /// For a watch, what ends it.
+    /// For a watch, the guard that ends it when its caller loses permission.
     pub(crate) guard: Option<Arc<CallGuard>>,
 }
 
@@ -117,8 +117,8 @@ impl Call {
         result
     }
 
-    /// For a call that waits by means of several reads and watches. It takes the permit for a call
-    /// that waits, and its steps are not shed.
+    /// Converts a call that waits by means of several reads and watches. The call takes a permit
+    /// for waiting calls, and its steps are not shed.
     ///
     /// # Errors
     /// `OVERLOADED` if too many calls wait.
@@ -127,9 +127,9 @@ impl Call {
         Ok(Self { overload: None, ..self })
     }
 
-    /// For a call of a kind that may wait, once its request has been read: takes the permit for a
-    /// call that waits, or for one that returns immediately. The latter gets a slot in the adaptive
-    /// limit if there is one.
+    /// Classifies a call of a kind that may wait, once its request has been read. Takes the permit
+    /// for a call that waits, or for one that returns immediately. The latter gets a slot in the
+    /// adaptive limit if there is one.
     fn classify(&mut self, waits: bool) -> Result<Option<Slot>, Refusal> {
         if waits {
             self.permit = Some(self.quotas.wait(self.connection.as_ref())?);
@@ -150,7 +150,7 @@ impl Call {
         self.quotas.queued_bytes(self.connection.as_ref())
     }
 
-    /// For a call that turns out to read much: sheds it like other lists, or admits it.
+    /// Admits or sheds a call that turns out to read much data, like other lists.
     pub(crate) fn admit_list(&self) -> Result<(), Refusal> {
         self.overload.as_deref().map_or(Ok(()), Overload::admit_list)
     }

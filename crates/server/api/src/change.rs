@@ -1,7 +1,7 @@
 //! Changes: every command that a caller asks for passes [`Api::execute`].
 //!
-//! A command is internal. It contains a public request, and may have further fields: what this
-//! node has found out about it, or options that only another protocol offers (decision 2).
+//! A command is internal. It contains a public request, and may have further fields: what this node
+//! has determined about the request, or options that only another protocol offers (decision 2).
 
 use crate::{
     areas::discovery::refuse_nodes, auth::guard::wanted_by, call::Call, node::Api, operation::Kind,
@@ -13,12 +13,12 @@ use quorate_proto::{
 };
 use quorate_state_machine::{Precheck, may_wait, only_reads, policy, validate};
 
-/// A public request that is carried out by one command.
+/// A public request that is executed by one command.
 pub trait Change: Unary {
-    /// Its command.
+    /// The request's command.
     fn into_command(self) -> Op;
 
-    /// Its response, if that is what the command has returned.
+    /// The request's response, if the command has returned a result of that type.
     fn response(result: outcome::Result) -> Option<Self::Response>;
 }
 
@@ -39,7 +39,7 @@ macro_rules! changes {
 
 include!("../generated/changes.rs");
 
-/// The response to a request whose command has returned this.
+/// The response to a request whose command has returned this result.
 pub(crate) fn response_to<C: Change>(result: outcome::Result) -> Result<C::Response, Refusal> {
     C::response(result).ok_or_else(|| {
         refusal(Reason::Internal, "the state machine returned a result of another kind")
@@ -47,7 +47,7 @@ pub(crate) fn response_to<C: Change>(result: outcome::Result) -> Result<C::Respo
 }
 
 impl Api {
-    /// Carries out a public request.
+    /// Executes a public request.
     ///
     /// # Errors
     /// As [`Api::execute`].
@@ -55,11 +55,11 @@ impl Api {
         response_to::<C>(self.execute(request.into_command(), call).await?)
     }
 
-    /// Checks and judges a command, proposes it, and waits until this node has applied it. If the future is
-    /// dropped, a command that waits for a lock leaves the queue.
+    /// Checks and authorizes a command, proposes it, and waits until this node has applied it. If
+    /// the future is dropped, a command that waits for a lock leaves the queue.
     ///
     /// # Errors
-    /// The refusal of the node or of the state machine; its reason tells whether the outcome is
+    /// The refusal of the node or of the state machine; its reason shows whether the outcome is
     /// unknown.
     pub async fn execute(&self, op: Op, call: Call) -> Result<outcome::Result, Refusal> {
         let precheck = policy(&op).precheck;

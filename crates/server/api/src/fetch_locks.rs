@@ -1,4 +1,4 @@
-//! Lets the waiting fetches of a consumer group take turns.
+//! Serializes the waiting fetches of a consumer group on this node.
 
 use std::{
     collections::BTreeMap,
@@ -8,24 +8,24 @@ use std::{
 use quorate_state_machine::Seen;
 use quorate_types::LogIndex;
 
-/// One lock for each group with waiting fetches. They look for events one after the other, so that an
-/// event leads to one command of this node and not to one for each consumer.
+/// One lock for each group with waiting fetches. The fetches search for events one at a time, so
+/// that an event leads to one command of this node and not to one for each consumer.
 #[derive(Debug, Default)]
 pub(crate) struct Turns(Mutex<BTreeMap<String, Weak<Turn>>>);
 
 type Turn = tokio::sync::Mutex<Looked>;
 
-/// What the fetches of this node found when they last looked for events of a group.
+/// The result of this node's last search for the events of a group.
 #[derive(Debug, Default)]
 pub(crate) struct Looked {
     pub(crate) seen: Seen,
-    /// There was nothing for any consumer at this index of the log.
+    /// The log index at which no consumer had an event to fetch.
     pub(crate) nothing_at: Option<LogIndex>,
 }
 
 impl Turns {
     pub(crate) fn of(&self, group: &str) -> Arc<Turn> {
-        // It is only changed by whole steps.
+        // Each change of the map is atomic, so a poisoned lock is harmless.
         let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(turn) = turns.get(group).and_then(Weak::upgrade) {
             return turn;

@@ -26,12 +26,12 @@ pub const FORWARDED_BYTES_MAX: usize = 256 << 10;
 /// read's remaining time.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// The pause before the other nodes are asked again if none of them could answer; doubled each
+/// The backoff before the other nodes are asked again if none of them could respond; doubled each
 /// time.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
-/// Another node's encoded response or refusal. `None` if no other node could answer.
+/// Another node's encoded response or refusal. `None` if no other node could respond.
 pub type PeerAnswer<'a> = Pending<'a, Option<Result<Bytes, Refusal>>>;
 
 /// Forwards reads that this node cannot serve to other nodes.

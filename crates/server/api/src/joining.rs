@@ -1,4 +1,4 @@
-//! Keeps clients and work away from a node that has joined, until it has caught up.
+//! Withholds clients and work from a node that has joined, until it has caught up.
 
 use std::sync::Arc;
 
@@ -14,14 +14,15 @@ pub fn is_catching_up(directory: &Directory) -> bool {
     let me = directory.node_id;
     match directory.roster().get(me).map(Member::state) {
         Some(MemberState::Voter | MemberState::Leaving) => false,
-        // Its registration follows its join in the log.
+        // The node's registration follows its join in the log.
         Some(MemberState::Learner) => !directory.is_registered(),
         Some(_) => true,
         None => !directory.is_removed(me) && !directory.identity(me).voters.contains(&me.value()),
     }
 }
 
-/// Refers a write to the leader while this node catches up, because it could answer only afterwards.
+/// Refers a write to the leader while this node catches up, because it could respond only
+/// afterwards.
 pub(crate) fn admit(node: &Handle) -> Result<(), Refusal> {
     if !is_catching_up(node.directory()) {
         return Ok(());
@@ -38,7 +39,7 @@ pub(crate) fn admit(node: &Handle) -> Result<(), Refusal> {
 pub fn once_caught_up<F: Future>(node: &Handle, work: F) -> impl Future<Output = ()> + use<F> {
     let directory = Arc::clone(node.directory());
     async move {
-        // The directory has the sender.
+        // The directory owns the sender, so the channel stays open.
         let _ = directory.watch().wait_for(|()| !is_catching_up(&directory)).await;
         work.await;
     }

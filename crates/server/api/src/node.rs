@@ -58,7 +58,7 @@ pub struct ApiOptions {
     pub drain: Drain,
     /// The other nodes.
     pub peers: Arc<dyn Peers>,
-    /// Takes the reads that this node cannot serve.
+    /// Forwards the reads that this node cannot serve.
     pub peer_reads: Arc<dyn PeerReads>,
     /// Checks the probes of new instances.
     pub probes: Arc<dyn ProbePolicy>,
@@ -140,7 +140,7 @@ impl Api {
         &self.admission.drain().streams
     }
 
-    /// Validates, judges and proposes a command, and waits for its outcome.
+    /// Validates, authorizes and proposes a command, and waits for its outcome.
     pub(crate) async fn propose(
         &self,
         op: command::Op,
@@ -151,7 +151,7 @@ impl Api {
         self.propose_allowed(op, &rights, call).await
     }
 
-    /// The same for a command that was validated, and allowed with these rights.
+    /// Like [`Api::propose`], for a command that was validated, and allowed with these rights.
     pub(crate) async fn propose_allowed(
         &self,
         op: command::Op,
@@ -251,7 +251,8 @@ impl Api {
         self.catch_up(deadline, Needs::CurrentState).await
     }
 
-    /// The same, but the wait for the state ends only with the outages that `needs` names.
+    /// Like [`Api::barrier`], but the wait for the state ends only with the outages that `needs`
+    /// names.
     pub(crate) async fn catch_up(
         &self,
         deadline: Option<Instant>,
@@ -259,7 +260,7 @@ impl Api {
     ) -> Result<(), Refusal> {
         let index =
             self.node.read_index(deadline).await.map_err(|refusal| self.refused(refusal))?;
-        // The usual case does without the subscription to outages.
+        // The usual case needs no subscription to outages.
         if self.node.feed().head().index >= index {
             return Ok(());
         }

@@ -54,7 +54,7 @@ impl Class {
     /// All classes, the most important one first.
     pub const ALL: [Self; 4] = [Self::Sessions, Self::Locks, Self::Keys, Self::Lists];
 
-    /// Its name in metrics and refusals.
+    /// The name of the class in metrics and refusals.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -73,7 +73,7 @@ pub enum Permission {
     Public,
     /// A valid credential.
     Credential,
-    /// That, and what the request [requires](Requires).
+    /// A valid credential, and what the request [requires](Requires).
     OfRequest,
     /// An access to one of the [names of the cluster](crate::cluster_names).
     Cluster(Access, &'static str),
@@ -97,23 +97,25 @@ impl Requires for Permission {
 /// A method of a protocol. Each front end has a table of them.
 #[derive(Debug)]
 pub struct Operation {
-    /// Its name in its protocol, such as a gRPC path.
+    /// The operation's name in its protocol, such as a gRPC path.
     pub name: &'static str,
     /// Decides which limit applies, and whether there is a default deadline.
     pub kind: Kind,
-    /// Decides when it is shed under overload.
+    /// Decides when the operation is shed under overload.
     pub class: Class,
-    /// Whether it gets time to complete when the node drains, because its outcome would otherwise
-    /// be unknown. Other calls end immediately, and clients continue at another node.
+    /// Whether the operation gets time to complete when the node drains, because its outcome would
+    /// otherwise be unknown. Other calls end immediately, and clients continue at another node.
     pub completes: bool,
-    /// Decides during which outages of the node it is refused at once, and ended if it is open.
+    /// Decides during which outages of the node the operation is refused at once, and ended if it
+    /// is open.
     pub needs: Needs,
-    /// Decides who may call it.
+    /// Decides who may call the operation.
     pub permission: Permission,
 }
 
 impl Operation {
-    /// An operation that completes in a drain. If it waits or streams, it needs a current state.
+    /// An operation that completes in a drain. If the operation waits or streams, it needs a
+    /// current state.
     #[must_use]
     pub const fn new(name: &'static str, kind: Kind, class: Class, permission: Permission) -> Self {
         let needs = match kind {

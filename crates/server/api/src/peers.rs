@@ -10,7 +10,7 @@ use quorate_proto::{
 };
 use quorate_types::NodeId;
 
-/// The response to a question to other nodes. Dropping it cancels the question.
+/// The pending response to a request to other nodes. Dropping it cancels the request.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The other nodes of the cluster.

@@ -1,4 +1,4 @@
-//! Reads of the replicated state that have one response. Any node can answer them.
+//! Reads of the replicated state that have one response. Any node can serve them.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -22,12 +22,12 @@ pub trait Read: Unary<Response: 'static> + Listed + Requires + Default + 'static
     /// Checks the request before the state is read.
     ///
     /// # Errors
-    /// If it is invalid in any state, or is shed.
+    /// If the request is invalid in any state, or is shed.
     fn check(&self, _call: &Call) -> Result<(), Refusal> {
         Ok(())
     }
 
-    /// Whether it reads so few rows that it needs no thread of its own.
+    /// Whether the request reads so few rows that it needs no thread of its own.
     fn is_short(&self) -> bool {
         false
     }
@@ -38,7 +38,7 @@ pub trait Read: Unary<Response: 'static> + Listed + Requires + Default + 'static
     /// The refusal in this state.
     fn run(&self, view: &View) -> Result<Self::Response, Refusal>;
 
-    /// Adds what the answering node knows beside its state.
+    /// Adds what the serving node knows beside its state.
     fn complete(_response: &mut Self::Response, _api: &Api) {}
 }
 
@@ -84,15 +84,16 @@ static FORWARDED: Operation =
     Operation::new("forwarded read", Kind::Read, Class::Keys, Permission::OfRequest);
 
 impl Api {
-    /// Answers a read. Unless it is stale, the response includes everything that was acknowledged
-    /// before the call. If this node cannot confirm that in time, another node answers.
+    /// Serves a read. Unless it is stale, the response includes everything that was acknowledged
+    /// before the call. If this node cannot confirm that in time, another node serves the read.
     ///
     /// # Errors
     /// The refusal of the request, `NO_QUORUM`, or `DEADLINE_EXCEEDED`.
     pub async fn read<R: Read>(&self, request: R, call: Call) -> Result<R::Response, Refusal> {
         request.check(&call)?;
         if !request.is_stale() {
-            // It keeps waiting if this node's state has stalled, because another node answers.
+            // The local read keeps waiting if this node's state has stalled, because another node
+            // responds.
             let here = self.catch_up(call.deadline, Needs::Leader);
             let source = forward::find(&*self.peer_reads, &request, &call, here).await?;
             if let ReadSource::Peer(response) = source {
@@ -109,7 +110,8 @@ impl Api {
         Ok(response)
     }
 
-    /// Admits and answers a read that another node has forwarded for its client, through [`PeerReads`](crate::PeerReads).
+    /// Admits and serves a read that another node has forwarded for its client, through
+    /// [`PeerReads`](crate::PeerReads).
     ///
     /// # Errors
     /// As [`Api::read`]; `NOT_LEADER` if this node would have to forward it too.

@@ -1,7 +1,7 @@
 //! Repeats a change under a request id, for protocols whose clients have no such ids.
 //!
-//! A change is *in doubt* once an attempt has ended with an unknown outcome. From then on it
-//! succeeds or its outcome stays unknown: that attempt may still be applied after any refusal.
+//! Once an attempt has ended with an unknown outcome, the change either succeeds or its outcome
+//! stays unknown: that attempt may still be applied after any refusal.
 
 use std::sync::{
     LazyLock,
@@ -29,16 +29,16 @@ use quorate_types::Duration;
 /// whose clients rely on an answer by then.
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// The pause before a retry; doubled each time.
+/// The backoff before a retry; doubled each time.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(160);
 
 /// What follows a refused attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
-    /// Another attempt with the same id.
+    /// Retry with the same id.
     Retry,
-    /// Another attempt with a later id: this node's clock is behind.
+    /// Retry with a later id, because this node's clock is behind.
     RetryWithNewId,
     /// The change fails with this refusal.
     Fail,
@@ -46,11 +46,12 @@ enum Next {
     Unknown,
 }
 
-/// `in_doubt` concerns the earlier attempts; `has_time` is whether another one fits.
+/// `may_have_applied` is whether an earlier attempt has an unknown outcome; `has_time` is whether
+/// another attempt fits before the deadline.
 const fn decide(reason: Reason, in_doubt: bool, has_time: bool) -> Next {
     match reason {
         Reason::NotLeader | Reason::NoQuorum | Reason::OutcomeUnknown if has_time => Next::Retry,
-        // Only a doubt justifies more load.
+        // Retry under overload only if an earlier outcome is unknown.
         Reason::Overloaded | Reason::RateLimited if in_doubt && has_time => Next::Retry,
         Reason::RequestForgotten if !in_doubt && has_time => Next::RetryWithNewId,
         _ if in_doubt && !is_outcome_unknown(reason) => Next::Unknown,
@@ -59,8 +60,8 @@ const fn decide(reason: Reason, in_doubt: bool, has_time: bool) -> Next {
 }
 
 impl Api {
-    /// Carries out a request for keys or sessions at most once, and retries it through a failover.
-    /// It replaces the request's id. Other requests get one attempt.
+    /// Executes a request for keys or sessions at most once, and retries it through a failover.
+    /// This method replaces the request's id. Other requests get one attempt.
     ///
     /// # Errors
     /// As [`Api::execute`]. A refusal is definite only if no attempt can take effect.
@@ -72,7 +73,8 @@ impl Api {
         response_to::<C>(self.execute_retried(request.into_command(), call).await?)
     }
 
-    /// The same for a command, which may also be one of Kafka's topics and groups.
+    /// Like [`Api::change_retried`], for a command, which may also be one of Kafka's topics and
+    /// groups.
     ///
     /// # Errors
     /// As [`Api::change_retried`].
@@ -110,7 +112,8 @@ impl Api {
     }
 }
 
-/// A UUIDv7 (RFC 9562) of this time. A counter with a random start spares each write a system call.
+/// A UUIDv7 (RFC 9562) of this time. A counter with a random start saves a system call for each
+/// write.
 fn draw_id(time_ms: u64) -> Uuid {
     static NEXT: LazyLock<AtomicU64> =
         LazyLock::new(|| AtomicU64::new(Uuid::new_v4().as_u64_pair().1));

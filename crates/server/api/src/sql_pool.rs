@@ -1,9 +1,9 @@
 //! What the queries of a node share: a few threads of low priority, and limits on their number and
 //! their memory.
 //!
-//! A query does its work in jobs, one at a time. A job that takes long counts its memory, yields, and
-//! ends if its caller has left. Memory is also counted after each job. The limit can therefore be
-//! exceeded by what one turn on each thread allocates.
+//! A query does its work in jobs, one at a time. A job that takes long counts its memory, yields,
+//! and ends if its caller has left. Memory is also counted after each job. The limit can therefore
+//! be exceeded by what one time slice on each thread allocates.
 
 use std::{
     io,
@@ -28,7 +28,7 @@ use quorate_proto::{
 use quorate_runtime::Background;
 use quorate_sql::Pace;
 
-/// The most threads for queries.
+/// The maximum number of threads for queries.
 const THREADS_MAX: usize = 4;
 
 /// Statements beyond the limit that are admitted unless they turn out to be a SELECT.
@@ -37,7 +37,7 @@ const SPARE_STATEMENTS: usize = 8;
 /// A query is never refused this fraction of the memory, so that large queries cannot end small ones.
 const GUARANTEED_SHARE: usize = 512;
 
-/// An operation of so many steps takes about a turn, so waiting jobs go before it.
+/// An operation of this many steps takes about one time slice, so it yields to waiting jobs first.
 const TURN_STEPS: u64 = 100_000;
 
 /// The limits of a node's queries.
@@ -69,7 +69,7 @@ struct Shared {
 struct Usage {
     /// The number of queries, by [`QueryKind`].
     queries: [usize; 2],
-    /// Their memory, by [`QueryKind`].
+    /// The queries' memory, by [`QueryKind`].
     bytes: [usize; 2],
     /// When a query last advanced the log's time.
     ticked: Option<Instant>,
@@ -225,7 +225,8 @@ impl Lease {
         result
     }
 
-    /// Makes planning or an engine take turns. After a job, call [`Lease::check`] before using its result.
+    /// Makes planning or an engine yield to other jobs. After a job, call [`Lease::check`] before
+    /// using its result.
     pub fn pace(&self) -> Pace {
         let account = Arc::downgrade(&self.0);
         Pace::new(move |usage| {
@@ -242,7 +243,7 @@ impl Lease {
         })
     }
 
-    /// Yields if the job's turn is over. Returns whether its caller still waits.
+    /// Yields if the job's time slice is over. Returns whether its caller still waits.
     pub(crate) fn take_turns(&self) -> bool {
         if Background::is_turn_over() {
             Background::yield_turn();

@@ -9,8 +9,8 @@ use quorate_state_machine::Requires;
 
 /// A request with a stream of responses.
 pub trait Watch: Requires + Send + Sync + 'static {
-    /// Whether its stream ends when the caller loses what the request requires. If not, `open` must
-    /// judge what it reads.
+    /// Whether the request's stream ends when the caller loses what the request requires. If not,
+    /// `open` must authorize what it reads.
     const IS_GUARDED: bool = true;
 
     /// One response.
@@ -25,8 +25,9 @@ pub trait Watch: Requires + Send + Sync + 'static {
 }
 
 impl Api {
-    /// Opens a stream. It holds the call's permit, and ends when it is dropped, or with a refusal:
-    /// at the deadline, in a drain, at a revocation, or in an outage that its operation cannot bear.
+    /// Opens a stream. The stream holds the call's permit, and ends when it is dropped, or with a
+    /// refusal: at the deadline, in a drain, at a revocation, or in an outage that its operation
+    /// does not tolerate.
     ///
     /// # Errors
     /// If the request is invalid, or its start cannot be determined.
@@ -42,7 +43,7 @@ impl Api {
         let guard = Arc::new(self.guard(&call, Some(rights), wanted_by(&request)));
         call.guard = Some(Arc::clone(&guard));
         let opened = request.open(self, call).await;
-        // It may have read a newer state, of which even a refusal shows something.
+        // `open` may have read a newer state, and even a refusal reveals something about it.
         guard.check().and(opened)
     }
 }

@@ -1,6 +1,6 @@
 //! Checks statements against the replicated catalog, and turns those that change it into commands.
 //!
-//! Whether a name is free or in use is left to the state machine, which also recognizes retries.
+//! Whether a name is free or in use is left to the state machine, which also deduplicates retries.
 //! Temporary and inferred definitions are *local*: only one statement sees them, and they hide stored ones.
 
 use crate::{
@@ -65,7 +65,7 @@ impl Definitions {
     /// Adds a local definition, and returns its name.
     ///
     /// # Errors
-    /// If it is no CREATE SOURCE or CREATE VIEW.
+    /// If the statement is no CREATE SOURCE or CREATE VIEW.
     pub fn add_local(&mut self, sql: &str) -> Result<String, SqlError> {
         let (object, name) = defined_by(sql)?;
         self.catalog.insert(&name, sql);
@@ -90,7 +90,7 @@ impl Definitions {
     /// Checks that no local definition changes the meaning of a stored view among `uses`.
     ///
     /// # Errors
-    /// With the hidden name as the missing one.
+    /// If one does; the error names the hidden definition as the missing one.
     pub fn check_hiding(&self, uses: &[String]) -> Result<(), SqlError> {
         let stored = uses.iter().filter(|name| self.local(name).is_none());
         for view in stored.filter_map(|name| self.get(name)) {
@@ -133,7 +133,7 @@ impl Definitions {
     /// Checks one statement.
     ///
     /// # Errors
-    /// If it is wrong, or longer than 64 KiB.
+    /// If the statement is wrong, or longer than 64 KiB.
     pub fn statement(&self, sql: &str) -> Result<Statement, Refusal> {
         Self::check_length(sql)?;
         self.catalog.statement(sql).map_err(invalid_sql)
@@ -142,7 +142,7 @@ impl Definitions {
     /// Checks the length of a statement.
     ///
     /// # Errors
-    /// If it is longer than 64 KiB.
+    /// If the statement is longer than 64 KiB.
     pub fn check_length(sql: &str) -> Result<(), Refusal> {
         if sql.len() > SQL_BYTES_MAX {
             let message = format!("`sql` has {} bytes; the limit is {SQL_BYTES_MAX}", sql.len());

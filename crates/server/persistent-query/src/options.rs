@@ -9,7 +9,8 @@ const STATE_BYTES_MAX: u64 = 1 << 30;
 /// The highest 'max-memory', in bytes.
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
 
-/// Parses the options of a statement. It may have 'late-stream' only if `late` can take the name.
+/// Parses the options of a statement. The statement may have 'late-stream' only if `late` can take
+/// the name.
 pub(crate) fn parse(
     sql: &str,
     pairs: &[(String, String)],

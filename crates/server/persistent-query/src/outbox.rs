@@ -62,8 +62,8 @@ impl Outbox {
         bytes
     }
 
-    /// Adds a copy of a late event. It has no tags: conditions of appends and reads by tag span all
-    /// streams, and would find the event twice.
+    /// Adds a copy of a late event. The copy has no tags: conditions of appends and reads by tag
+    /// span all streams, and would find the event twice.
     pub(crate) fn add_late(&mut self, stream: &str, event: RecordedEvent) {
         self.add(Event {
             stream: stream.to_owned(),
@@ -91,8 +91,8 @@ impl Outbox {
         self.state_bytes + self.event_bytes + self.events.len() * size_of::<Event>()
     }
 
-    /// Whether it fills half an entry, together with a checkpoint of this size. The other half is
-    /// for the effects of the last event, so that a commit rarely needs a second entry.
+    /// Whether the outbox fills half an entry, together with a checkpoint of this size. The other
+    /// half is for the effects of the last event, so that a commit rarely needs a second entry.
     pub(crate) fn is_half_full(&self, size: EntrySize, checkpoint_bytes: usize) -> bool {
         2 * self.events.len() >= size.events
             || 2 * (self.event_bytes + checkpoint_bytes) >= size.bytes

@@ -1,9 +1,9 @@
 //! The owner of a persistent query: loads its checkpoints, processes events, and commits.
 //!
-//! It never looks at the outcome of a proposal. It proposes the same command until the state shows
-//! the next sequence number or another epoch, which covers refusals and unknown outcomes alike.
-//! After an error it loads the last checkpoint again, commits the results of the events before the
-//! failing one, and pauses the query.
+//! The owner never looks at the outcome of a proposal. It proposes the same command until the state
+//! shows the next sequence number or another epoch, which covers refusals and unknown outcomes
+//! alike. After an error it loads the last checkpoint again, commits the results of the events
+//! before the failing one, and pauses the query.
 
 use crate::{
     definitions::Definitions,
@@ -21,23 +21,24 @@ use quorate_types::{Duration, Instant};
 
 /// The shortest time between two commits that do not fill an entry.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
-/// The same if the query has only passed over events that it does not select.
+/// The shortest time between two commits if the query has only skipped events that it does not
+/// select.
 const IDLE_COMMIT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What the caller does before the next [`Owner::step`].
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it is returned, and never stored")]
 pub enum Step {
-    /// Nothing; other queries may take a turn.
+    /// Nothing; other queries may run.
     Continue,
     /// Passes the next events to [`Owner::deliver`], if there are any in time.
     Read {
-        /// The position after which they start. It goes back after an error.
+        /// The position after which the events start. The position goes back after an error.
         after: u64,
         /// When the next step is due even without events.
         until: Option<Instant>,
-        /// Whether they may come from the feed. Otherwise it could have events after this position
-        /// that were deleted before the query was created.
+        /// Whether the events may come from the feed. Otherwise the feed could have events after
+        /// this position that were deleted before the query was created.
         from_feed: bool,
     },
     /// Proposes a command, and waits until this node has applied it or some time has passed.
@@ -77,7 +78,7 @@ impl Owner {
         }
     }
 
-    /// Reports the work of each step to `pace`. If that ends it, drop the owner.
+    /// Reports the work of each step to `pace`. If `pace` interrupts the step, drop the owner.
     #[must_use]
     pub fn paced(self, pace: Pace) -> Self {
         Self { pace, ..self }

@@ -15,7 +15,7 @@ use quorate_sql::{Engine, Pace, Pushed, Query, RunError};
 use quorate_state_machine::{Assignment, DATA_BYTES_MAX, QueryRow, View};
 use quorate_store::StoreError;
 
-/// The most events that one step processes.
+/// The maximum number of events that one step processes.
 const EVENTS_PER_STEP: usize = 512;
 /// A step loads checkpoints until it has this many bytes.
 const LOADED_BYTES_PER_STEP: usize = 1 << 20;
@@ -60,7 +60,8 @@ pub(crate) struct Run {
     pub(crate) loading: Option<u64>,
     /// How many checkpoints a new owner would load.
     checkpoints: usize,
-    /// Until then, it starts with the oldest retained event, and misses nothing.
+    /// Whether the query has committed or paused. Until then, it starts with the oldest retained
+    /// event, and misses nothing.
     has_started: bool,
     options: QueryOptions,
     of: Assignment,
@@ -186,8 +187,8 @@ impl Run {
     }
 
     /// Adds a checkpoint to the outbox. Returns the progress, and whether the checkpoint is a full
-    /// one. Those are written once the chain has outgrown the state, so their cost is proportional
-    /// to that of the changes.
+    /// one. Full checkpoints are written once the chain has outgrown the state, so their cost is
+    /// proportional to that of the changes.
     pub(crate) fn checkpoint(&mut self, row: &QueryRow, size: EntrySize) -> (Progress, bool) {
         let cost = row.chain_bytes + (self.checkpoints * size.bytes / CHECKPOINTS_PER_ENTRY) as u64;
         let full = cost > (2 * self.engine.state_bytes() + size.bytes) as u64;

@@ -1,4 +1,4 @@
-//! Request ids: a request that was carried out is answered again, not executed again.
+//! Request ids: a request that was executed gets its recorded outcome, and is not executed again.
 //!
 //! A UUID is remembered for a window of log time and up to a number of requests; a session's
 //! sequence number until the client no longer needs it or the session ends. Refusals are not
@@ -59,7 +59,8 @@ const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(5);
 /// How many positions an entry checks to forget the oldest requests.
 const FORGET_STEPS: usize = 4;
 
-/// After so many requests, the next window forgets what is due, because it may have no writers.
+/// After this many requests, the next window expires its old requests, because it may have no
+/// writers of its own.
 const AGING_INTERVAL: u64 = 16;
 
 /// A hash of a command without its origin and request id.
@@ -77,7 +78,7 @@ struct RequestRow {
     fingerprint: u64,
     #[prost(message, optional, tag = "3")]
     outcome: Option<Outcome>,
-    /// When it was remembered; only for a UUID.
+    /// When the request was remembered; only for a UUID.
     #[prost(uint64, tag = "4")]
     time_ms: u64,
     /// The 16 bytes of the UUID; absent for a sequence number.
@@ -95,7 +96,7 @@ impl RequestRow {
         Ok(Uuid::from_bytes(bytes.map_err(malformed)?))
     }
 
-    /// Its share of `Counters::request_bytes`.
+    /// The row's share of `Counters::request_bytes`.
     fn bytes(&self) -> u64 {
         self.outcome.as_ref().map_or(0, prost::Message::encoded_len) as u64
     }
@@ -216,7 +217,7 @@ pub(crate) fn remember(
     }
 }
 
-/// The answer to a retry: the same outcome, or that it was too large to keep.
+/// The outcome to record for retries: the original, or a note that it was too large to keep.
 fn repeatable(
     buffer: &WriteBuffer<'_>,
     window: &Window,
@@ -225,7 +226,7 @@ fn repeatable(
 ) -> Outcome {
     let bytes = outcome.encoded_len() as u64;
     let left = match id {
-        // A namespace takes at most as much as it leaves free.
+        // A namespace may use at most as many bytes as it leaves free.
         RequestId::Uuid(_) => {
             REMEMBERED_BYTES_MAX.saturating_sub(buffer.counters.request_bytes + window.bytes)
         }
@@ -265,8 +266,8 @@ pub(crate) fn forget(
 }
 
 /// Drops the outcome in a row of [`Table::Request`] or [`Table::Sequence`] if it is `unwanted`. A
-/// retry then learns only that the request was carried out. Returns the key at which a pass
-/// continues that looks for outcomes up to the time `until`.
+/// retry then learns only that the request was executed. Returns the key at which a pass continues
+/// that looks for outcomes up to the time `until`.
 pub(crate) fn drop_outcome(
     buffer: &mut WriteBuffer<'_>,
     (key, row): (Bytes, Bytes),

@@ -1,7 +1,7 @@
 //! The replicated state machine: what each command does, with one folder for each area.
 //!
-//! It is deterministic: the same entries give the same state on every node, byte for byte. Time
-//! comes only from the log.
+//! The state machine is deterministic: the same entries give the same state on every node, byte for
+//! byte. Time comes only from the log.
 
 mod auth;
 mod cluster;

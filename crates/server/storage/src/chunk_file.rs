@@ -31,7 +31,7 @@ impl ChunkFile {
     /// Opens a file and finds its chunks.
     ///
     /// # Errors
-    /// If it cannot be read, or a length is invalid.
+    /// If the file cannot be read, or a length is invalid.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         let open = || {
             let file = File::open(path)?;

@@ -100,7 +100,7 @@ impl Drop for Lock {
 #[derive(Debug)]
 pub struct PendingState {
     store: Arc<dyn Store>,
-    /// Its file; `None` once it is the node's state.
+    /// The store's file; `None` once it is the node's state.
     file: Option<PathBuf>,
 }
 
@@ -118,9 +118,9 @@ impl DataDir {
     /// The `node_id` 0 stands for the node to which the directory belongs.
     ///
     /// # Errors
-    /// If another process has locked it, it belongs to another node, it is empty without a
-    /// bootstrap, a part of it is missing, or the disk fails. If it has another format; it
-    /// is then unchanged.
+    /// If another process has locked the directory, it belongs to another node, it is empty without
+    /// a bootstrap, a part of it is missing, or the disk fails. If it has another format; it is
+    /// then unchanged.
     pub fn open(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Self, Error> {
         let shown = || path.display().to_string();
         fs::create_dir_all(path).map_err(|error| Error::io("create", shown(), error))?;
@@ -170,7 +170,7 @@ impl DataDir {
     /// that its log exists if it had one.
     ///
     /// # Errors
-    /// If not.
+    /// If the directory is not usable.
     pub fn check_usable(path: &Path) -> Result<(), Error> {
         let failed = |error| Error::io("write to", path.display().to_string(), error);
         let absolute = std::path::absolute(path).map_err(failed)?;
@@ -227,8 +227,8 @@ impl DataDir {
         self.inner.disks().clone()
     }
 
-    /// Records durably which disks this node has met: those that `now` returns, which is called
-    /// while no other call records any.
+    /// Records durably the disks that this node has met. `now` returns them, and is called under
+    /// the lock that serializes these writes.
     ///
     /// # Errors
     /// If the disk fails.
@@ -251,7 +251,7 @@ impl DataDir {
     /// Records durably to which cluster the directory belongs.
     ///
     /// # Errors
-    /// If it belongs to another one, or the disk fails.
+    /// If the directory belongs to another cluster, or the disk fails.
     pub fn set_cluster_id(&self, cluster_id: ClusterId) -> Result<(), Error> {
         let path = &self.inner.path;
         self.inner.change_identity(|identity| match identity.cluster_id {
@@ -265,7 +265,8 @@ impl DataDir {
         })
     }
 
-    /// Records durably what the cluster answered to a join: the ids, and the members' peer addresses.
+    /// Records durably what the cluster responded to a join: the ids, and the members' peer
+    /// addresses.
     ///
     /// # Errors
     /// If the disk fails.
@@ -286,7 +287,7 @@ impl DataDir {
     /// The addresses that [`DataDir::join`] recorded; `None` for a founding member.
     ///
     /// # Errors
-    /// If they cannot be read or are damaged.
+    /// If the addresses cannot be read or are damaged.
     pub fn joined(&self) -> Result<Option<BTreeMap<NodeId, String>>, Error> {
         joined::read(&self.inner.path)
     }
@@ -306,7 +307,7 @@ impl DataDir {
     /// Opens the log.
     ///
     /// # Errors
-    /// If it is missing, corrupt or of an unknown version, or if the disk fails.
+    /// If the log is missing, corrupt or of an unknown version, or if the disk fails.
     pub fn open_wal(&self, options: WalOptions) -> Result<(Wal, RecoveredLog), Error> {
         self.open_wal_loading(options, crate::Loaded::default())
     }
@@ -314,7 +315,7 @@ impl DataDir {
     /// Like [`DataDir::open_wal`], but leaves old entries on the disk.
     ///
     /// # Errors
-    /// The same.
+    /// As [`DataDir::open_wal`].
     pub fn open_wal_loading(
         &self,
         options: WalOptions,
@@ -356,7 +357,7 @@ impl DataDir {
     /// An interrupted merge of an incremental snapshot is completed.
     ///
     /// # Errors
-    /// If it is corrupt or of an unknown version, or if the disk fails.
+    /// If the store is corrupt or of an unknown version, or if the disk fails.
     pub fn open_state(&self) -> Result<Arc<dyn Store>, Error> {
         let store = Engine::open_path(&self.inner.state(STATE_FILE)).map_err(with_advice)?;
         // The log is cut behind the state in this file, so the file's name must survive a power
@@ -398,7 +399,8 @@ impl DataDir {
         self.remove_delta()
     }
 
-    /// Durably, because a repeated merge would undo later entries.
+    /// Deletes the delta and syncs the directory, because a repeated merge would undo later
+    /// entries.
     fn remove_delta(&self) -> Result<(), Error> {
         let file = self.inner.state(DELTA_FILE);
         remove(&file).map_err(|error| Error::io("remove", file.display().to_string(), error))?;
@@ -457,12 +459,12 @@ impl DataDir {
 
 impl Inner {
     fn identity(&self) -> MutexGuard<'_, Identity> {
-        // It is only replaced as a whole.
+        // The identity is only replaced as a whole, so a poisoned lock is harmless.
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn disks(&self) -> MutexGuard<'_, Disks> {
-        // They are only replaced as a whole.
+        // The disks are only replaced as a whole, so a poisoned lock is harmless.
         self.disks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -565,7 +567,7 @@ fn lock(path: &Path) -> Result<Lock, Error> {
         Err(error) => return Err(io(error.into())),
     }
     let mut lock = Lock(lock);
-    // For people only; the lock does not depend on it, and the disk may be full.
+    // The pid is for people only; the lock does not depend on it, and the disk may be full.
     let pid = format!("{}\n", std::process::id());
     let written = lock.0.write_all(pid.as_bytes()).and_then(|()| lock.0.set_len(pid.len() as u64));
     if let Err(error) = written {

@@ -1,7 +1,7 @@
 //! The `disks` file: which disks of other members this one has met, and whether they know it.
 //!
-//! It serves rule 20 until the log has registered the disks (decision 5). A small TOML file that
-//! only the server writes, always as a whole. If it is lost, the node introduces itself again.
+//! The file serves rule 20 until the log has registered the disks (decision 5). A small TOML file
+//! that only the server writes, always as a whole. If it is lost, the node introduces itself again.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -33,7 +33,7 @@ struct Fields {
 }
 
 impl Disks {
-    /// Those of a new directory: no other member knows it.
+    /// The disks of a new directory, which no other member knows.
     #[must_use]
     pub const fn new() -> Self {
         Self { accepted: false, met: BTreeMap::new() }

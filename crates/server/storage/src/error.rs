@@ -33,7 +33,7 @@ pub enum Error {
     Corrupt {
         /// The file.
         file: String,
-        /// The position in it, in bytes.
+        /// The position in the file, in bytes.
         offset: u64,
         /// What is wrong.
         what: String,
@@ -52,7 +52,7 @@ pub enum Error {
     UnknownVersion {
         /// The file.
         file: String,
-        /// Its version.
+        /// The file's version.
         version: u64,
     },
     /// A development version from before the first release wrote the data directory.
@@ -64,7 +64,7 @@ pub enum Error {
     Obsolete {
         /// The file with the directory's identity.
         file: String,
-        /// Its version.
+        /// The file's version.
         version: u64,
     },
     /// An earlier write failed. The content of the disk is unknown until the next start.
@@ -92,7 +92,7 @@ pub enum Error {
     OtherNode {
         /// The directory.
         path: PathBuf,
-        /// The node to which it belongs.
+        /// The node to which the directory belongs.
         found: NodeId,
         /// The node that was started.
         wanted: NodeId,
@@ -126,7 +126,7 @@ pub enum Error {
     OtherCluster {
         /// The directory.
         path: PathBuf,
-        /// The cluster to which it belongs.
+        /// The cluster to which the directory belongs.
         found: quorate_types::ClusterId,
         /// The cluster of this node.
         wanted: quorate_types::ClusterId,

@@ -11,21 +11,21 @@ pub enum Step {
     Loading,
     /// The whole snapshot is loaded and verified, but not durable.
     Loaded,
-    /// It is durable.
+    /// The new store is durable.
     Durable,
-    /// It has the name of the state; the directory is not synced.
+    /// The new store has the name of the state; the directory is not synced.
     Renamed,
-    /// It is the node's state.
+    /// The new store is the node's state.
     Switched,
     /// A part of an incremental snapshot is merged into the store, durably.
     Merging,
-    /// All of it is merged; its file still exists.
+    /// The whole incremental snapshot is merged; its file still exists.
     Merged,
-    /// The node uses it.
+    /// The node uses the new state.
     Opened,
-    /// The log was reset to it; not synced.
+    /// The log was reset to the snapshot; not synced.
     LogWritten,
-    /// The log starts after it.
+    /// The log starts after the snapshot.
     LogSynced,
 }
 

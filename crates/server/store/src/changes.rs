@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// The most rows or children of a node.
+/// The maximum number of rows or children of a node.
 const SLOTS_MAX: usize = 64;
 /// Values up to this many bytes are copied into the node.
 const INLINE_BYTES_MAX: usize = 96;
-/// So many bytes of a key are compared as a number.
+/// This many bytes of a key are compared as a number.
 const PREFIX_BYTES: usize = 16;
 
 /// A key with its value; `None` if the row is deleted.
@@ -27,7 +27,7 @@ pub enum Value<'a> {
     Deleted,
     /// Bytes to copy.
     Borrowed(&'a [u8]),
-    /// Bytes that are kept without a copy if they are many.
+    /// Bytes that are kept without a copy if they are large.
     Owned(Bytes),
 }
 
@@ -71,7 +71,7 @@ struct Node {
 
 #[derive(Clone, Copy, Debug)]
 struct Slot {
-    /// Of the key without its common bytes.
+    /// The comparison prefix of the key, after the node's common bytes.
     prefix: u128,
     at: u32,
     key_len: u32,
@@ -81,7 +81,7 @@ struct Slot {
 #[derive(Clone, Copy, Debug)]
 enum Place {
     Deleted,
-    /// So many bytes after the key.
+    /// The value is this many bytes after the key.
     Inline(u32),
     /// An index into `large`.
     Large(u32),
@@ -170,7 +170,7 @@ impl Cursor {
         Some((leaf.key(slot), leaf.value(slot)))
     }
 
-    /// Its value; a large one is not copied.
+    /// The value of the current change; a large one is not copied.
     #[must_use]
     pub fn value(&self) -> Option<Bytes> {
         self.at.as_ref().and_then(|(leaf, index)| leaf.owned(*index))

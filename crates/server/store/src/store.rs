@@ -28,7 +28,7 @@ pub trait Reader: Send + Sync {
     /// The rows from `start` (inclusive) to `end` (exclusive; `None` has no upper end), ascending.
     fn scan<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Rows<'a>;
 
-    /// The same rows, descending.
+    /// The rows of a range, descending.
     fn scan_back<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Rows<'a>;
 }
 
@@ -41,7 +41,8 @@ pub trait Store: Reader + fmt::Debug + 'static {
     /// If the store cannot be written.
     fn commit(&self, batch: Batch) -> Result<(), StoreError>;
 
-    /// The same for changes in a tree, which a store may take over without allocations.
+    /// Like [`Store::commit`], for changes in a tree, which a store may take over without
+    /// allocations.
     ///
     /// # Errors
     /// If the store cannot be written.
@@ -84,14 +85,14 @@ pub trait Store: Reader + fmt::Debug + 'static {
         None
     }
 
-    /// The approximate size of a snapshot of the rows, in bytes, as of the last persist. Deleted rows
-    /// count until they are merged away. It costs nothing.
+    /// The approximate size of a snapshot of the rows, in bytes, as of the last persist. Deleted
+    /// rows count until they are merged away. The call is cheap.
     fn state_bytes(&self) -> u64 {
         0
     }
 
     /// The memory that the index of keys takes when all of it is loaded, in bytes, as of the last
-    /// persist. It costs nothing.
+    /// persist. The call is cheap.
     fn index_bytes(&self) -> u64 {
         0
     }

@@ -15,7 +15,7 @@ use quorate_types::Duration;
 /// The deadline of unary calls that do not set one.
 pub(crate) const DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
 
-/// By how much our two deadlines expire before the client's, at most.
+/// The maximum margin by which the node's two deadlines precede the client's.
 const HEAD_START_MAX: Duration = Duration::from_millis(4);
 
 /// A call's deadlines.

@@ -38,9 +38,9 @@ const OPEN_CALL_BYTES: usize = 8 << 10;
 /// What a front end knows of a call before it reads the request.
 #[derive(Clone, Debug)]
 pub struct Arrival {
-    /// What is called.
+    /// The operation that is called.
     pub operation: &'static Operation,
-    /// Who calls.
+    /// The caller's credential.
     pub principal: Principal,
     /// The client's connection; without one, only the node's quotas apply.
     pub connection: Option<Caller>,
@@ -52,9 +52,10 @@ pub struct Arrival {
 /// Why a call was not admitted.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Rejection {
-    /// By overload control. This allocates nothing, so a front end can prepare its responses.
+    /// Overload control rejected the call. This allocates nothing, so a front end can prepare its
+    /// responses.
     Overloaded(Class, Why),
-    /// For any other reason.
+    /// The call was refused for any other reason.
     Refused(Refusal),
 }
 
@@ -199,9 +200,9 @@ impl Ticket {
         self.permit.clone()
     }
 
-    /// Waits for the request of a read or a change. If it is not there at once, the call gives up its
-    /// place among the node's calls until it is, and counts as memory of its connection instead. So
-    /// callers that never finish their requests keep no other caller out.
+    /// Waits for the request of a read or a change. If the request has not arrived yet, the call
+    /// releases its concurrency permit while it waits, and counts as memory of its connection
+    /// instead. So callers that never finish their requests cannot block others.
     ///
     /// # Errors
     /// As [`Ticket::run`], and `OVERLOADED`. Nothing was done.
@@ -234,7 +235,7 @@ impl Ticket {
             }
             None => self.permit = Some(call.quotas.admit(kind, class, None)?),
         }
-        // The wait for the caller is no delay of this node.
+        // Time spent waiting for the caller does not count as this node's latency.
         self.at = Instant::now();
         Ok(request)
     }

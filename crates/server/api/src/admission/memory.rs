@@ -1,4 +1,4 @@
-//! Counts the memory of requests that are not answered yet and of responses that clients are still
+//! Counts the memory of requests that have no response yet and of responses that clients are still
 //! reading, against the quotas of the node and of the connection.
 //!
 //! Only a front end knows its buffers, so it keeps each permit as long as the bytes.
@@ -28,7 +28,8 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Messages up to this many bytes need no permit: the number of calls limits them.
+    /// Messages up to this many bytes need no permit, because the limit on calls bounds their
+    /// total.
     pub const UNCOUNTED_MAX: usize = 4 << 10;
 
     /// The quotas of a call. They hold none of its permits.
@@ -76,9 +77,10 @@ impl Memory {
     /// Makes `held` cover a response that is being read and has grown to this many bytes.
     ///
     /// # Errors
-    /// `TOO_LARGE` if it alone exceeds the share of a connection, otherwise as [`Memory::hold_request`].
+    /// `TOO_LARGE` if the response alone exceeds the share of a connection, otherwise as
+    /// [`Memory::hold_request`].
     pub fn hold_read(&self, held: &mut Option<Permit>, bytes: usize) -> Result<(), Refusal> {
-        // In steps, because all calls share the quota's lock.
+        // The permit grows in steps, because all calls share the quota's lock.
         let bytes = match bytes {
             0..=Self::UNCOUNTED_MAX => return Ok(()),
             _ => bytes.next_multiple_of(READ_STEP_BYTES),
@@ -89,8 +91,9 @@ impl Memory {
         self.hold_request(held, bytes)
     }
 
-    /// The same for a stream that keeps the bytes between two responses. It must not fill a quota,
-    /// because [`Memory::back_pressure`] would then keep it from releasing them.
+    /// Like [`Memory::hold_read`], for a stream that keeps the bytes between two responses. The
+    /// stream must not fill a quota, because [`Memory::back_pressure`] would then keep it from
+    /// releasing them.
     ///
     /// # Errors
     /// As [`Memory::hold_read`]; nothing is held then.

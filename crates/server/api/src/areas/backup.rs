@@ -68,7 +68,8 @@ impl Watch for SaveSnapshotRequest {
             .await
             .is_ok_and(|it| it.is_ok())
         {
-            // A cluster without a quorum needs its backups most.
+            // The backup proceeds without its audit event, because a cluster without a quorum needs
+            // backups most.
             tracing::warn!(user = api.rights(&call)?.user(), "backup without an audit event");
         }
         let view = api.view(self.stale, &call).await?;

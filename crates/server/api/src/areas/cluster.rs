@@ -31,14 +31,14 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// shows how far log time is ahead.
 const REPAIRS_MAX: u32 = 3;
 
-/// The node that answers a call.
+/// The node that serves a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Responder {
     /// The cluster's id; 0 before it is founded.
     pub cluster_id: u128,
     /// The node's id.
     pub node_id: u64,
-    /// Its term.
+    /// The node's current term.
     pub term: u64,
 }
 
@@ -76,7 +76,8 @@ impl Api {
     /// # Errors
     /// `COMPACTED` or `FUTURE_REVISION`.
     pub async fn hash_keys(&self, revision: u64, call: &Call) -> Result<KeysHash, Refusal> {
-        // Current nodes can be compared, but one without a leader must answer too.
+        // Hashes are comparable only on current nodes, but a node without a leader must respond
+        // too.
         let patience = Instant::now() + PATIENCE;
         let _ = self.barrier(Some(call.deadline.map_or(patience, |at| at.min(patience)))).await;
         let hash = move |view: &View| answer(view.hash_of_keys(Revision::new(revision)));
@@ -87,7 +88,7 @@ impl Api {
     /// The status of this node, or of all. One that does not respond is listed with the reason.
     ///
     /// # Errors
-    /// None; it has the shape of the other operations.
+    /// Never fails; the signature matches that of the other operations.
     pub async fn status(
         &self,
         request: StatusRequest,
@@ -104,10 +105,11 @@ impl Api {
         Ok(StatusResponse { cluster_id, node_id, leader_id, term, nodes })
     }
 
-    /// What the web page shows of this node. It starts the sampling of requests and messages.
+    /// Reports what the web page shows of this node, and starts the sampling of requests and
+    /// messages.
     ///
     /// # Errors
-    /// None; it has the shape of the other operations.
+    /// Never fails; the signature matches that of the other operations.
     pub async fn observe(
         &self,
         _request: ObserveRequest,
@@ -209,7 +211,7 @@ impl Api {
         Ok(RepairTimeResponse { lead })
     }
 
-    /// Judges an administrative call through the log and audits it, if the cluster has users.
+    /// Authorizes an administrative call through the log and audits it, if the cluster has users.
     pub(crate) async fn record(
         &self,
         recorded: record_call::Call,
@@ -301,7 +303,7 @@ impl Read for ListMembersRequest {
     fn run(&self, view: &View) -> Result<ListMembersResponse, Refusal> {
         let roster = view.roster().map_err(|error| from_store_error(&error))?;
         let mut members: Vec<_> = roster.members().cloned().collect();
-        // While the old voters are needed too, a new one does not make up for the loss of one.
+        // While the old voters are needed too, a new one does not compensate for the loss of one.
         let membership = roster.membership();
         for member in members.iter_mut().filter(|member| member.state() == MemberState::Voter) {
             if membership.is_joint() && !membership.outgoing.contains(&NodeId::new(member.node_id))

@@ -38,26 +38,28 @@ use quorate_types::KeyRange;
 
 /// How often a version is validated if the schema keeps changing meanwhile.
 const VALIDATIONS_MAX: u32 = 4;
-/// The most bytes of a fault's path and of its reason in a refusal; both may quote the document.
+/// The maximum number of bytes of a fault's path and of its reason in a refusal; both may quote the
+/// document.
 const FAULT_BYTES_MAX: usize = 400;
 
 /// Finds the newest version of a document, if there is one and the caller may read that name.
 pub type FindDocument<'a> = &'a dyn Fn(&str) -> Result<Option<Document>, Refusal>;
 
 impl Api {
-    /// Makes a text of several documents, which are all read from one linearizable view. `answer` runs
-    /// on a thread for validations, so it may parse them.
+    /// Renders a text from several documents, which are all read from one linearizable view.
+    /// `render` runs on a thread for validations, so it may parse them.
     ///
     /// # Errors
-    /// `NO_QUORUM`, or the refusal of `answer`. It gets `PERMISSION_DENIED` for a name that the caller
-    /// may not read, whether or not the document exists.
+    /// `NO_QUORUM`, or the refusal of `render`. The closure gets `PERMISSION_DENIED` for a name
+    /// that the caller may not read, whether or not the document exists.
     pub async fn read_documents(
         self: &Arc<Self>,
         call: Call,
         answer: impl FnOnce(FindDocument<'_>) -> Result<String, Refusal> + Send + 'static,
     ) -> Result<String, Refusal> {
         let view = self.view(false, &call).await?;
-        // The thread's own view cuts scans short once the caller is gone, so it must not judge.
+        // The thread's own view cuts scans short once the caller is gone, so authorization must use
+        // the complete view.
         let (api, whole) = (Arc::clone(self), view.clone());
         let read = move |view: &View| {
             answer(&|name: &str| {
@@ -103,7 +105,7 @@ impl Api {
     /// The settings of this node, with their sources.
     ///
     /// # Errors
-    /// None; it has the shape of the other operations.
+    /// Never fails; the signature matches that of the other operations.
     pub async fn settings(
         &self,
         _request: EffectiveRequest,
@@ -176,7 +178,7 @@ fn parse(name: &str, format: pb::Format, content: &str) -> Result<(), Refusal> {
     value.map(drop).map_err(|fault| refuse("content", "does not parse", fault))
 }
 
-/// Validates a document whose name gives it a meaning for the nodes.
+/// Validates a document that the nodes interpret, which its name indicates.
 fn check_kind(name: &str, format: pb::Format, content: &str) -> Result<(), Refusal> {
     let Some((kind, check)) = documents::kind_of(name) else { return Ok(()) };
     let checked = Format::try_from(format).and_then(|format| match format {

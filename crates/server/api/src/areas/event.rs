@@ -1,4 +1,4 @@
-//! Event streams: reads, subscriptions, and appends that pass over duplicates.
+//! Event streams: reads, subscriptions, and appends that skip duplicates.
 
 use std::{cell::Cell, collections::BTreeSet, sync::Arc};
 
@@ -72,7 +72,8 @@ impl Api {
                 Err(why) if why.reason() == Reason::EventIdExists => {}
                 Err(why) => return Err(why),
             }
-            // This node has applied the refused command, so its state has the ids that caused that.
+            // This node has applied the refused command, so its state has the ids that caused the
+            // refusal.
             let missing = move |view: &View| {
                 let mut missing = Vec::new();
                 for event in events {
@@ -207,7 +208,8 @@ fn first_notice(view: &View, request: &SubscribeRequest, from: u64) -> Result<u6
     if request.stream.is_empty() {
         return answer(view.first_notice_after(from - 1));
     }
-    // If the event before the start is no longer retained, every notice may be news.
+    // If the event before the start is no longer retained, the subscriber may have missed any
+    // notice.
     let of = Selection { stream: &request.stream, filters: &[], backwards: true };
     let before = page(view, &of, from - 1, 1)?.events;
     answer(view.first_notice_after(before.first().map_or(0, |event| event.position)))

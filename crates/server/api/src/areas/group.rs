@@ -24,7 +24,7 @@ use quorate_state_machine::{self as machine, Supply, View};
 use quorate_types::Duration;
 
 impl Api {
-    /// Gives events to a consumer, and waits for some as long as the request allows.
+    /// Delivers events to a consumer, and waits for some as long as the request allows.
     ///
     /// # Errors
     /// As [`Api::execute`]; `GROUP_NOT_FOUND`.
@@ -39,7 +39,7 @@ impl Api {
         Ok(FetchResponse { deliveries: call.run_waiting(!wait.is_zero(), deliver).await? })
     }
 
-    /// Gives events to a consumer as soon as there are some, but not later than `until`.
+    /// Delivers events to a consumer as soon as any are available, but not later than `until`.
     async fn deliver(
         &self,
         request: FetchRequest,
@@ -89,7 +89,7 @@ impl Api {
             }
             let FetchRequest { group, consumer, .. } = request.clone();
             let mut seen = last.seen;
-            // It may have to pass over many events.
+            // The search may skip many events, so it runs on a blocking thread.
             let mut look = move |view: &View| {
                 let supply = answer(view.supply(&group, &consumer, &mut seen))?;
                 Ok((supply, seen))

@@ -33,7 +33,7 @@ pub use quorate_state_machine::{
     GROUP_BYTES_MAX, GroupSummary, PARTITIONS_MAX, Partition, RECORDS_MAX, StoredEvent, TopicInfo,
 };
 
-/// The most topics or partitions that one read may name.
+/// The maximum number of topics or partitions that one read may name.
 pub const NAMED_MAX: usize = 10_000;
 
 /// A fetch returns at most this many bytes of events, or a single event.
@@ -43,7 +43,7 @@ pub const FETCH_BYTES_MAX: usize = 4 << 20;
 const SHORT_PARTITIONS_MAX: usize = 32;
 const SHORT_EVENTS_MAX: u64 = 256;
 
-/// How long a node tries to catch up before it answers from its own state, or gives up.
+/// How long a node tries to catch up before it responds from its own state, or gives up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 /// The nodes that serve Kafka's clients, as this node knows them.
@@ -53,7 +53,7 @@ pub struct Brokers {
     pub cluster_id: String,
     /// The nodes, ordered by id. This node is always among them.
     pub nodes: Vec<Broker>,
-    /// The one of them that leads all partitions and coordinates all groups: the Raft leader, or else
+    /// The broker that leads all partitions and coordinates all groups: the Raft leader, or else
     /// the first. `None` while there is no Raft leader.
     pub leader: Option<u64>,
 }
@@ -63,9 +63,9 @@ pub struct Brokers {
 pub struct Broker {
     /// The node's id.
     pub id: u64,
-    /// Its advertised address, `host:port`.
+    /// The broker's advertised address, `host:port`.
     pub address: String,
-    /// Its zone; may be empty.
+    /// The broker's zone; may be empty.
     pub zone: String,
 }
 
@@ -74,9 +74,10 @@ pub struct Broker {
 pub struct Fetch {
     /// The partitions; the first ones are served first. At most [`NAMED_MAX`].
     pub partitions: Vec<FetchFrom>,
-    /// It waits until there are this many bytes, by [`StoredEvent::size`].
+    /// The fetch waits until there are this many bytes, by [`StoredEvent::size`].
     pub bytes_min: usize,
-    /// The limit for all partitions, in such bytes; only the first event may exceed it.
+    /// The limit for all partitions, in bytes by [`StoredEvent::size`]; only the first event may
+    /// exceed it.
     pub bytes_max: usize,
     /// The longest wait.
     pub wait: Duration,
@@ -104,7 +105,7 @@ pub struct Fetched {
     pub events: Vec<StoredEvent>,
 }
 
-/// A place in a partition.
+/// Selects an offset in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetAt {
     /// The first retained offset.
@@ -189,8 +190,8 @@ impl Kafka<'_> {
         Ok(voters / 2 + 1)
     }
 
-    /// The Raft term, if this node coordinates the groups now. What it remembers of groups from
-    /// another term may be out of date. [`Api::follow_leader`] notifies of changes.
+    /// The Raft term, if this node coordinates the groups now. The coordinator's state of groups
+    /// from another term may be out of date. [`Api::follow_leader`] notifies of changes.
     #[must_use]
     pub fn coordinator_term(self) -> Option<u64> {
         let own = self.node_id();
@@ -199,9 +200,9 @@ impl Kafka<'_> {
         coordinates.then(|| self.api.node.term().value())
     }
 
-    /// Describes topics. Without a leader, it answers from this node's state. A topic's result is
-    /// `TOPIC_NOT_FOUND`, `INVALID_ARGUMENT` for an illegal name, `PERMISSION_DENIED` if the caller may
-    /// neither read nor write it, or `NO_QUORUM` if this node cannot confirm one of these.
+    /// Describes topics. Without a leader, the node responds from this node's state. A topic's result
+    /// is `TOPIC_NOT_FOUND`, `INVALID_ARGUMENT` for an illegal name, `PERMISSION_DENIED` if the caller
+    /// may neither read nor write it, or `NO_QUORUM` if this node cannot confirm one of these.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`; `TOO_LARGE` above [`NAMED_MAX`] names.
@@ -214,8 +215,8 @@ impl Kafka<'_> {
     }
 
     /// The topics of the caller's namespace that it may read or write, ordered by name and without
-    /// their settings. Without a leader, it answers from this node's state. A list that reaches its
-    /// limit is cut and logged.
+    /// their settings. Without a leader, the node responds from this node's state. A list that
+    /// reaches its limit is cut and logged.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`; `OVERLOADED`.
@@ -337,7 +338,8 @@ impl Kafka<'_> {
         }
     }
 
-    /// Reads one view. Returns its position too, and whether the fetch need not wait.
+    /// Reads the records from one view. Also returns the view's position, and whether the fetch
+    /// need not wait.
     async fn look(
         self,
         fetch: &Arc<Fetch>,
@@ -355,9 +357,9 @@ impl Kafka<'_> {
         self.api.reads.run(view, move |view| read_records(view, &fetch, locate(view, &fetch))).await
     }
 
-    /// Finds an offset for each topic, partition and place, after everything that was acknowledged
-    /// before the call. It is `None` if no record is as late as the time. A partition's result may be
-    /// `TOPIC_NOT_FOUND` or `PERMISSION_DENIED`.
+    /// Finds an offset for each topic, partition and [`OffsetAt`], after everything that was
+    /// acknowledged before the call. The offset is `None` if no record is as late as the time. A
+    /// partition's result may be `TOPIC_NOT_FOUND` or `PERMISSION_DENIED`.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, `NO_QUORUM`; `TOO_LARGE` above [`NAMED_MAX`] partitions.
@@ -382,8 +384,8 @@ impl Kafka<'_> {
         self.api.authorize(call, &wanted).await.map(drop)
     }
 
-    /// Stores a group, and returns its new revision. Without a call, the node itself does, as it must
-    /// when a member has timed out. Nothing is retried.
+    /// Stores a group, and returns its new revision. Without a call, the node stores the group on
+    /// its own behalf, as when a member has timed out. Nothing is retried.
     ///
     /// # Errors
     /// As [`Api::execute`]; `WRONG_GENERATION` if the group has another revision; `TOO_LARGE` above
@@ -435,8 +437,8 @@ impl Kafka<'_> {
         answer(self.view_of_group(name, call).await?.kafka_group(name))
     }
 
-    /// The committed offsets of a group, at most 2 MiB, ordered by topic and partition. It omits
-    /// partitions that the caller may not read. A missing group has none.
+    /// The committed offsets of a group, at most 2 MiB, ordered by topic and partition. The result
+    /// omits partitions that the caller may not read. A missing group has none.
     ///
     /// # Errors
     /// As [`Kafka::group`].

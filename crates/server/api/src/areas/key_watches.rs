@@ -1,6 +1,7 @@
 //! Watches of keys for a front end that carries many of them on one stream, or waits with them.
 //!
-//! They start on this node's state and ask no quorum, so `caught_up` means nothing in their responses.
+//! These watches start on this node's state and ask no quorum, so `caught_up` means nothing in
+//! their responses.
 
 use core::{convert::Infallible, future::pending};
 use std::sync::Arc;
@@ -81,9 +82,9 @@ impl Api {
         self.watch(LocalWatch { request, demand: None }, call).await
     }
 
-    /// The same for one of many watches on the stream of `call`. It counts as another stream, and
-    /// reports its revision once that has reached `demand`. Read a split revision to its end before
-    /// the responses of the others.
+    /// Like [`Api::watch_locally`], for one of many watches on the stream of `call`. The watch
+    /// counts as another stream, and reports its revision once that has reached `demand`. Read a
+    /// split revision to its end before the responses of the others.
     ///
     /// # Errors
     /// As [`Api::watch`]; `OVERLOADED` at the limit of streams.

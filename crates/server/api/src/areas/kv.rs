@@ -65,8 +65,8 @@ impl Watch for WatchRequest {
 }
 
 impl Api {
-    /// Reads a whole range of any size. It counts against the memory of the caller's connection while
-    /// it is read.
+    /// Reads a whole range of any size. The range counts against the memory of the caller's
+    /// connection while it is read.
     ///
     /// # Errors
     /// As [`Api::read`]; `TOO_LARGE` if it needs more memory than a connection gets.
@@ -86,7 +86,7 @@ impl Api {
         self.reads.run(view, move |view| answer(view.range_whole(&request, &mut reserve))).await
     }
 
-    /// Answers a transaction without changes. It needs no log entry, and does not delay writes.
+    /// Executes a read-only transaction, which needs no log entry, and does not delay writes.
     pub(crate) async fn read_txn(&self, op: Op, call: &Call) -> Result<outcome::Result, Refusal> {
         call.admit_list()?;
         let view = self.judged(self.view(false, call).await?, call, &op)?;

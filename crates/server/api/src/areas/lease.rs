@@ -1,6 +1,6 @@
 //! Leases: sessions that their clients name by a lease id. Their changes are those of sessions.
 //!
-//! A lease is reported as missing only on a current state, because its client then gives it up.
+//! A lease is reported as missing only on a current state, because its client then abandons it.
 
 use std::sync::Arc;
 
@@ -19,12 +19,12 @@ use quorate_replica::{from_store_error, streaming::Updates};
 use quorate_state_machine::{SessionInfo, View};
 use quorate_types::{Duration, SessionId};
 
-/// The answer to one renewal of a lease.
+/// The response to one renewal of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseRenewal {
     /// The lease.
     pub lease_id: i64,
-    /// Its validity, counted from before the request; `None` if it has ended.
+    /// The lease's validity, counted from before the request; `None` if it has ended.
     pub ttl: Option<Duration>,
     /// A revision of keys from before the renewal.
     pub revision: u64,
@@ -33,11 +33,11 @@ pub struct LeaseRenewal {
 /// The state of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseTime {
-    /// The time until it expires.
+    /// The time until the lease expires.
     pub left: Duration,
-    /// Its TTL.
+    /// The lease's TTL.
     pub ttl: Duration,
-    /// Those of its keys that the caller may read, if they were requested.
+    /// The lease's keys that the caller may read, if they were requested.
     pub keys: Vec<Bytes>,
 }
 

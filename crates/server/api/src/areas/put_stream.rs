@@ -76,13 +76,13 @@ struct InFlight {
     batch: PutBatch,
     bytes: usize,
     proposal: Result<Proposal, Refusal>,
-    /// Since when it has been retried.
+    /// When the retries of the entry began.
     troubled: Option<Instant>,
     /// Whether an earlier attempt may still take effect.
     unknown: bool,
     /// Whether the state knew the stream when the entry was first proposed.
     known: bool,
-    /// Whether it was proposed again, and therefore after all earlier entries.
+    /// Whether the entry was proposed again, and therefore after all earlier entries.
     again: bool,
 }
 
@@ -134,7 +134,8 @@ struct PutStream<S> {
     call: Call,
     /// The stream's id belongs to this user.
     actor: Actor,
-    /// A message that waits until then, because its namespace has used its writes per second.
+    /// A message that is delayed until this instant, because its namespace has exceeded its rate of
+    /// writes.
     throttled: Option<(Instant, PutStreamRequest)>,
     /// `None` once no more messages are read.
     requests: Option<S>,
@@ -334,7 +335,7 @@ where
                     "first_sequence above 1 needs the stream_id of the stream to continue",
                 ));
             }
-            // Keeps a distance from the maximum, so that counting never overflows.
+            // The bound stays far below `u64::MAX`, so that counting never overflows.
             if first > u64::MAX / 2 {
                 return Err(invalid("first_sequence is too large"));
             }
@@ -444,7 +445,7 @@ where
         }
         let entry = self.window.front_mut().expect("it is still there");
         entry.again = true;
-        // It counts in the stream's own window and has priority.
+        // A retried entry already counts in the stream's window, and has priority.
         let reserved = self.api.node.reserve(entry.bytes);
         entry.proposal =
             self.api.node.begin(self.actor, Op::PutBatch(entry.batch.clone()), reserved);

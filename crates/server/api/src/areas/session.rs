@@ -40,7 +40,7 @@ impl Api {
         self.renew_each(requests, call, renew)
     }
 
-    /// The same for any kind of request, each of which `renew` answers.
+    /// Like [`Api::keep_alive`], for any kind of request; `renew` handles each.
     pub(crate) fn renew_each<Q, R, F>(
         self: &Arc<Self>,
         requests: impl Stream<Item = Result<Q, Refusal>> + Send + Unpin + 'static,
@@ -76,7 +76,8 @@ impl Api {
         Ok(response)
     }
 
-    /// The time in the leader's answer about a session; `None` if the session has ended.
+    /// The remaining time in the leader's response about a session; `None` if the session has
+    /// ended.
     pub(crate) fn unless_ended(
         &self,
         answer: Result<Duration, Refusal>,

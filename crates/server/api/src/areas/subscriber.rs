@@ -1,8 +1,8 @@
 //! Streams that follow a changing set of services with their traffic policies, as in xDS.
 //!
-//! A front end reads each service once for all its streams, with a [`ServiceReader`]. It may send what
-//! it has read only on a stream whose [`Subscriber`] has that service. Each stream is judged, limited
-//! and ended like one watch of each of its services.
+//! A front end reads each service once for all its streams, with a [`ServiceReader`]. The front end
+//! may send what it has read only on a stream whose [`Subscriber`] has that service. Each stream is
+//! authorized, limited and ended like one watch of each of its services.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -31,7 +31,7 @@ use quorate_types::{KeyRange, Revision};
 
 /// The longest name of a service, in bytes.
 const SERVICE_BYTES_MAX: usize = 256;
-/// The most instances that are read of one service.
+/// The maximum number of instances that are read of one service.
 const INSTANCES_MAX: usize = 10_000;
 
 /// The caller of a stream, and the services that it may receive.
@@ -119,7 +119,8 @@ impl Subscriber {
         Ok(())
     }
 
-    /// A reader of one of the stream's services. It outlasts the stream, and judges nothing.
+    /// A reader of one of the stream's services. The reader outlives the stream, and checks no
+    /// permissions.
     #[must_use]
     pub fn reader(&self, service: &str) -> ServiceReader {
         let (api, service) = (Arc::clone(&self.api), service.to_owned());
@@ -130,13 +131,13 @@ impl Subscriber {
 /// A service at one revision.
 #[derive(Debug)]
 pub struct ServiceState {
-    /// It has all changes up to this revision.
+    /// The state has all changes up to this revision.
     pub revision: u64,
     /// The first 10,000 instances by id, without metadata and probes.
     pub instances: Vec<Instance>,
     /// Whether there may be further instances.
     pub has_more: bool,
-    /// Its traffic policy.
+    /// The service's traffic policy.
     pub policy: Arc<Policy>,
 }
 
@@ -207,7 +208,7 @@ fn policy_in(document: &Document) -> Arc<Policy> {
         return Arc::default();
     }
     let value = Format::try_from(document.format()).and_then(|it| it.parse(&document.content));
-    // Only a node that did not know policies can have accepted an invalid one.
+    // Only a node that did not support policies can have accepted an invalid one.
     Arc::new(value.and_then(|value| traffic::parse(&value)).unwrap_or_else(|fault| {
         tracing::error!(document = document.name, path = fault.path, "ignoring an invalid policy");
         Policy::default()

@@ -1,4 +1,5 @@
-//! Finds the rights of a principal on a view, and judges requests with them. It never waits.
+//! Finds the rights of a principal on a view, and authorizes requests with them. Nothing here
+//! waits.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -27,7 +28,7 @@ impl Authorizer {
         Self { node, cache: RwLock::default(), denials: Denials::default() }
     }
 
-    /// The rights of a principal on a view. `known` are those that it had before.
+    /// The rights of a principal on a view. `known` are the principal's previous rights.
     pub(crate) fn rights(
         &self,
         view: &View,
@@ -56,7 +57,8 @@ impl Authorizer {
             }
         };
         let rights = Arc::new(rights.map_err(|error| from_store_error(&error))?);
-        // Anyone can make up tokens, which would push out those of users.
+        // Unknown tokens are not cached: anyone can invent them, and they would evict the tokens of
+        // users.
         if rights.is_known() || !matches!(principal, Principal::Token(_)) {
             let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
             cache.insert(principal.clone(), &rights);
@@ -78,7 +80,7 @@ impl Authorizer {
         view.judge(rights, request, self.now(rights)).map_err(|error| from_store_error(&error))
     }
 
-    /// Reports a verdict on the call `what`, and fails if it is a denial.
+    /// Reports the authorization of the call `what`, and fails if it is a denial.
     pub(crate) fn conclude(
         &self,
         rights: &Rights,
@@ -101,7 +103,7 @@ impl Authorizer {
         refusal
     }
 
-    /// Judges a request on a view, and reports the verdict.
+    /// Authorizes a request on a view, and reports the result.
     pub(crate) fn check(
         &self,
         view: &View,

@@ -14,7 +14,8 @@ use quorate_types::Duration;
 
 /// In each such period, a denial of one user and call is logged once.
 const PERIOD: Duration = Duration::from_secs(10);
-/// The most lines in a period, and for one user. A noisy client must not hide the others.
+/// The maximum number of lines in a period, and for one user. A noisy client must not hide the
+/// others.
 const LINES_MAX: usize = 200;
 const USER_LINES_MAX: usize = 20;
 
@@ -22,7 +23,7 @@ const USER_LINES_MAX: usize = 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Label {
     pub(crate) call: &'static str,
-    /// Finds a client that has no user yet.
+    /// The peer's address, which identifies a client that has no user yet.
     pub(crate) from: Option<IpAddr>,
 }
 
@@ -39,7 +40,8 @@ struct Period {
 }
 
 impl Period {
-    /// Whether a denial is logged; with it, how many were not since the last line.
+    /// `None` if this denial is not logged; otherwise the number of denials suppressed since the
+    /// last line.
     fn admit(&mut self, now: Instant, line: (&str, Label, &str)) -> Option<u64> {
         if self.began.is_none_or(|began| now - began >= PERIOD) {
             self.began = Some(now);

@@ -1,4 +1,4 @@
-//! Judges an open stream or a waiting call again when permissions change or its token expires.
+//! Authorizes an open stream or a waiting call again when permissions change or its token expires.
 
 use core::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,7 +15,7 @@ use quorate_replica::streaming::Guard;
 use quorate_state_machine::{Requirement, Requires, Rights, Wanted};
 use quorate_types::Duration;
 
-/// The longest wait for an expiry without a look at the wall clock, which may be set meanwhile.
+/// The longest wait for an expiry without reading the wall clock, which may be set meanwhile.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// What an open call requires.
@@ -24,14 +24,15 @@ pub(crate) struct CallGuard {
     pub(crate) principal: Principal,
     pub(crate) what: Label,
     pub(crate) request: Box<dyn Requires + Send + Sync>,
-    /// The rights with which it was last allowed.
+    /// The rights with which the call was last allowed.
     pub(crate) allowed: Mutex<Option<Arc<Rights>>>,
     /// The call's part of its namespace's share of open calls.
     pub(crate) _share: Option<Arc<Permit>>,
 }
 
 impl CallGuard {
-    /// Judges the call, unless nothing has changed. Returns how long its token is still valid.
+    /// Authorizes the call, unless nothing has changed. Returns how long the call's token is still
+    /// valid.
     fn judge(&self) -> Result<Option<Duration>, Refusal> {
         let Self { authorizer, principal, what, request, .. } = self;
         let view = authorizer.node.view();

@@ -1,11 +1,11 @@
-//! The credential of a call. It names no user yet: only a view of the state does.
+//! The credential of a call. Only a view of the state resolves it to a user.
 
 use std::sync::Arc;
 
 use quorate_net::{Caller, token_sha256};
 use quorate_types::NodeId;
 
-/// Who makes a call, as far as its front end can tell.
+/// Who makes a call, as far as its front end knows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Principal {
@@ -25,8 +25,9 @@ pub enum Principal {
 }
 
 impl Principal {
-    /// The principal of a call with this value of the header `authorization`. A header takes the
-    /// place of the certificate, so a gateway that sends `Bearer` alone lends its viewers nothing.
+    /// The principal of a call with this value of the header `authorization`. A header overrides
+    /// the certificate, so a gateway that sends `Bearer` alone does not pass its own rights to its
+    /// viewers.
     #[must_use]
     pub fn of(authorization: Option<&[u8]>, connection: &Caller) -> Self {
         let Some(header) = authorization.map(<[u8]>::trim_ascii) else {

@@ -1,7 +1,7 @@
 //! The writes per second of each namespace on this node, as token buckets.
 //!
-//! A bucket holds the writes of one second. A request passes while something is left, and may leave
-//! a debt, so a batch is never too large and the average holds.
+//! A bucket holds the writes of one second. A request passes while tokens are left, and may make
+//! the balance negative, so a batch is never too large and the average holds.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +19,7 @@ use quorate_replica::{Handle, from_store_error};
 use quorate_state_machine::{Rate, Requirement, Requires, Rights, namespace_of};
 use quorate_types::Duration;
 
-/// A change of permissions counts as so many writes, because all open calls are judged again.
+/// A change of permissions counts as this many writes, because all open calls are authorized again.
 const PERMISSION_CHANGE_WRITES: f64 = 50.0;
 
 /// The buckets of a node.
@@ -48,7 +48,7 @@ pub(crate) struct Limited {
 }
 
 impl Bucket {
-    /// Refills it, and returns how long a request must wait.
+    /// Refills the bucket, and returns how long a request must wait.
     fn wait(&mut self, now: Instant) -> Duration {
         let refill = now.saturating_duration_since(self.at).as_secs_f64() * self.per_second;
         (self.left, self.at) = (self.per_second.min(self.left + refill), now);
@@ -139,7 +139,7 @@ impl Rates {
         Ok(buckets.take(Instant::now(), |write| {
             let mut is_change = false;
             request.requires(&mut |requirement| match requirement {
-                // What follows are the grants that the change concerns.
+                // The remaining requirements are the grants that the change concerns.
                 _ if is_change => {}
                 Requirement::Grant(it) if it.access != Access::Read && it.kind != Kind::Cluster => {
                     let namespace = namespace_of(it.kind, it.names.first());

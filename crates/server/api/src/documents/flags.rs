@@ -13,15 +13,18 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     Schema::parse(include_str!("flags.schema.json")).expect("a test compiles the schema")
 });
 
-/// The most values of a flag or an evaluator, and of a document, as [`weight`] counts them.
+/// The maximum number of values of a flag or an evaluator, and of a document, as [`weight`] counts
+/// them.
 const PART_VALUES_MAX: usize = 1_000;
 const DOCUMENT_VALUES_MAX: usize = 50_000;
-/// The most bytes of a document as JSON, which YAML's aliases can multiply.
+/// The maximum number of bytes of a document as JSON, which YAML's aliases can multiply.
 const JSON_BYTES_MAX: usize = 1 << 20;
-/// The most levels of rules within each other. The validator recurses about nine times for each, so
-/// this keeps it within the nesting that other validations may have on a thread's stack.
+/// The maximum number of levels of rules within each other. The validator recurses about nine times
+/// for each, so this keeps it within the nesting that other validations may have on a thread's
+/// stack.
 const RULE_LEVELS_MAX: usize = 12;
-/// The most bytes of evaluators that a provider inserts for all references of a document.
+/// The maximum number of bytes of evaluators that a provider inserts for all references of a
+/// document.
 const INSERTED_BYTES_MAX: usize = 16 << 20;
 
 /// The Python provider rejects a document in which a flag has any other field.
@@ -114,7 +117,7 @@ fn weight(key: &str, value: &Value) -> usize {
             items.iter().map(|item| if item.is_array() { 1 } else { weight("", item) }).sum()
         }
         ("variants", Value::Object(variants)) => variants.len(),
-        // The schema tries two forms of this operator.
+        // The schema tries two forms of this operator, which doubles the work.
         ("fractional", _) => 2 * weight("", value),
         (_, Value::Array(items)) => items.iter().map(|item| weight("", item)).sum(),
         (_, Value::Object(table)) => table.iter().map(|(key, value)| weight(key, value)).sum(),
@@ -145,7 +148,7 @@ fn outline(key: &str, value: &Value) -> Value {
     }
 }
 
-/// The schema would blame the first variant that is no boolean.
+/// The schema's error would name the first variant that is no boolean.
 fn check_types(path: &str, flag: &Value) -> Result<(), Fault> {
     let mut variants = flag["variants"].as_object().into_iter().flatten();
     let Some((first, model)) = variants.next() else { return Ok(()) };
@@ -164,7 +167,7 @@ fn check_flag(path: &str, flag: &Value) -> Result<(), Fault> {
     }
     check_metadata(path, flag)?;
     for field in ["defaultVariant", "targeting"] {
-        // Providers take an empty default for none.
+        // Providers treat an empty default as absent.
         if flag[field] != "" {
             check_result(&below(path, field), &flag[field], &flag["variants"])?;
         }

@@ -1,7 +1,7 @@
 //! Documents that a node interprets itself. The last folder in a document's name gives its kind.
 //!
-//! They are validated at each publish and rollback, also if no listener serves them, so that a
-//! client never receives one that it would reject.
+//! These documents are validated at each publish and rollback, also if no listener serves them, so
+//! that a client never receives one that it would reject.
 
 mod flags;
 pub mod traffic;

@@ -53,9 +53,9 @@ pub struct Route {
 /// What the value of a header must be.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// Anything.
+    /// Any value.
     Present,
-    /// This text.
+    /// Exactly this text.
     Equals(String),
     /// A text with this prefix.
     Prefix(String),
@@ -64,7 +64,7 @@ pub enum Condition {
 /// When a call is repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Retry {
-    /// The most attempts, with the first one; 2 to 5.
+    /// The maximum number of attempts, with the first one; 2 to 5.
     pub attempts: u32,
     /// The status codes, such as `deadline_exceeded`.
     pub codes: Vec<String>,
@@ -79,9 +79,9 @@ pub struct Retry {
 pub struct Ejection {
     /// An instance is ejected if more of its calls in an interval fail.
     pub failure_percent: u32,
-    /// The fewest calls in an interval by which an instance is judged.
+    /// The minimum number of calls in an interval for an instance to be evaluated.
     pub calls_min: u32,
-    /// How often instances are judged.
+    /// How often instances are evaluated.
     pub interval: Duration,
     /// How long the first ejection lasts.
     pub ejection_time: Duration,

@@ -35,9 +35,9 @@ use quorate_resilience::{
 use quorate_runtime::Clock;
 use quorate_types::Duration;
 
-/// The limit decreases if the mean latency of reads and writes is above this. It fits session TTLs
-/// of a few seconds and deadlines of a second; a write takes a few milliseconds in a healthy
-/// cluster, and less than this between continents.
+/// The limit decreases if the mean latency of reads and writes is above this. The value fits
+/// session TTLs of a few seconds and deadlines of a second; a write takes a few milliseconds in a
+/// healthy cluster, and less than this between continents.
 const LATENCY_MAX: Duration = Duration::from_millis(250);
 
 /// The assumed deadline of calls. If a call has a shorter deadline, its latency gets a
@@ -49,10 +49,10 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// Shorter deadlines count as this one: missing a few milliseconds is no sign of overload.
 const PATIENCE_MIN: Duration = Duration::from_millis(100);
 
-/// A call that begins with at most this many in flight shows the latency without load.
+/// A call that begins with at most this many in flight measures the baseline latency.
 const UNLOADED_CALLS_MAX: usize = 64;
 
-/// The load has raised a latency that is this many times the one without load.
+/// A latency of this many times the baseline counts as raised by load.
 const RAISED: u32 = 2;
 
 /// The limit is multiplied by this after a tenth of a second in which the mean latency was above
@@ -97,14 +97,14 @@ pub enum OverloadControl {
 /// Why a call was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// The part of the limit for its class is in use.
+    /// The part of the limit for the call's class is in use.
     Limit,
-    /// Its class is being shed.
+    /// The call's class is being shed.
     Shed,
 }
 
 impl Why {
-    /// Its name in metrics.
+    /// The label of this cause in metrics.
     const fn name(self) -> &'static str {
         match self {
             Self::Limit => "limit",
@@ -130,8 +130,8 @@ impl Why {
     }
 }
 
-/// The latency of one kind of call without load, in nanoseconds: an average that rises quickly and
-/// falls slowly, so that it is near the slower calls of a mix.
+/// The baseline latency of one kind of call, without load, in nanoseconds: an average that rises
+/// quickly and falls slowly, so that it is near the slower calls of a mix.
 #[derive(Debug, Default)]
 struct Unloaded(AtomicU64);
 
@@ -151,7 +151,8 @@ impl Unloaded {
     }
 }
 
-/// Whether a call ended because the node is unavailable or full. Its latency means nothing then.
+/// Whether a call ended because the node is unavailable or full. The latency of such a call says
+/// nothing about load.
 pub(crate) fn is_rejection<T>(result: &Result<T, Refusal>) -> bool {
     result.as_ref().is_err_and(|refusal| retry_delay(refusal.reason()).is_some())
 }
@@ -249,7 +250,8 @@ impl Overload {
         }
         let unloaded = if kind == Kind::Read { &self.reads } else { &self.changes };
         let took = slot.age();
-        // A call that its deadline may have ended only shows that the latency is higher.
+        // If the deadline may have ended the call, its duration is only a lower bound of the
+        // latency.
         let was_cut = allowed.is_some_and(|allowed| took >= allowed / 2);
         if slot.in_flight() <= UNLOADED_CALLS_MAX && (!was_cut || took > unloaded.get()) {
             unloaded.record(took);

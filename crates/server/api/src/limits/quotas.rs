@@ -88,13 +88,13 @@ impl Quotas {
             acquires: Quota::new(Resource::Acquires, limits.waits_max),
             waits: Quota::new(Resource::Waits, limits.waits_max),
             streams: Quota::new(Resource::Streams, limits.streams_max),
-            // A separate quota of the same size, so that watches cannot take the permits of
+            // A separate quota of the same size, so that watches cannot use up the permits of
             // session renewals.
             keep_alives: Quota::new(Resource::KeepAlives, limits.streams_max),
             exempt: Quota::new(Resource::Exempt, EXEMPT_MAX),
             bytes,
-            // Separate from the buffers, because a message also takes some of those when it leaves
-            // the queue.
+            // This quota is separate from that of the buffers, because a message also needs buffer
+            // bytes when it leaves the queue.
             queued_bytes: Quota::new(Resource::Queued, limits.buffer_bytes_max),
             shares: [
                 Quota::new(Resource::Waits, limits.waits_max),
@@ -124,7 +124,7 @@ impl Quotas {
     ) -> Result<Arc<Permit>, Refusal> {
         match kind {
             Kind::Read | Kind::Change => self.take(&self.calls, None, "calls", class),
-            // Whether the call waits is in the request, which was not read yet.
+            // Only the request says whether the call waits, and it has not been read yet.
             Kind::Wait => self.take(&self.acquires, caller, "lock calls", class),
             Kind::Stream if class == Class::Sessions => {
                 self.take(&self.keep_alives, caller, "streams that keep sessions alive", class)
@@ -248,7 +248,7 @@ impl Quotas {
     }
 }
 
-/// Whose limit was exceeded, and the limit.
+/// The scope of the exceeded limit, and its value.
 const fn scope(full: Full) -> (&'static str, usize) {
     match full {
         Full::Node { limit } => ("node", limit),

@@ -54,7 +54,7 @@ impl Watch for ExecuteRequest {
         // A drain ends only a SELECT: DRAINING would deny a change that has taken effect.
         let drain = mem::take(&mut scope.drain);
         if !matches!(&planned, Planned::Select(query, _) if query.is_continuous()) {
-            // It ends by itself, with what the state has.
+            // A statement that is not continuous ends by itself, with what the state has.
             scope.needs = Needs::Nothing;
         }
         let responses = match planned {

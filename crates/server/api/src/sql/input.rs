@@ -1,7 +1,8 @@
 //! The input of a query: the events that its sources select, in the order of the log.
 //!
-//! Like a subscription, it reads the state until it has caught up, then the feed, and the state
-//! again if it falls behind. It holds only a position, and reads only when the query asks.
+//! Like a subscription, the input reads the state until it has caught up, then the feed, and the
+//! state again if it falls behind. The input holds only a position, and reads only when the query
+//! asks.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,10 +23,10 @@ use quorate_types::{LogIndex, Position};
 /// The approximate size of a batch, in bytes; one event may exceed it.
 const BATCH_BYTES: usize = 128 << 10;
 
-/// The most batches of the feed that one step reads.
+/// The maximum number of batches of the feed that one step reads.
 const LIVE_BATCHES_MAX: usize = 256;
 
-/// The pause of a query that has caught up, so that it does not wake for every write.
+/// The delay of a query that has caught up, so that it does not wake for every write.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// How often log time advances in an idle cluster while a query follows it.
@@ -45,9 +46,10 @@ pub struct Input {
     ends: Option<BTreeMap<String, u64>>,
     /// The id of a persistent query.
     query: Option<u64>,
-    /// The feed also has events that were deleted before the query began, so it starts without.
+    /// The feed also has events that were deleted before the query began, so a query starts without
+    /// the feed.
     reads_feed: bool,
-    /// If the last batch has caught up: when, and with which entry.
+    /// When the last batch caught up, and at which log index; `None` if it did not.
     resting: Option<(Instant, LogIndex)>,
 }
 
@@ -80,12 +82,12 @@ impl Input {
         Self { query: Some(query), reads_feed, ..self }
     }
 
-    /// For a query that ends with the events that exist now: later ones may be removed unread.
+    /// Limits the query to the events that exist now; later ones may be removed unread.
     pub(crate) fn bounded(self) -> Self {
         Self { ends: Some(BTreeMap::new()), ..self }
     }
 
-    /// For a query that has read so far on another node: later events must not be missing.
+    /// Resumes a query that has read these versions on another node. No later event may be missing.
     pub(crate) fn having_read(self, versions: Vec<(String, u64)>) -> Self {
         Self { versions: versions.into_iter().collect(), ..self }
     }

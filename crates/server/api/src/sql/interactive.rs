@@ -1,8 +1,9 @@
 //! Runs a SELECT for one client.
 //!
-//! It alternates between a short job on the pool and sending what that job produced. It reads input
-//! only after all output was queued, so a client that does not read stops the query. The state is
-//! in this node's memory only, and ends with the call; `resume.rs` builds it again elsewhere.
+//! The query alternates between a short job on the pool and sending what that job produced. It
+//! reads input only after all output was queued, so a client that does not read stops the query.
+//! The state is in this node's memory only, and ends with the call; `resume.rs` builds it again
+//! elsewhere.
 
 use std::{collections::VecDeque, mem, pin::pin};
 
@@ -48,7 +49,7 @@ pub(crate) struct Interactive {
     selections: Vec<Selection>,
     /// The versions of the named streams at which a resumed query starts.
     versions: Vec<(String, u64)>,
-    /// `None` while a job has it.
+    /// The query's state; `None` while a job owns it.
     work: Option<Box<Work>>,
 }
 
@@ -58,11 +59,11 @@ pub(super) struct Selected {
     /// The position of the last event so far.
     pub(super) last: u64,
     pub(super) include_late: bool,
-    /// The statements of its inferred sources.
+    /// The statements of the query's inferred sources.
     pub(super) inferred: Vec<String>,
     pub(super) notes: Vec<String>,
     pub(super) inspector: Inspector,
-    /// Set if it is continuous.
+    /// Set if the query is continuous.
     pub(super) delivery: Option<Delivery>,
 }
 
@@ -143,7 +144,7 @@ impl Interactive {
         }
     }
 
-    /// Whether it follows new events until the client leaves.
+    /// Whether the query follows new events until the client leaves.
     pub(crate) const fn is_continuous(&self) -> bool {
         self.header.continuous
     }
@@ -179,7 +180,7 @@ impl Interactive {
                 delivery.mark(&progress, input.versions());
                 delivery.is_replaying()
             });
-            // The events of other streams are no news.
+            // Events of other streams do not make a progress report due.
             reported.position = progress.position;
             let is_due = match progress.caught_up {
                 true => progress != reported,
@@ -187,7 +188,7 @@ impl Interactive {
             };
             if is_due && !is_replaying {
                 (reported, reported_at) = (progress.clone(), Instant::now());
-                // A query that ends may yet find a column.
+                // A bounded query may still find the column in a later event.
                 let is_live = progress.caught_up && self.work().end.is_none();
                 send(&queue, self.work().report(is_live)).await?;
             }
@@ -231,7 +232,8 @@ impl Interactive {
         node: &Handle,
         queue: &Queue<ExecuteResponse>,
     ) -> Result<Next, Refusal> {
-        // Both are reserved first, so that a query that fails does not wait for the client.
+        // Both queue slots are reserved first, so that a query that fails does not wait for the
+        // client.
         let slot = queue.reserve_read().await.map_err(|_| left())?;
         let late_slot = match self.work().include_late {
             true => Some(queue.reserve().await.map_err(|_| left())?),
@@ -357,7 +359,8 @@ impl Work {
         self.delivery.as_mut().map_or(Ok(()), |delivery| delivery.has_read(position, events))
     }
 
-    /// The response with the next part. Its token covers all rows so far, so those must go first.
+    /// The response with the next part. Its token covers all rows so far, so those rows must be
+    /// sent first.
     fn respond(&mut self, part: Part) -> ExecuteResponse {
         let last_late = match &part {
             Part::Late(late) => late.events.last().map(|event| event.position),

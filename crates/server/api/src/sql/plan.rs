@@ -1,6 +1,6 @@
 //! Checks a statement against the catalog, the caller's grants and the streams, and decides what it needs.
 //!
-//! This blocks, so it runs on the pool. It changes nothing.
+//! Planning blocks, so it runs on the pool. It changes no state.
 
 use crate::{
     call::Call,
@@ -25,9 +25,10 @@ use quorate_sql::{Catalog, Inspector, Object, Query, SqlError, Statement, is_sto
 use quorate_state_machine::{Requires, SQL_BYTES_MAX, View, Wanted, definition_not_found};
 use quorate_store::StoreError;
 
-/// The most streams without a source in one statement. Each costs a sample and another planning.
+/// The maximum number of streams without a source in one statement. Each costs a sample and another
+/// planning.
 const INFERRED_MAX: usize = 8;
-/// The most notes of a statement before it runs.
+/// The maximum number of notes of a statement before it runs.
 const NOTES_MAX: usize = 32;
 
 /// What a checked statement needs next.
@@ -150,7 +151,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Plans again and again, each time with a source for another stream that the statement names.
+    /// Plans repeatedly, each time with a source for another stream that the statement names.
     fn resolve<T>(&mut self, plan: impl Fn(&Catalog) -> Result<T, SqlError>) -> Result<T, Refusal> {
         loop {
             let mut error = match plan(self.definitions.catalog()) {

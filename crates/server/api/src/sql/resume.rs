@@ -187,7 +187,7 @@ impl Delivery {
         Ok(())
     }
 
-    /// The query has given all changes of the events so far.
+    /// The query has produced all changes of the events so far.
     pub(super) fn has_caught_up(&self) -> Result<(), Refusal> {
         if self.is_replaying() { Err(diverged()) } else { Ok(()) }
     }

@@ -10,7 +10,7 @@ use quorate_proto::{
 use quorate_sql::{Column, Row, Type, Value, write_row};
 use quorate_state_machine::View;
 
-/// The most rows in one response. A row has at most about the size of a statement.
+/// The maximum number of rows in one response. A row has at most about the size of a statement.
 const RESPONSE_ROWS_MAX: usize = 32;
 
 /// The streams that SHOW STREAMS reads at once.

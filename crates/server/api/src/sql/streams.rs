@@ -12,18 +12,18 @@ use quorate_sql::{Inspector, Query, Sample, Selection, suggest};
 use quorate_state_machine::{View, catch_refusal};
 use quorate_store::StoreError;
 
-/// A sample has at most so many events, and about so many bytes, from each end of its stream.
+/// A sample has at most this many events, and about this many bytes, from each end of its stream.
 const SAMPLE_EVENTS: usize = 5_000;
 const SAMPLE_BYTES: usize = 2 << 20;
 /// The approximate size of the events that are read at once.
 const PAGE_BYTES: usize = 128 << 10;
-/// Of so many streams of one statement, the names or the columns are checked at length.
+/// The maximum number of streams in one statement whose names or columns are checked thoroughly.
 const CHECKED_STREAMS_MAX: usize = 8;
 
 /// The streams of one state.
 pub(super) struct Streams<'a> {
     pub(super) view: &'a View,
-    /// Lets other jobs take their turn. Returns false if the statement has ended.
+    /// Yields to other jobs. Returns false if the statement has ended.
     pub(super) proceed: &'a dyn Fn() -> bool,
 }
 
@@ -79,8 +79,8 @@ impl Streams<'_> {
         Ok(streams.filter(|it| it.version > 0 && !it.deleted).map(|it| it.name).collect())
     }
 
-    /// The end of a message that proposes a stream; empty if none is near. Among many streams, it
-    /// compares the first ones, and those with the same beginning.
+    /// The end of a message that proposes a stream; empty if no name is similar. Among many
+    /// streams, it compares the first ones, and those with the same beginning.
     pub(super) fn nearest(&self, name: &str) -> Result<String, StoreError> {
         let mut names = self.names("", 0)?;
         names.extend(self.names(&name[..name.floor_char_boundary(name.len() / 2)], 0)?);
@@ -104,7 +104,7 @@ impl Streams<'_> {
         Ok(notes)
     }
 
-    /// The notes for a persistent query. No client sees it run, so samples stand for its events.
+    /// The notes for a persistent query. No client sees it run, so samples represent its events.
     pub(super) fn preview(&self, query: &Query) -> Result<Vec<String>, StoreError> {
         let (mut inspector, selections) = (Inspector::new(query, |_| false), query.selections());
         let named = selections.iter().filter(|it| !it.prefix && self.may_read(&it.stream));

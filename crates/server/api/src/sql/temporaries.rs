@@ -1,7 +1,8 @@
 //! Temporary sources and views.
 //!
-//! A node keeps none. The client sends them with each statement, and gets the new list after a change.
-//! They give no rights: a statement needs the grants on all that is behind them.
+//! A node stores no temporary definitions. The client sends them with each statement, and gets the
+//! new list after a change. They grant no rights: a statement needs the grants on everything that
+//! they read.
 
 use quorate_persistent_query::{Definitions, at_start, invalid_sql, kind};
 use quorate_proto::{

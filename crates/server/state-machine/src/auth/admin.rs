@@ -36,7 +36,7 @@ pub(super) fn check_namespace(name: &str) -> Result<(), Refusal> {
             "namespace {name:?} must have 1 to 63 lower-case letters, digits and `-`"
         )));
     }
-    // Locks with these prefixes are judged by the rest of their names.
+    // Locks with these prefixes are authorized by the rest of their names.
     if ["election", "shard"].contains(&name) {
         return Err(invalid(format!("namespace {name:?} is reserved: choose another name")));
     }
@@ -109,7 +109,8 @@ pub(crate) fn require_roles<'a>(
     }
 }
 
-/// Permissions protect themselves in every mode, or the mode `observe` would give them away.
+/// Changes of permissions are enforced in every mode; otherwise any caller could gain rights in the
+/// mode `observe`.
 pub(crate) fn require_in_any_mode<'a>(requirement: Requirement<'a>, require: Require<'_, 'a>) {
     require(Requirement::AnyMode);
     require(requirement);

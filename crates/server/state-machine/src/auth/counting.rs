@@ -28,7 +28,7 @@ use quorate_types::KeyRange;
 /// How many older rows an entry counts.
 const COUNTED_PER_ENTRY: usize = 64;
 
-/// How many are counted when a namespace is created, and by an entry for leftover work.
+/// How many older rows are counted when a namespace is created, and by an entry for pending work.
 const COUNTED_PER_TIMER: usize = 2_048;
 
 /// The row that lists a namespace while its older data is counted.

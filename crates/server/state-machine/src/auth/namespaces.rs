@@ -27,7 +27,7 @@ use quorate_proto::{
     refusal,
 };
 
-/// The most namespaces of a cluster.
+/// The maximum number of namespaces of a cluster.
 const NAMESPACES_MAX: usize = 1_000;
 
 const DEFAULT_QUOTAS: Quotas = Quotas {

@@ -86,7 +86,7 @@ requirements! {
     transaction::ListRequest => |it, require| if !it.resource.is_empty() {
         require(Requirement::read(Kind::Resource, &it.resource));
     };
-    // Without branches, it is a client's check of its database.
+    // Without branches, the request is a client's check of its database.
     transaction::ResolveRequest => |Self { resource, branches }, require| {
         require(resource_requirement(if branches.is_empty() { Access::Write } else { Access::Admin }, resource.as_ref()));
     };
@@ -100,7 +100,7 @@ fn observed(election: &str) -> Requirement<'static> {
     )
 }
 
-// These need only a credential. A list scans only the names that its caller may read.
+// These requests need only a credential. A list scans only the names that its caller may read.
 requirements! {
     auth::ListNamespacesRequest => |_, require| require(Requirement::AnyMode);
     auth::ListRolesRequest => |_, require| require(Requirement::AnyMode);

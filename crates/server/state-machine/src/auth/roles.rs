@@ -28,17 +28,17 @@ use quorate_proto::{
     refusal,
 };
 
-/// The most roles of a cluster, and of a namespace.
+/// The maximum number of roles of a cluster, and of a namespace.
 const ROLES_MAX: usize = 100_000;
 const NAMESPACE_ROLES_MAX: usize = 100;
-/// The most grants of a role.
+/// The maximum number of grants of a role.
 const GRANTS_MAX: usize = 256;
 /// The largest encoded size of a role, in bytes.
 const ROLE_BYTES_MAX: usize = 16 << 10;
 /// The longest name in a grant, in bytes.
 const GRANT_NAME_BYTES_MAX: usize = 1_024;
 
-/// Checks that a grant or a question names an access, a kind and names.
+/// Checks that a grant or a `Can` request names an access, a kind and names.
 pub(super) fn check_wanted(grant: &Grant) -> Result<(), Refusal> {
     if grant.kind() == Kind::Unspecified || grant.access() == Access::Unspecified {
         return Err(invalid("a grant needs a `kind` and an `access`"));

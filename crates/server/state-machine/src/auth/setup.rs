@@ -42,7 +42,7 @@ fn admit_administrator(
     }
     let old = UserRow::named(buffer, ADMIN)?;
     let mut user = old.clone().unwrap_or_else(|| new_user(buffer, ADMIN));
-    // Its limits must not block the way back in.
+    // The limits of the user `admin` must not block a recovery of access.
     user.roles = vec![ADMIN.to_owned()];
     let tokens = user.credentials.iter().filter(|it| it.secret.is_some()).count();
     let oldest = user.credentials.iter().position(|it| it.secret.is_some());

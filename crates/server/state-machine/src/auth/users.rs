@@ -35,11 +35,11 @@ use quorate_proto::{
 use quorate_store::StoreError;
 use quorate_types::{Duration, plant};
 
-/// The most users of a cluster, of a namespace, and with the role `admin`.
+/// The maximum number of users of a cluster, of a namespace, and with the role `admin`.
 const USERS_MAX: usize = 1_000_000;
 const NAMESPACE_USERS_MAX: usize = 10_000;
 const ADMINISTRATORS_MAX: usize = 256;
-/// The most roles, identities and tokens of a user.
+/// The maximum number of roles, identities and tokens of a user.
 const USER_ROLES_MAX: usize = 32;
 const IDENTITIES_MAX: usize = 8;
 pub(super) const TOKENS_MAX: usize = 32;

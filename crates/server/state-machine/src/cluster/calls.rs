@@ -11,7 +11,7 @@ use quorate_proto::{
     },
 };
 
-/// Its only effect is its event.
+/// The only effect of this command is its audit event.
 impl Command for RecordCall {
     fn policy(&self) -> Policy<'_> {
         Policy::HOUSEKEEPING

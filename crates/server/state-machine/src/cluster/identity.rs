@@ -95,7 +95,7 @@ impl Command for FoundCluster {
     }
 }
 
-/// Raises the feature level. A node that does not support it has stopped before.
+/// Raises the feature level. A node that does not support it has already stopped.
 impl Command for RaiseStateFormat {
     fn policy(&self) -> Policy<'_> {
         Policy::HOUSEKEEPING

@@ -1,6 +1,6 @@
-//! The commands that change the roster. They only record what is wanted; the leader then changes
-//! Raft's membership to match (decision 23). None needs space, so that a member with a full disk can
-//! be replaced.
+//! The commands that change the roster. The commands only record what is wanted; the leader then
+//! changes Raft's membership to match (decision 23). None needs space, so that a member with a full
+//! disk can be replaced.
 
 use crate::{
     cluster::{id_key, roster::Roster},
@@ -25,12 +25,12 @@ use quorate_proto::{
 };
 use quorate_types::{Incarnation, NodeId, plant};
 
-/// The most members, whatever their state.
+/// The maximum number of members, whatever their state.
 const MEMBERS_MAX: usize = 32;
-/// The most voters to which a cluster grows.
+/// The maximum number of voters to which a cluster grows.
 const VOTERS_MAX: usize = 9;
 
-/// Changes the roster, and answers with the member whose id `edit` returns.
+/// Changes the roster, and responds with the member whose id `edit` returns.
 fn change<R: Into<Outcome>>(
     buffer: &mut WriteBuffer<'_>,
     edit: impl FnOnce(&mut Roster) -> Result<u64, Refusal>,
@@ -158,7 +158,7 @@ impl Roster {
                 old.node_id
             )));
         }
-        // A member without a vote has nothing to pass on but the vote that it was waiting for.
+        // A member without a vote passes only its pending promotion to its successor.
         let votes = old.state() == MemberState::Voter;
         let voters = self.members().filter(|member| member.state() == MemberState::Voter).count();
         if votes && voters <= 2 && *address == old.peer_address {

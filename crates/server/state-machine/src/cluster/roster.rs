@@ -104,7 +104,7 @@ impl Roster {
         node
     }
 
-    /// Forgets all about a member but its id.
+    /// Removes everything about a member except its id.
     pub(crate) fn retire(&mut self, node: NodeId) {
         self.members.remove(&node);
         for member in self.members.values_mut().filter(|member| member.replaces == node.value()) {

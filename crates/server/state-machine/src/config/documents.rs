@@ -225,7 +225,7 @@ impl Command for DeleteRequest {
 
 /// The next version of a document.
 struct Draft {
-    /// For a rollback, it still has the revision of the restored version.
+    /// For a rollback, the document still has the revision of the restored version.
     document: Document,
     /// `None` keeps the current schema; `check` then decides.
     schema: Option<String>,
@@ -289,7 +289,7 @@ impl Draft {
 /// Checks the name of a document.
 ///
 /// # Errors
-/// If it is empty, has more than 256 bytes, or contains a zero byte.
+/// If the name is empty, has more than 256 bytes, or contains a zero byte.
 pub fn check_document_name(name: &str) -> Result<(), Refusal> {
     check_text("name", name, 1, NAME_BYTES_MAX)
 }
@@ -333,13 +333,13 @@ fn deleted_key(name: &[u8]) -> Key {
     Key::of(Table::DocumentDeleted).raw(name)
 }
 
-/// The version of a document when it was last deleted; 0 if it never was.
+/// The version of a document when it was last deleted; 0 if it was never deleted.
 fn deleted_at(reader: &dyn Reader, name: &[u8]) -> Result<u64, StoreError> {
     reader.get(&deleted_key(name))?.as_deref().map_or(Ok(0), read_number)
 }
 
-/// The newest version; 0 if there is no such document. Its row counts the versions since the last
-/// deletion.
+/// The newest version; 0 if there is no such document. The document's row counts the versions since
+/// the last deletion.
 fn newest(reader: &dyn Reader, name: &str) -> Result<u64, StoreError> {
     match keyspace::current(reader, Keyspace::Configs, name.as_bytes())? {
         Some(row) => Ok(deleted_at(reader, name.as_bytes())? + row.version),

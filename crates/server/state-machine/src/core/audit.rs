@@ -2,7 +2,7 @@
 
 use core::fmt::Display;
 
-/// The most bytes of a key in an event.
+/// The maximum number of bytes of a key in an event.
 const KEY_SHOWN_BYTES_MAX: usize = 256;
 
 /// What an event reports.
@@ -12,7 +12,7 @@ pub(crate) struct Record {
     pub(crate) action: &'static str,
     /// The name that the call concerns.
     pub(crate) object: String,
-    /// The rest, for people.
+    /// Further details, as text for people.
     pub(crate) detail: String,
 }
 

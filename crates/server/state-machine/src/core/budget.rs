@@ -12,7 +12,7 @@ use quorate_proto::{
 };
 use quorate_types::plant;
 
-/// The most bytes of keys and names that an entry releases.
+/// The maximum number of bytes of keys and names that an entry releases.
 const RELEASED_BYTES_MAX: usize = 1 << 20;
 
 /// The remaining budget of a command.
@@ -85,7 +85,7 @@ impl Budget {
     }
 }
 
-/// What an entry may still release of ended sessions.
+/// The remaining budget of an entry for releasing what ended sessions held.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Allowance {
     things: u64,
@@ -97,12 +97,12 @@ impl Allowance {
         Self { things, bytes: RELEASED_BYTES_MAX }
     }
 
-    /// For a state that is not in use by a cluster yet.
+    /// An unlimited budget, for a state that is not in use by a cluster yet.
     pub(crate) const fn unlimited() -> Self {
         Self { things: u64::MAX, bytes: usize::MAX }
     }
 
-    /// Counts one item with so many bytes in its name; `false` if the allowance is used up.
+    /// Counts one item with this many bytes in its name; `false` if the release budget is used up.
     pub(crate) fn take(&mut self, bytes: usize) -> bool {
         if self.things == 0 || self.bytes == 0 {
             return false;
@@ -112,7 +112,7 @@ impl Allowance {
         true
     }
 
-    /// Counts items that are released together. They may exceed the allowance, unless it is used up.
+    /// Counts items that are released together. They may exceed the budget if any of it is left.
     pub(crate) fn take_all(&mut self, things: u64, bytes: u64) -> bool {
         let is_taken = self.take(usize::try_from(bytes).unwrap_or(usize::MAX));
         if is_taken {

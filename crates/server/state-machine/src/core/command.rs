@@ -1,4 +1,4 @@
-//! What a replicated command is: checked, applied once, and answered again when it is retried.
+//! What a replicated command is: checked, applied once, and deduplicated when it is retried.
 //!
 //! Each command has one [`Command`], beside the rows that it changes. Nothing else lists the commands by
 //! hand: every layer asks the command, and no answer that protects the cluster has a default.
@@ -38,15 +38,15 @@ pub(crate) trait Command: ToOp {
     /// Its records for the audit log, after it has succeeded with this answer. Ordinary work has none.
     fn audit(&self, buffer: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record>;
 
-    /// The command as all its retries have it: without the request id, and without fields that may
-    /// differ.
+    /// The command in the form that all its retries share: without the request id, and without
+    /// fields that may differ.
     fn retried(&self) -> Op {
         let mut op = self.to_op();
         op.request_id_mut().into_iter().for_each(String::clear);
         op
     }
 
-    /// A hash that is equal for all its retries. It is part of the state.
+    /// A hash that is equal for all the command's retries. The hash is part of the state.
     fn fingerprint(&self) -> u64 {
         xxh3_64(&v1::Command { op: Some(self.retried()), ..v1::Command::default() }.encode_to_vec())
     }
@@ -59,7 +59,7 @@ pub(crate) trait Command: ToOp {
     /// wait: a later command completes the call.
     fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error>;
 
-    /// Confirms a remembered answer to a retry. Refuses it if what was granted has ended since.
+    /// Confirms a recorded response for a retry. Refuses it if what was granted has ended since.
     fn confirm(
         &self,
         _: &mut WriteBuffer<'_>,
@@ -75,13 +75,13 @@ pub(crate) trait Command: ToOp {
         false
     }
 
-    /// Whether its caller is willing to wait for a later command.
+    /// Whether the command's caller is willing to wait for a later command.
     fn may_wait(&self) -> bool {
         false
     }
 
-    /// The command that ends the wait of `call`, or takes back what it was granted, once its caller
-    /// is gone. Required of commands whose caller may have to wait.
+    /// The command that ends the wait of `call`, or revokes what it was granted, once its caller is
+    /// gone. Required of commands whose caller may have to wait.
     fn cancellation(&self, _call: Origin) -> Option<Op> {
         None
     }
@@ -151,7 +151,7 @@ pub fn may_wait(op: &Op) -> bool {
 }
 
 /// The command to propose if the caller of a command is gone before it received the outcome; `None`
-/// if nothing has to be taken back.
+/// if nothing has to be revoked.
 #[must_use]
 pub fn cancellation(op: &Op, call: Origin) -> Option<Op> {
     of(op).cancellation(call)

@@ -1,6 +1,6 @@
-//! Durations in requests and answers.
+//! Durations in requests and responses.
 //!
-//! They are stored in whole milliseconds, like log time, and rounded up. Nothing here reads a
+//! Durations are stored in whole milliseconds, like log time, and rounded up. Nothing here reads a
 //! clock.
 
 use crate::core::error::invalid;
@@ -37,7 +37,7 @@ pub(crate) fn read_ttl(ttl: Option<&prost_types::Duration>) -> Result<Duration, 
     read_ttl_up_to(ttl, TTL_MAX)
 }
 
-/// The same with another longest TTL, of whole hours.
+/// Like [`read_ttl`], with another maximum, in whole hours.
 pub(crate) fn read_ttl_up_to(
     ttl: Option<&prost_types::Duration>,
     max: Duration,

@@ -1,6 +1,6 @@
 //! The effects of applying entries: changes, and session timers for the leader.
 //!
-//! Plain data that the node passes on; no decisions are made here.
+//! Plain data that the node forwards; no decisions are made here.
 
 pub use crate::core::rows::tables::Keyspace;
 use quorate_proto::kv::v1::{KeyValue, KvEvent, kv_event::Kind};
@@ -53,7 +53,7 @@ pub struct Change {
     pub prev: Option<KeyValue>,
 }
 
-/// What the leader, which keeps the session timers, must know of sessions.
+/// What the leader, which keeps the session timers, must know about sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionEffect {
     /// A session's TTL starts now: it was opened, its lock was granted, or its checkpoint was
@@ -61,11 +61,11 @@ pub enum SessionEffect {
     Started {
         /// The session.
         session: SessionId,
-        /// The remaining part of its TTL.
+        /// The remaining part of the session's TTL.
         ttl: Duration,
         /// The whole TTL, which a renewal restores.
         full_ttl: Duration,
-        /// Its epoch; an expiry must carry it (rule 24).
+        /// The session's epoch; an expiry must carry it (rule 24).
         epoch: u64,
     },
     /// The session has ended.
@@ -88,8 +88,8 @@ impl From<Change> for KvEvent {
 /// Why a session ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// Closed, or no longer needed.
+    /// The session was closed, or is no longer needed.
     Closed,
-    /// Not renewed in time.
+    /// The session was not renewed in time.
     Expired,
 }

@@ -36,13 +36,13 @@ const LIST: &str = include_str!("../../levels.txt");
 /// What a command needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Need {
-    /// The highest level among its parts.
+    /// The highest level among the command's parts.
     pub level: u32,
     /// The name of the first command, field or enum value with that level.
     pub feature: &'static str,
     /// The level of the command itself, without its fields.
     pub(crate) op_level: u32,
-    /// Whether it sets the level, which only the leader may decide.
+    /// Whether the command sets the level, which only the leader may decide.
     pub sets_level: bool,
 }
 
@@ -91,7 +91,7 @@ struct Type {
 struct Member {
     level: u32,
     name: &'static str,
-    /// The index of its message or enum.
+    /// The index of the member's message or enum type.
     child: Option<usize>,
     limits: Vec<Limit>,
 }

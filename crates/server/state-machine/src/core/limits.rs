@@ -34,7 +34,7 @@ pub(crate) const TAG_BYTES_MAX: usize = 256;
 
 /// The longest label of a session, holder or waiter, in bytes.
 pub(crate) const OWNER_BYTES_MAX: usize = 256;
-/// The most entries in the metadata of an instance or event.
+/// The maximum number of entries in the metadata of an instance or event.
 const METADATA_ENTRIES_MAX: usize = 64;
 /// The largest size of such metadata, keys and values together, in bytes.
 const METADATA_BYTES_MAX: usize = 16 * 1024;

@@ -1,4 +1,4 @@
-//! Request ids, by which a retry is recognized.
+//! Request ids, by which retries are deduplicated.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub enum RequestId {
         session: SessionId,
         /// The number of the request.
         sequence: u64,
-        /// The client has received the answers to all lower numbers.
+        /// The client has received the responses to all lower numbers.
         low_water: u64,
     },
 }
@@ -78,13 +78,14 @@ pub(crate) fn reused(request_id: &str) -> Refusal {
     refusal(Reason::RequestIdReused, message).with("request_id", request_id)
 }
 
-/// Whose a request id is.
+/// The user and the namespace to which a request id belongs.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Requester {
     /// The user; 0 without one. Users do not see each other's ids.
     #[prost(uint64, tag = "1")]
     pub(crate) user: u64,
-    /// The number of the user's namespace; 0 without one. Each has its own order of forgetting.
+    /// The number of the user's namespace; 0 without one. Each namespace has its own eviction
+    /// order.
     #[prost(uint32, tag = "2")]
     pub(crate) window: u32,
 }

@@ -85,12 +85,13 @@ impl PlantedPanic {
 /// Limits for one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The most keys that a command reads and changes; a key that is read and deleted counts twice.
+    /// The maximum number of keys that a command reads and changes; a key that is read and deleted
+    /// counts twice.
     pub keys: u64,
-    /// The most bytes of keys and values that a command reads.
+    /// The maximum size of the keys and values that a command reads, in bytes.
     pub bytes: u64,
-    /// The most locks, queue positions, instances and keys of ended sessions that one entry
-    /// releases. Later entries release the rest.
+    /// The maximum number of locks, queue positions, instances and keys of ended sessions that one
+    /// entry releases. Later entries release the rest.
     pub released: u64,
 }
 
@@ -101,6 +102,6 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// For work that does not delay other nodes.
+    /// No limits, for work that does not delay other nodes.
     pub(crate) const NONE: Self = Self { keys: u64::MAX, bytes: u64::MAX, released: u64::MAX };
 }

@@ -3,7 +3,7 @@
 
 use quorate_types::Duration;
 
-/// The interval between entries that do leftover work, in log time.
+/// The interval between entries that do pending work, in log time.
 pub(crate) const WORK_INTERVAL: Duration = Duration::from_millis(10);
 
 macro_rules! timer_kinds {
@@ -40,8 +40,8 @@ timer_kinds! {
     EventAge = 2, "event-age";
     /// The next sweep of removed events; there is no key.
     EventSweep = 3, "event-sweep";
-    /// Leftover work: things bound to ended sessions, changes behind the compact revision, rows
-    /// of deleted groups, and the usage of new namespaces. There is no key.
+    /// Pending work: objects bound to ended sessions, changes behind the compact revision, rows of
+    /// deleted groups, and the usage of new namespaces. There is no key.
     LeftoverWork = 4, "leftover-work";
     /// The end of a delivery or delay in a consumer group; the key is the group's name.
     GroupDelivery = 5, "group-delivery";

@@ -61,7 +61,7 @@ fn register(request_id: &str, ttl: Option<prost_types::Duration>) -> Op {
     })
 }
 
-/// The session in an answer.
+/// The session in a response.
 fn session(outcome: &Outcome) -> u64 {
     match &outcome.result {
         Some(Done::Acquire(grant)) => grant.session_id,

@@ -1,8 +1,9 @@
 //! The windows of remembered requests: one for each namespace, and window 0 for all other callers.
 //!
-//! They share one limit. Once it is reached, only a window above its share forgets early: half of
-//! the limit for window 0, and the other half divided among the rest. So one tenant's requests never
-//! push out another's. The rows of a window are numbered, with the window in the highest bits.
+//! The windows share one limit. Once it is reached, only a window above its share forgets early:
+//! half of the limit for window 0, and the other half divided among the rest. So one tenant's
+//! requests never push out another's. The rows of a window are numbered, with the window in the
+//! highest bits.
 
 use crate::core::{Key, Table, WriteBuffer, decode, rows::tables::last_number};
 use quorate_store::StoreError;
@@ -23,10 +24,10 @@ pub(super) struct Window {
     pub(super) next: u64,
     #[prost(uint64, tag = "4")]
     pub(super) count: u64,
-    /// The size of its outcomes, in bytes; not kept for window 0.
+    /// The size of the window's outcomes, in bytes; not kept for window 0.
     #[prost(uint64, tag = "5")]
     pub(super) bytes: u64,
-    /// The latest time in a UUIDv7 that it forgot early, in milliseconds since 1970.
+    /// The latest time in a UUIDv7 that the window forgot early, in milliseconds since 1970.
     #[prost(uint64, tag = "6")]
     pub(super) forgotten_ms: u64,
 }
@@ -80,7 +81,7 @@ impl Window {
         (u64::from(self.id) + 1) << SEQUENCE_BITS
     }
 
-    /// Counts a request that is added (1) or removed (-1), with an outcome of so many bytes.
+    /// Counts a request that is added (1) or removed (-1), with an outcome of this many bytes.
     pub(super) fn count(&mut self, buffer: &mut WriteBuffer<'_>, change: i64, bytes: u64) {
         let add = |sum: &mut u64, change| *sum = sum.saturating_add_signed(change);
         let (counters, was_empty) = (&mut buffer.counters, self.count == 0);
@@ -95,7 +96,7 @@ impl Window {
         }
     }
 
-    /// Whether it must forget a request although that is not old.
+    /// Whether the window must forget a request although that is not old.
     pub(super) fn is_crowded(&self, buffer: &WriteBuffer<'_>) -> bool {
         let (limit, counters) = (buffer.config.remembered_requests, &buffer.counters);
         let sharers = if self.id == 0 { 1 } else { counters.request_windows.max(1) };

@@ -45,7 +45,7 @@ impl Command for SetInstanceStateRequest {
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        // It is ordinary work if a process or a node drains its own instance.
+        // A process or a node that drains its own instance is not audited.
         if self.registration_id != 0 || self.service == NODE_SERVICE {
             return Vec::new();
         }

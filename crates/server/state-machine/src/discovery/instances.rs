@@ -193,7 +193,7 @@ impl Command for RegisterRequest {
         })
     }
 
-    /// It has ended if the instance was removed or replaced.
+    /// The registration has ended if the instance was removed or replaced.
     fn confirm(
         &self,
         buffer: &mut WriteBuffer<'_>,
@@ -395,7 +395,7 @@ pub(crate) fn row_key(service: &str, id: &str) -> Vec<u8> {
 }
 
 /// The id of this address that is in maintenance, or else one that no instance of the service has.
-/// That is derived from the entry's number, so that every node chooses the same.
+/// A new id is derived from the entry's number, so that every node chooses the same.
 fn choose_id(buffer: &WriteBuffer<'_>, service: &str, address: &str) -> Result<String, StoreError> {
     if let Some(id) = maintenance::chosen_id(buffer, service, address)? {
         return Ok(id);

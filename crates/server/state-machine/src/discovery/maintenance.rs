@@ -1,8 +1,8 @@
 //! The instance ids that operators have put into maintenance.
 //!
-//! Such a row is bound to no instance and no session, so it outlasts both. Only an operator removes
-//! it. It counts against the bytes of its namespace, but a quota never refuses it: there is at most
-//! one for each registration that the quota has admitted.
+//! A maintenance row is bound to no instance and no session, so it outlasts both. Only an operator
+//! removes it. It counts against the bytes of its namespace, but a quota never refuses it: there is
+//! at most one for each registration that the quota has admitted.
 
 use prost::Message as _;
 
@@ -15,7 +15,7 @@ use quorate_proto::{
 };
 use quorate_store::StoreError;
 
-/// The most ids of one service that are in maintenance.
+/// The maximum number of ids of one service that are in maintenance.
 pub(super) const IDS_MAX: usize = 1_000;
 
 /// The beginning of each id that the cluster chooses; digits and dashes follow.
@@ -64,7 +64,7 @@ pub(super) fn end(buffer: &mut WriteBuffer<'_>, service: &str, id: &str) -> Resu
 }
 
 /// The id in maintenance that the cluster chose for this address. A process without an id of its
-/// own gets it again, because it would escape the maintenance by a restart otherwise.
+/// own gets the same id again; otherwise a restart would end its maintenance.
 pub(super) fn chosen_id(
     buffer: &WriteBuffer<'_>,
     service: &str,

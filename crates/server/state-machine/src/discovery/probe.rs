@@ -15,9 +15,9 @@ use quorate_types::Duration;
 
 /// The largest threshold, in probes.
 const THRESHOLD_MAX: u32 = 100;
-/// The most headers.
+/// The maximum number of headers.
 const HEADERS_MAX: usize = 16;
-/// The most bytes of their names and values.
+/// The maximum number of bytes of the headers' names and values.
 const HEADERS_BYTES_MAX: usize = 8 << 10;
 /// Headers that belong to the connection or frame the request, which only the prober decides.
 const RESERVED_HEADERS: [&str; 9] = [
@@ -82,7 +82,7 @@ fn check_tls(probe: &Probe) -> Result<(), Refusal> {
     if probe.tls_skip_verify && !probe.tls_ca.is_empty() {
         return Err(invalid("`probe.tls_ca` has no effect with `probe.tls_skip_verify`; omit one"));
     }
-    // Each reader of the service would see it.
+    // Each reader of the service would see the private key.
     if probe.tls_ca.contains("PRIVATE KEY") {
         return Err(invalid("`probe.tls_ca` contains a private key; pass only certificates"));
     }

@@ -23,10 +23,11 @@ use quorate_proto::{
 use quorate_store::StoreError;
 use quorate_types::KeyRange;
 
-/// The bytes of examined instances after which a page ends. It fits into the 4 MiB that gRPC
+/// The bytes of examined instances after which a page ends. The page fits into the 4 MiB that gRPC
 /// clients accept by default.
 const PAGE_BYTES_MAX: usize = 3 << 20;
-/// The most steps of a search for spellings. One of a DNS label takes at most 127.
+/// The maximum number of steps of a search for spellings. A search for a DNS label takes at most
+/// 127.
 const SPELLING_STEPS_MAX: usize = 1_024;
 
 /// Checks the filters of a request for instances.

@@ -81,7 +81,7 @@ impl Command for ProclaimRequest {
 /// Checks the name of an election.
 ///
 /// # Errors
-/// If it is empty, too long for the name of its lock, or has a zero byte.
+/// If the name is empty, too long for the name of its lock, or has a zero byte.
 pub fn check_election(name: &str) -> Result<(), Refusal> {
     check_text("name", name, 1, LOCK_NAME_BYTES_MAX - ELECTION_PREFIX.len())
 }

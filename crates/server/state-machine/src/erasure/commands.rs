@@ -32,7 +32,7 @@ use quorate_store::StoreError;
 
 /// How many erasures are kept.
 const KEPT_MAX: u64 = 1_000;
-/// How many erasures may start from the oldest on that is not done.
+/// The maximum number of erasures, counted from the oldest that is not done.
 const RUNNING_MAX: u64 = 256;
 
 impl Command for RedactEventRequest {

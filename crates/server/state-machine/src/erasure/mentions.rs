@@ -18,7 +18,7 @@ pub(super) fn outcome_names(outcome: &Outcome, name: &str) -> bool {
     MENTIONS.iter().any(|mention| matches!(mention, Mention::Outcome(names) if names(answer, name)))
 }
 
-/// Whether a row has the bytes of a name anywhere. Most have not, and need no decoding.
+/// Whether a row has the bytes of a name anywhere. Most rows do not, and need no decoding.
 pub(super) fn contains(row: &[u8], name: &str) -> bool {
     row.windows(name.len()).any(|part| part == name.as_bytes())
 }

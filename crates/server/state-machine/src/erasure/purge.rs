@@ -1,7 +1,7 @@
 //! Tracks which members have purged their files, and ends the erasures that waited for them.
 //!
-//! Purges are numbered, and one covers all before it. A member reports the number that its state
-//! asked for when it began, so a report never counts for rows that were removed later.
+//! Purges are numbered, and each covers all earlier ones. A member reports the number that its
+//! state asked for when it began, so a report never counts for rows that were removed later.
 
 use super::rows::{ErasureRow, Erasures};
 use crate::{
@@ -116,8 +116,8 @@ fn restrict(remainder: &mut Remainder, rights: &Rights) {
 }
 
 impl View {
-    /// The number of the purge that a member has to carry out and report; `None` if there is none.
-    /// Its files must then lose all that this view lacks. Reads one row.
+    /// The number of the purge that a member has to execute and report; `None` if there is none.
+    /// The member's files must then contain nothing that this view lacks. Reads one row.
     ///
     /// # Errors
     /// If the store cannot be read.

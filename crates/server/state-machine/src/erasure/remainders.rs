@@ -1,6 +1,6 @@
 //! Lists the objects of users that name an erased stream or may have copied from it.
 //!
-//! Nothing here changes them: only their owners know whether they are still needed.
+//! Nothing here changes these objects: only their owners know whether they are still needed.
 
 use bytes::Bytes;
 
@@ -53,7 +53,7 @@ impl ErasureRow {
     }
 }
 
-/// Lists all but roles. The limits of the catalog and of groups bound the work.
+/// Lists all objects except roles. The limits of the catalog and of groups bound the work.
 pub(super) fn list_objects(
     buffer: &mut WriteBuffer<'_>,
     row: &mut ErasureRow,

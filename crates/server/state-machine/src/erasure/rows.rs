@@ -1,4 +1,4 @@
-//! The rows of erasures, and the hash that takes the place of an erased name.
+//! The rows of erasures, and the hash that replaces an erased name.
 
 use core::fmt::Write as _;
 
@@ -17,7 +17,7 @@ use quorate_store::{Reader, StoreError};
 pub(super) struct Erasures {
     #[prost(uint64, tag = "1")]
     pub(super) last_id: u64,
-    /// The ids of those that are not done, ascending.
+    /// The ids of the erasures that are not done, ascending.
     #[prost(uint64, repeated, tag = "2")]
     pub(super) running: Vec<u64>,
     /// The number of the last purge that was asked for.
@@ -82,19 +82,19 @@ impl Stage {
 /// One erasure.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ErasureRow {
-    /// What it shows, without the members that it waits for.
+    /// What the erasure shows, without the members that it waits for.
     #[prost(message, required, tag = "1")]
     pub(super) shown: Erasure,
-    /// The user that started it; 0 without one.
+    /// The user that started the erasure; 0 without one.
     #[prost(uint64, tag = "2")]
     pub(super) user: u64,
     /// The stream's name; empty after the removal.
     #[prost(string, tag = "3")]
     pub(super) stream: String,
-    /// The last version that was trimmed when it started.
+    /// The last version that was trimmed when the erasure started.
     #[prost(uint64, tag = "4")]
     pub(super) trimmed: u64,
-    /// When it started, in milliseconds of log time.
+    /// When the erasure started, in milliseconds of log time.
     #[prost(uint64, tag = "5")]
     pub(super) start_ms: u64,
     #[prost(enumeration = "Stage", tag = "6")]
@@ -102,10 +102,10 @@ pub(super) struct ErasureRow {
     /// The key at which the stage continues; empty at its start.
     #[prost(bytes = "bytes", tag = "7")]
     pub(super) next_key: Bytes,
-    /// The same, as a number.
+    /// The number at which the stage continues, for stages that iterate over numbers.
     #[prost(uint64, tag = "8")]
     pub(super) next_number: u64,
-    /// The purge that it waits for; 0 during the removal.
+    /// The purge that the erasure waits for; 0 during the removal.
     #[prost(uint64, tag = "9")]
     pub(super) purge: u64,
 }

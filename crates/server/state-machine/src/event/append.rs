@@ -1,6 +1,6 @@
 //! Event streams: each append adds all its events or none, in one global order without gaps.
 //!
-//! Event ids are checked before the conditions: a retry gets the first answer even if the streams
+//! Event ids are checked before the conditions: a retry gets the first response even if the streams
 //! have grown since. Events are not part of the revision history, and nothing here uses a revision.
 //! `write.rs` stores the events, and `retention.rs` removes old ones.
 
@@ -47,22 +47,22 @@ const TYPE_BYTES_MAX: usize = 256;
 pub const DATA_BYTES_MAX: usize = 1024 * 1024;
 /// The longest key of an event, in bytes.
 const EVENT_KEY_BYTES_MAX: usize = 16 * 1024;
-/// The most labels of one event.
+/// The maximum number of labels of one event.
 const TAGS_MAX: usize = 32;
-/// The most headers of one event.
+/// The maximum number of headers of one event.
 const HEADERS_MAX: usize = 256;
 /// The largest size of these headers, names and values together, in bytes.
 const HEADERS_BYTES_MAX: usize = 64 * 1024;
-/// The most events of one append.
+/// The maximum number of events of one append.
 pub const EVENTS_MAX: usize = 1_000;
-/// The most labels of all events of one append: each is a row.
+/// The maximum number of labels of all events of one append: each is a row.
 pub const APPEND_TAGS_MAX: usize = 8_000;
-/// The most streams that one append changes, and the most that it checks.
+/// The maximum number of streams that one append changes, and the most that it checks.
 pub const STREAMS_MAX: usize = 100;
 /// The largest encoded size of the events of one append, in bytes.
 pub const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Appends events to streams, or repeats the answer if they are already there.
+/// Appends events to streams, or repeats the response if the events are already stored.
 impl Command for AppendRequest {
     fn policy(&self) -> Policy<'_> {
         fn names_stream(answer: &Answer, name: &str) -> bool {
@@ -170,7 +170,7 @@ impl Command for AppendRequest {
     }
 }
 
-/// Carries out a checked request, for its command or as a part of a transaction.
+/// Executes a checked request, for its command or as a part of a transaction.
 pub(crate) fn append(
     buffer: &mut WriteBuffer<'_>,
     request: &AppendRequest,
@@ -207,7 +207,7 @@ pub(crate) fn append(
     Ok(response)
 }
 
-/// Appends an event of the state machine itself, which no command has.
+/// Appends an event of the state machine itself, which no command contains.
 pub(crate) fn append_own(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
@@ -260,7 +260,7 @@ fn streams(request: &AppendRequest) -> Vec<&str> {
     names
 }
 
-/// The answer for runs of events: each with its stream and its first and last version.
+/// The response for runs of events: each with its stream and its first and last version.
 fn respond<'a>(
     runs: impl Iterator<Item = (&'a str, u64, u64)>,
     first_position: u64,
@@ -327,9 +327,8 @@ fn check_event(event: &Event) -> Result<Option<Uuid>, Refusal> {
     Ok(Some(id))
 }
 
-/// The answer if ids of the request are already in its streams: the first answer if all of them are
-/// there, as one run in each stream, and a refusal if the request is no retry. Ids of trimmed events
-/// are forgotten.
+/// Deduplicates an append by its event ids. Returns the original response if all ids are stored, as
+/// one run in each stream, and a refusal if only some are. Ids of trimmed events are forgotten.
 fn answer_known(
     buffer: &WriteBuffer<'_>,
     request: &AppendRequest,

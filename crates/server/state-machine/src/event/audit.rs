@@ -1,8 +1,8 @@
 //! The audit log: changes of permissions, and administrative and destructive commands, become events
 //! of the stream `$audit` in the entry that carries them out.
 //!
-//! It begins with the first user, and then runs in every mode. A refused command has no event, and
-//! neither has a retry. An event never contains a value, a document or a secret.
+//! The audit log begins with the first user, and then runs in every mode. A refused command has no
+//! event, and neither has a retry. An event never contains a value, a document or a secret.
 
 use crate::{
     core::{Record, WriteBuffer},

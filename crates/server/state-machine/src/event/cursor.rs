@@ -117,7 +117,7 @@ impl<'a> Cursor<'a> {
         Ok(Some(Step::Block(block)))
     }
 
-    /// How many rows of the index of types and tags it has read.
+    /// How many rows of the index of types and tags the cursor has read.
     pub(crate) const fn steps(&self) -> u64 {
         if let Source::Index(search, _) = &self.source { search.steps() } else { 0 }
     }

@@ -11,7 +11,7 @@ use quorate_proto::{
     event::v1::{EventFilter, RecordedEvent},
 };
 
-/// The most filters in a request, and the most types and tags in a filter.
+/// The maximum number of filters in a request, and the most types and tags in a filter.
 const FILTERS_MAX: usize = 32;
 
 /// Whether an event matches one of the filters. Without filters, every event is selected.

@@ -1,7 +1,8 @@
 //! The index of events by type and by tag.
 //!
 //! Each block has a row under each type and tag of its events, with its last position. A search for
-//! several of them leaps from list to list, so that its cost follows the shortest one, and not the log.
+//! several of them skips between their posting lists, so that its cost follows the shortest one,
+//! and not the log.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use crate::core::{
 use quorate_proto::event::v1::EventFilter;
 use quorate_store::{Reader, StoreError};
 
-/// The most rows that one search reads. Tests reach it with few events.
+/// The maximum number of rows that one search reads. Tests reach it with few events.
 const STEPS_MAX: u64 = if cfg!(test) { 5 } else { 10_000 };
 // The kinds of labels.
 const TYPE: u8 = 1;
@@ -30,7 +31,7 @@ fn bits(kind: u8, label: &[u8]) -> u64 {
     1 << (hash & 63) | 1 << (hash >> 6 & 63)
 }
 
-/// Whether a block of a stream may have a selected event, judged by [`Labels::summary`].
+/// Whether a block of a stream may have a selected event, according to [`Labels::summary`].
 pub(super) fn may_match(summary: u64, stream: &str, filters: &[EventFilter]) -> bool {
     let has = |kind, label: &String| bits(kind, label.as_bytes()) & !summary == 0;
     let may_match = |EventFilter { stream_prefix, types, tags }: &EventFilter| {
@@ -52,13 +53,13 @@ impl<'a> Labels<'a> {
         labels
     }
 
-    /// Adds those of an event.
+    /// Adds the type and the tags of an event.
     pub(super) fn insert(&mut self, kind: &'a str, tags: impl Iterator<Item = &'a [u8]>) {
         self.0.insert((TYPE, kind.as_bytes()));
         self.0.extend(tags.map(|tag| (TAG, tag)));
     }
 
-    /// Their Bloom filter.
+    /// The Bloom filter of the labels.
     pub(super) fn summary(&self) -> u64 {
         self.0.iter().fold(0, |all, (kind, label)| all | bits(*kind, label))
     }
@@ -79,9 +80,9 @@ impl<'a> Labels<'a> {
 pub(crate) enum Found {
     /// The block that ends at this position has the types and tags of a filter.
     At(u64),
-    /// The search has read too many rows; no block before the one that ends here has them.
+    /// The search has read too many rows; no block before the one that ends here matches.
     Interrupted(u64),
-    /// No more block has them.
+    /// No further block matches.
     Nothing,
 }
 
@@ -98,8 +99,8 @@ struct Wanted {
     next: Option<Found>,
 }
 
-/// The lists of positions, read in one direction. Distances grow in that direction: they are the
-/// positions or, backwards, their complements.
+/// The posting lists of positions, read in one direction. Distances grow in that direction: they
+/// are the positions or, backwards, their complements.
 struct Lists<'a> {
     reader: &'a dyn Reader,
     backwards: bool,

@@ -55,7 +55,7 @@ impl LimitsRow {
         }
     }
 
-    /// Makes them a stream's own limits.
+    /// Stores these limits as a stream's own.
     pub(crate) const fn assign(self, row: &mut StreamRow) {
         (row.max_age_ms, row.max_count, row.max_bytes) =
             (self.max_age_ms, self.max_count, self.max_bytes);
@@ -126,7 +126,7 @@ impl LimitsRow {
         })
     }
 
-    /// The limits in answers; `None` if there are none.
+    /// The limits for responses; `None` if there are none.
     pub(crate) fn to_wire(self) -> Option<StreamLimits> {
         let time = |ms| (ms > 0).then(|| duration::to_wire(Duration::from_millis(ms)));
         (self != Self::default()).then(|| StreamLimits {

@@ -1,4 +1,4 @@
-//! Reads the events of a few streams in the global order, without passing over other streams.
+//! Reads the events of a few streams in the global order, without scanning other streams.
 //!
 //! The spans of each stream point to ascending positions. A bisection finds where each stream continues,
 //! and a merge of their spans gives the order.
@@ -20,7 +20,8 @@ use crate::{
 use quorate_store::StoreError;
 use quorate_types::Position;
 
-/// The most streams that prefixes may select. With more, the bisections cost more than the page.
+/// The maximum number of streams that prefixes may select. With more, the bisections cost more than
+/// the page.
 const STREAMS_MAX: usize = 64;
 
 impl View {

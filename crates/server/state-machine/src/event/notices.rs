@@ -13,7 +13,7 @@ use quorate_store::{Reader, StoreError};
 
 /// How many notices are kept. Tests reach it with few deletions.
 const KEPT_MAX: u64 = if cfg!(test) { 5 } else { 100_000 };
-/// The most notices that one step of an erasure reads.
+/// The maximum number of notices that one step of an erasure reads.
 const STEP_MAX: u64 = if cfg!(test) { 2 } else { 2_000 };
 
 fn key(number: u64) -> Key {

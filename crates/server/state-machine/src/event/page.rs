@@ -28,9 +28,10 @@ use quorate_proto::{
 use quorate_store::{Reader, StoreError};
 use quorate_types::Position;
 
-/// The most events or blocks that a page passes over because they do not match. Tests reach it with few events.
+/// The maximum number of events or blocks that a page skips because they do not match. Tests reach
+/// it with few events.
 const SKIPPED_ROWS_MAX: u64 = if cfg!(test) { 5 } else { 10_000 };
-/// The most bytes of them, approximately.
+/// The approximate maximum size of the skipped events, in bytes.
 const SKIPPED_BYTES_MAX: usize = 4 << 20;
 
 /// A page of events, and its end.
@@ -38,7 +39,7 @@ const SKIPPED_BYTES_MAX: usize = 4 << 20;
 pub struct EventPage<E = RecordedEvent> {
     /// The events, in order.
     pub events: Vec<E>,
-    /// The last version that was returned or passed over; for all streams, the last position.
+    /// The last version that was returned or skipped; for all streams, the last position.
     pub through: u64,
     /// The position of that event; of a stream 0 if there was none.
     pub position: Position,
@@ -56,7 +57,7 @@ impl EventPage<StoredEvent> {
     /// The page with decoded events.
     ///
     /// # Errors
-    /// If one is malformed.
+    /// If an event is malformed.
     pub fn decode(self) -> Result<EventPage, StoreError> {
         let Self { events, through, position, more } = self;
         let events = events.iter().map(StoredEvent::decode).collect::<Result<_, _>>()?;
@@ -108,7 +109,7 @@ impl View {
         self.stored_page(of, from, count_max, bytes_max)?.decode()
     }
 
-    /// The same without decoding the events.
+    /// Like [`View::event_page`], without decoding the events.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -246,7 +247,7 @@ impl Filling<'_> {
             self.count += 1;
             (self.page.through, self.page.position) = (place, Position::new(event.position));
             if self.trims.as_mut().map(|trims| trims.hide(&event)).transpose()? != Some(true) {
-                // The size of a page does not count what its filters have passed over.
+                // The size of a page does not count what its filters have skipped.
                 let is_sparse = !self.of.filters.is_empty();
                 self.page.events.push(if is_sparse { event.detached() } else { event });
             }
@@ -258,7 +259,7 @@ impl Filling<'_> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Passes over an event or a block that is not selected. Breaks after too many.
+    /// Skips an event or a block that is not selected. Breaks after too many.
     fn skip(&mut self, place: u64, position: u64, bytes: usize) -> ControlFlow<()> {
         (self.page.through, self.page.position) = (place, Position::new(position));
         self.skipped_rows += 1;

@@ -33,7 +33,7 @@ use quorate_proto::{
 use quorate_store::StoreError;
 use quorate_types::{Duration, LogTime, plant};
 
-/// The most rules of a cluster.
+/// The maximum number of rules of a cluster.
 const RULES_MAX: usize = 1_000;
 /// The longest prefix, in bytes. It bounds the search for the rule of a stream.
 const PREFIX_BYTES_MAX: usize = 128;

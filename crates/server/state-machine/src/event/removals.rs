@@ -17,7 +17,8 @@ use quorate_proto::{
 };
 use quorate_store::StoreError;
 
-/// The most kinds of a name that are recorded, shortest first. Each costs a row per removal.
+/// The maximum number of kinds of a name that are recorded, shortest first. Each costs a row per
+/// removal.
 const KINDS_MAX: usize = 4;
 
 fn kinds(name: &str) -> impl Iterator<Item = &str> {
@@ -49,7 +50,7 @@ pub(crate) fn note(
     }
     for key in kinds(stream).map(key) {
         let mut row = buffer.load::<Removals>(&key)?.unwrap_or_default();
-        // A time is not used again after a restore, as a count would be.
+        // The row stores a time, because a count would repeat after a restore.
         row.stamp = row.stamp.saturating_add(1).max(buffer.now.as_millis());
         row.last_deletion_position = row.last_deletion_position.max(deleted_position);
         buffer.save(key, &row);

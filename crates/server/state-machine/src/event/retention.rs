@@ -43,7 +43,7 @@ use quorate_types::{Duration, LogTime, Position};
 const SWEPT_PER_COMMAND: u64 = 32;
 /// How many events the timer sweeps.
 const SWEPT_PER_TIMER: u64 = 1_024;
-/// So many bytes of a swept block count as reading one row (`group::is_spent`).
+/// This many bytes of a swept block count as reading one row (`group::is_spent`).
 const BYTES_PER_WORK: usize = 512;
 /// The pause between two sweeps of the timer, in log time.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
@@ -241,7 +241,7 @@ fn expected(request: &DeleteStreamRequest) -> Option<append_request::Expected> {
 }
 
 /// Enforces a stream's limits after an append of `count` events, and stores its row. The command
-/// appends to so many `streams`, which share the work of the sweep.
+/// appends to this many `streams`, which share the work of the sweep.
 pub(crate) fn appended(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
@@ -455,8 +455,8 @@ fn sweep_blocks(
     Ok(count)
 }
 
-/// Deletes at most `events_max` removed events, and stores the stream's row. `owed` tells whether the
-/// stream is listed as having events to sweep. Returns the number of events.
+/// Deletes at most `events_max` removed events, and stores the stream's row. `was_unswept` is
+/// whether the stream is listed as having events to sweep. Returns the number of events.
 fn sweep_stream(
     buffer: &mut WriteBuffer<'_>,
     name: &str,

@@ -1,5 +1,6 @@
-//! The index of a stream: one small row for each of its blocks, under the stream's id and the block's
-//! last version. It tells where the block is, and enough about it that most searches need not read it.
+//! The index of a stream: one small row for each of its blocks, under the stream's id and the
+//! block's last version. A span locates its block, and summarizes it so that most searches need not
+//! read the block.
 
 use uuid::Uuid;
 
@@ -20,35 +21,35 @@ use quorate_types::LogTime;
 /// What a stream's index says about a block, as it was appended.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Span {
-    /// Its last version. It is 0 in the row, because the key has it.
+    /// The block's last version. The field is 0 in the row, because the key has it.
     #[prost(uint64, tag = "1")]
     pub(crate) last: u64,
-    /// Its last position.
+    /// The block's last position.
     #[prost(uint64, tag = "2")]
     pub(crate) position: u64,
-    /// How many versions it covers.
+    /// How many versions the block covers.
     #[prost(uint64, tag = "3")]
     pub(crate) count: u64,
-    /// The total size of the stream's events up to its last one, in bytes.
+    /// The total size of the stream's events up to the block's last one, in bytes.
     #[prost(uint64, tag = "4")]
     pub(crate) bytes_end: u64,
     /// The log time of the append, in milliseconds.
     #[prost(uint64, tag = "5")]
     pub(crate) time_ms: u64,
-    /// The largest `StoredEvent::time_ms` of the stream up to its last event, including removed events
-    /// since the stream was last deleted.
+    /// The largest `StoredEvent::time_ms` of the stream up to the block's last event, including
+    /// removed events since the stream was last deleted.
     #[prost(sint64, tag = "6")]
     pub(crate) event_time_max: i64,
-    /// A Bloom filter of its types and tags (`index.rs`).
+    /// A Bloom filter of the block's types and tags (`index.rs`).
     #[prost(fixed64, tag = "7")]
     pub(super) labels: u64,
-    /// Set if the ids of its events are derived, and have no rows.
+    /// Set if the ids of the block's events are derived, and have no rows.
     #[prost(uint32, optional, tag = "8")]
     pub(super) id_salt: Option<u32>,
 }
 
 impl Span {
-    /// Its first version.
+    /// The block's first version.
     pub(crate) const fn first(&self) -> u64 {
         self.last - (self.count - 1)
     }
@@ -58,17 +59,18 @@ impl Span {
         LogTime::from_millis(self.time_ms)
     }
 
-    /// The position of one of its versions; for an earlier version, the one before its first.
+    /// The position of one of the block's versions; for an earlier version, the one before its
+    /// first.
     pub(crate) fn position_of(&self, version: u64) -> u64 {
         self.position - self.last.saturating_sub(version).min(self.count)
     }
 
-    /// Reads its block.
+    /// Reads the span's block.
     pub(crate) fn block(&self, reader: &dyn Reader) -> Result<Block, StoreError> {
         Block::load(reader, self.position)
     }
 
-    /// The total size of the stream's events up to a version that it covers, in bytes.
+    /// The total size of the stream's events up to a version that the span covers, in bytes.
     pub(super) fn bytes_through(
         &self,
         reader: &dyn Reader,
@@ -166,7 +168,7 @@ pub(super) fn id_key(stream: &StreamRow, id: Uuid) -> [u8; 25] {
     key
 }
 
-/// The version under that key.
+/// The version under a key from [`id_key`].
 pub(super) fn stored_version(reader: &dyn Reader, key: &[u8]) -> Result<Option<u64>, StoreError> {
     let read = |row: bytes::Bytes| prost::encoding::decode_varint(&mut &row[..]);
     reader.get(key)?.map(read).transpose().map_err(|_| miscounted("event ids"))

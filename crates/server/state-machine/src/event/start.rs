@@ -65,8 +65,8 @@ const fn order(time: Timestamp) -> (i64, i32) {
     (time.seconds, time.nanos)
 }
 
-/// Where the retained events begin that were recorded at or after a time: a version of `stream`, or a
-/// position if that is empty. If there are none, it is that of the next event.
+/// Where the retained events begin that were recorded at or after a time: a version of `stream`, or
+/// a position if that is empty. If there are none, the result is that of the next event.
 pub(crate) fn first_since(
     reader: &dyn Reader,
     stream: &str,
@@ -106,8 +106,9 @@ fn passed(
 }
 
 impl View {
-    /// The version of `stream`, or the position if that is empty, at which a reader finds the retained
-    /// events that were recorded at or after a time. If there are none, it is that of the next event.
+    /// The version of `stream`, or the position if that is empty, at which a reader finds the
+    /// retained events that were recorded at or after a time. If there are none, the result is that
+    /// of the next event.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -115,7 +116,8 @@ impl View {
         first_since(self.reader().as_ref(), stream, self.head()?.position, time)
     }
 
-    /// The same for a reader that goes backwards from a time; 0 if all retained events are newer.
+    /// Like [`View::first_since`], for a reader that goes backwards from a time; 0 if all retained
+    /// events are newer.
     ///
     /// # Errors
     /// If the store cannot be read.

@@ -1,5 +1,5 @@
-//! The row of an event stream: its figures and limits. Its events are in blocks (`block.rs`), which its
-//! spans find (`span.rs`).
+//! The row of an event stream: its statistics and limits. Its events are in blocks (`block.rs`),
+//! which its spans find (`span.rs`).
 
 use std::collections::BTreeMap;
 
@@ -25,13 +25,13 @@ use quorate_types::LogTime;
 /// continue.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct StreamRow {
-    /// The version of its last event.
+    /// The version of the stream's last event.
     #[prost(uint64, tag = "1")]
     pub(crate) version: u64,
-    /// The position of its last event.
+    /// The position of the stream's last event.
     #[prost(uint64, tag = "2")]
     pub(crate) last_position: u64,
-    /// When its first event was recorded, in milliseconds of log time.
+    /// When the stream's first event was recorded, in milliseconds of log time.
     #[prost(uint64, tag = "3")]
     pub(crate) create_time_ms: u64,
     /// Events up to and including this version were trimmed.
@@ -40,13 +40,13 @@ pub(crate) struct StreamRow {
     /// The rows of events up to and including this version are deleted.
     #[prost(uint64, tag = "5")]
     pub(crate) swept: u64,
-    /// The total size of its events, including trimmed ones, in bytes.
+    /// The total size of the stream's events, including trimmed ones, in bytes.
     #[prost(uint64, tag = "6")]
     pub(crate) bytes_end: u64,
-    /// The total size of its trimmed events, in bytes.
+    /// The total size of the stream's trimmed events, in bytes.
     #[prost(uint64, tag = "7")]
     pub(crate) bytes_trimmed: u64,
-    /// Whether it was deleted and no event was appended since.
+    /// Whether the stream was deleted and no event was appended since.
     #[prost(bool, tag = "8")]
     pub(crate) deleted: bool,
     /// How long events are kept, in milliseconds of log time; 0 is unlimited.
@@ -61,16 +61,17 @@ pub(crate) struct StreamRow {
     /// The next time at which events become too old, in milliseconds of log time; 0 sets no timer.
     #[prost(uint64, tag = "12")]
     pub(crate) age_due_ms: u64,
-    /// The position of its first event ever, with which the keys of its other rows begin; 0 before.
+    /// The position of the stream's first event ever, with which the keys of its other rows begin;
+    /// 0 before.
     #[prost(uint64, tag = "13")]
     pub(crate) id: u64,
-    /// The total size of its events that are not swept, in bytes.
+    /// The total size of the stream's events that are not swept, in bytes.
     #[prost(uint64, tag = "14")]
     pub(crate) bytes_stored: u64,
-    /// Their number.
+    /// The number of the stream's events that are not swept.
     #[prost(uint64, tag = "15")]
     pub(crate) events_stored: u64,
-    /// Whether its own limits ask for compaction by key.
+    /// Whether the stream's own limits ask for compaction by key.
     #[prost(bool, tag = "16")]
     pub(crate) compact: bool,
     /// How old an event must be to supersede another, in milliseconds; 0 is the default.
@@ -79,31 +80,31 @@ pub(crate) struct StreamRow {
     /// How long a tombstone stays after that, in milliseconds; 0 is the default.
     #[prost(uint64, tag = "18")]
     pub(crate) tombstone_age_ms: u64,
-    /// The next step of its compaction, in milliseconds of log time; 0 sets no timer.
+    /// The next step of the stream's compaction, in milliseconds of log time; 0 sets no timer.
     #[prost(uint64, tag = "19")]
     pub(crate) compaction_due_ms: u64,
-    /// Compaction has passed the events up to and including this version.
+    /// Compaction has processed the events up to and including this version.
     #[prost(uint64, tag = "20")]
     pub(crate) compacted: u64,
     /// No retained event before this version is marked as superseded; 0 if none is.
     #[prost(uint64, tag = "21")]
     pub(crate) first_superseded: u64,
-    /// The same for tombstones.
+    /// No retained event before this version is marked as a tombstone; 0 if none is.
     #[prost(uint64, tag = "22")]
     pub(crate) first_tombstone: u64,
     /// How many events the current round of compaction has marked as superseded.
     #[prost(uint64, tag = "23")]
     pub(crate) superseded_count: u64,
-    /// Whether that round is removing them.
+    /// Whether the current round of compaction is removing the marked events.
     #[prost(bool, tag = "24")]
     pub(crate) is_removing: bool,
-    /// The id of the erasure that is removing its rows; 0 if there is none.
+    /// The id of the erasure that is removing the stream's rows; 0 if there is none.
     #[prost(uint64, tag = "25")]
     pub(crate) erasure: u64,
-    /// Whether that erasure removes its name.
+    /// Whether that erasure removes the stream's name.
     #[prost(bool, tag = "26")]
     pub(crate) is_name_erased: bool,
-    /// As in its last span.
+    /// `event_time_max` of the stream's last span.
     #[prost(sint64, tag = "30")]
     pub(crate) event_time_max: i64,
     /// Whether an event ever had a derived id.
@@ -112,7 +113,7 @@ pub(crate) struct StreamRow {
     /// The position of the last trimmed event, from level 2 on.
     #[prost(uint64, tag = "32")]
     pub(crate) trimmed_position: u64,
-    /// Its version at its last deletion, from level 2 on.
+    /// The stream's version at its last deletion, from level 2 on.
     #[prost(uint64, tag = "33")]
     pub(crate) deleted_version: u64,
 }
@@ -123,24 +124,24 @@ impl StreamRow {
         self.version > 0 && !self.deleted
     }
 
-    /// Whether it has retention limits of its own.
+    /// Whether the stream has retention limits of its own.
     pub(crate) const fn is_limited(&self) -> bool {
         let compacts = self.compact || self.compaction_lag_ms > 0 || self.tombstone_age_ms > 0;
         compacts || self.max_age_ms > 0 || self.max_count > 0 || self.max_bytes > 0
     }
 
-    /// Checks that it may get events or limits: no erasure is removing its name.
+    /// Checks that the stream may get events or limits: no erasure is removing its name.
     pub(crate) fn check_not_erasing(&self, name: &str) -> Result<(), Refusal> {
         if self.is_name_erased { Err(erasure_running(name, self.erasure)) } else { Ok(()) }
     }
 
-    /// The size of its retained events, in bytes. After a change of stored events it may be too large,
-    /// until those are trimmed or the trimmed ones are swept.
+    /// The size of the stream's retained events, in bytes. After a change of stored events it may
+    /// be too large, until those are trimmed or the trimmed ones are swept.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes_stored.min(self.bytes_end.saturating_sub(self.bytes_trimmed))
     }
 
-    /// The number of its retained events, with the same precision.
+    /// The number of the stream's retained events, with the precision of [`StreamRow::bytes`].
     pub(crate) fn count(&self) -> u64 {
         self.events_stored.min(self.version.saturating_sub(self.trimmed))
     }
@@ -150,7 +151,7 @@ impl StreamRow {
         self.events_stored < self.version.saturating_sub(self.swept)
     }
 
-    /// What it counts towards a quota, in bytes.
+    /// What the stream counts towards a quota, in bytes.
     pub(crate) fn usage(&self, name: &[u8]) -> u64 {
         let bytes = name.len() as u64 + self.bytes();
         if self.exists() || self.is_limited() { bytes } else { 0 }
@@ -196,8 +197,8 @@ fn malformed() -> StoreError {
     StoreError::Corrupt("a stream's figures are malformed".to_owned())
 }
 
-/// Checks that a reader starts at the latest with the next event, so that it passes over no new
-/// ones. `from` and `last` are versions of `stream`, or positions if that is empty.
+/// Checks that a reader starts at the latest with the next event, so that it skips no new ones.
+/// `from` and `last` are versions of `stream`, or positions if that is empty.
 ///
 /// # Errors
 /// The refusal, which contains `last`.
@@ -217,9 +218,9 @@ pub fn check_start(stream: &str, from: u64, last: u64) -> Result<(), Refusal> {
 pub struct StreamBounds {
     /// The first version that is kept; if none is, one more than `last`. At least 1.
     pub first: u64,
-    /// The version of its last event, kept or not; 0 if there was none.
+    /// The version of the stream's last event, kept or not; 0 if there was none.
     pub last: u64,
-    /// Whether it exists: an event was appended, and the stream was not deleted since.
+    /// Whether the stream exists: an event was appended, and the stream was not deleted since.
     pub exists: bool,
 }
 
@@ -278,11 +279,12 @@ pub(crate) fn load_stream(reader: &dyn Reader, name: &str) -> Result<StreamRow, 
     Ok(write_buffer::load(reader, &stream_key(name))?.unwrap_or_default())
 }
 
-/// Finds events by their positions. It keeps the last block, so it must not outlive a change of events.
+/// Finds events by their positions. The lookup keeps the last block, so it must not outlive a
+/// change of events.
 #[derive(Debug, Default)]
 pub(crate) struct Lookup {
     block: Option<Block>,
-    /// The size of the blocks that it has read, in bytes.
+    /// The size of the blocks that the lookup has read, in bytes.
     pub(crate) read_bytes: usize,
 }
 

@@ -8,7 +8,7 @@ use quorate_store::StoreError;
 use quorate_types::{Duration, LogTime};
 
 /// Whether the entry must leave further removed events to a later one, because accounting for them
-/// in many groups has taken its share of work.
+/// in many groups has taken its share of the budget.
 pub(crate) const fn is_spent(buffer: &WriteBuffer<'_>) -> bool {
     buffer.removal_work >= buffer.config.limits.keys
 }
@@ -24,8 +24,8 @@ pub(crate) fn spend_all(buffer: &mut WriteBuffer<'_>) {
     buffer.removal_work = buffer.removal_work.max(buffer.config.limits.keys);
 }
 
-/// When work that starts now continues. If the share is already spent, it comes before the work that
-/// has spent it, so that none starves.
+/// When work that starts now resumes. If the share is already spent, this work resumes before the
+/// work that spent it, so that neither starves.
 pub(crate) fn next_turn(buffer: &WriteBuffer<'_>) -> LogTime {
     buffer.now.after(Duration::from_millis(if is_spent(buffer) { 5 } else { 10 }))
 }

@@ -23,8 +23,8 @@ use quorate_proto::event::v1::Event;
 use quorate_store::StoreError;
 use quorate_types::Position;
 
-/// The most bytes of a block's records, unless a single one is larger. A read of one event reads them
-/// all, and a change of one writes them all.
+/// The maximum number of bytes of a block's records, unless a single one is larger. A read of one
+/// event reads them all, and a change of one writes them all.
 const BLOCK_BYTES_MAX: usize = 8 << 10;
 
 /// Stores checked events at the end of a stream. An event without a type has `default_type`. The caller
@@ -130,18 +130,19 @@ fn append_block(
 /// What happens to a stored event.
 #[derive(Clone, Debug)]
 pub(crate) enum Edit {
-    /// Nothing.
+    /// The event stays unchanged.
     Keep,
-    /// It is deleted. The consumer groups must have been told (`group::Readers`).
+    /// The event is deleted. The caller must have notified the consumer groups
+    /// (`group::AffectedGroups`).
     Remove,
-    /// It gets this content. Its id, numbers and record time stay.
+    /// The event gets this content. Its id, numbers and record time stay.
     Replace(Box<Event>),
-    /// It loses its data, metadata and headers.
+    /// The event loses its data, metadata and headers.
     Redact,
 }
 
-/// Changes a block, its indexes and the figures in `stream`, which the caller stores. Writes nothing if
-/// all events are kept.
+/// Changes a block, its indexes and the statistics in `stream`, which the caller stores. Writes
+/// nothing if all events are kept.
 pub(crate) fn rewrite(
     buffer: &mut WriteBuffer<'_>,
     stream: &mut StreamRow,

@@ -1,8 +1,8 @@
-//! Finds and counts the events that a group has not taken in yet.
+//! Finds and counts the events that a group has not admitted yet.
 //!
 //! An append does nothing for groups. Shortly after it, a round of timers counts the new events for
 //! one group after the other, a bounded part in each entry. A read adds what is not counted yet. A
-//! group that selects none of the new events passes them, so that no fetch reads them again.
+//! group that selects none of the new events skips them, so that no fetch reads them again.
 //!
 //! Events count as long as their rows are stored; `removed.rs` subtracts them when they are swept.
 
@@ -27,9 +27,10 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// The work of a step, as a part of the keys that a command may read.
 const STEP_SHARE: u64 = 16;
-/// So many bytes of a row are as much work as reading the row.
+/// This many bytes of a row count as one unit of work, like reading a small row.
 const ROW_BYTES_PER_WORK: usize = 1_024;
-/// The same for the settings of a group, which are decoded or compared with an event.
+/// This many bytes of a group's settings count as one unit of work when they are decoded or
+/// compared with an event.
 const SETTINGS_BYTES_PER_WORK: usize = 128;
 
 /// The work of reading a row. The unit is a small row.
@@ -46,11 +47,11 @@ pub(super) fn settings_work(settings: &Settings) -> u64 {
 /// is a version of the group's stream, or a position if it has none.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Walk {
-    /// The place after which it begins.
+    /// The place after which the scan begins.
     pub(super) after: u64,
-    /// It stops when it has found so many events.
+    /// The scan stops when it has found this many events.
     pub(super) count_max: u64,
-    /// It stops after so much work, but not before it has passed one place.
+    /// The scan stops after this much work, but not before it has passed one place.
     pub(super) work_max: u64,
 }
 
@@ -61,7 +62,7 @@ pub(super) struct Walked {
     pub(super) found: Vec<(u64, Position)>,
     /// The last place that was passed.
     pub(super) through: u64,
-    /// The last place there is.
+    /// The last place in the log.
     pub(super) last: u64,
     pub(super) work: u64,
 }
@@ -126,7 +127,7 @@ pub(super) fn last_place(
 }
 
 impl GroupRow {
-    /// Counts further events. Returns the last place there is, and the work that it took.
+    /// Counts further events. Returns the last place in the log, and the work that it took.
     pub(super) fn count_on(
         &mut self,
         reader: &dyn Reader,
@@ -155,21 +156,21 @@ impl GroupRow {
         Ok((last, work))
     }
 
-    /// Notes that an event after `through` was taken in or swept.
+    /// Records that an event after `through` was admitted or swept.
     pub(super) fn leave_backlog(&mut self, place: u64) {
         if place <= self.counted {
             self.backlog = self.backlog.checked_sub(1).expect("a counted event is in the backlog");
         }
     }
 
-    /// Notes that no event up to this place is left to take in.
+    /// Records that no event up to this place is left to admit.
     pub(super) fn pass(&mut self, place: u64) {
         self.counted = self.counted.max(place);
         self.through = if self.backlog == 0 { self.counted } else { self.through.max(place) };
     }
 
-    /// Its progress, and the work that it took to count on. `is_sweeping` is whether any stream has rows
-    /// of removed events.
+    /// The group's progress, and the work spent on counting. `is_sweeping` is whether any stream
+    /// has rows of removed events.
     pub(super) fn progress(
         mut self,
         reader: &dyn Reader,
@@ -196,7 +197,8 @@ impl GroupRow {
         Ok((progress, work))
     }
 
-    /// How many events it still has to process, at most; `last` is the last place there is.
+    /// How many events the group still has to process, at most; `last` is the last place in the
+    /// log.
     fn lag(&self, last: u64) -> u64 {
         let backlog = self.backlog;
         plant!(LagCountsOtherEvents => let backlog = self.counted - self.through);

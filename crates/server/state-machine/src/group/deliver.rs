@@ -1,4 +1,4 @@
-//! Gives events to consumers, and takes them back after their timeout.
+//! Delivers events to consumers, and ends deliveries after their timeout.
 
 use bytes::Bytes;
 
@@ -25,17 +25,19 @@ use super::{
     settings::NAME_BYTES_MAX,
 };
 
-/// The most events of one request, and the default of a fetch.
+/// The maximum number of events of one request, and the default of a fetch.
 pub(super) const EVENTS_MAX: usize = 1_000;
 const FETCHED_DEFAULT: usize = 100;
-/// The most bytes of events that one fetch returns, unless a single one is larger.
+/// The maximum number of bytes of events that one fetch returns, unless a single one is larger.
 const FETCHED_BYTES_MAX: usize = 1 << 20;
 /// The work that a fetch spends on the search for events, and again on reading them, as a part of
 /// the keys that a command may read.
 const WORK_SHARE: u64 = 4;
-/// How many events a fetch takes in at least, because some may have to wait for others.
+/// The minimum number of events that a fetch admits, because some may have to wait for others with
+/// their key.
 const TAKEN_MIN: usize = 32;
-/// The most bytes of events that one fetch reads to deliver them or pass over them, approximately.
+/// The maximum number of bytes of events that one fetch reads to deliver or skip them,
+/// approximately.
 const READ_BYTES_MAX: usize = 4 << 20;
 /// The reason of an attempt that has timed out.
 const TIMED_OUT: &str = "not settled within the ack timeout";
@@ -136,7 +138,7 @@ impl Group {
         Ok(chosen)
     }
 
-    /// Takes the next events in from the log, as far as the group has space for them.
+    /// Admits the next events from the log, as far as the group has space for them.
     fn take_in(&mut self, buffer: &mut WriteBuffer<'_>, count: usize) -> Result<(), StoreError> {
         let count = self.row.space().min(count as u64);
         if count == 0 {
@@ -186,7 +188,7 @@ pub(crate) fn fall_due(
     let start = group.row.list(List::Due);
     let end =
         start.clone().u64(buffer.now.after(quorate_types::Duration::from_millis(1)).as_millis());
-    // All groups share what an entry may do.
+    // All groups share the budget of an entry.
     let (due, _) = buffer.scan_allowed(&start, Some(&end), |key, _| last_number(&key))?;
     for position in due {
         let entry = group.row.entry(buffer, position)?.expect("an event that is due has a row");

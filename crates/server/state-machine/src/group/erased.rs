@@ -35,14 +35,14 @@ pub(crate) fn forget_reasons(
         let entry = group.row.entry(buffer, position)?;
         if let Some(from) = entry.filter(|entry| !entry.reason.is_empty()) {
             let to = EntryRow { reason: String::new(), ..from.clone() };
-            // Its state stays, so the row of the group does too.
+            // The event's state is unchanged, so the group's row is too.
             group.change(buffer, position, Some(&from), Some(&to));
         }
     }
     Ok(())
 }
 
-/// Gives up the deliveries of a stream's swept events whose rows have a key or a reason. Continues at
+/// Drops the deliveries of a stream's swept events whose rows have a key or a reason. Continues at
 /// a group's row and a position, and moves both. Returns whether it has visited all groups.
 pub(crate) fn drop_swept(
     buffer: &mut WriteBuffer<'_>,

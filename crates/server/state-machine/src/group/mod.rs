@@ -1,12 +1,12 @@
 //! Consumer groups: which consumer has which event, and which events are settled.
 //!
-//! A group takes events in from the log, in order, and gives each to a consumer until it is settled
-//! or parked. An event that is neither has a row, so that none is lost: `core/rows.rs` has the states and
-//! the only function that changes them. Time is log time, and a timer makes sure that deliveries end
-//! although the cluster is idle. The contents of events stay where they are.
+//! A group admits events from the log, in order, and delivers each to a consumer until it is
+//! settled or parked. An event that is neither has a row, so that none is lost: `core/rows.rs` has
+//! the states and the only function that changes them. Time is log time, and a timer ensures that
+//! deliveries end although the cluster is idle. The contents of events stay where they are.
 //!
-//! Counts are kept, not estimated: `backlog.rs` counts the events that a group has not taken in, and
-//! `removed.rs` those that retention takes away.
+//! Counts are kept, not estimated: `backlog.rs` counts the events that a group has not admitted,
+//! and `removed.rs` those that retention removes.
 
 mod backlog;
 mod change;

@@ -27,14 +27,15 @@ use super::{
     rows::{EntryRow, GroupRow, List, group_key, not_found},
 };
 
-/// The most bytes of events that a page of parked events reads, unless a single one is larger.
+/// The maximum number of bytes of events that a page of parked events reads, unless a single one is
+/// larger.
 const PARKED_BYTES_MAX: usize = 1 << 20;
 /// The work that a list spends on events that are not counted yet, in small rows.
 const LIST_WORK_MAX: u64 = 20_000;
-/// The same for a fetch that looks for events before it is proposed.
+/// The work that a fetch spends on its search for events before it is proposed, in small rows.
 const LOOK_WORK_MAX: u64 = 5_000;
 
-/// How far the waiting fetches of a group have looked for events.
+/// How far the waiting fetches of a group have searched for events.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Seen {
     group: u64,
@@ -46,7 +47,7 @@ pub struct Seen {
 /// What a fetch would find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Supply {
-    /// Events, or at least it would get closer to one.
+    /// Events, or at least progress towards the next one.
     Events,
     /// Nothing, for any consumer.
     Nothing,
@@ -55,7 +56,7 @@ pub enum Supply {
 }
 
 impl Seen {
-    /// Whether no fetch has looked yet.
+    /// Whether no fetch has searched yet.
     #[must_use]
     pub const fn is_new(&self) -> bool {
         self.group == 0
@@ -107,7 +108,8 @@ impl View {
         Ok(DescribeResponse { progress: Some(progress) })
     }
 
-    /// What a fetch of this consumer would find. `seen` keeps how far the callers have looked, so that they read each event once.
+    /// What a fetch of this consumer would find. `seen` keeps how far the callers have searched, so
+    /// that they read each event once.
     ///
     /// # Errors
     /// If the store cannot be read, or the refusal if there is no such group.
@@ -143,7 +145,8 @@ impl View {
         Ok(Supply::Nothing)
     }
 
-    /// The contents of events that were given to a consumer. One that was removed since is omitted.
+    /// The contents of events that were delivered to a consumer. One that was removed since is
+    /// omitted.
     ///
     /// # Errors
     /// If the store cannot be read.

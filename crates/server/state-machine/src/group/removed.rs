@@ -80,7 +80,7 @@ fn removed_at(reader: &dyn Reader, stream: &str, version: u64) -> Result<u64, St
 }
 
 impl Group {
-    /// Passes a removed event that the group selects and has not taken in.
+    /// Skips a removed event that the group selects and has not admitted.
     pub(super) fn pass_removed(
         &mut self,
         buffer: &WriteBuffer<'_>,
@@ -130,7 +130,7 @@ pub(crate) struct Readers(Vec<Reading>);
 
 struct Reading {
     group: Group,
-    /// The work of loading it, and of comparing an event with its filters.
+    /// The work of loading the group, and of comparing an event with its filters.
     work: u64,
     changed: bool,
 }

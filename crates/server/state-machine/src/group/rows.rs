@@ -17,20 +17,21 @@ use quorate_proto::{
 use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogTime, plant};
 
-/// The most events of a group that are not settled, parked ones included. At this limit it takes no
-/// further events in. Tests reach it with few events.
+/// The maximum number of events of a group that are not settled, parked ones included. At this
+/// limit the group admits no further events. Tests reach it with few events.
 pub(super) const HELD_MAX: u64 = if cfg!(test) { 250 } else { 10_000 };
 
 /// A group as it is stored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct GroupRow {
-    /// The number of the entry that created or last moved it; the group's other rows begin with it.
+    /// The number of the entry that created or last moved the group; the group's other rows begin
+    /// with it.
     #[prost(uint64, tag = "1")]
     pub(super) id: u64,
-    /// Its name and effective settings.
+    /// The group's name and effective settings.
     #[prost(message, required, tag = "2")]
     pub(super) settings: pb::Group,
-    /// All events up to this version of its stream, or position, were taken in.
+    /// All events up to this version of its stream, or position, were admitted.
     #[prost(uint64, tag = "3")]
     pub(super) through: u64,
     /// How many events are neither settled nor parked.
@@ -57,7 +58,7 @@ pub(super) struct GroupRow {
     /// How many stored events after `through`, up to `counted`, the group selects.
     #[prost(uint64, tag = "11")]
     pub(super) backlog: u64,
-    /// How many of its events were removed before they were settled.
+    /// How many of the group's events were removed before they were settled.
     #[prost(uint64, tag = "12")]
     pub(super) missed_count: u64,
     /// How many of the open events were swept while they were in flight.
@@ -71,13 +72,13 @@ pub(super) struct GroupRow {
 pub(super) enum State {
     /// An earlier event with the same key is not settled.
     Waiting = 0,
-    /// It can be given to a consumer.
+    /// The event can be delivered to a consumer.
     Ready = 1,
-    /// A consumer has it.
+    /// A consumer has the event.
     InFlight = 2,
-    /// It is delivered again after a delay.
+    /// The event is delivered again after a delay.
     Delayed = 3,
-    /// It is kept aside.
+    /// The event is parked until an operator decides.
     Parked = 4,
 }
 
@@ -86,11 +87,11 @@ pub(super) enum State {
 pub(super) struct EntryRow {
     #[prost(enumeration = "State", tag = "1")]
     pub(super) state: i32,
-    /// How often it was delivered.
+    /// How often the event was delivered.
     #[prost(uint32, tag = "2")]
     pub(super) attempt: u32,
-    /// Identifies the last delivery. It never repeats, so that a late answer of a consumer is
-    /// recognized.
+    /// Identifies the last delivery. The id never repeats, so that a consumer's late settlement is
+    /// detected.
     #[prost(uint64, tag = "5")]
     pub(super) delivery_id: u64,
     /// When the delivery or the delay ends, in milliseconds of log time.
@@ -108,19 +109,19 @@ pub(super) struct EntryRow {
     /// Whether a delivery has timed out. The event may crash its consumer, so it is delivered alone.
     #[prost(bool, tag = "8")]
     pub(super) timed_out: bool,
-    /// Whether it was swept while in flight. Its consumer can still settle it.
+    /// Whether the event was swept while in flight. Its consumer can still settle it.
     #[prost(bool, tag = "9")]
     pub(super) swept: bool,
-    /// Whether the last delivery was its last attempt, by the settings at that time.
+    /// Whether the last delivery was the event's last attempt, by the settings at that time.
     #[prost(bool, tag = "10")]
     pub(super) is_last: bool,
     /// Why the last failed attempt failed.
     #[prost(string, tag = "11")]
     pub(super) reason: String,
-    /// When it was parked, in milliseconds of the time of day.
+    /// When the event was parked, in milliseconds of the time of day.
     #[prost(uint64, tag = "12")]
     pub(super) park_time_ms: u64,
-    /// Once it is swept, a hash of its stream's name, by which an erasure finds it.
+    /// Once the event is swept, a hash of its stream's name, by which an erasure finds it.
     #[prost(fixed64, optional, tag = "13")]
     pub(super) swept_from: Option<u64>,
 }
@@ -183,13 +184,13 @@ impl GroupRow {
             && self.active_until_ms > now.as_millis()
     }
 
-    /// Keeps other consumers out until a delivery is due. Earlier deliveries may last longer, if the
+    /// Excludes other consumers until a delivery is due. Earlier deliveries may last longer, if the
     /// timeout was shortened since.
     pub(super) fn stay_active(&mut self, due: LogTime) {
         self.active_until_ms = self.active_until_ms.max(due.as_millis());
     }
 
-    /// How many more events it may take in. Swept events do not keep new ones out, up to a limit.
+    /// How many more events the group may admit. Swept events do not block new ones, up to a limit.
     pub(super) fn space(&self) -> u64 {
         let held = self.open_count + self.parked_count;
         HELD_MAX.saturating_sub(held.saturating_sub(self.swept_count.min(HELD_MAX)))
@@ -235,7 +236,7 @@ impl Group {
         Ok(buffer.load(&group_key(name))?.map(|row| Self { row }))
     }
 
-    /// Moves an event to another state; `None` before it was taken in and after it was settled.
+    /// Moves an event to another state; `None` before it was admitted and after it was settled.
     pub(super) fn change(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
@@ -266,8 +267,7 @@ impl Group {
         }
     }
 
-    /// Takes an event in, new or from the parked ones. It waits if there is an earlier one with its
-    /// key.
+    /// Admits a new or parked event. The event waits if there is an earlier one with its key.
     pub(super) fn admit(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
@@ -291,7 +291,7 @@ impl Group {
         Ok(())
     }
 
-    /// Gives an event to a consumer.
+    /// Delivers an event to a consumer.
     pub(super) fn give(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
@@ -362,7 +362,7 @@ impl Group {
         Ok(())
     }
 
-    /// Gives up an event that was removed from its stream.
+    /// Drops an event that was removed from its stream.
     pub(super) fn miss(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
@@ -418,7 +418,7 @@ impl Group {
             if set > 0 {
                 buffer.clear_timer(LogTime::from_millis(set), TimerKind::GroupDelivery, name);
             }
-            // What is left over from this entry is handled by another one.
+            // A later entry handles what this one leaves.
             let due = LogTime::from_millis(due).max(buffer.now.after(Duration::from_millis(1)));
             buffer.set_timer(due, TimerKind::GroupDelivery, name);
             self.row.due_ms = due.as_millis();

@@ -39,7 +39,7 @@ use super::{
     rows::{Group, GroupRow, group_key, not_found},
 };
 
-/// The most groups of a cluster.
+/// The maximum number of groups of a cluster.
 const GROUPS_MAX: usize = 1_000;
 /// The longest name of a group or consumer, in bytes.
 pub(super) const NAME_BYTES_MAX: usize = 256;
@@ -47,11 +47,11 @@ pub(super) const NAME_BYTES_MAX: usize = 256;
 const SETTINGS_BYTES_MAX: usize = 8 * 1024;
 /// The largest size of the settings of all groups, in bytes: a sweep of events may read them all.
 const ALL_SETTINGS_BYTES_MAX: usize = 1 << 20;
-/// After how many deliveries an event is parked, if a group does not say.
+/// After how many deliveries an event is parked, if a group sets no limit.
 const ATTEMPTS_DEFAULT: u32 = 10;
 /// How many rows of deleted groups an entry removes.
 const SWEPT_PER_ENTRY: usize = 64;
-/// How many are removed by an entry that the timer for leftover work created.
+/// How many rows are removed by an entry that the timer for pending work created.
 const SWEPT_PER_TIMER: usize = 1_024;
 
 impl Command for CreateRequest {

@@ -38,7 +38,8 @@ impl Group {
     }
 }
 
-/// It has no request id: a retry extends the deliveries again, so that its response is true.
+/// The command has no request id: a retry extends the deliveries again, so that its response is
+/// true.
 impl Command for ExtendRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {

@@ -36,7 +36,7 @@ use quorate_types::{Duration, LogTime, plant};
 pub const GROUP_BYTES_MAX: usize = 2 << 20;
 /// Up to this size, a group can rebalance although its namespace has used its quota.
 const GROUP_BYTES_FREE: usize = 16 << 10;
-/// The most offsets of one commit.
+/// The maximum number of offsets of one commit.
 const OFFSETS_MAX: usize = 10_000;
 /// The longest metadata of an offset, in bytes.
 const METADATA_BYTES_MAX: usize = 4 << 10;
@@ -48,13 +48,13 @@ const KEPT_FOR: Duration = Duration::from_secs(7 * 86_400);
 pub(super) struct GroupRow {
     #[prost(message, required, tag = "1")]
     pub(super) group: Group,
-    /// The number of the entry that created or saved it.
+    /// The number of the entry that created or saved the group.
     #[prost(uint64, tag = "2")]
     pub(super) revision: u64,
-    /// When it was saved, or committed to while it was empty, in milliseconds of log time.
+    /// When the group was saved, or committed to while it was empty, in milliseconds of log time.
     #[prost(uint64, tag = "3")]
     used_ms: u64,
-    /// When its timer is due, in milliseconds of log time; 0 if none is set.
+    /// When the group's timer is due, in milliseconds of log time; 0 if none is set.
     #[prost(uint64, tag = "4")]
     due_ms: u64,
 }

@@ -1,8 +1,9 @@
 //! What Kafka's protocol adds to event streams: topics, idempotent producers, and groups with their
 //! committed offsets (decision 46).
 //!
-//! A partition is a stream, so records are stored, limited and removed like any event. The members of
-//! a group are coordinated outside the log; this only stores each generation, and fences the others.
+//! A partition is a stream, so records are stored, limited and removed like any event. The members
+//! of a group are coordinated outside the log; the state machine only stores each generation, and
+//! fences the others.
 
 mod groups;
 mod offsets;

@@ -18,7 +18,7 @@ use crate::{
 use quorate_proto::kafka::v1::Offset;
 use quorate_store::{Reader, StoreError};
 
-/// The most groups with offsets in one topic.
+/// The maximum number of groups with offsets in one topic.
 const TOPIC_GROUPS_MAX: usize = 1_000;
 /// The largest size of a group's offsets in one topic, and in all, in bytes.
 const TOPIC_BYTES_MAX: usize = 64 << 10;

@@ -18,7 +18,7 @@ use quorate_proto::{
     kafka::v1::{ProduceRequest, ProduceResponse},
 };
 
-/// The most records of a batch: more than fit into 1 MiB of Kafka's format.
+/// The maximum number of records of a batch: more than fit into 1 MiB of Kafka's format.
 pub const RECORDS_MAX: usize = 1 << 17;
 
 /// How often the type may change within a batch. Each change may cost a row of the index.

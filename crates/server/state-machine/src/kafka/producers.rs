@@ -1,8 +1,9 @@
 //! Idempotent producers (KIP-98): each partition remembers the last five batches of a producer, so it
 //! appends none twice and none out of order.
 //!
-//! It forgets a producer a day after its last batch, or earlier if the cluster remembers too many.
-//! The rows name a partition by its stream's id and its base. So they need not be deleted with a topic.
+//! A partition forgets a producer a day after its last batch, or earlier if the cluster remembers
+//! too many. The rows name a partition by its stream's id and its base. So they need not be deleted
+//! with a topic.
 
 use bytes::Bytes;
 
@@ -26,7 +27,8 @@ use quorate_types::{Duration, LogTime, plant};
 const BATCHES_KEPT: usize = 5;
 /// Sequence numbers wrap to 0 after this one.
 const SEQUENCE_MAX: u32 = u32::MAX >> 1;
-/// The most pairs of a producer and a partition that are remembered. Tests reach it with few.
+/// The maximum number of pairs of a producer and a partition that are remembered. Tests reach it
+/// with few.
 const REMEMBERED_MAX: u64 = if cfg!(test) { 8 } else { 1_000_000 };
 /// How long an idle producer is remembered: Kafka's default for `producer.id.expiration.ms`.
 const REMEMBERED_FOR: Duration = Duration::from_secs(86_400);
@@ -35,7 +37,8 @@ const REQUEUE_INTERVAL: Duration = Duration::from_secs(60);
 /// How many producers the timer forgets.
 const FORGOTTEN_PER_TIMER: usize = 256;
 
-/// In so many deleted topics of a stream, a partition looks for a producer that it does not know.
+/// The maximum number of a stream's deleted topics in which a partition searches for an unknown
+/// producer.
 const FORMER_TOPICS_MAX: usize = 64;
 
 /// The id of a partition's stream, and the partition's base.
@@ -46,10 +49,10 @@ type Place = (u64, u64);
 pub(super) struct ProducerRow {
     #[prost(uint32, tag = "1")]
     epoch: u32,
-    /// The oldest first.
+    /// The last batches, oldest first.
     #[prost(message, repeated, tag = "2")]
     batches: Vec<BatchRow>,
-    /// Its time in the queue, in milliseconds of log time; absent until it is stored.
+    /// The producer's time in the queue, in milliseconds of log time; absent until it is stored.
     #[prost(uint64, optional, tag = "3")]
     queued_ms: Option<u64>,
 }
@@ -70,10 +73,10 @@ struct BatchRow {
     base_offset: u64,
 }
 
-/// The figures of all producers.
+/// The statistics of all producers.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 struct Totals {
-    /// The number of their rows.
+    /// The number of producer rows.
     #[prost(uint64, tag = "1")]
     count: u64,
     /// No producer with a higher id was ever forgotten.
@@ -82,16 +85,16 @@ struct Totals {
     /// Whether the timer is set.
     #[prost(bool, tag = "3")]
     is_timed: bool,
-    /// No row of the queue is older, so a scan need not pass over the deleted ones.
+    /// No row of the queue is older, so a scan need not skip the deleted ones.
     #[prost(uint64, tag = "4")]
     oldest_ms: u64,
 }
 
 /// What to do with a batch.
 pub(super) enum Verdict {
-    /// Append it, and [`record`] it in this row.
+    /// Append the batch, and [`record`] it in this row.
     Next(ProducerRow),
-    /// It was appended before.
+    /// The batch was appended before.
     Repeated { base_offset: u64 },
 }
 
@@ -182,7 +185,8 @@ pub(super) fn judge(
     if row.queued_ms.is_none() && continues(buffer, stream, place, batch)? {
         return Ok(Verdict::Next(row));
     }
-    // A client sends the missing batch again if there is a gap, and starts anew if it is unknown.
+    // A client sends the missing batch again if there is a gap, and starts anew if its producer is
+    // unknown.
     let (_, base) = place;
     if row.queued_ms.is_none() && (base > 0 || id <= totals(buffer)?.forgotten) {
         let message = format!("the partition does not know producer {id}: start with sequence 0");
@@ -303,7 +307,7 @@ fn forget(
     buffer.delete(fields.rest());
     buffer.delete(queued);
     totals.count = totals.count.saturating_sub(1);
-    // A client may make up an id that was not given out yet.
+    // A client may invent an id that was not assigned yet.
     totals.forgotten = totals.forgotten.max(last_number(queued)?.min(buffer.entry_number()));
     Ok(())
 }

@@ -31,11 +31,11 @@ use quorate_proto::{
 };
 use quorate_store::StoreError;
 
-/// The most partitions in a list of topics, and the most groups in theirs.
+/// The maximum number of partitions in a list of topics, and the most groups in theirs.
 const LISTED_MAX: usize = 10_000;
 /// A list of topics examines at most this many rows of topics, and of streams.
 const EXAMINED_MAX: usize = 200_000;
-/// A search by time reads at most so many pages, of so many events and bytes.
+/// A search by time reads at most this many pages, of this many events and bytes.
 const SEARCHED_PAGES_MAX: usize = 32;
 const PAGE_EVENTS: usize = 1_024;
 const PAGE_BYTES: usize = 256 << 10;
@@ -45,22 +45,22 @@ const PAGE_BYTES: usize = 256 << 10;
 pub struct TopicInfo {
     /// The topic; it has one base for each partition.
     pub topic: Topic,
-    /// The limits of its first partition.
+    /// The limits of the topic's first partition.
     pub limits: StreamLimits,
-    /// Whether they are those of a prefix.
+    /// Whether the limits come from a prefix rule.
     pub is_inherited: bool,
 }
 
 /// A group in a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupSummary {
-    /// Its name.
+    /// The group's name.
     pub name: String,
-    /// The kind of its members, such as `consumer`; empty if it never had any.
+    /// The kind of the group's members, such as `consumer`; empty if it never had any.
     pub protocol_type: String,
-    /// Whether it has members.
+    /// Whether the group has members.
     pub has_members: bool,
-    /// Whether they have their assignments.
+    /// Whether the members have their assignments.
     pub assigned: bool,
 }
 
@@ -102,7 +102,8 @@ impl View {
     }
 
     /// The topics whose names are a prefix and a legal name, ordered by name and without their
-    /// settings. Returns too whether the list is cut; created topics then come before other streams.
+    /// settings. Also returns whether the list is truncated; created topics then come before other
+    /// streams.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -200,7 +201,7 @@ impl View {
         Ok(row.map(|row| (row.group, row.revision)))
     }
 
-    /// Those with a prefix that the viewer may read, ordered by name.
+    /// The groups with a prefix that the viewer may read, ordered by name.
     ///
     /// # Errors
     /// If the store cannot be read. The request is refused if there are too many.

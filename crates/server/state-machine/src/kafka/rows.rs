@@ -24,7 +24,7 @@ const GROUP_NAME_BYTES_MAX: usize = 512;
 /// A partition at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// Its stream.
+    /// The partition's stream.
     pub stream: String,
     /// The last version that the stream had before the topic.
     pub base: u64,
@@ -101,7 +101,7 @@ pub(super) fn implicit_topic(stream: &str) -> Topic {
     Topic { name: stream.to_owned(), bases: vec![0], ..Topic::default() }
 }
 
-/// The streams of a topic with so many partitions.
+/// The streams of a topic with this many partitions.
 pub(super) fn streams(topic: &str, partitions: usize) -> impl Iterator<Item = String> {
     (0..).take(partitions).map(move |partition| partition_stream(topic, partition, partitions))
 }
@@ -142,7 +142,7 @@ pub(crate) fn require_partitions(
         (Some(it), Some(index)) => allows(&partition_stream(topic, index, it.bases.len())),
         (Some(it), None) => streams(topic, it.bases.len()).all(|stream| allows(&stream)),
         (None, _) if allows(topic) => true,
-        // It may learn that the topic with several partitions is missing.
+        // The caller may learn that the topic with several partitions is missing.
         (None, _) => {
             allows(&partition_stream(topic, partition.unwrap_or(0), 2))
                 && !load_stream(reader, topic)?.exists()
@@ -151,7 +151,7 @@ pub(crate) fn require_partitions(
     if is_allowed { Ok(()) } else { Err(denial(rights, access, topic).into()) }
 }
 
-/// It names the prefix that covers the streams of any number of partitions.
+/// The denial names the prefix that covers the streams of any number of partitions.
 pub(super) fn denial(rights: &Rights, access: Access, topic: &str) -> Refusal {
     rights.denial(&Wanted::new(access, Kind::Stream, Names::prefix(topic)))
 }
@@ -175,7 +175,7 @@ pub(super) fn store(
     Ok(())
 }
 
-/// An access to one partition of a topic or to all, which counts as so many `writes`.
+/// An access to one partition of a topic or to all, which counts as this many `writes`.
 pub(crate) const fn partitions_requirement(
     access: Access,
     (topic, partition): (&str, Option<u32>),

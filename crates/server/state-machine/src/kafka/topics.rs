@@ -34,7 +34,7 @@ use quorate_proto::{
 use quorate_store::StoreError;
 use quorate_types::plant;
 
-/// The most partitions of a topic.
+/// The maximum number of partitions of a topic.
 pub const PARTITIONS_MAX: u32 = 256;
 
 impl Command for CreateTopicRequest {

@@ -31,11 +31,11 @@ use quorate_types::{Revision, plant};
 /// the sweep is faster than any writer.
 const SWEEP_STEPS: usize = 32;
 
-/// How many changes are swept by an entry that the timer for leftover work created. This frees the
+/// How many changes are swept by an entry that the timer for pending work created. This frees the
 /// disk of an idle cluster, and of one whose disks are full.
 const SWEEP_STEPS_TIMED: usize = 512;
 
-/// The most bytes of changes, approximately, that an entry reads for the sweep.
+/// The maximum number of bytes of changes, approximately, that an entry reads for the sweep.
 const SWEEP_BYTES: usize = 4 << 20;
 
 impl Command for CompactRequest {

@@ -21,8 +21,8 @@ use quorate_proto::{
 };
 use quorate_types::plant;
 
-/// The same command, refused if the deletions that are not swept yet would then take more than
-/// `bytes_max` bytes of disk space. `None` if the command deletes no keys.
+/// Wraps a command so that it is refused if the deletions that are not swept yet would then take
+/// more than `bytes_max` bytes of disk space. `None` if the command deletes no keys.
 #[must_use]
 pub fn limit_deletion(op: Op, bytes_max: u64) -> Option<Op> {
     let deletes = |leaf: &request_op::Request| matches!(leaf, request_op::Request::DeleteRange(_));
@@ -62,7 +62,7 @@ impl Command for LimitedDeletion {
         inner(self).expect(CHECKED).audit(buffer, answer)
     }
 
-    /// A retry is recognized whatever the limits of its attempts were.
+    /// A retry is deduplicated whatever the limits of its attempts were.
     fn retried(&self) -> Op {
         inner(self).expect(CHECKED).retried()
     }

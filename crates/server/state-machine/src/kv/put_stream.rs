@@ -35,13 +35,13 @@ use quorate_types::SessionId;
 /// How many streams with one batch are remembered, and how many longer ones.
 const STREAMS_MAX: u64 = 10_000;
 
-/// The same for the users of one namespace, which have orders of their own.
+/// The limit of [`STREAMS_MAX`] for the users of one namespace, which has its own eviction order.
 const NAMESPACE_STREAMS_MAX: u64 = 1_000;
 
 /// How many positions in the order an entry checks to forget the oldest.
 const FORGET_STEPS: usize = 4;
 
-/// The most puts of a batch.
+/// The maximum number of puts of a batch.
 const BATCH_PUTS_MAX: usize = 10_000;
 
 /// The size of a stream's id, in bytes.
@@ -53,10 +53,10 @@ struct StreamRow {
     /// The number of the last put that was applied.
     #[prost(uint64, tag = "1")]
     last_sequence: u64,
-    /// Its revision.
+    /// The revision of that put.
     #[prost(uint64, tag = "2")]
     last_revision: u64,
-    /// The position in the order of forgetting.
+    /// The position in the eviction order.
     #[prost(uint64, tag = "3")]
     number: u64,
     /// Whether a second batch arrived, so that the position is in the order of longer streams.
@@ -67,7 +67,7 @@ struct StreamRow {
     window: u32,
 }
 
-/// The order of forgetting.
+/// The eviction order of put streams.
 #[derive(Clone, PartialEq, prost::Message)]
 struct OrderRow {
     /// The position of the least recently used stream; earlier ones are deleted.

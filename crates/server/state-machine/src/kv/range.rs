@@ -24,10 +24,11 @@ use quorate_proto::{
 use quorate_store::{Reader, StoreError};
 use quorate_types::plant;
 
-/// Is asked before a read keeps so many bytes in memory, in all. A refusal ends the read.
+/// A callback that reserves memory before a read keeps this many bytes in total. A refusal ends the
+/// read.
 pub type Reserve<'a> = &'a mut dyn FnMut(usize) -> Result<(), Refusal>;
 
-/// Reads a range. If the budget is exceeded, the answer is incomplete and the caller rejects the
+/// Reads a range. If the budget is exceeded, the response is incomplete and the caller rejects the
 /// request.
 pub(crate) fn range(
     reader: &dyn Reader,
@@ -106,7 +107,7 @@ fn whole<'a>(
 /// A key that may be in the response. Its value is read only if the order depends on it.
 type Candidate = (KeyValue, Found);
 
-/// The answer to a whole range while it is built.
+/// The response to a whole range while it is built.
 struct Whole<'a> {
     request: &'a RangeRequest,
     options: WholeRange,

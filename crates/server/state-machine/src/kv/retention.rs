@@ -1,8 +1,8 @@
 //! How much history of keys is kept, and the command that skips revisions.
 //!
 //! `kv/compaction.rs` applies a limit by count. A limit by age uses two kinds of timers: a tenth of
-//! the age after a write, one notes the newest revision, and the whole age later, another compacts
-//! it. So about ten are set at a time, and none in an idle cluster.
+//! the age after a write, one records the newest revision, and the whole age later, another
+//! compacts it. So about ten are set at a time, and none in an idle cluster.
 
 use core::ops::RangeInclusive;
 
@@ -78,7 +78,7 @@ impl Command for SetRetentionRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (revisions, age_ms) = limits(self).expect(CHECKED);
         let before = buffer.counters.retained;
-        // A tool that sets the same age again and again must not delay the compactions.
+        // A tool that sets the same age repeatedly must not delay the compactions.
         if before.is_none_or(|it| (it.revisions, it.age_ms) != (revisions, age_ms)) {
             if let Some(it) = before.filter(|it| it.due_ms != 0) {
                 buffer.clear_timer(LogTime::from_millis(it.due_ms), TimerKind::KeyRetention, &[]);
@@ -134,7 +134,7 @@ impl Command for SkipRevisionsRequest {
     }
 }
 
-/// Runs after each entry: a timer makes sure that new revisions are scheduled for compaction.
+/// Runs after each entry: a timer ensures that new revisions are scheduled for compaction.
 pub(crate) fn keep_scheduling(buffer: &mut WriteBuffer<'_>) {
     if let Some(retained) = &mut buffer.counters.retained
         && retained.age_ms > 0
@@ -147,7 +147,7 @@ pub(crate) fn keep_scheduling(buffer: &mut WriteBuffer<'_>) {
     }
 }
 
-/// Handles a timer. That of a compaction has the setting's entry and the revision in its key.
+/// Handles a timer. The timer of a compaction has the setting's entry and the revision in its key.
 pub(crate) fn fall_due(
     buffer: &mut WriteBuffer<'_>,
     key: &[u8],

@@ -36,13 +36,13 @@ use quorate_proto::{
 use quorate_store::StoreError;
 use quorate_types::{KeyRange, Revision, plant};
 
-/// The most comparisons, and the most operations of one list, of a transaction.
+/// The maximum number of comparisons in a transaction, and of operations in each of its lists.
 const OPS_MAX: usize = 128;
 
-/// The most comparisons and operations of a transaction with all nested ones.
+/// The maximum number of comparisons and operations of a transaction with all nested ones.
 const ELEMENTS_MAX: usize = 1_024;
 
-/// The most transactions inside each other.
+/// The maximum number of transactions inside each other.
 const DEPTH_MAX: usize = 16;
 
 impl Command for TxnRequest {
@@ -173,7 +173,7 @@ fn check_ops<'a>(
 /// The keys that some operations may write.
 #[derive(Default)]
 struct Writes<'a> {
-    /// Ascending.
+    /// The keys of the puts, ascending.
     puts: Vec<&'a Bytes>,
     deletes: Vec<KeyRange>,
 }

@@ -85,7 +85,7 @@ impl Command for AcquireRequest {
         Ok(acquire(buffer, call, self)?.map(Outcome::from))
     }
 
-    /// The new call is added to the earlier ones, because it is unknown which answers the holder
+    /// The new call is added to the earlier ones, because it is unknown which responses the holder
     /// received and in which order the calls were sent.
     fn confirm(
         &self,
@@ -108,7 +108,7 @@ impl Command for AcquireRequest {
         }
     }
 
-    /// The lock records its holder and its waiters. An acquire that is in neither slot may run
+    /// The lock records its holder and its waiters. An acquire that is in neither list may run
     /// again.
     fn recognizes_itself(&self) -> bool {
         true
@@ -127,8 +127,8 @@ fn cancel(name: &str, call: Origin) -> Op {
     Op::CancelAcquire(CancelAcquire { name: name.to_owned(), attachment: Some(call) })
 }
 
-/// The command that takes back what an outcome granted to a call that did not receive it; `None` if
-/// it granted nothing.
+/// The command that revokes what an outcome granted to a call that did not receive it; `None` if it
+/// granted nothing.
 #[must_use]
 pub fn take_back(outcome: &Outcome, call: Origin) -> Option<Op> {
     let Some(Answer::Acquire(granted)) = &outcome.result else { return None };
@@ -167,7 +167,7 @@ impl AcquireOptions {
 }
 
 /// Grants a lock, rejects the request, or adds the call to the queue; then there is no outcome yet.
-/// A retry of a waiting call takes over its position, and the earlier call ends as cancelled.
+/// A retry of a waiting call inherits its position, and the earlier call ends as cancelled.
 ///
 /// A session can hold a lock once and wait for it once. Waiting for itself would never end, so a
 /// second request is rejected, with the token that the session holds.
@@ -330,7 +330,7 @@ fn attach_again(
     let before = waiter.caller.attachment;
     queue::attach(buffer, slot, &mut waiter, call, deadline_ms(buffer, wait));
     if waiter.own_session {
-        // The earlier call's node may have failed to renew it for most of its TTL.
+        // The earlier call's node may have failed to renew the session for most of its TTL.
         session::restart(buffer, waiter.session())?;
     }
     park(buffer, &call, waiter.session());
@@ -364,7 +364,7 @@ fn confirm_hold(
     Ok(())
 }
 
-/// Answers a request whose grant is in force although the request itself is forgotten.
+/// Responds to a request whose grant is still valid although the request itself is forgotten.
 fn grant_again(
     buffer: &mut WriteBuffer<'_>,
     name: &str,

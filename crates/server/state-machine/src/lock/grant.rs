@@ -1,4 +1,4 @@
-//! Gives a lock to holders, and passes it on when a grant ends.
+//! Grants a lock, and hands it to the next waiters when a grant ends.
 //!
 //! Only [`grant`] creates a grant. Waiters are served strictly from the head of the queue: the
 //! first one that does not fit keeps all others waiting, so no writer starves (rule L7).
@@ -44,7 +44,7 @@ pub(super) fn hand_over(
 }
 
 /// Grants a lock to the waiters at the head of its queue that fit. All but the first count against
-/// the entry's allowance; later entries serve the rest.
+/// the entry's release budget; later entries serve the rest.
 pub(crate) fn admit(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), StoreError> {
     let mut is_first = true;
     while holds::exclusive(buffer, name)?.is_none()
@@ -159,7 +159,7 @@ pub(super) fn grant(
 }
 
 /// Grants the lock of a shard, which has no queue, and returns its token. The lock is free, or its
-/// holder has given it up; a grant in its lock delay must not be replaced.
+/// holder has released it; a grant in its lock delay must not be replaced.
 pub(crate) fn grant_to(
     buffer: &mut WriteBuffer<'_>,
     name: &str,

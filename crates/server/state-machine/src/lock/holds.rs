@@ -15,13 +15,13 @@ use quorate_proto::command::v1::Origin;
 use quorate_store::{Reader, StoreError};
 use quorate_types::{KeyRange, LogTime, SessionId};
 
-/// The most calls that a hold records. If there were more, no cancel ends it.
+/// The maximum number of calls that a hold records. If there were more, no cancel ends it.
 pub(super) const RECEIVERS_MAX: usize = 8;
 
 /// A grant of a lock.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Hold {
-    /// The session that holds it.
+    /// The session that holds the grant.
     #[prost(uint64, tag = "1")]
     pub(crate) session_id: u64,
     /// Whether the session was opened only for this grant and ends with it.
@@ -39,13 +39,13 @@ pub(crate) struct Hold {
     /// Retries that received the grant later.
     #[prost(message, repeated, tag = "6")]
     pub(crate) later_receivers: Vec<Origin>,
-    /// Its [`Mode`].
+    /// The grant's [`Mode`].
     #[prost(uint32, tag = "7")]
     pub(crate) mode: u32,
-    /// Its lock delay, in milliseconds.
+    /// The grant's lock delay, in milliseconds.
     #[prost(uint64, tag = "8")]
     pub(crate) delay_ms: u64,
-    /// When its lock delay ends, in milliseconds of log time; 0 before it begins.
+    /// When the grant's lock delay ends, in milliseconds of log time; 0 before it begins.
     #[prost(uint64, tag = "9")]
     pub(crate) delay_end_ms: u64,
 }
@@ -59,12 +59,12 @@ impl Hold {
         Mode::decode(self.mode)
     }
 
-    /// When its lock delay ends, if that has begun.
+    /// When the grant's lock delay ends, if that has begun.
     pub(super) fn delay_end(&self) -> Option<LogTime> {
         (self.delay_end_ms > 0).then(|| LogTime::from_millis(self.delay_end_ms))
     }
 
-    /// The name of its row.
+    /// The name of the grant's row.
     pub(super) fn row(&self, name: &str) -> Vec<u8> {
         match self.mode() {
             Mode::Exclusive => name.into(),

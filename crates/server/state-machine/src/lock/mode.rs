@@ -10,7 +10,7 @@ use quorate_proto::{ELECTION_PREFIX, command::v1::Refusal, lock::v1::AcquireRequ
 use quorate_store::{Reader, StoreError};
 use quorate_types::plant;
 
-/// The most holders of one lock.
+/// The maximum number of holders of one lock.
 pub(super) const HOLDERS_MAX: u32 = 1_000;
 
 /// How a lock is held.
@@ -63,7 +63,7 @@ impl Mode {
         if let Self::Semaphore(permits) = self { permits } else { 0 }
     }
 
-    /// Whether it can be granted beside this many grants, none of which is exclusive.
+    /// Whether this mode can be granted beside this many grants, none of which is exclusive.
     pub(super) fn fits_beside(self, grants: u32) -> bool {
         plant!(WriterJoinsReaders if self == Self::Exclusive => return grants <= 1);
         plant!(OnePermitTooMany if self == Self::Semaphore(grants) => return true);
@@ -88,7 +88,7 @@ impl fmt::Display for Mode {
 /// The grants and waiters of a lock that are not exclusive.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Sharing {
-    /// The [`Mode`] of all of them; exclusive if there are none.
+    /// The [`Mode`] of all these grants and waiters; exclusive if there are none.
     #[prost(uint32, tag = "1")]
     pub(super) mode: u32,
     /// The grants, including those in their lock delay.

@@ -15,7 +15,7 @@ use quorate_proto::command::v1::Origin;
 use quorate_store::StoreError;
 use quorate_types::{Duration, KeyRange, LogTime, SessionId};
 
-/// The most waiters for one lock.
+/// The maximum number of waiters for one lock.
 pub(super) const WAITERS_MAX: u64 = 10_000;
 
 /// The call that receives the outcome, and its request.
@@ -31,7 +31,7 @@ pub(crate) struct Caller {
     /// id.
     #[prost(uint64, tag = "3")]
     pub(crate) fingerprint: u64,
-    /// Whose id it is.
+    /// The user and the namespace to which the request id belongs.
     #[prost(message, required, tag = "4")]
     pub(crate) requester: Requester,
 }
@@ -45,7 +45,7 @@ pub(crate) struct Waiter {
     /// Whether the session was opened only for this position and ends with it.
     #[prost(bool, tag = "2")]
     pub(crate) own_session: bool,
-    /// The TTL that its own session gets at the grant, in milliseconds.
+    /// The TTL that the waiter's own session gets at the grant, in milliseconds.
     #[prost(uint64, tag = "3")]
     pub(crate) ttl_ms: u64,
     /// The waiter's label.
@@ -54,19 +54,19 @@ pub(crate) struct Waiter {
     /// The call that receives the grant.
     #[prost(message, required, tag = "5")]
     pub(crate) caller: Caller,
-    /// When it was queued, in milliseconds of log time.
+    /// When the waiter was queued, in milliseconds of log time.
     #[prost(uint64, tag = "6")]
     pub(crate) enqueue_time_ms: u64,
-    /// When its wait ends, in milliseconds of log time; 0 is never.
+    /// When the wait ends, in milliseconds of log time; 0 is never.
     #[prost(uint64, tag = "7")]
     pub(crate) deadline_ms: u64,
-    /// The [`Mode`] that it asks for.
+    /// The [`Mode`] that the waiter asks for.
     #[prost(uint32, tag = "8")]
     pub(crate) mode: u32,
-    /// The lock delay of its grant, in milliseconds.
+    /// The lock delay of the waiter's grant, in milliseconds.
     #[prost(uint64, tag = "9")]
     pub(crate) delay_ms: u64,
-    /// What it publishes as a holder.
+    /// What the waiter publishes as a holder.
     #[prost(string, tag = "10")]
     pub(crate) value: String,
 }

@@ -1,8 +1,8 @@
 //! How grants and waits end: by a release, a cancel, an operator, a timer, or the end of a session.
 //!
-//! A cancel names the call that it takes back. It ends a grant only if no other call that received
-//! the grant may have taken it. A grant that ends against its holder's will keeps others out for
-//! its lock delay (rule L10).
+//! A cancel names the call that it revokes. It ends a grant only if no other call that received the
+//! grant may have taken it. A grant that ends without its holder's consent blocks the lock for its
+//! lock delay (rule L10).
 
 use super::{
     acquire::{check_name, held},
@@ -76,7 +76,7 @@ impl Command for ReleaseRequest {
     }
 }
 
-/// Takes back the acquire of one call: its position in the queue, or its grant if no other call
+/// Cancels the acquire of one call: its position in the queue, or its grant if no other call
 /// received it.
 impl Command for CancelAcquire {
     fn policy(&self) -> Policy<'_> {
@@ -140,7 +140,7 @@ fn received_by(
     Ok(None)
 }
 
-/// Takes a lock from one holder or from all, or ends their lock delays.
+/// Revokes a lock from one holder or from all, or ends their lock delays.
 impl Command for BreakRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
@@ -181,7 +181,7 @@ impl Command for BreakRequest {
             return Err(wrong_token(buffer, name, self.fencing_token)?.into());
         };
         let fencing_tokens: Vec<_> = broken.iter().map(|hold| hold.fencing_token).collect();
-        // Logged here, so that it is on record on every node, even if the call's node fails.
+        // The break is logged here, so that every node records it, even if the call's node fails.
         tracing::warn!(
             lock = ?name, owner = ?oldest.owner, ?fencing_tokens, operator = ?self.operator,
             reason = ?self.reason, skip_delay = self.skip_delay, index = %buffer.index, "lock broken"
@@ -197,7 +197,8 @@ impl Command for BreakRequest {
                 revoke(buffer, name, hold)?;
             }
         }
-        // Like an expiry, so that other locks of these sessions get their lock delays.
+        // The sessions end as in an expiry, so that other locks of these sessions get their lock
+        // delays.
         ending::end(buffer, &sessions, End::Expired)?;
         let revision = buffer.head.revision.value();
         done(BreakResponse { fencing_tokens, revision, lock_delay: delay_to_wire(delay_ms) })
@@ -222,8 +223,8 @@ fn quit(buffer: &mut WriteBuffer<'_>, slot: &QueueSlot, why: Refusal) -> Result<
     Ok(())
 }
 
-/// Removes an ended session from the queues that it waits in, as far as the entry's allowance
-/// reaches. Returns whether it is in none any more.
+/// Removes an ended session from the queues that it waits in, within the entry's release budget.
+/// Returns whether it has left all queues.
 pub(crate) fn leave_queues(
     buffer: &mut WriteBuffer<'_>,
     session: SessionId,
@@ -255,13 +256,14 @@ fn leave(
     plant!(ReadersLeftWaiting => return Ok(()));
     let Sharing { grants, waiters, .. } = Sharing::load(buffer, &slot.name)?;
     if waiter.mode() == Mode::Exclusive && grants > 0 && waiters > 0 {
-        // Not at once: a restore empties the queues waiter by waiter, and must grant nothing.
+        // Admission is deferred: a restore empties the queues waiter by waiter, and must grant
+        // nothing.
         admit_later(buffer, &slot.name);
     }
     Ok(())
 }
 
-/// Ends the grant in a row, whose session has ended or whose shard is taken from it.
+/// Ends the grant in a row, whose session has ended or whose shard is revoked.
 pub(crate) fn release_ended(
     buffer: &mut WriteBuffer<'_>,
     row: &[u8],
@@ -289,7 +291,7 @@ fn revoke(buffer: &mut WriteBuffer<'_>, name: &str, mut hold: Hold) -> Result<()
     buffer.observer.grant_ended(buffer, name)
 }
 
-/// Passes on the grant in a row, whose lock delay is over.
+/// Hands over the lock of a grant whose lock delay is over.
 pub(crate) fn end_delay(buffer: &mut WriteBuffer<'_>, row: &[u8]) -> Result<(), StoreError> {
     let (name, hold) = grant_in(buffer, row)?;
     hand_over(buffer, &name, &hold)

@@ -190,7 +190,8 @@ impl Machine {
             match run {
                 Ok(finished) => finished?,
                 Err(panic) => {
-                    // The run has changed only these two, so its earlier entries can be applied again.
+                    // The run has changed only these two caches, so its earlier entries can be
+                    // applied again.
                     self.requests = dedup::load(self.store.as_ref())?;
                     self.callers = Callers::default();
                     plant!(UnknownCommandSkipped => return apply_without(self, entries, current));
@@ -235,8 +236,8 @@ fn apply_entry(
     if buffer.counters.restored {
         Work::Step("restore").begin();
         match &entry.payload {
-            // These two carry the time of the backup, but the leap of revisions needs the current
-            // time.
+            // These two payloads carry the time of the backup, but the leap of revisions needs the
+            // current time.
             Payload::Membership(founders) => {
                 buffer.head.membership = founders.clone();
                 return Ok(());
@@ -261,7 +262,7 @@ fn apply_entry(
     assert!(!is_planted, "{}", PlantedPanic::MESSAGE);
     if buffer.counters.ended_sessions > 0 {
         Work::Step("ended-sessions").begin();
-        // It gets a revision of its own, because it is not part of the command.
+        // This release gets a revision of its own, because it is not part of the command.
         buffer.begin();
         ending::step(buffer)?;
     }
@@ -341,8 +342,8 @@ fn usable(buffer: &WriteBuffer<'_>, data: &[u8], op: Option<Op>) -> Result<Optio
     Ok(op.filter(|_| need.op_level <= buffer.counters.format.max(FIRST_LEVEL)))
 }
 
-/// Executes a command, or repeats the answer if it was executed before. There is no outcome yet if
-/// the caller has to wait.
+/// Executes a command, or repeats the response if it was executed before. There is no outcome yet
+/// if the caller has to wait.
 fn decide(
     buffer: &mut WriteBuffer<'_>,
     callers: &mut Callers,
@@ -356,7 +357,8 @@ fn decide(
             caller::judge_query(buffer, callers, commit).and_then(|()| execute(buffer, call, op));
         return sql::pause_if_refused(buffer, commit, catch_refusal(decision)?);
     }
-    // Before the request id, so that a stored outcome goes only to a caller that is still allowed.
+    // Authorization precedes deduplication, so that a stored outcome goes only to a caller that is
+    // still allowed.
     caller::judge(buffer, op)?;
     let command = command::of(op);
     let request_id = command.policy().request_id();
@@ -411,8 +413,8 @@ fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Optio
     Ok(outcome)
 }
 
-/// Answers a retry like the first attempt, unless what that was granted has ended since. A session
-/// that was opened for the grant has its whole TTL from here on, as the answer states.
+/// Responds to a retry with the first attempt's outcome, unless its grant has ended since. A
+/// session that was opened for the grant has its whole TTL from here on, as the response states.
 fn repeat(
     buffer: &mut WriteBuffer<'_>,
     call: &Origin,

@@ -21,19 +21,19 @@ use quorate_proto::{
 use quorate_store::{Reader, StoreError};
 use quorate_types::{LogTime, SessionId};
 
-/// The result of judging a request.
+/// The result of authorizing a request.
 #[derive(Clone, Debug, PartialEq)]
 #[must_use]
 pub enum Verdict {
-    /// It may run.
+    /// The request may run.
     Allowed,
-    /// It may run, but the mode `enforce` would deny it.
+    /// The request may run, but the mode `enforce` would deny it.
     Observed(Refusal),
-    /// It must not run.
+    /// The request must not run.
     Denied(Refusal),
 }
 
-/// Judges a request at a log time.
+/// Authorizes a request at a log time.
 pub(crate) fn judge(
     reader: &dyn Reader,
     rights: &Rights,
@@ -162,7 +162,7 @@ impl Judge<'_> {
 }
 
 impl View {
-    /// Judges a request on this state, at a log time. `rights` should be of the same version.
+    /// Authorizes a request on this state, at a log time. `rights` should be of the same version.
     ///
     /// # Errors
     /// If the store cannot be read.

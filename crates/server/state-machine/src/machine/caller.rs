@@ -1,5 +1,5 @@
-//! Judges the caller of a command when it is applied, so that every node decides alike, with the
-//! permissions of that log index.
+//! Authorizes the caller of a command when it is applied, so that every node decides alike, with
+//! the permissions of that log index.
 
 use std::sync::Arc;
 
@@ -38,12 +38,12 @@ impl Callers {
     }
 }
 
-/// Judges the current command. A node's own command needs nothing.
+/// Authorizes the current command. A node's own command needs nothing.
 pub(super) fn judge(buffer: &WriteBuffer<'_>, op: &Op) -> Result<(), Error> {
     buffer.rights.as_ref().map_or(Ok(()), |rights| enforce(buffer, rights, op))
 }
 
-/// Judges the commit of a persistent query as a call of the query's user.
+/// Authorizes the commit of a persistent query as a call of the query's user.
 pub(super) fn judge_query(
     buffer: &WriteBuffer<'_>,
     callers: &mut Callers,

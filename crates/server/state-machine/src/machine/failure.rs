@@ -1,7 +1,7 @@
 //! Catches a panic while an entry is applied, and describes what failed (decision 49).
 //!
 //! The message of a panic may quote keys and values, so it is never printed or displayed: a panic
-//! hook keeps only its place in the source. Panics outside the state machine reach the previous hook.
+//! hook keeps only its source location. Panics outside the state machine reach the previous hook.
 
 use core::{any::Any, cell::Cell, fmt};
 use std::{
@@ -35,7 +35,7 @@ pub struct ApplyFailure {
 }
 
 impl ApplyFailure {
-    /// How its text begins. The index follows, then a colon and the work.
+    /// The prefix of the failure's text. The index follows, then a colon and the work.
     pub const PREFIX: &str = "cannot apply entry ";
 
     /// Removes the user's name from a text that has the work of a failure.
@@ -56,9 +56,9 @@ impl fmt::Display for ApplyFailure {
 /// A part of the work of an entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Work {
-    /// Its command, or its other payload.
+    /// The entry's command, or its other payload.
     Payload,
-    /// A timer of this kind that was due before it.
+    /// A timer of this kind that was due before the entry.
     Timer(TimerKind),
     /// Background work with this name.
     Step(&'static str),
@@ -67,12 +67,12 @@ pub(super) enum Work {
 std::thread_local! {
     /// What this thread is applying; `None` outside of [`catch`].
     static WORK: Cell<Option<Work>> = const { Cell::new(None) };
-    /// The place of its last panic in there.
+    /// The source location of this thread's last panic inside [`catch`].
     static LOCATION: Cell<Option<String>> = const { Cell::new(None) };
 }
 
 impl Work {
-    /// Blames this work for a panic from here on.
+    /// Attributes any later panic to this work.
     pub(super) fn begin(self) {
         WORK.set(Some(self));
     }

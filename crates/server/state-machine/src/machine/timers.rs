@@ -18,7 +18,7 @@ use crate::{
 };
 use quorate_store::StoreError;
 
-/// The most timers that one entry handles.
+/// The maximum number of timers that one entry handles.
 const TIMERS_PER_ENTRY_MAX: usize = 64;
 
 /// Handles the timers that are due at the entry's time, oldest first. The work of an entry is
@@ -77,8 +77,7 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Runs after each entry: while there is leftover work, a timer makes sure that another entry
-/// comes.
+/// Runs after each entry: while there is pending work, a timer ensures that another entry comes.
 pub(super) fn keep_working(buffer: &mut WriteBuffer<'_>) {
     let left = buffer.counters.ended_sessions > 0
         || buffer.counters.counting_namespaces > 0

@@ -42,13 +42,13 @@ pub enum Object {
 /// How a command uses a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
-    /// It looks the row up.
+    /// The command looks the row up.
     Get,
     /// A scan returns the row.
     Scan,
-    /// It loads the value of a key.
+    /// The command loads the value of a key.
     Value,
-    /// It writes or deletes the row.
+    /// The command writes or deletes the row.
     Write,
 }
 

@@ -7,7 +7,7 @@
 //! can be bound to it, and the tokens of its locks are void. What was bound to it is released in
 //! stages: all queue positions before any lock, all locks before any key. An entry releases a
 //! bounded number ([`Limits::released`]), which is enough for most sessions. Later entries release
-//! the rest, and a timer makes sure that they come. The keys of a lease are released all at once.
+//! the rest, and a timer ensures that they come. The keys of a lease are released all at once.
 //!
 //! [`Limits::released`]: crate::Limits::released
 
@@ -41,7 +41,7 @@ use quorate_proto::{
 use quorate_store::StoreError;
 use quorate_types::{KeyRange, SessionId, plant};
 
-/// The part of an entry's allowance for sessions that ended earlier is one in this many, unless a
+/// Sessions that ended earlier get the entry's release budget divided by this number, unless a
 /// timer created the entry. This keeps the delay for writers small.
 const SHARE_OF_WRITERS: u64 = 16;
 
@@ -171,11 +171,11 @@ pub(crate) fn end(
 /// A stage: items that are released together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Its positions in the queues of locks.
+    /// The session's positions in the queues of locks.
     Queues,
-    /// Rows that are bound to it.
+    /// Rows that are bound to the session.
     Rows(Keyspace),
-    /// The outcomes of its request ids.
+    /// The outcomes of the session's request ids.
     Requests,
 }
 
@@ -190,7 +190,7 @@ const STAGES: [Stage; 5] = [
 /// The progress of an ended session.
 #[derive(Clone, PartialEq, prost::Message)]
 struct EndedRow {
-    /// Whether it expired; otherwise it was closed.
+    /// Whether the session expired; otherwise it was closed.
     #[prost(bool, tag = "1")]
     expired: bool,
     /// The last key released in the current stage, so that deleted rows are not scanned again.
@@ -204,7 +204,7 @@ fn ended_key(stage: usize, session: SessionId) -> Bytes {
     Key::of(Table::EndedSession).u8(stage).u64(session.value()).bytes()
 }
 
-/// Releases what is bound to sessions that end with this entry, as far as the allowance reaches.
+/// Releases what is bound to sessions that end with this entry, within the release budget.
 fn release(
     buffer: &mut WriteBuffer<'_>,
     sessions: &[SessionId],
@@ -260,7 +260,8 @@ pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Releases as much of one stage as the allowance permits. Returns whether the stage is complete.
+/// Releases as much of one stage as the release budget permits. Returns whether the stage is
+/// complete.
 fn take_stage(
     buffer: &mut WriteBuffer<'_>,
     session: SessionId,
@@ -315,7 +316,8 @@ fn release_rows(
     Ok(all)
 }
 
-/// Deletes all keys of a lease in a revision of their own, or none if the entry has done enough.
+/// Deletes all keys of a lease in a revision of their own, or none if the entry has used its
+/// release budget.
 fn release_lease(
     buffer: &mut WriteBuffer<'_>,
     bound: &KeyRange,

@@ -16,10 +16,10 @@ use quorate_proto::{
 use quorate_store::{Reader, StoreError};
 use quorate_types::SessionId;
 
-/// The most keys of a lease.
+/// The maximum number of keys of a lease.
 pub const KEYS_MAX: u64 = 10_000;
 
-/// Their largest length in all, in bytes: what one deletion may read.
+/// The maximum total length of a lease's keys, in bytes: what one deletion may read.
 pub const KEY_BYTES_MAX: u64 = 4 << 20;
 
 /// The prefix of the rows of all users for an id.
@@ -32,7 +32,7 @@ pub(crate) fn key(lease_id: i64, user: u64) -> Key {
     rows(lease_id).u64(user)
 }
 
-/// Its value.
+/// The value of a lease's row.
 pub(crate) fn value(session: SessionId) -> Bytes {
     Bytes::copy_from_slice(&session.value().to_be_bytes())
 }

@@ -70,16 +70,16 @@ pub(crate) struct SessionRow {
     /// A label for people.
     #[prost(string, tag = "4")]
     pub(crate) owner: String,
-    /// The purpose for which it was opened.
+    /// The purpose for which the session was opened.
     #[prost(enumeration = "Kind", tag = "5")]
     pub(crate) kind: i32,
-    /// The user that opened it; 0 without one.
+    /// The user that opened the session; 0 without one.
     #[prost(uint64, tag = "6")]
     pub(crate) user: u64,
-    /// The namespace whose quota it counts against; empty without one.
+    /// The namespace whose quota the session counts against; empty without one.
     #[prost(string, tag = "7")]
     pub(crate) namespace: String,
-    /// Its lease id; 0 unless it is a lease.
+    /// The session's lease id; 0 unless it is a lease.
     #[prost(int64, tag = "8")]
     pub(crate) lease_id: i64,
 }
@@ -103,7 +103,7 @@ pub(crate) enum Kind {
 }
 
 impl SessionRow {
-    /// Whether it is for the registration of one of the cluster's own nodes.
+    /// Whether the session is for the registration of one of the cluster's own nodes.
     pub(crate) fn is_of_node(&self) -> bool {
         self.kind() == Kind::Instance && self.owner == quorate_proto::NODE_SERVICE
     }
@@ -326,7 +326,8 @@ fn load_bindable(
     Ok(load(buffer, session)?.filter(|row| !is_reserved(row) && !row.is_of_node()))
 }
 
-/// The same for a session that a request names. Another user's is missing.
+/// Like [`load_bindable`], for a session that a request names. Another user's session counts as
+/// missing.
 pub(crate) fn load_own(
     buffer: &WriteBuffer<'_>,
     session: SessionId,

@@ -10,7 +10,7 @@ use quorate_proto::{auth::v1::Kind, session::v1::DescribeResponse};
 use quorate_store::StoreError;
 use quorate_types::SessionId;
 
-/// The most ids in a list, which then takes less than 6 MiB in a response.
+/// The maximum number of ids in a list, which then takes less than 6 MiB in a response.
 const LISTED_MAX: usize = 400_000;
 
 impl View {

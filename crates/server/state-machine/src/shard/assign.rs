@@ -8,14 +8,15 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use quorate_types::plant;
 
-/// How willing a member is to take shards. Only those with the first role that occurs take any.
+/// A member's priority for receiving shards. Only the members with the best role that occurs
+/// receive any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Role {
     Active,
     Standby,
     Critical,
     Draining,
-    /// Absent or in maintenance: it never takes a shard.
+    /// Absent or in maintenance: the member never receives a shard.
     Excluded,
 }
 
@@ -23,11 +24,11 @@ pub(super) enum Role {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate<'a> {
     pub(super) role: Role,
-    /// It is absent or critical, but keeps its shards for now.
+    /// The member is absent or critical, but keeps its shards for now.
     pub(super) is_in_grace: bool,
-    /// It was active before that grace.
+    /// The member was active before that grace.
     pub(super) had_share: bool,
-    /// At least 1.
+    /// The member's weight; at least 1.
     pub(super) weight: u32,
     pub(super) zone: &'a str,
 }
@@ -35,11 +36,11 @@ pub(super) struct Candidate<'a> {
 /// Where a shard is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// It waits for `next`. It cannot be granted during a lock delay.
+    /// The shard waits for `next`. It cannot be granted during a lock delay.
     Unowned { next: Option<usize>, is_delayed: bool },
     /// `is_replaced` if an earlier session of the member holds it.
     Owned { owner: usize, is_replaced: bool },
-    /// It is being handed over.
+    /// The shard is being handed over.
     Moving { next: usize },
 }
 
@@ -53,9 +54,9 @@ pub(super) struct Slot {
 /// What to do next, as pairs of a shard and a member.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// Of shards without an owner.
+    /// The grants of shards without an owner.
     pub(super) grants: Vec<(usize, usize)>,
-    /// To begin after all grants.
+    /// The moves, which begin after all grants.
     pub(super) moves: Vec<(usize, usize)>,
 }
 
@@ -73,11 +74,11 @@ pub(super) fn assign(members: &[Candidate<'_>], slots: &[Slot], moves_max: usize
 /// How far each member is from its share.
 struct Balance<'a> {
     members: &'a [Candidate<'a>],
-    /// The role of the members that take shards.
+    /// The role of the members that receive shards.
     best: Role,
-    /// The shards of each member beyond its share; negative if it lacks some.
+    /// The shards of each member beyond its share; negative if it has too few.
     excess: Vec<i64>,
-    /// The members that take shards, by excess: once in their zone, and once without a zone.
+    /// The members that receive shards, by excess: once in their zone, and once without a zone.
     takers: BTreeSet<(Option<&'a str>, i64, usize)>,
 }
 
@@ -163,19 +164,19 @@ impl<'a> Balance<'a> {
         }
     }
 
-    /// The taker with the smallest excess in a zone, or in all.
+    /// The recipient with the smallest excess in a zone, or in all.
     fn emptiest(&self, zone: Option<&'a str>) -> Option<usize> {
         let first = self.takers.range((zone, i64::MIN, 0)..).next();
         first.filter(|(of, ..)| *of == zone).map(|(.., member)| *member)
     }
 
-    /// The same, if it lacks shards.
+    /// The least loaded recipient, if it has less than its share.
     fn lacking(&self, zone: Option<&'a str>) -> Option<usize> {
         self.emptiest(zone).filter(|member| self.excess[*member] < 0)
     }
 
-    /// The taker for a shard that must go somewhere. It exceeds its share if only members in a grace
-    /// lack shards.
+    /// The recipient for a shard that must be assigned. It exceeds its share if only members in a
+    /// grace lack shards.
     fn receiver(&self, giver: Option<usize>) -> Option<usize> {
         self.lacking(giver.map(|giver| self.members[giver].zone)).or_else(|| self.emptiest(None))
     }

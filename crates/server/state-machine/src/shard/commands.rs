@@ -37,12 +37,12 @@ use quorate_proto::{
 use quorate_store::StoreError;
 use quorate_types::{SessionId, plant, planted_helper};
 
-/// The most sets of a cluster, and of one service.
+/// The maximum number of sets of a cluster, and of one service.
 const SETS_MAX: usize = 256;
 const SERVICE_SETS_MAX: usize = 16;
-/// The most members of a set.
+/// The maximum number of members of a set.
 const MEMBERS_MAX: usize = 1_024;
-/// The most steps in one report.
+/// The maximum number of steps in one report.
 const STEPS_MAX: usize = 256;
 
 /// Creates a set, or replaces its settings.
@@ -62,7 +62,7 @@ impl Command for DefineRequest {
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
         if let Some(set) = &self.set {
             require(Requirement::admin(Kind::Shards, &set.name));
-            // Its readers see the addresses of the instances.
+            // The readers of a shard set see the addresses of the instances.
             require(Requirement::read(Kind::Service, &set.service));
         }
     }
@@ -295,7 +295,7 @@ fn check_instance(
     Err(refusal(reason, message).with("service", service).with("instance_id", id).into())
 }
 
-/// Carries out the steps of moves that still apply (rule S3).
+/// Executes the steps of moves that still apply (rule S3).
 impl Command for ReportRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
@@ -364,7 +364,7 @@ fn ready(
     Ok(true)
 }
 
-/// Ends a grant, and passes the shard on if its next owner is still healthy.
+/// Ends a grant, and grants the shard to its next owner if that member is still healthy.
 fn released(
     buffer: &mut WriteBuffer<'_>,
     set: &ShardSet,
@@ -380,7 +380,7 @@ fn released(
     let next_session_id = row.shard.next_session_id;
     let next = MemberRow::load(buffer, &set.name, &row.shard.next)?;
     if let Some(next) = next.filter(|next| next.accepts(next_session_id))
-        // If its instance has changed since the last pass, the next pass decides.
+        // If the next owner's instance has changed since the last pass, the next pass decides.
         && presence(buffer, set, &next.member)?.is_some_and(|it| it.id.revision.value() == next.revision)
     {
         row.grant(buffer, set, next.member.instance_id, next_session_id)?;

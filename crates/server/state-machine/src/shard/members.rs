@@ -59,7 +59,7 @@ impl MemberRow {
         Ok(true)
     }
 
-    /// Its state while some member in a preferred zone is healthy.
+    /// The member's state while some member in a preferred zone is healthy.
     pub(super) fn own_state(&self, set: &ShardSet) -> State {
         match self.health() {
             Health::Unspecified => State::Absent,
@@ -70,7 +70,7 @@ impl MemberRow {
         }
     }
 
-    /// Begins a state unless it is in it.
+    /// Enters a state, unless the member is already in it.
     pub(super) fn enter(&mut self, buffer: &WriteBuffer<'_>, state: State) {
         if self.member.state() == state {
             return;
@@ -84,8 +84,8 @@ impl MemberRow {
         }
     }
 
-    /// Until when it keeps its shards although it is absent or critical, in milliseconds of log
-    /// time; 0 in other states.
+    /// Until when the member keeps its shards although it is absent or critical, in milliseconds of
+    /// log time; 0 in other states.
     pub(super) fn grace_end(&self, set: &ShardSet, control: &Control) -> u64 {
         plant!(ShardGraceIgnored if self.member.state() == State::Absent => return 0);
         match self.member.state() {
@@ -101,7 +101,7 @@ impl MemberRow {
         }
     }
 
-    /// What the assigner knows of it.
+    /// What the assigner knows of the member.
     pub(super) fn candidate(&self, is_in_grace: bool) -> Candidate<'_> {
         let role = match self.member.state() {
             State::Active => Role::Active,

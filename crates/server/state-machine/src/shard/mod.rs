@@ -2,8 +2,8 @@
 //!
 //! Commands and ended grants change single rows, and ask for a *pass* over the set. A pass is a
 //! timer: it compares the members with their instances, ends the steps of moves that are overdue,
-//! and carries out what the pure assigner decides. Safety rests on the locks alone: a wrong
-//! assignment can only spoil the balance.
+//! and executes what the pure assigner decides. Safety rests on the locks alone: a wrong assignment
+//! can only spoil the balance.
 
 mod assign;
 mod commands;

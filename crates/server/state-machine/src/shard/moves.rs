@@ -58,8 +58,8 @@ impl ShardRow {
     }
 }
 
-/// Takes all shards from their owners, for a restore: they may have moved since the backup, and what
-/// their owners hold in memory is newer than the restored data.
+/// Revokes all shards from their owners, for a restore: they may have moved since the backup, and
+/// what their owners hold in memory is newer than the restored data.
 pub(crate) fn revoke_all(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     for name in rows::names(buffer)? {
         let set = rows::find_set(buffer, &name)?.ok_or_else(|| miscounted("shard sets"))?;

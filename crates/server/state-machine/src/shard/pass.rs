@@ -1,4 +1,4 @@
-//! A pass over one set: it refreshes the members, ends overdue steps of moves, and carries out the
+//! A pass over one set: it refreshes the members, ends overdue steps of moves, and executes the
 //! assigner's plan.
 //!
 //! A pass reads all rows of its set, and changes a bounded number of shards. If more is left, it
@@ -22,8 +22,8 @@ use quorate_proto::{
 use quorate_store::StoreError;
 use quorate_types::plant;
 
-/// The most shards that a pass grants, begins to move or stops waiting with. The steps of moves that it
-/// ends are bounded by `moves_max`.
+/// The maximum number of shards that a pass grants, begins to move or stops waiting with. The steps
+/// of moves that it ends are bounded by `moves_max`.
 const CHANGES_PER_PASS: usize = 256;
 
 /// Handles the timer of a pass.
@@ -66,7 +66,7 @@ struct Pass {
     set: ShardSet,
     /// Ordered by id.
     members: Vec<MemberRow>,
-    /// [`MemberRow::grace_end`] of each.
+    /// [`MemberRow::grace_end`] of each member.
     grace_ends: Vec<u64>,
     shards: Vec<ShardRow>,
     now_ms: u64,
@@ -78,8 +78,8 @@ fn find(members: &[MemberRow], id: &str) -> Option<usize> {
 }
 
 impl Pass {
-    /// Cancels moves that have lost their purpose, and ends steps that are overdue. Returns how many
-    /// locks it broke.
+    /// Cancels moves that have become unnecessary, and ends steps that are overdue. Returns how
+    /// many locks it broke.
     fn end_steps(&mut self, buffer: &mut WriteBuffer<'_>) -> Result<u64, StoreError> {
         let (set, members, mut broken) = (&self.set, &self.members, 0);
         for row in self.shards.iter_mut().filter(|row| row.is_moving()) {
@@ -140,7 +140,7 @@ impl Pass {
         Ok(assign(&candidates, &slots, self.set.moves_max as usize))
     }
 
-    /// Carries out as much of a plan as is allowed. Returns how many moves it began.
+    /// Executes as much of a plan as is allowed. Returns how many moves it began.
     fn execute(
         &mut self,
         buffer: &mut WriteBuffer<'_>,

@@ -19,8 +19,8 @@ use quorate_proto::{
 };
 use quorate_store::StoreError;
 
-/// The size after which a description ends, in bytes. It fits into the 4 MiB that gRPC clients accept
-/// by default.
+/// The size after which a description ends, in bytes. The description fits into the 4 MiB that gRPC
+/// clients accept by default.
 const DESCRIPTION_BYTES_MAX: usize = 3 << 20;
 
 /// What metrics show of a shard set.

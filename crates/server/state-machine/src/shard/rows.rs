@@ -96,19 +96,19 @@ pub(crate) fn find_set(reader: &dyn Reader, name: &str) -> Result<Option<ShardSe
 pub(super) struct MemberRow {
     #[prost(message, required, tag = "1")]
     pub(super) member: Member,
-    /// When its state began, in milliseconds of log time.
+    /// When the member's state began, in milliseconds of log time.
     #[prost(uint64, tag = "2")]
     pub(super) since_ms: u64,
-    /// The health of its instance; unspecified while it is absent.
+    /// The health of the member's instance; unspecified while it is absent.
     #[prost(enumeration = "Health", tag = "3")]
     pub(super) health: i32,
     /// The revision of the instance that this row reflects; 0 while it is absent.
     #[prost(uint64, tag = "4")]
     pub(super) revision: u64,
-    /// Whether it is active, or was so before the grace that it is in.
+    /// Whether the member is active, or was so before the grace that it is in.
     #[prost(bool, tag = "5")]
     pub(super) has_share: bool,
-    /// Whether it was draining before its state. Then no shard waits for it to return.
+    /// Whether the member was draining before its state. Then no shard waits for it to return.
     #[prost(bool, tag = "6")]
     pub(super) was_draining: bool,
 }
@@ -206,7 +206,7 @@ pub(super) struct Control {
     /// Whether most members were critical at the last pass.
     #[prost(bool, tag = "5")]
     pub(super) is_failing: bool,
-    /// When that last ended.
+    /// When the last period with most members critical ended.
     #[prost(uint64, tag = "6")]
     pub(super) recovered_ms: u64,
     /// The shards without an owner after the last pass.
@@ -215,7 +215,7 @@ pub(super) struct Control {
     /// The moves that were ever begun.
     #[prost(uint64, tag = "8")]
     pub(super) moves: u64,
-    /// Those that ended by breaking a lock.
+    /// The moves that ended by breaking a lock.
     #[prost(uint64, tag = "9")]
     pub(super) broken: u64,
 }

@@ -1,8 +1,9 @@
 //! When passes run, and the events outside this folder that ask for one.
 //!
-//! A set has at most one pass pending, so a burst of changes causes one pass. The passes of all sets
-//! take turns in log time, and each turn is as long as its set is large. So passes take a bounded
-//! part of the applier's time, however many sets there are and however often their members change.
+//! A set has at most one pass pending, so a burst of changes causes one pass. The passes of all
+//! sets get consecutive slots of log time, each proportional to the size of its set. So passes take
+//! a bounded part of the applier's time, however many sets there are and however often their
+//! members change.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +16,10 @@ use quorate_types::LogTime;
 /// How long a pass waits for further changes, in milliseconds.
 const PASS_DELAY_MS: u64 = 5;
 
-/// A turn has one millisecond for so many shards and members.
+/// A time slot has one millisecond for this many shards and members.
 const ROWS_PER_MS: u64 = 64;
 
-/// Makes sure that a pass over a set will run.
+/// Ensures that a pass over a set will run.
 pub(super) fn request_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<(), StoreError> {
     let mut control = Control::load(buffer, set)?;
     if control.pass_ms != 0 {
@@ -31,7 +32,7 @@ pub(super) fn request_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<()
     Ok(())
 }
 
-/// When the last turn that was given out ends, in milliseconds of log time.
+/// When the last assigned time slot ends, in milliseconds of log time.
 fn next_turn(buffer: &WriteBuffer<'_>) -> Result<u64, StoreError> {
     buffer.get(&Key::of(Table::ShardTurn))?.map_or(Ok(0), |row| Fields::of_value(&row).u64())
 }
@@ -40,13 +41,13 @@ fn set_next_turn(buffer: &mut WriteBuffer<'_>, start_ms: u64) {
     buffer.put_copy(Key::of(Table::ShardTurn), &start_ms.to_be_bytes());
 }
 
-/// How long the turn of a set is, in milliseconds.
+/// The length of a set's time slot, in milliseconds.
 fn turn_length(control: Control) -> u64 {
     u64::from(control.shards + control.members).div_ceil(ROWS_PER_MS)
 }
 
-/// Drops the pending pass of a set that is deleted, and returns its turn. Otherwise, defining and
-/// deleting sets would delay the passes of all others without a bound.
+/// Drops the pending pass of a set that is deleted, and frees its time slot. Otherwise, defining
+/// and deleting sets would delay the passes of all others without a bound.
 pub(super) fn cancel_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<(), StoreError> {
     let control = Control::load(buffer, set)?;
     if control.pass_ms != 0 {
@@ -64,7 +65,7 @@ pub(super) fn clear_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<(), 
     Ok(())
 }
 
-/// Gives a pass that is due a new turn, because the entry has run one already.
+/// Gives a pass that is due a new time slot, because the entry has run one already.
 pub(crate) fn postpone_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<(), StoreError> {
     clear_pass(buffer, set)?;
     request_pass(buffer, set)
@@ -96,7 +97,7 @@ pub(super) fn set_deadline(
     Ok(())
 }
 
-/// Handles that timer.
+/// Handles the timer of a set's deadline.
 pub(crate) fn fall_due(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<(), StoreError> {
     set_deadline(buffer, set, 0)?;
     request_pass(buffer, set)

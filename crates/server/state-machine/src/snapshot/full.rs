@@ -203,7 +203,7 @@ impl<'a> SnapshotLoader<'a> {
     /// Adds the next bytes, divided in any way.
     ///
     /// # Errors
-    /// If they are corrupt or of an unknown format, or if the store fails.
+    /// If the bytes are corrupt or of an unknown format, or if the store fails.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), SnapshotError> {
         self.buffer.extend_from_slice(chunk);
         while self.step()? {}
@@ -304,7 +304,7 @@ impl<'a> SnapshotLoader<'a> {
         if self.buffer.len() < count {
             return None;
         }
-        // Copied, so that a row does not keep a whole chunk in memory.
+        // The bytes are copied, so that a row does not keep a whole chunk in memory.
         let taken = Bytes::copy_from_slice(&self.buffer[..count]);
         let _ = self.buffer.split_to(count);
         self.offset += count as u64;

@@ -26,7 +26,7 @@ const FIRST: &[u8] = &[Table::Change as u8];
 
 impl View {
     /// Hashes about 512 KiB of rows from `start` on, which is empty or the `next` of a block, and
-    /// lists them if `list` is set.
+    /// lists the rows if `list` is set.
     ///
     /// # Errors
     /// If the store cannot be read.

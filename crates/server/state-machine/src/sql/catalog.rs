@@ -40,13 +40,13 @@ use quorate_types::plant;
 pub const SQL_BYTES_MAX: usize = 64 << 10;
 /// The largest definition with its columns, in bytes.
 const DEFINITION_BYTES_MAX: usize = 256 << 10;
-/// The most definitions.
+/// The maximum number of definitions.
 const DEFINITIONS_MAX: usize = 1_000;
 /// The largest size of all definitions, in bytes. A change of the catalog reads them all.
 const CATALOG_BYTES_MAX: usize = 4 << 20;
 /// The most persistent queries.
 const QUERIES_MAX: usize = 100;
-/// The most definitions that one command creates or replaces.
+/// The maximum number of definitions that one command creates or replaces.
 pub const MEMBERS_MAX: usize = 100;
 /// The ids of the queries of one command differ from this bit on, which no entry's number reaches.
 const MEMBER_SHIFT: u32 = 56;

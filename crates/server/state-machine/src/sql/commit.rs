@@ -37,10 +37,10 @@ pub struct QueryRow {
     /// The sequence number of the next command.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// How far it has read.
+    /// How far the query has read.
     #[prost(message, required, tag = "2")]
     pub progress: Progress,
-    /// Its options.
+    /// The query's options.
     #[prost(message, required, tag = "3")]
     pub options: QueryOptions,
     /// The size of the checkpoints that a new owner loads, in bytes.
@@ -56,15 +56,16 @@ pub struct QueryRow {
     output_to: u64,
     #[prost(message, optional, tag = "8")]
     staged: Option<Staged>,
-    /// Why it is paused.
+    /// Why the query is paused.
     #[prost(string, tag = "9")]
     pub(super) reason: String,
     #[prost(message, optional, tag = "10")]
     pub(super) commit_time: Option<prost_types::Timestamp>,
-    /// Whether it has ever committed or paused. From then on, removed input is missing input.
+    /// Whether the query has ever committed or paused. From then on, removed input is missing
+    /// input.
     #[prost(bool, tag = "11")]
     pub has_started: bool,
-    /// The last position of the log when it was created.
+    /// The last position of the log when the query was created.
     #[prost(uint64, tag = "12")]
     pub created_after: u64,
 }
@@ -74,13 +75,13 @@ pub struct QueryRow {
 struct Staged {
     #[prost(uint64, tag = "1")]
     epoch: u64,
-    /// The sequence number of its first part.
+    /// The sequence number of the commit's first part.
     #[prost(uint64, tag = "2")]
     from: u64,
-    /// The size of its checkpoint so far.
+    /// The size of the commit's checkpoint so far.
     #[prost(uint64, tag = "3")]
     bytes: u64,
-    /// The sequence number after its last part with output; 0 if there is none.
+    /// The sequence number after the commit's last part with output; 0 if there is none.
     #[prost(uint64, tag = "4")]
     output_to: u64,
 }
@@ -126,7 +127,7 @@ fn output_key(id: u64, sequence: u64) -> Key {
     Key::of(Table::QueryOutput).u64(id).u64(sequence)
 }
 
-/// The owner reads the effect from the state, since it has to after an unknown outcome anyway.
+/// The owner reads the effect from the state, as it must after an unknown outcome anyway.
 impl Command for CommitQuery {
     fn policy(&self) -> Policy<'_> {
         Policy {
@@ -260,7 +261,7 @@ pub(super) fn remove(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreE
     Ok(())
 }
 
-/// Has later entries delete the chunks with these sequence numbers.
+/// Schedules the deletion of the chunks with these sequence numbers.
 fn discard(buffer: &mut WriteBuffer<'_>, id: u64, chunks: Range<u64>) {
     if !chunks.is_empty() {
         let key = [id, chunks.start, chunks.end].map(u64::to_be_bytes);

@@ -33,10 +33,10 @@ pub struct Assignment {
     /// The id of the query's definition.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Its name.
+    /// The query's name.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// What it reads and writes.
+    /// What the query reads and writes.
     #[prost(message, required, tag = "3")]
     pub streams: QueryStreams,
     /// The number of the entry that chose the owner; 0 without an owner.
@@ -47,10 +47,10 @@ pub struct Assignment {
     pub(super) node: u64,
     #[prost(bool, tag = "6")]
     pub(super) paused: bool,
-    /// Whether it is paused, but still needs an owner to append its committed output.
+    /// Whether the query is paused, but still needs an owner to append its committed output.
     #[prost(bool, tag = "7")]
     pub(super) draining: bool,
-    /// The user as which it runs; 0 without one.
+    /// The user as which the query runs; 0 without one.
     #[prost(uint64, tag = "8")]
     pub(crate) user: u64,
 }
@@ -76,7 +76,7 @@ impl Assignment {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Roster {
-    /// In the order of their names.
+    /// The queries, in the order of their names.
     #[prost(message, repeated, tag = "1")]
     pub(super) queries: Vec<Assignment>,
     /// The session of each node that has offered itself.
@@ -84,7 +84,7 @@ pub(super) struct Roster {
     offers: BTreeMap<u64, u64>,
 }
 
-/// The first persistent query that fits.
+/// The first persistent query that satisfies `fits`.
 pub(crate) fn find(
     reader: &dyn Reader,
     fits: impl Fn(&Assignment) -> bool,
@@ -130,8 +130,8 @@ impl Roster {
         self.queries.iter_mut().filter(|query| query.node == node).for_each(Assignment::disown);
     }
 
-    /// Gives the node with the fewest queries one that has no owner, or one of a node with at least
-    /// two more.
+    /// Assigns a query to the least loaded node: one without an owner, or one from a node with at
+    /// least two more.
     fn assign_one(&mut self, epoch: u64) -> Option<()> {
         let count = |node| self.queries.iter().filter(|query| query.node == node).count();
         let counts = self.offers.keys().map(|&node| (count(node), node));
@@ -171,7 +171,7 @@ impl Command for AssignQueries {
         } else if !offered && !self.leaves {
             // A restarted node needs new epochs: commits of its last process may still arrive.
             roster.remove(self.node_id);
-            // As the session of the node's registration, it is hidden from clients.
+            // Like the session of the node's registration, this session is hidden from clients.
             session_id = session::start(buffer, Kind::Instance, OFFER_TTL, NODE_SERVICE).value();
             roster.offers.insert(self.node_id, session_id);
         }
@@ -180,7 +180,7 @@ impl Command for AssignQueries {
     }
 }
 
-/// Takes the queries from the nodes of the cluster that a backup was made of.
+/// Unassigns the queries of the nodes of the cluster that a backup was made of.
 pub(crate) fn disown(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     let mut roster = Roster::load(buffer)?;
     roster.offers.clear();
@@ -195,7 +195,8 @@ pub struct Share {
     pub is_needed: bool,
     /// How many queries of the cluster are paused.
     pub paused: usize,
-    /// The command to propose if this node is not on offer, or another one has expired.
+    /// The command to propose if this node has not offered itself, or another node's offer has
+    /// expired.
     pub assign: Option<AssignQueries>,
     /// The queries that the node owns.
     pub queries: Vec<Assignment>,

@@ -76,7 +76,7 @@ fn pause(
 ) -> Result<(), StoreError> {
     let (mut roster, mut row) = (Roster::load(buffer)?, QueryRow::load(buffer, id)?);
     if !row.has_started {
-        // It starts with the oldest event that is retained now.
+        // The query starts with the oldest event that is retained now.
         row.has_started = true;
         buffer.delete(trimmed_key(id));
     }
@@ -89,8 +89,8 @@ fn pause(
     roster.save(buffer)
 }
 
-/// Pauses the query of a node's commit that was refused, instead of it. Only a refusal of the commit's
-/// own form or size goes back to the owner.
+/// Pauses a query if its commit was refused, instead of returning the refusal. Only a refusal of
+/// the commit's own form or size goes back to the owner.
 pub(crate) fn pause_if_refused(
     buffer: &mut WriteBuffer<'_>,
     commit: &CommitQuery,
@@ -207,7 +207,7 @@ impl View {
             let denial = inputs.find_map(|names| {
                 viewer?.require(&Wanted::new(Access::Read, Kind::Stream, names)).err()
             });
-            // These two may quote events.
+            // These two fields may quote events.
             if let Some(denial) = denial {
                 for text in [&mut row.reason, &mut row.progress.last_skipped] {
                     if !text.is_empty() {

@@ -1,6 +1,6 @@
 //! Commits and aborts. The first decision wins (rule T1), and each later attempt gets it again.
 //!
-//! A commit that cannot be carried out stores an abort. A refusal would not do: it is not
+//! A commit that cannot be executed stores an abort. A refusal would not suffice: it is not
 //! remembered, so a delayed copy of the request could commit after its client has rolled back. The
 //! limits of an entry and quotas still refuse; the client then asks for an abort.
 
@@ -63,7 +63,8 @@ impl Command for CommitRequest {
         });
         keys.iter().for_each(|keys| keys.requires(require));
         events.iter().for_each(|events| events.requires(require));
-        // It stores a decision even if it writes nothing else, so it must count towards a rate.
+        // A commit stores a decision even if it writes nothing else, so it must count towards a
+        // rate.
         if branches.is_empty() && events.is_none() && keys.as_deref().is_none_or(only_reads) {
             require(Requirement::AnyWrite);
         }
@@ -175,7 +176,8 @@ impl Command for AbortRequest {
         Policy {
             subject: self.transaction_id.as_bytes(),
             retry: Retry::WithoutId,
-            // It releases locks in databases, so it works in a shortage. But each one adds a row.
+            // An abort releases locks in databases, so it is accepted while disk space is short.
+            // But each abort adds a row.
             disk: Disk::UsesReserve,
             rate: Rate::Free,
             quota: QuotaCheck::Exempt,

@@ -22,19 +22,20 @@ use quorate_types::{LogTime, TransactionId, plant};
 
 use super::rows::{DecisionRow, HistoryRow, decision_key, history_key};
 
-/// What the state has of an id. The first variant that applies is chosen.
+/// The state of a transaction id. The first variant that applies is chosen.
 pub(super) enum Standing {
-    /// Its decision is stored.
+    /// The transaction's decision is stored.
     Decided(DecisionRow),
-    /// Another cluster may have decided it, such as the one whose backup this state is (rule T6).
+    /// Another cluster may have decided the transaction, such as the one whose backup this state is
+    /// (rule T6).
     OtherCluster,
-    /// Its number is among those of dropped commits.
+    /// The transaction's number is among those of dropped commits.
     Dropped { user: u64 },
-    /// Its session has ended, or never existed.
+    /// The transaction's session has ended, or never existed.
     SessionEnded,
     /// An abort with this number or a higher one was dropped.
     Forgotten { user: u64 },
-    /// It may still commit.
+    /// The transaction may still commit.
     Undecided(SessionRow),
 }
 
@@ -62,8 +63,9 @@ impl Standing {
         })
     }
 
-    /// The same for a client, for which an id does not exist if its session may still be opened: it
-    /// would be aborted now and undecided later. `entry_number` is that of the last applied entry.
+    /// Like [`IdState::of`], for a client, for which an id does not exist if its session may still
+    /// be opened: it would be aborted now and undecided later. `entry_number` is that of the last
+    /// applied entry.
     pub(super) fn of_assigned(
         reader: &dyn Reader,
         id: TransactionId,
@@ -84,7 +86,7 @@ impl Standing {
         }
     }
 
-    /// Its user, if that is known.
+    /// The transaction's user, if that is known.
     pub(super) fn user(&self) -> Option<u64> {
         match self {
             Self::Decided(row) => Some(row.user),
@@ -94,7 +96,7 @@ impl Standing {
         }
     }
 
-    /// Whether it belongs to another user, and that matters for this caller.
+    /// Whether the transaction belongs to another user, and that matters for this caller.
     pub(super) fn is_foreign(&self, caller: Option<&Rights>) -> bool {
         caller.zip(self.user()).is_some_and(|(it, user)| it.is_restricted() && !it.owns(user))
     }
@@ -146,7 +148,7 @@ pub(super) fn shown(head: &Head, time_ms: u64) -> LogTime {
     LogTime::from_millis(time_ms).before(head.time_offset)
 }
 
-/// It is the same for another user's transaction and for one that does not exist.
+/// The refusal is the same for another user's transaction and for one that does not exist.
 pub(super) fn not_found(id: TransactionId) -> Refusal {
     let message = format!(
         "transaction {id} does not exist, or belongs to another user: use the id of a session of yours"

@@ -46,7 +46,7 @@ pub struct TransactionCounts {
     pub aborts: u64,
     /// How many branches are unfinished or reported.
     pub in_doubt: u64,
-    /// Since when the oldest of them is in doubt.
+    /// Since when the oldest of these branches is in doubt.
     pub oldest_in_doubt: Option<LogTime>,
     /// The earliest among the resources' last scans; the registration counts as the first scan.
     pub oldest_scan: Option<LogTime>,
@@ -54,7 +54,8 @@ pub struct TransactionCounts {
 
 /// Branches of one resource that are in doubt.
 struct InDoubt {
-    /// Since when, in milliseconds of log time, and whether it is unfinished.
+    /// For each branch: since when it is in doubt, in milliseconds of log time, and whether it is
+    /// unfinished.
     branches: BTreeMap<BranchKey, (u64, bool)>,
     report: Option<ReportRow>,
 }

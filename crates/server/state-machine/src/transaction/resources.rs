@@ -1,7 +1,7 @@
 //! The commands on resources: their registration, the end of their branches, and reports of scans.
 //!
-//! Each names the id that the database stores, so that a resolver at the wrong server finishes
-//! nothing (rule T4). A report decides nothing; it is only shown.
+//! Each command names the id that the database stores, so that a resolver at the wrong server
+//! finishes nothing (rule T4). A report decides nothing; it is only shown.
 
 use std::collections::BTreeSet;
 
@@ -35,10 +35,10 @@ use super::{
     },
 };
 
-/// The most resources of a cluster.
+/// The maximum number of resources of a cluster.
 const RESOURCES_MAX: usize = 1_000;
 
-/// The most branches in a report.
+/// The maximum number of branches in a report.
 const REPORTED_MAX: usize = 100;
 
 impl Command for RegisterResourceRequest {

@@ -24,13 +24,13 @@ use super::rows::{
 /// How many decisions an entry drops because there are too many.
 const DROPPED_PER_ENTRY: u64 = 32;
 
-/// How many the timer drops because they are old.
+/// How many decisions the timer drops because they are old.
 const DROPPED_PER_TIMER: usize = 256;
 
 /// The shortest pause of the timer once it has caught up, so that few entries are made only for it.
 const DROP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The most ranges of committed numbers in a session's row.
+/// The maximum number of ranges of committed numbers in a session's row.
 const RANGES_MAX: usize = 64;
 
 /// A finished decision, with all that dropping it needs.
@@ -42,7 +42,7 @@ struct FinishedRow {
     user: u64,
     #[prost(bool, tag = "3")]
     is_committed: bool,
-    /// When it was finished, in milliseconds of log time.
+    /// When the decision was finished, in milliseconds of log time.
     #[prost(uint64, tag = "4")]
     time_ms: u64,
 }

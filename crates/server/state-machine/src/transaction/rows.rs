@@ -19,10 +19,10 @@ use quorate_types::{ClusterId, SessionId, TransactionId};
 /// The longest name of a resource, in bytes.
 const NAME_BYTES_MAX: usize = 128;
 
-/// The most branches of a transaction.
+/// The maximum number of branches of a transaction.
 pub(super) const BRANCHES_MAX: usize = 16;
 
-/// The most branches that one request resolves, finishes or gives up.
+/// The maximum number of branches that one request resolves, finishes or abandons.
 pub(super) const BATCH_MAX: usize = 1_000;
 
 /// A branch within its resource: its transaction and its number. The order is that of the rows.
@@ -31,18 +31,18 @@ pub(super) type BranchKey = (TransactionId, u32);
 /// A decision. Only the `finished` of its branches changes, and an erased name in its reason.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct DecisionRow {
-    /// The user of its session; 0 without one.
+    /// The user of the decision's session; 0 without one.
     #[prost(uint64, tag = "1")]
     pub(super) user: u64,
     /// In milliseconds of log time, like all times in these rows.
     #[prost(uint64, tag = "2")]
     pub(super) time_ms: u64,
-    /// Why it is aborted; empty if it is committed.
+    /// Why the transaction is aborted; empty if it is committed.
     #[prost(string, tag = "3")]
     pub(super) cause: String,
     #[prost(string, tag = "4")]
     pub(super) reason: String,
-    /// Each has the id of its resource as that is registered.
+    /// The branches, each with the registered id of its resource.
     #[prost(message, repeated, tag = "5")]
     pub(super) branches: Vec<Branch>,
     #[prost(uint64, tag = "6")]
@@ -68,7 +68,8 @@ impl DecisionRow {
 pub(super) struct HistoryRow {
     #[prost(uint64, tag = "1")]
     pub(super) user: u64,
-    /// They include the numbers of all dropped commits. Ascending, with a gap between any two.
+    /// The ranges include the numbers of all dropped commits. Ascending, with a gap between any
+    /// two.
     #[prost(message, repeated, tag = "2")]
     pub(super) committed: Vec<Numbers>,
     /// All dropped aborts have lower numbers.
@@ -96,7 +97,7 @@ pub(super) struct ResourceRow {
     pub(super) id: String,
     #[prost(uint64, tag = "2")]
     pub(super) create_ms: u64,
-    /// How many rows of unfinished branches it has.
+    /// How many rows of unfinished branches the resource has.
     #[prost(uint32, tag = "3")]
     pub(super) unfinished: u32,
 }
@@ -136,7 +137,7 @@ pub(super) struct Reported {
     /// From [`encode_branch`].
     #[prost(bytes = "bytes", tag = "1")]
     pub(super) branch: Bytes,
-    /// When it was first reported.
+    /// When the branch was first reported.
     #[prost(uint64, tag = "2")]
     pub(super) time_ms: u64,
 }
@@ -164,7 +165,7 @@ pub(super) fn decode_branch(bytes: &[u8]) -> Result<BranchKey, StoreError> {
     Ok((decode_id(&mut fields)?, fields.u32()?))
 }
 
-/// It has the cluster's id, so a decision in a backup stays valid after a restore (rule T6).
+/// The key has the cluster's id, so a decision in a backup stays valid after a restore (rule T6).
 pub(super) fn decision_key(id: TransactionId) -> Key {
     Key::of(Table::Decision).raw(&encode_id(id))
 }

@@ -87,7 +87,7 @@ pub(super) fn check(
     events.map_or(Ok(()), Command::check)
 }
 
-/// Carries out checked keys and events. After a refusal, the caller must undo the unit of work.
+/// Executes checked keys and events. After a refusal, the caller must undo the unit of work.
 pub(super) fn write(
     buffer: &mut WriteBuffer<'_>,
     keys: Option<&TxnRequest>,

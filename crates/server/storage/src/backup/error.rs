@@ -43,10 +43,10 @@ pub enum BackupError {
     Version {
         /// The file.
         path: PathBuf,
-        /// Its format.
+        /// The file's format version.
         version: u32,
     },
-    /// The store into which it was loaded failed.
+    /// The store into which the backup was loaded failed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }

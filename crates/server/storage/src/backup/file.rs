@@ -127,7 +127,7 @@ impl Partial {
 
 impl Drop for Partial {
     fn drop(&mut self) {
-        // It was renamed, or is no longer needed.
+        // The file was renamed, or is no longer needed.
         let _gone = fs::remove_file(&self.0);
     }
 }
@@ -135,11 +135,11 @@ impl Drop for Partial {
 /// The content of a loaded backup.
 #[derive(Clone, Debug)]
 pub struct Loaded {
-    /// Its header.
+    /// The backup's header.
     pub header: SnapshotHeader,
-    /// Its digest, which identifies it.
+    /// The backup's digest, which identifies it.
     pub digest: Digest,
-    /// The position of its state.
+    /// The position of the backup's state.
     pub head: Head,
     /// The size of the file, in bytes.
     pub file_bytes: u64,

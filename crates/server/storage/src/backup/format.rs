@@ -218,7 +218,7 @@ impl<R: Read> BackupReader<R> {
         Ok((tag, body))
     }
 
-    /// Reads so many bytes, and allocates no more memory than arrives.
+    /// Reads this many bytes, and allocates no more memory than arrives.
     fn body(&mut self, length: usize) -> Result<Vec<u8>, FormatError> {
         let mut body = Vec::new();
         while body.len() < length {

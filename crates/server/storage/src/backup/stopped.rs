@@ -26,7 +26,7 @@ use quorate_types::{LogIndex, Term};
 /// How many bytes of entries are read and applied at once.
 const RUN_BYTES: usize = 1 << 20;
 
-/// Why a stopped member gives no state.
+/// Why a stopped member yields no state.
 #[derive(Debug, thiserror::Error)]
 pub enum StoppedError {
     /// The directory was never used by a member.
@@ -53,7 +53,7 @@ pub enum StoppedError {
         /// The last entry of the log.
         last: LogIndex,
     },
-    /// An entry cannot be applied. Those before it can.
+    /// An entry cannot be applied. The entries before it can.
     #[error("{why}")]
     Entry {
         /// The entry.
@@ -119,8 +119,8 @@ impl StoppedMember {
         Ok(Self { path: path.into(), machine, log, last, committed, _lock })
     }
 
-    /// The term and the index of its last entry. Among a majority of the members, the one with the
-    /// highest pair has every committed entry (Raft §5.4.1).
+    /// The term and the index of the member's last entry. Among a majority of the members, the one
+    /// with the highest pair has every committed entry (Raft §5.4.1).
     #[must_use]
     pub const fn last(&self) -> (Term, LogIndex) {
         self.last

@@ -77,7 +77,7 @@ pub(super) struct SegmentHeader {
     pub(super) id: SegmentId,
     /// The end of the previous segment, all of which was durable at that time.
     pub(super) previous_end: u64,
-    /// The CRC of the last record in it.
+    /// The CRC of the last record in the previous segment.
     pub(super) chain: u32,
     /// The length of this file. It is durable before the header is written, and never changes.
     pub(super) file_bytes: u64,
@@ -156,7 +156,7 @@ impl BatchHeader {
         Self::decode_first(segment.get(usize::try_from(offset).ok()?..)?, id, offset)
     }
 
-    /// The same for bytes that begin at the offset.
+    /// Like [`BatchHeader::decode`], for bytes that begin at the offset.
     pub(super) fn decode_first(bytes: &[u8], id: SegmentId, offset: u64) -> Option<Self> {
         let bytes = bytes.get(..BATCH_HEADER)?;
         let mut rest = Cursor(bytes);

@@ -1,7 +1,7 @@
 //! Writes the log: one buffer, one write and one sync for everything that was appended.
 //!
-//! It never reads and never retries. After a failed write or sync the content of the disk is
-//! unknown, so the log accepts nothing more (rule 26) and the process must end.
+//! The writer never reads and never retries. After a failed write or sync the content of the disk
+//! is unknown, so the log accepts nothing more (rule 26) and the process must end.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -22,7 +22,8 @@ use quorate_types::{LogIndex, LogTime, Term, plant};
 /// A buffer larger than this is freed after the sync.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
 
-/// The most bytes of segments that are freed at once, so that the end of a long log delays no sync.
+/// The maximum number of bytes of segments that are freed at once, so that the end of a long log
+/// delays no sync.
 const FREED_BYTES_MAX: u64 = 32 << 20;
 
 /// The size of the segment that a wipe begins, in bytes: small, because the disk may be nearly full, and
@@ -96,7 +97,7 @@ impl Wal {
     /// Like [`Wal::open`], but leaves old entries on the disk. They are still verified.
     ///
     /// # Errors
-    /// The same.
+    /// As [`Wal::open`].
     pub fn open_loading(
         files: impl Files + 'static,
         options: WalOptions,
@@ -405,7 +406,7 @@ impl Wal {
             let keep = is_fit && self.spares.len() < self.options.spare_segments_max;
             let freed =
                 if keep { self.files.rename(&name, &spare) } else { self.files.remove(&name) };
-            // It was to be discarded anyway.
+            // The segment was to be discarded anyway.
             let is_gone =
                 freed.as_ref().is_err_and(|why| why.kind() == std::io::ErrorKind::NotFound);
             let keep = keep && !is_gone;

@@ -122,9 +122,9 @@ struct Reached {
 
 /// Where the valid part of the log ends.
 struct End {
-    /// Its last segment; `None` if there is no log yet.
+    /// The log's last segment; `None` if there is no log yet.
     last: Option<(Opened, Reached)>,
-    /// The sequence numbers of the segments after it.
+    /// The sequence numbers of the segments after the last one.
     unfinished: Vec<u64>,
 }
 
@@ -246,7 +246,7 @@ impl Reader<'_> {
         Ok(proven)
     }
 
-    /// Repeats all batches of a segment.
+    /// Replays all batches of a segment.
     fn segment(&mut self, opened: &Opened) -> Result<Reached, Error> {
         let Opened { header, bytes } = opened;
         let sequence = header.id.sequence;

@@ -28,11 +28,12 @@ pub struct RecoveredLog {
     pub leader_term: Term,
     /// The last entry that was removed.
     pub purged_index: LogIndex,
-    /// Its term.
+    /// The term of that entry.
     pub purged_term: Term,
-    /// Its log time.
+    /// The log time of that entry.
     pub purged_time: LogTime,
-    /// The entries after it, without gaps, except for the oldest ones that are not [`Loaded`].
+    /// The entries after the last removed one, without gaps, except for the oldest ones that are
+    /// not [`Loaded`].
     pub entries: Vec<Entry>,
 }
 
@@ -131,7 +132,7 @@ impl LiveLog {
     /// Applies an append.
     ///
     /// # Panics
-    /// If it does not follow the log, which the core never produces.
+    /// If the append does not follow the log, which the core never produces.
     pub(super) fn append(
         &mut self,
         hard: (HardState, Term),
@@ -191,7 +192,7 @@ impl Replay {
         Self { state, absent: state.last, ..Self::default() }
     }
 
-    /// Repeats an append; `false` if it does not follow the log.
+    /// Replays an append; `false` if it does not follow the log.
     #[must_use]
     pub(super) fn append(
         &mut self,

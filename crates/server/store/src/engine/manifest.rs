@@ -172,7 +172,7 @@ impl Checkpoint {
         Ok(Self { sequence, tables: tables.into(), parts, root: Some(root) })
     }
 
-    /// All space that it keeps.
+    /// All space that the checkpoint keeps.
     pub(super) fn extents(&self) -> impl Iterator<Item = &Extent> {
         let segments = self.tables.values().flat_map(|table| table.segments());
         let lists = self.parts.values().chain(&self.root).map(|stored| &stored.extent);

@@ -20,7 +20,7 @@ use crate::changes::{self, Change};
 
 /// A run may weigh this fraction of the one before it.
 const RATIO: u64 = 3;
-/// The same when space is short.
+/// The value of [`RATIO`] when space is short.
 const RATIO_THOROUGH: u64 = 64;
 /// Replaced rows of the index may take about this many bytes of memory for each key.
 const INDEX_GARBAGE_BYTES: u64 = 32;

@@ -8,7 +8,7 @@ pub struct EngineOptions {
     pub(super) block: usize,
     /// A segment ends after this many bytes; below 8 MiB. The work of merges is counted in them.
     pub(super) segment: usize,
-    /// The least size of the cache of summaries, in bytes.
+    /// The minimum size of the cache of summaries, in bytes.
     pub(super) cache: u64,
     /// A commit that finds more bytes in the write buffer persists them itself. The node persists
     /// well before that; this bounds the memory if the disk is too slow.

@@ -36,11 +36,11 @@ pub(super) struct Table {
 #[derive(Clone, Default)]
 pub(super) struct Run {
     pub(super) segments: Segments,
-    /// Set while it is merged into the run before: the rows below this key are there already. It is
-    /// not stored, because merging them again changes nothing.
+    /// Set while the run is merged into the run before: the rows below this key are there already.
+    /// It is not stored, because merging them again changes nothing.
     pub(super) merged_below: Option<Bytes>,
-    /// Whether a purge waits until it is merged into the oldest run. It is not stored, because a purge
-    /// begins again after a start.
+    /// Whether a purge waits until the run is merged into the oldest run. It is not stored, because
+    /// a purge begins again after a start.
     pub(super) is_stale: bool,
 }
 

@@ -22,8 +22,8 @@ use super::{
 };
 use crate::INDEX_TABLE;
 
-/// A segment of the index is loaded after so many uses. So replaying the log after a start does not
-/// load a large index.
+/// A segment of the index is loaded after this many uses. So replaying the log after a start does
+/// not load a large index.
 const USES_BEFORE_LOADING: u32 = 32;
 /// The summaries of a file take about this fraction of it, and the cache may grow to that.
 const CACHE_DIVISOR: u64 = 64;
@@ -61,7 +61,7 @@ pub(super) struct Description {
     /// The size of the largest value.
     #[prost(uint64, tag = "6")]
     pub(super) largest: u64,
-    /// Of the summary.
+    /// The checksum of the summary.
     #[prost(fixed64, tag = "7")]
     pub(super) checksum: u64,
 }
@@ -108,7 +108,7 @@ pub(super) struct Loaded {
     pub(super) summary: Summary,
     /// All blocks, verified.
     whole: Option<Bytes>,
-    /// Otherwise the one that was read last, because neighbours are often read in turn.
+    /// Otherwise the block that was read last, because neighbours are often read in turn.
     last: Mutex<Option<(usize, Bytes)>>,
 }
 
@@ -151,7 +151,7 @@ impl Segment {
         self.about.first.first() == Some(&INDEX_TABLE)
     }
 
-    /// Its memory as a part of the index, in bytes.
+    /// The segment's memory as a part of the index, in bytes.
     pub(super) fn resident_bytes(&self) -> u64 {
         self.extent.len() as u64 + self.about.rows * Slots::ROW_BYTES
     }
@@ -269,7 +269,7 @@ impl Segment {
         Ok(row.filter(|row| row.0 == key).map(|row| row.1.map(|value| detach(&block, value))))
     }
 
-    /// Whether it may have a key, as far as is known without reading.
+    /// Whether the segment may have a key, as far as is known without reading.
     pub(super) fn may_have(&self, hash: u64) -> bool {
         self.present().is_none_or(|loaded| filter::passes(&loaded.summary.filter, hash))
     }

@@ -22,7 +22,7 @@ pub(super) const PAGE: u64 = 4096;
 pub(super) const DATA_START: u64 = 2 * PAGE;
 /// About the most pieces of an extent; a superblock can list them.
 const PIECES_MAX: u64 = 128;
-/// The most zeroes in one write, in bytes.
+/// The maximum number of zeroes in one write, in bytes.
 const ZEROES_MAX: u64 = 256 << 10;
 
 pub(super) type Result<T> = core::result::Result<T, StoreError>;
@@ -35,7 +35,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// The file.
 pub(super) struct Space {
     pub(super) path: String,
-    /// A handle of its own, so that reads do not wait for writes and syncs.
+    /// A separate handle for reads, so that reads do not wait for writes and syncs.
     reader: Box<dyn File>,
     writer: Mutex<Box<dyn File>>,
     free: Mutex<Free>,
@@ -53,7 +53,7 @@ struct Free {
     end: u64,
     /// The offsets of the pieces in use.
     taken: BTreeSet<u64>,
-    /// Those among them that only snapshots keep, and that a purge waits for.
+    /// The pieces in use that only snapshots keep, and that a purge waits for.
     awaited: BTreeSet<u64>,
 }
 
@@ -89,7 +89,7 @@ impl Space {
         error
     }
 
-    /// Does something with the handle for writing.
+    /// Runs `work` with the handle for writing.
     pub(super) fn file<T>(&self, work: impl FnOnce(&mut dyn File) -> io::Result<T>) -> Result<T> {
         work(&mut **lock(&self.writer)).map_err(|error| self.error(error))
     }
@@ -184,7 +184,8 @@ impl Space {
         free.end - DATA_START - free.holes.values().sum::<u64>()
     }
 
-    /// Makes [`Space::wipe`] wait until all of today's extents are free, except for those that are `kept`.
+    /// Makes [`Space::wipe`] wait until all of the current extents are free, except for those that
+    /// are `kept`.
     pub(super) fn await_others<'a>(&self, kept: impl Iterator<Item = &'a Extent>) {
         let kept: BTreeSet<u64> = kept.flat_map(|it| &it.pieces).map(|it| it.offset).collect();
         let mut free = lock(&self.free);

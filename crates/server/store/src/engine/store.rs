@@ -37,20 +37,20 @@ use crate::{
 const ROW_BYTES: usize = 64;
 /// The longest delay of a commit while the buffer is not full.
 const DELAY_MAX: Duration = Duration::from_secs(1);
-/// The least and the most that one merge advances in a persist, in segments.
+/// The minimum and maximum by which one merge advances in a persist, in segments.
 const MERGE_SEGMENTS: (u64, u64) = (8, 512);
-/// After merging so many segments, a checkpoint makes their space reusable. That bounds the extra space
-/// of a merge.
+/// After merging this many segments, a checkpoint makes their space reusable. That bounds the extra
+/// space of a merge.
 const CHECKPOINT_SEGMENTS: u64 = 32;
-/// Old segments that snapshots keep may bring the free space down to so many segments, but not further.
-/// A disk with less free space is short.
+/// Old segments that snapshots keep may bring the free space down to this many segments, but not
+/// further. A disk with less free space is short.
 const RESERVE_SEGMENTS: u64 = 512;
 /// Free pages stay allocated up to this fraction of the used ones. Garbage varies by about as much, so
 /// a steady load does not release and allocate the same blocks in turn.
 const SPARE_DIVISOR: u64 = 2;
 /// The write buffer may take this fraction of the space that is left, so that it always fits.
 const BUFFER_DIVISOR: u64 = 4;
-/// A step of a purge writes zeroes of about so many segments.
+/// A step of a purge writes zeroes of about this many segments.
 const WIPE_SEGMENTS: u64 = 128;
 /// What a row takes in a snapshot beyond its size in a block, in bytes.
 const SNAPSHOT_ROW_BYTES: u64 = 5;
@@ -58,7 +58,7 @@ const SNAPSHOT_ROW_BYTES: u64 = 5;
 /// A store in one file. It has no threads, and is deterministic if one thread uses it.
 pub struct Engine {
     context: Arc<Context>,
-    /// Never held while the file is used.
+    /// This lock is never held while the file is used.
     live: Mutex<Live>,
     /// Notified when a persist has ended.
     persisted: Condvar,
@@ -84,12 +84,12 @@ enum Purge {
 /// Which runs a persist merges.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Merges {
-    /// Those that are due.
+    /// The merges that are due.
     Due,
-    /// Also those that free little space; it returns free pages to the file system too. A short disk
-    /// always gets this.
+    /// Also the merges that free little space; free pages are returned to the file system too. This
+    /// is always used when disk space is short.
     Thorough,
-    /// All that exist after the flush, in this persist and later ones.
+    /// All runs that exist after the flush, in this persist and later ones.
     All,
 }
 

@@ -19,7 +19,7 @@ use crate::{
 #[derive(Clone, Default)]
 pub(super) struct View {
     pub(super) active: Changes,
-    /// Being written to the file.
+    /// The buffer that is being written to the file.
     pub(super) frozen: Option<Changes>,
     pub(super) tables: Arc<Tables>,
 }
@@ -112,8 +112,8 @@ struct Scan {
     start: Vec<u8>,
     end: Option<Vec<u8>>,
     back: bool,
-    /// The source of the last row. It moves on only when the next row is wanted, because that may read
-    /// a block. `None` before the first row.
+    /// The source of the last row. The source advances only when the next row is wanted, because
+    /// that may read a block. `None` before the first row.
     returned: Option<usize>,
 }
 

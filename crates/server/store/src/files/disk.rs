@@ -106,7 +106,7 @@ impl Files for DiskFiles {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
-            // A name that is not UTF-8 is not one of ours.
+            // A name that is not UTF-8 is not a file of this program.
             names.extend(entry?.file_name().into_string());
         }
         Ok(names)

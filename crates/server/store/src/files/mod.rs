@@ -105,8 +105,8 @@ pub trait File: fmt::Debug + Send + Sync {
         false
     }
 
-    /// The bytes that it takes in its file system: with those that are reserved, without those that
-    /// are released.
+    /// The bytes that the file takes in its file system: with those that are reserved, without
+    /// those that are released.
     ///
     /// # Errors
     /// The error of the system.

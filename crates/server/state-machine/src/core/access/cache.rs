@@ -1,11 +1,12 @@
-//! Keeps the rights of recent callers until the permissions change. It never changes a result.
+//! Keeps the rights of recent callers until the permissions change. The cache never changes a
+//! result.
 
 use std::{borrow::Borrow, collections::BTreeMap, sync::Arc};
 
 use crate::core::access::rights::Rights;
 use quorate_types::plant;
 
-/// The approximate memory of a cache, in bytes; at this size it starts again.
+/// The approximate memory of a cache, in bytes; at this size the cache is cleared.
 const CACHE_BYTES_MAX: usize = 48 << 20;
 
 /// Rights by credential, all of one version of the permissions.

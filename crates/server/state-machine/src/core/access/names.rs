@@ -60,13 +60,13 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// Whether it is one name.
+    /// Whether this is a single name.
     #[must_use]
     pub const fn is_exact(&self) -> bool {
         matches!(self, Self::Exact(_))
     }
 
-    /// Whether a name is among them.
+    /// Whether a name is included.
     #[must_use]
     pub fn contains(&self, name: &[u8]) -> bool {
         match self {
@@ -87,8 +87,8 @@ impl<'a> Names<'a> {
     }
 }
 
-/// The kind and name by which a name or prefix is judged: the lock of an election has the name of
-/// the election, and that of a shard counts as its set.
+/// The kind and name by which a name or prefix is authorized: the lock of an election has the name
+/// of the election, and that of a shard counts as its set.
 pub(crate) fn judged(kind: Kind, name: &[u8]) -> (Kind, &[u8]) {
     if kind != Kind::Lock {
         return (kind, name);
@@ -160,8 +160,9 @@ fn ends_before(one: &Option<Bytes>, other: &Option<Bytes>) -> bool {
 
 /// The ranges of stored names of a kind that a grant covers.
 ///
-/// Those of the locks of shard sets serve scans and may be too wide, because `shard/a/1` of the set
-/// `a` is among the locks of the sets `a/...`. A single lock must be [`judged`].
+/// The ranges for the locks of shard sets serve scans and may be too wide, because `shard/a/1` of
+/// the set `a` is among the locks of the sets `a/...`. A single lock must be checked by its
+/// [normalized](normalize) name.
 fn ranges(kind: Kind, grant: &Grant) -> Vec<KeyRange> {
     let range = |name: &[u8]| match grant.kind() {
         _ if grant.prefix => KeyRange::prefix(name),

@@ -8,13 +8,13 @@ use quorate_proto::auth::v1::{Access, Grant, Kind};
 
 /// The names of the kind `cluster` that `read` and `write` are granted on.
 pub mod cluster {
-    /// To read: the nodes' settings, hashes of the state, metrics, and the page without names.
+    /// `read` covers the nodes' settings, hashes of the state, metrics, and the page without names.
     pub const STATUS: &str = "status";
-    /// To write: compaction of the history.
+    /// `write` covers compaction of the history.
     pub const COMPACTION: &str = "compaction";
-    /// To write: transfers of leadership.
+    /// `write` covers transfers of leadership.
     pub const LEADERSHIP: &str = "leadership";
-    /// To write: instances with probes, for which nodes open connections.
+    /// `write` covers instances with probes, for which nodes open connections.
     pub const PROBES: &str = "probes";
 }
 
@@ -84,7 +84,7 @@ pub enum Requirement<'a> {
         topic: &'a str,
         /// One partition; `None` for all.
         partition: Option<u32>,
-        /// How many writes it counts as in the rate of the topic's namespace.
+        /// How many writes the request counts as in the rate of the topic's namespace.
         writes: usize,
     },
     /// The right to manage this role, and all its grants.
@@ -95,7 +95,7 @@ pub enum Requirement<'a> {
     SelfOrManager(&'a str),
     /// The cluster has users, and the following requirements hold in every mode.
     AnyMode,
-    /// No client may: only a node proposes the command.
+    /// Only a node may propose the command, never a client.
     Node,
 }
 

@@ -15,14 +15,14 @@ use quorate_types::{Duration, LogTime};
 /// The name of a caller without a credential, in messages and audit events.
 pub(crate) const ANONYMOUS: &str = "anonymous";
 
-/// The most bytes of a name in a denial.
+/// The maximum number of bytes of a name in a denial.
 const QUOTED_BYTES_MAX: usize = 200;
 
 /// The state of permissions as a whole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AuthHead {
-    /// The number of the entry that last changed permissions; 0 if there are no users. It tells
-    /// whether [`Rights`] are current, and decides nothing.
+    /// The number of the entry that last changed permissions; 0 if there are no users. The version
+    /// shows whether [`Rights`] are current, and decides nothing.
     pub version: u64,
     /// Whether grants are enforced.
     pub mode: Mode,
@@ -31,23 +31,23 @@ pub struct AuthHead {
 /// Whether a caller is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// It has no credential.
+    /// The caller has no credential.
     #[default]
     Anonymous,
-    /// Its token is unknown or revoked, or its user was deleted.
+    /// The caller's token is unknown or revoked, or its user was deleted.
     Unknown,
-    /// No name in its certificate is bound to a user; this is the first.
+    /// No name in the caller's certificate is bound to a user; the field is the first name.
     Unbound(String),
-    /// Its credential is known.
+    /// The caller's credential is known.
     Known,
 }
 
 /// The namespace whose quotas a user's sessions, request ids and streams count against.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Home {
-    /// Its name.
+    /// The namespace's name.
     pub name: String,
-    /// Its number among the existing namespaces, from 1.
+    /// The namespace's number among the existing namespaces, from 1.
     pub number: u32,
 }
 
@@ -97,7 +97,7 @@ impl Rights {
         if self.is_known() { &self.user } else { ANONYMOUS }
     }
 
-    /// Whether the credential belongs to a user. It may have expired.
+    /// Whether the credential belongs to a user. The credential may have expired.
     #[must_use]
     pub fn is_known(&self) -> bool {
         self.standing == Standing::Known
@@ -171,7 +171,7 @@ impl Rights {
         self.sets.iter().any(|[_, write, _]| !write.ranges().is_empty())
     }
 
-    /// Its approximate size in memory, in bytes.
+    /// The approximate size of the rights in memory, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let ranges = self.sets.iter().flatten().flat_map(NameSet::ranges);
         size_of::<Self>() + 512 + ranges.map(|range| 128 + 2 * range.start.len()).sum::<usize>()
@@ -214,7 +214,7 @@ impl Rights {
         if self.allows(wanted) { Ok(()) } else { Err(self.denial(wanted)) }
     }
 
-    /// The denial of an access. It depends only on the user and the request.
+    /// The denial of an access. The message depends only on the user and the request.
     #[must_use]
     pub fn denial(&self, wanted: &Wanted<'_>) -> Refusal {
         let Wanted { access, kind, names } = wanted;

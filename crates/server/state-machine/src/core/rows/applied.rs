@@ -1,4 +1,4 @@
-//! The result of a run of entries: the new head, and the effects that the node passes on.
+//! The result of a run of entries: the new head, and the effects that the node forwards.
 
 use crate::core::{
     effect::{Change, SessionEffect},
@@ -10,9 +10,9 @@ use quorate_types::{LogTime, SessionId};
 /// The result of applying a run of entries.
 #[derive(Debug, Default)]
 pub struct Applied {
-    /// The position of the state after it.
+    /// The position of the state after the run.
     pub head: Head,
-    /// The feature level after it.
+    /// The feature level after the run.
     pub feature_level: u32,
     /// The outcomes of calls: those of the entries, and parked ones that completed. Origins with
     /// sequence 0 are omitted.
@@ -24,16 +24,16 @@ pub struct Applied {
     pub changes: Vec<Change>,
     /// The blocks of appended events, in position order.
     pub events: Vec<Block>,
-    /// The streams that were deleted or had an event redacted. It only wakes readers, and may name
-    /// streams of a command that was refused afterwards.
+    /// The streams that were deleted or had an event redacted. The list only wakes readers, and may
+    /// name streams of a command that was refused afterwards.
     pub noticed: Vec<String>,
     /// The changes of sessions, in order.
     pub sessions: Vec<SessionEffect>,
-    /// The earliest log time at which something is due: the end of a wait, or leftover work. The
-    /// end of a request id's window is *not* included; it waits for the next entry.
+    /// The earliest log time at which something is due: the end of a wait, or pending work. The end
+    /// of a request id's window is *not* included; it waits for the next entry.
     pub next_timer: Option<LogTime>,
-    /// Whether the revision leapt: revisions were skipped or restored, and history that a
-    /// reader may wait for will not come.
+    /// Whether the revision jumped: revisions were skipped or restored, and history that a reader
+    /// may wait for will not come.
     pub leapt: bool,
     /// Whether the roster or a member's registration was written.
     pub members_changed: bool,

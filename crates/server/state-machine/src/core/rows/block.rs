@@ -1,8 +1,8 @@
 //! The row of a block: consecutive events of one append in one stream.
 //!
-//! What they share is stored once, in the head. Each record has its offset in the block, its id unless
-//! that is derived, its type unless that is the head's, and its body. The body consists of fields of
-//! `RecordedEvent` in their wire format, so a read sends it without decoding it.
+//! What the events share is stored once, in the head. Each record has its offset in the block, its
+//! id unless that is derived, its type unless that is the head's, and its body. The body consists
+//! of fields of `RecordedEvent` in their wire format, so a read sends it without decoding it.
 
 use core::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use quorate_proto::event::v1::{Event, EventFilter, RecordedEvent};
 use quorate_store::{Reader, StoreError};
 use quorate_types::{LogTime, plant};
 
-/// The most events of a block: an offset is one byte.
+/// The maximum number of events of a block: an offset is one byte.
 pub(crate) const BLOCK_EVENTS_MAX: usize = 256;
 
 // The numbers of the fields of `RecordedEvent`, and of `Header`.
@@ -70,7 +70,7 @@ pub(crate) struct BlockHead {
 type Identity<'a> = (u8, Uuid, &'a str);
 
 impl BlockHead {
-    /// Starts a row, with space for so many bytes of records.
+    /// Starts a row, with space for this many bytes of records.
     pub(crate) fn start_row(&self, record_bytes: usize) -> Vec<u8> {
         let mut row = Vec::with_capacity(self.encoded_len() + 2 + record_bytes);
         self.encode_length_delimited(&mut row).expect("a vector grows");
@@ -184,42 +184,42 @@ impl Block {
         Ok(Self::first_in(reader, ends)?.filter(|block| block.head.position <= position))
     }
 
-    /// The name of its stream.
+    /// The name of the block's stream.
     #[must_use]
     pub fn stream(&self) -> &str {
         &self.head.stream
     }
 
-    /// The positions that it was appended with.
+    /// The positions that the block was appended with.
     #[must_use]
     pub fn positions(&self) -> RangeInclusive<u64> {
         self.head.position..=self.last_position
     }
 
-    /// The versions that it was appended with.
+    /// The versions that the block was appended with.
     #[must_use]
     pub fn versions(&self) -> RangeInclusive<u64> {
         self.head.version..=self.head.version + (self.last_position - self.head.position)
     }
 
-    /// When its events were recorded, as the time of day.
+    /// When the block's events were recorded, as the time of day.
     #[must_use]
     pub fn record_time(&self) -> LogTime {
         LogTime::from_millis(self.head.record_time_ms)
     }
 
-    /// Its size in the store, and about that in memory, in bytes.
+    /// The block's size in the store, and about that in memory, in bytes.
     #[must_use]
     pub fn stored_bytes(&self) -> usize {
         self.head.encoded_len() + self.records.len()
     }
 
-    /// Its events, oldest first.
+    /// The block's events, oldest first.
     pub fn events(&self) -> impl Iterator<Item = StoredEvent> {
         self.records().map(|record| self.event(record))
     }
 
-    /// Its event at a position.
+    /// The block's event at a position.
     pub(crate) fn at(&self, position: u64) -> Option<StoredEvent> {
         let offset = u8::try_from(position.checked_sub(self.head.position)?).ok()?;
         let record = self.records().find(|record| self.records[record.bytes.start] == offset)?;
@@ -262,9 +262,9 @@ struct Record {
 /// An event as it is stored. It shares the memory of its block, and so does a clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredEvent {
-    /// Its number in its stream, from 1.
+    /// The event's number in its stream, from 1.
     pub version: u64,
-    /// Its number in the global order, from 1.
+    /// The event's number in the global order, from 1.
     pub position: u64,
     head: Arc<BlockHead>,
     record: Bytes,
@@ -273,13 +273,13 @@ pub struct StoredEvent {
 }
 
 impl StoredEvent {
-    /// The name of its stream.
+    /// The name of the event's stream.
     #[must_use]
     pub fn stream(&self) -> &str {
         &self.head.stream
     }
 
-    /// Its type.
+    /// The event's type.
     #[must_use]
     pub fn kind(&self) -> &str {
         if self.kind.is_empty() {
@@ -288,7 +288,7 @@ impl StoredEvent {
         core::str::from_utf8(&self.record[self.kind.clone()]).expect("its block was checked")
     }
 
-    /// Its id.
+    /// The event's id.
     #[must_use]
     pub fn id(&self) -> Uuid {
         let time = self.head.record_time_ms.saturating_add(self.head.time_offset_ms);
@@ -298,37 +298,37 @@ impl StoredEvent {
         }
     }
 
-    /// When it was recorded, as the time of day.
+    /// When the event was recorded, as the time of day.
     #[must_use]
     pub fn record_time(&self) -> LogTime {
         LogTime::from_millis(self.head.record_time_ms)
     }
 
-    /// Its event time, or else its record time, in whole milliseconds since 1970.
+    /// The event time, or else its record time, in whole milliseconds since 1970.
     #[must_use]
     pub fn time_ms(&self) -> i64 {
         let time = values(self.body(), EVENT_TIME).find_map(|time| Timestamp::decode(time).ok());
         millis(time, self.record_time())
     }
 
-    /// Its payload.
+    /// The event's payload.
     #[must_use]
     pub fn data(&self) -> Option<&[u8]> {
         values(self.body(), DATA).next()
     }
 
-    /// Its key.
+    /// The event's key.
     #[must_use]
     pub fn key(&self) -> Option<&[u8]> {
         values(self.body(), KEY).next()
     }
 
-    /// Its tags, in UTF-8.
+    /// The event's tags, in UTF-8.
     pub fn tags(&self) -> impl Iterator<Item = &[u8]> + Clone {
         values(self.body(), TAGS)
     }
 
-    /// The names and values of its headers, in their order.
+    /// The names and values of the event's headers, in their order.
     pub fn headers(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> + Clone {
         values(self.body(), HEADERS).map(|header| {
             let name = values(header, HEADER_NAME).next().unwrap_or_default();
@@ -336,13 +336,13 @@ impl StoredEvent {
         })
     }
 
-    /// Whether its data, metadata and headers were removed.
+    /// Whether the event's data, metadata and headers were removed.
     #[must_use]
     pub fn is_redacted(&self) -> bool {
         values(self.body(), REDACTED).next().is_some()
     }
 
-    /// Whether it matches one of the filters. Without filters, every event is selected.
+    /// Whether the event matches one of the filters. Without filters, every event is selected.
     #[must_use]
     pub fn is_selected(&self, filters: &[EventFilter]) -> bool {
         let has_tag = |tag: &String| self.tags().any(|it| it == tag.as_bytes());
@@ -361,7 +361,7 @@ impl StoredEvent {
             + self.body().len()
     }
 
-    /// Writes it as a `RecordedEvent`, without allocating.
+    /// Writes the event as a `RecordedEvent`, without allocating.
     pub fn encode(&self, to: &mut impl BufMut) {
         put_field(STREAM, self.stream().as_bytes(), to);
         wire::uint64::encode(VERSION, &self.version, to);
@@ -376,10 +376,10 @@ impl StoredEvent {
         to.put_slice(self.body());
     }
 
-    /// Decodes it. Its data, key and values of headers share the block's memory.
+    /// Decodes the event. Its data, key and values of headers share the block's memory.
     ///
     /// # Errors
-    /// If it is malformed.
+    /// If the event is malformed.
     pub fn decode(&self) -> Result<RecordedEvent, StoreError> {
         let body = RecordedEvent::decode(self.record.slice(self.body..)).map_err(|error| {
             let position = self.position;
@@ -396,22 +396,22 @@ impl StoredEvent {
         })
     }
 
-    /// The same event in memory of its own, so that it does not keep its whole block.
+    /// A copy of the event that does not keep its whole block in memory.
     pub(crate) fn detached(self) -> Self {
         Self { record: Bytes::copy_from_slice(&self.record), ..self }
     }
 
-    /// Adds its record to a row that replaces its block.
+    /// Adds the event's record to a row that replaces its block.
     pub(crate) fn put(&self, row: &mut Vec<u8>) {
         row.extend_from_slice(&self.record);
     }
 
-    /// The same with the content of another event.
+    /// Like [`StoredEvent::put`], with the content of another event.
     pub(crate) fn put_replaced(&self, row: &mut Vec<u8>, event: &Event) {
         self.head.put_event(row, (self.record[0], self.id(), &event.r#type), event);
     }
 
-    /// The same without data, metadata and headers.
+    /// Like [`StoredEvent::put`], without data, metadata and headers.
     pub(crate) fn put_redacted(&self, row: &mut Vec<u8>) {
         let mut body = Vec::new();
         let kept: &[_] = &[TAGS, CONTENT_TYPE, KEY, EVENT_TIME];

@@ -23,9 +23,9 @@ use quorate_types::{Duration, LogIndex, LogTime, NodeId, Position, Revision, Ter
 pub struct Head {
     /// The last applied entry.
     pub index: LogIndex,
-    /// Its term.
+    /// The term of that entry.
     pub term: Term,
-    /// Its log time.
+    /// The log time of that entry.
     pub time: LogTime,
     /// The newest coordination revision: that of locks, instances, documents, members and shards.
     /// For keys, use [`Head::kv_revision`].
@@ -104,7 +104,7 @@ pub(crate) struct Swept {
 /// How much history of keys is kept (`kv/retention.rs`).
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Retained {
-    /// The number of the entry that set it.
+    /// The number of the entry that set the retention.
     #[prost(uint64, tag = "1")]
     pub(crate) set_by: u64,
     /// The limit by count; 0 is none.
@@ -150,10 +150,10 @@ impl Counts {
 /// The decisions of transactions (`transaction/retention.rs`).
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Decisions {
-    /// The number of the oldest finished one that is kept.
+    /// The number of the oldest finished decision that is kept.
     #[prost(uint64, tag = "1")]
     pub(crate) first: u64,
-    /// The number for the next finished one.
+    /// The number for the next finished decision.
     #[prost(uint64, tag = "2")]
     pub(crate) next: u64,
     /// Whether the timer for the oldest is set.
@@ -197,7 +197,7 @@ pub(crate) struct Counters {
     pub(crate) restored: bool,
     /// How many ended sessions still have something bound to them.
     pub(crate) ended_sessions: u64,
-    /// When the timer for leftover work is due, in milliseconds of log time; 0 if it is not set.
+    /// When the timer for pending work is due, in milliseconds of log time; 0 if it is not set.
     pub(crate) work_due_ms: u64,
     /// Added to an entry's index when an id is derived from it; above 0 after a restore.
     pub(crate) id_base: u64,
@@ -221,15 +221,16 @@ pub(crate) struct Counters {
     pub(crate) roles: u64,
     /// How many namespaces there are.
     pub(crate) namespaces: u64,
-    /// How many of them still count their older data.
+    /// How many namespaces still count their older data.
     pub(crate) counting_namespaces: u64,
     /// How many of the remembered requests are in the windows of namespaces.
     pub(crate) namespace_requests: u64,
     /// How many of these windows are not empty.
     pub(crate) request_windows: u64,
-    /// How many requests were remembered while there were any, which selects the next to age.
+    /// How many requests were remembered while there were any, which selects the next window to
+    /// expire.
     pub(crate) request_turn: u64,
-    /// The window that was aged last.
+    /// The window whose old requests were expired last.
     pub(crate) aged_window: u64,
     /// The numbers of keys, sessions and locks.
     pub(crate) counts: Counts,

@@ -115,7 +115,7 @@ pub struct ChangeGatherer {
 }
 
 impl ChangeGatherer {
-    /// A list of at most so many bytes, or of one change if that is larger.
+    /// A list of at most this many bytes, or of one change if that is larger.
     #[must_use]
     pub const fn new(bytes_max: usize) -> Self {
         Self {
@@ -201,7 +201,7 @@ pub(crate) fn changes(
             return Ok(gatherer.cut(id.revision, id.sub));
         }
         if !filter.matches(keyspace, &kv.key) {
-            // It still counts, so that no call scans history without a bound.
+            // A skipped change still counts, so that no call scans history without a bound.
             gatherer.walked += row.bytes();
             continue;
         }

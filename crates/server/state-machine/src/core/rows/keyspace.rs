@@ -20,7 +20,7 @@ use quorate_proto::kv::v1::KeyValue;
 use quorate_store::{Reader, StoreError};
 use quorate_types::{KeyRange, Revision, SessionId, plant};
 
-/// One in so many versions of a key has a waypoint, which bounds the way back to any of them.
+/// One in this many versions of a key has a waypoint, which bounds the way back to any of them.
 const WAYPOINT_VERSIONS: u64 = 32;
 /// A change of more bytes has a waypoint, so that it is never read on the way to another version.
 const WAYPOINT_BYTES: usize = 4_096;
@@ -72,17 +72,17 @@ pub(crate) fn bound_key(session: SessionId, keyspace: Keyspace, key: &[u8]) -> B
 pub(crate) struct Binding {
     /// The session; zero is none.
     pub(crate) session: SessionId,
-    /// Its lease id; 0 unless it is a lease.
+    /// The session's lease id; 0 unless it is a lease.
     pub(crate) lease_id: i64,
 }
 
 /// The keys that are bound to a lease.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct LeaseSize {
-    /// Their number.
+    /// The number of keys.
     #[prost(uint64, tag = "1")]
     pub(crate) keys: u64,
-    /// Their length without values, in bytes.
+    /// The total length of the keys without values, in bytes.
     #[prost(uint64, tag = "2")]
     pub(crate) bytes: u64,
 }
@@ -103,7 +103,7 @@ impl LeaseSize {
 pub(crate) struct ChangeId {
     pub(crate) revision: Revision,
     pub(crate) sub: u32,
-    /// Whether it is in [`Table::KvChange`].
+    /// Whether the change is in [`Table::KvChange`].
     pub(crate) in_kv_table: bool,
 }
 
@@ -141,7 +141,7 @@ pub(crate) struct Current {
     pub(crate) version: u64,
     pub(crate) session: SessionId,
     pub(crate) lease_id: i64,
-    /// The size of its key and value, for quotas.
+    /// The size of the row's key and value, for quotas.
     pub(crate) bytes: u32,
 }
 
@@ -236,7 +236,7 @@ impl ChangeRow {
         decode(self.stored.slice(HEADER_BYTES..))
     }
 
-    /// Its size in the store.
+    /// The change's size in the store.
     pub(crate) fn bytes(&self) -> usize {
         self.stored.len()
     }
@@ -343,7 +343,7 @@ impl WriteBuffer<'_> {
         self.write_bound(keyspace, key, value, Binding { session, lease_id: 0 })
     }
 
-    /// The same for a session that may be a lease.
+    /// Like [`WriteBuffer::write_row`], for a session that may be a lease.
     pub(crate) fn write_bound(
         &mut self,
         keyspace: Keyspace,

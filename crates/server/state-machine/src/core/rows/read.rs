@@ -24,21 +24,21 @@ use quorate_proto::{
 use quorate_store::{Reader, StoreError};
 use quorate_types::{KeyRange, Revision, plant};
 
-/// The most bytes of keys and values in the answer to one range, so that it fits into a gRPC
-/// message of 4 MiB. The first key is always returned.
+/// The maximum number of bytes of keys and values in the response to one range, so that it fits
+/// into a gRPC message of 4 MiB. The first key is always returned.
 const RANGE_BYTES_MAX: usize = 3 << 20;
 
-/// The most keys that one range returns.
+/// The maximum number of keys that one range returns.
 const RANGE_KEYS_MAX: usize = 10_000;
 
-/// The most keys that one request counts.
+/// The maximum number of keys that one request counts.
 const COUNTED_KEYS_MAX: u64 = 1_000_000;
 
-/// The most bytes that one range reads at a past revision, approximately. Versions that it passes
-/// and values that it omits count too.
+/// The maximum number of bytes that one range reads at a past revision, approximately. Versions
+/// that it passes and values that it omits count too.
 const PAST_BYTES_MAX: u64 = 32 << 20;
 
-/// The most keys and versions that it reads there.
+/// The maximum number of keys and versions that one range reads at a past revision.
 const PAST_ROWS_MAX: u64 = 2 * COUNTED_KEYS_MAX;
 
 /// Checks a range against the limits in the proto files.
@@ -83,7 +83,7 @@ pub(crate) fn compacted(head: &Head, keyspace: Keyspace, revision: Revision) -> 
 }
 
 /// One page of a range. Reads at most one key after the page. If the budget is exceeded, the
-/// answer is incomplete and the caller rejects the request.
+/// response is incomplete and the caller rejects the request.
 pub(crate) fn page(
     reader: &dyn Reader,
     head: &Head,
@@ -255,7 +255,7 @@ impl Found {
         plant!(KeyKeepsItsRow if keys_only => kv.value.clear());
         plant!(KeyKeepsItsRow => return Ok((kv, bytes)));
         if keys_only && matches!(self, Self::Past(..)) {
-            // Both are slices of the stored row, and would keep it in memory.
+            // The key and the value are slices of the stored row, and would keep it in memory.
             kv.key = Bytes::copy_from_slice(&kv.key);
             kv.value = Bytes::new();
         }
@@ -263,7 +263,7 @@ impl Found {
     }
 }
 
-/// The answer to a range while it is built.
+/// The response to a range while it is built.
 struct Page<'a> {
     budget: &'a mut Budget,
     limit: usize,

@@ -36,7 +36,7 @@ pub struct Declaration {
 pub enum Owner {
     /// The key is the name.
     Raw(Kind),
-    /// The same; a scan serves a limit or a sweep of the whole cluster.
+    /// The key is the name; a scan serves a limit or a sweep of the whole cluster.
     Listed(Kind),
     /// The key starts with the escaped name.
     Escaped(Kind),
@@ -234,9 +234,9 @@ declare! {
     LockDetail = 0x34: Raw(Lock), With(Table::Waiter), Free, Cleared, [];
     /// The counts of locks with several holders (`lock/mode.rs`).
     LockSharing = 0x35: Raw(Lock), With(Table::Lock), Free, Changed, [];
-    /// Their grants by request id (`lock/holds.rs`).
+    /// The grants of such locks by request id (`lock/holds.rs`).
     HoldRequest = 0x36: Escaped(Lock), With(Table::Lock), Free, Released, [];
-    /// Their grants by session (`lock/holds.rs`).
+    /// The grants of such locks by session (`lock/holds.rs`).
     HoldSession = 0x37: Session, With(Table::Lock), Free, Released, [];
     /// `service, 0, instance id` -> an operator's maintenance (`discovery/maintenance.rs`).
     Maintenance = 0x3a: Raw(Service), Bytes(Size::Value), Free, Kept, [];
@@ -256,12 +256,12 @@ declare! {
     PrefixRule = 0x46: Listed(Stream), Share, Name("prefix"), Kept, [];
     /// `prefix` -> the next stream to visit after its rule has changed (`event/prefixes.rs`).
     PrefixPass = 0x47: Listed(Stream), With(Table::PrefixRule), Name("prefix"), Kept, [];
-    /// `stream id, hash of a key` -> the last version with it that compaction has passed
+    /// `stream id, hash of a key` -> the last version with it that compaction has processed
     /// (`event/compact/keys.rs`).
     LatestOfKey = 0x48: Internal, With(Table::Event), Free, Kept, [];
     /// `stream id, version` of an event to remove -> the time of the event that supersedes it.
     Superseded = 0x49: Internal, With(Table::Event), Free, Kept, [];
-    /// `stream id, version` of a tombstone that compaction has passed -> its time.
+    /// `stream id, version` of a tombstone that compaction has processed -> its time.
     Tombstone = 0x4a: Internal, With(Table::Event), Free, Kept, [];
     /// One row: the running erasures, and the purges of the members (`event/erase/rows.rs`).
     Erasures = 0x4d: Internal, Exempt, Free, Changed, [];
@@ -275,7 +275,7 @@ declare! {
     Removals = 0x4c: Internal, Uncounted, Free, Kept, [DeletedNames];
     /// `deadline, kind, key` of timers.
     Timer = 0x50: Internal, Exempt, Name("prefix"), Changed, [RetentionAtRestore];
-    /// `number` -> a request with a UUID and its outcome, in each window's order of forgetting.
+    /// `number` -> a request with a UUID and its outcome, in each window's eviction order.
     Request = 0x60: Internal, Share, Name("group"), Kept, [];
     /// `window` -> the extent of a namespace's requests (`apply/dedup/windows.rs`).
     RequestWindow = 0x61: Internal, Exempt, Free, Kept, [];
@@ -298,7 +298,7 @@ declare! {
     GroupRemoval = 0x74: Escaped(Stream), With(Table::Event), Name, Kept, [];
     /// `name(document), version` -> a version of a document (`documents.rs`).
     Document = 0x80: Escaped(Document), With(Table::DocumentBytes), Free, Kept, [];
-    /// The same without content and schema, for listings.
+    /// Like [`Table::Document`], without content and schema, for listings.
     DocumentSummary = 0x81: Escaped(Document), With(Table::DocumentBytes), Free, Kept, [];
     /// `document` -> its version when it was last deleted.
     DocumentDeleted = 0x82: Raw(Document), Uncounted, Free, Kept, [DeletedNames];
@@ -350,7 +350,7 @@ declare! {
     ShardSet = 0xc0: Listed(Shards), Share, Free, Changed, [];
     /// `service` -> the names of its shard sets.
     ShardService = 0xc1: Internal, With(Table::ShardSet), Free, Kept, [];
-    /// One row: the end of the last turn that a pass was given (`shard/schedule.rs`).
+    /// One row: the end of the last time slot that was assigned to a pass (`shard/schedule.rs`).
     ShardTurn = 0xc2: Internal, Exempt, Free, Changed, [];
     /// `name` -> a topic that was created (`kafka/rows.rs`).
     KafkaTopic = 0xd0: Internal, Bytes(Size::Row), Name("topic"), Kept, [KafkaNames];
@@ -362,9 +362,9 @@ declare! {
     KafkaGroupTopic = 0xd3: Internal, With(Table::KafkaOffsets), Name("topic"), Kept, [];
     /// `stream id, base, producer` -> its last batches (`kafka/producers.rs`).
     KafkaProducer = 0xd4: Internal, Uncounted, Free, Kept, [SharedLimit, KafkaClients];
-    /// `time, key` of those rows, in the order of forgetting.
+    /// `time, key` of those rows, in the eviction order.
     KafkaProducerQueue = 0xd5: Internal, With(Table::KafkaProducer), Free, Kept, [];
-    /// One row: their number.
+    /// One row: the number of producer rows.
     KafkaProducerTotals = 0xd6: Internal, Exempt, Free, Kept, [];
 }
 

@@ -40,11 +40,11 @@ use quorate_types::{Duration, KeyRange, Revision, SessionId};
 pub struct SessionInfo {
     /// The session.
     pub session: SessionId,
-    /// Its TTL.
+    /// The session's TTL.
     pub ttl: Duration,
     /// The longest possible remaining TTL, as far as it was recorded.
     pub remaining: Duration,
-    /// Its epoch.
+    /// The session's epoch.
     pub epoch: u64,
 }
 
@@ -68,8 +68,8 @@ impl View {
         Self { reader, viewer: None }
     }
 
-    /// The same view for a caller: its lists scan only the names that the caller may read. Other
-    /// reads must be [judged](View::judge).
+    /// This view for a caller: its lists scan only the names that the caller may read. Other reads
+    /// must be [authorized](View::authorize).
     #[must_use]
     pub fn seen_by(self, viewer: Arc<Rights>) -> Self {
         Self { viewer: Some(viewer), ..self }

@@ -66,11 +66,11 @@ pub(crate) struct WriteBuffer<'a> {
     pub(crate) requests: Requests,
     /// The remaining budget of the unit of work.
     pub(crate) budget: Budget,
-    /// What the entry may still release of ended sessions.
+    /// The entry's remaining budget for releasing what ended sessions held.
     pub(crate) allowance: Allowance,
     /// The work that the entry has spent on removed events: for consumer groups and for prefixes.
     pub(crate) removal_work: u64,
-    /// Whether the timer for leftover work created the entry, or it is treated that way.
+    /// Whether the timer for pending work created the entry, or it is treated that way.
     pub(crate) timed: bool,
     /// The approximate size of the run's rows and outcomes, in bytes.
     pub(crate) weight: usize,
@@ -88,7 +88,7 @@ pub(crate) struct WriteBuffer<'a> {
     store: &'a dyn Reader,
     overlay: Overlay,
     timers_moved: bool,
-    /// No timer is due before this time. It may be too early, never too late.
+    /// No timer is due before this time. The bound may be too early, never too late.
     timers_from: Option<LogTime>,
     unit: Unit,
 }
@@ -182,7 +182,7 @@ impl<'a> WriteBuffer<'a> {
         self.timers_from = next;
     }
 
-    /// Reserves memory for the effects of so many entries.
+    /// Reserves memory for the effects of this many entries.
     pub(crate) fn reserve(&mut self, entries: usize) {
         self.applied.outcomes.reserve(entries);
         self.applied.changes.reserve(entries);
@@ -345,7 +345,7 @@ impl WriteBuffer<'_> {
         self.overlay.over(self.store.scan(start, end), start, end, false)
     }
 
-    /// The same rows, descending.
+    /// The rows of a range, descending.
     pub(crate) fn scan_back<'s>(&'s self, start: &[u8], end: Option<&[u8]>) -> Rows<'s> {
         self.overlay.over(self.store.scan_back(start, end), start, end, true)
     }
@@ -356,7 +356,7 @@ impl WriteBuffer<'_> {
         self.scan(&range.start, range.end.as_deref())
     }
 
-    /// Reads as many rows of a range as the entry may still release. Returns whether those are all.
+    /// Reads as many rows of a range as the entry may still release. Returns whether none are left.
     pub(crate) fn scan_allowed<T>(
         &mut self,
         start: &[u8],

@@ -23,7 +23,7 @@ pub(crate) struct UserRow {
     pub(crate) id: u64,
     #[prost(string, tag = "2")]
     pub(crate) name: String,
-    /// In ascending order. Each exists.
+    /// The user's roles, in ascending order. Each role exists.
     #[prost(string, repeated, tag = "3")]
     pub(crate) roles: Vec<String>,
     #[prost(message, repeated, tag = "4")]
@@ -35,13 +35,13 @@ pub(crate) struct UserRow {
 pub(crate) struct CredentialRow {
     #[prost(uint64, tag = "1")]
     pub(crate) id: u64,
-    /// Absent for an identity.
+    /// The token's secret; absent for an identity.
     #[prost(message, optional, tag = "2")]
     pub(crate) secret: Option<Secret>,
     /// The identity, or the label of a token.
     #[prost(string, tag = "3")]
     pub(crate) text: String,
-    /// In milliseconds of log time; 0 for an identity.
+    /// When the token expires, in milliseconds of log time; 0 for an identity.
     #[prost(uint64, tag = "4")]
     pub(crate) expires_ms: u64,
 }
@@ -55,7 +55,7 @@ impl CredentialRow {
         self.expires().is_none_or(|expires| now < expires)
     }
 
-    /// The row that leads from it to its user.
+    /// The key of the row that maps the credential to its user.
     pub(crate) fn key(&self) -> Key {
         self.secret.as_ref().map_or_else(|| identity_key(&self.text), |it| token_key(&it.sha256))
     }
@@ -111,12 +111,12 @@ pub(crate) struct NamespaceRow {
 /// At most how many bytes of a namespace's replaced versions one history keeps (`history.rs`).
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct History {
-    /// Those that were replaced up to the revision `older_through`.
+    /// The bytes that were replaced up to the revision `older_through`.
     #[prost(uint64, tag = "1")]
     pub(crate) older: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) older_through: u64,
-    /// Those that were replaced later.
+    /// The bytes that were replaced later.
     #[prost(uint64, tag = "3")]
     pub(crate) newer: u64,
     /// Whether a timer will compact the older ones.

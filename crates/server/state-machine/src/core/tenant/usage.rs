@@ -115,8 +115,9 @@ pub(crate) fn quota_exceeded(namespace: &str, quota: &str, limit: u64, message: 
     refusal.with("namespace", namespace).with("quota", quota).with("limit", limit)
 }
 
-/// Checks that a new object leaves others their part of a limit of the cluster: a namespace may use
-/// at most as much as then remains free. `sizes` has all objects with their names, the new one too.
+/// Checks that a new object leaves other namespaces their share of a cluster-wide limit: a
+/// namespace may use at most as much as then remains free. `sizes` has all objects with their
+/// names, the new one too.
 pub(crate) fn check_share<'a>(
     reader: &dyn Reader,
     name: &str,

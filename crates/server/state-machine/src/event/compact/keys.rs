@@ -1,7 +1,8 @@
 //! The rows and the timer of a stream's compaction.
 //!
-//! An event with a key that compaction has passed is either the latest of its key or marked as
-//! superseded, and a tombstone is marked as that too. These rows are deleted with the event.
+//! An event with a key that compaction has processed is either the latest of its key or marked as
+//! superseded, and a tombstone is also marked as a tombstone. These rows are deleted with the
+//! event.
 
 use ring::digest::{SHA256, digest};
 
@@ -21,9 +22,9 @@ pub(super) const ROUND_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Why an event will be removed. The row of a mark has the time from which its delay counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mark {
-    /// A later event has its key.
+    /// A later event has the same key.
     Superseded,
-    /// It has a key and no data.
+    /// The event has a key and no data.
     Tombstone,
 }
 
@@ -94,7 +95,7 @@ fn latest(buffer: &WriteBuffer<'_>, key: &Key) -> Result<Option<u64>, StoreError
     buffer.get(key)?.map(|version| Fields::of_value(&version).u64()).transpose()
 }
 
-/// Passes the next event, which was appended at this log time.
+/// Processes the next event, which was appended at this log time.
 pub(super) fn pass(
     buffer: &mut WriteBuffer<'_>,
     row: &mut StreamRow,

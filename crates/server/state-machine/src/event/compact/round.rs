@@ -15,9 +15,10 @@ use crate::{
 use quorate_store::StoreError;
 use quorate_types::LogTime;
 
-/// After so many marks, a round removes their events although it has not passed all.
+/// After this many marks, a round removes their events although it has not processed all events.
 const MARKS_MAX: u64 = if cfg!(test) { 8 } else { 100_000 };
-/// So many rounds fit into the lag. Fewer rounds write a block less often, but keep more events.
+/// The number of rounds per compaction lag. Fewer rounds write a block less often, but keep more
+/// events.
 const ROUNDS_PER_LAG: u32 = 4;
 
 /// Handles the timer of a stream's compaction.
@@ -31,7 +32,7 @@ pub(crate) fn step(
     if core::mem::take(&mut row.compaction_due_ms) != deadline.as_millis() {
         return Ok(());
     }
-    // The pass of a changed prefix rule may not have come to this stream yet.
+    // The pass of a changed prefix rule may not have reached this stream yet.
     let (limits, next) = (LimitsRow::of(buffer, name, &row)?, next_turn(buffer));
     if limits.compact && advance(buffer, name, &mut row, limits)? {
         let pause = (limits.compaction_lag() / ROUNDS_PER_LAG).max(ROUND_INTERVAL_MIN);
@@ -42,7 +43,7 @@ pub(crate) fn step(
     retention::save(buffer, name, &row)
 }
 
-/// Continues the round. Returns whether nothing is left that is due.
+/// Continues the round. Returns whether no due work is left.
 fn advance(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
@@ -65,7 +66,7 @@ fn advance(
     Ok(is_done && core::mem::take(&mut row.superseded_count) < MARKS_MAX)
 }
 
-/// Passes events that are older than the lag. Returns whether those were all.
+/// Processes events that are older than the lag. Returns whether none are left.
 fn pass(
     buffer: &mut WriteBuffer<'_>,
     row: &mut StreamRow,
@@ -91,7 +92,7 @@ fn pass(
     Ok(true)
 }
 
-/// Removes the events whose marks are due, a block at a time. Returns whether those were all.
+/// Removes the events whose marks are due, a block at a time. Returns whether none are left.
 fn remove(
     buffer: &mut WriteBuffer<'_>,
     row: &mut StreamRow,

@@ -22,23 +22,23 @@ use crate::{
 use quorate_store::{Batch, Reader, Rows, Store, StoreError};
 use quorate_types::{LogIndex, plant, planted_helper};
 
-/// The most chunks of a block: enough for the largest row of a snapshot.
+/// The maximum number of chunks of a block: enough for the largest row of a snapshot.
 const BLOCK_CHUNKS_MAX: usize = 260;
 
 /// A merge persists after about this many bytes, so that the store can reuse the replaced pages.
 const PERSIST_BYTES: usize = 16 << 20;
-/// What a changed row counts for that besides its value: a part of a page.
+/// What a changed row counts towards [`PERSIST_BYTES`] besides its value: a part of a page.
 const ROW_BYTES: usize = 2 << 10;
 
 /// The stored chunks of a snapshot.
 pub trait Chunks: fmt::Debug + Send + Sync + 'static {
-    /// How many there are.
+    /// The number of chunks.
     fn count(&self) -> usize;
 
     /// The chunk with a number below [`Chunks::count`].
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// If the chunk cannot be read.
     fn read(&self, number: usize) -> Result<Bytes, StoreError>;
 }
 
@@ -66,7 +66,7 @@ impl Delta {
     /// Reads and checks all chunks.
     ///
     /// # Errors
-    /// If they are damaged or incomplete, or cannot be read.
+    /// If the chunks are damaged or incomplete, or cannot be read.
     pub fn open(chunks: impl Chunks) -> Result<Self, SnapshotError> {
         let check = |holds: bool, what| holds.then_some(()).ok_or(SnapshotError::Delta(what));
         let end = chunks.count().saturating_sub(1);
@@ -211,7 +211,7 @@ struct Changed {
 impl Reader for Changed {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self.delta.changes(key, Some(&[key, &[0]].concat())).next() {
-            // Copied, so that a value does not keep its whole block in memory.
+            // The value is copied, so that it does not keep its whole block in memory.
             Some(change) => Ok(change?.value.as_deref().map(Bytes::copy_from_slice)),
             None => self.state.get(key),
         }

@@ -1,8 +1,8 @@
 //! The sender of an incremental snapshot, without I/O.
 //!
-//! It handles one page of the receiver's rows at a time. It requests hashes of ever smaller buckets
-//! for those that differ, down to single rows. Then it reads its own rows of the page, for the
-//! changes and for the hash of the whole state. The work and memory of a step are bounded.
+//! The sender handles one page of the receiver's rows at a time. It requests hashes of ever smaller
+//! buckets for those that differ, down to single rows. Then it reads its own rows of the page, for
+//! the changes and for the hash of the whole state. The work and memory of a step are bounded.
 
 use core::{fmt, mem};
 use std::{collections::VecDeque, sync::Arc};
@@ -30,7 +30,7 @@ const FAN_OUT: u32 = 8;
 /// What the caller of a [`DeltaWriter`] does next.
 #[derive(Debug)]
 pub enum DeltaStep {
-    /// Sends this to the receiver, and passes the response to [`DeltaWriter::compare`].
+    /// Sends this request to the receiver, and passes the response to [`DeltaWriter::compare`].
     Ask(SummarizeStateRequest),
     /// Sends this chunk of at most 256 KiB.
     Chunk(Bytes),
@@ -112,7 +112,8 @@ impl DeltaWriter {
     /// Takes the response to [`DeltaStep::Ask`].
     ///
     /// # Errors
-    /// If it is malformed, the receiver has deleted a row that is compared, or the store cannot be read.
+    /// If the response is malformed, the receiver has deleted a row that is compared, or the store
+    /// cannot be read.
     pub fn compare(&mut self, summary: &SummarizeStateResponse) -> Result<(), SnapshotError> {
         let has_moved = *self.base.get_or_insert(summary.applied_index) != summary.applied_index;
         let buckets = summary::buckets(&mem::take(&mut self.request.ranges), summary);

@@ -41,11 +41,11 @@ impl WriteBuffer<'_> {
 /// A timer that is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Timer {
-    /// Its deadline.
+    /// The timer's deadline.
     pub(crate) deadline: LogTime,
-    /// Its kind, defined in `timers.rs`.
+    /// The timer's kind, defined in `timers.rs`.
     pub(crate) kind: u8,
-    /// Its key within the kind.
+    /// The timer's key within the kind.
     pub(crate) key: Bytes,
 }
 
