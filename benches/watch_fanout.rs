@@ -17,7 +17,7 @@ use quorate_replica::{
     Feed, FeedHead, Needs, Outages, Published,
     streaming::{Cursor, Piece, Source, StreamScope, Update, follow, gather},
 };
-use quorate_state_machine::{Change, ChangeFilter, ChangeKind, ChangePlace, Keyspace};
+use quorate_state_machine::{Change, ChangeFilter, ChangeKind, ChangePosition, Error, Keyspace};
 use quorate_store::StoreError;
 use quorate_types::{KeyRange, LogIndex, Revision};
 use tokio::sync::Notify;
@@ -40,25 +40,25 @@ struct Live {
 
 impl Source for Live {
     type Item = Change;
-    type Place = ChangePlace;
+    type Place = ChangePosition;
 
     const KIND: ReaderKind = ReaderKind::Changes;
 
-    fn number(place: ChangePlace) -> u64 {
+    fn number(place: ChangePosition) -> u64 {
         place.revision.value()
     }
 
-    fn history(&self, _: ChangePlace) -> Result<Piece<Self>, quorate_state_machine::Error> {
+    fn history(&self, _: ChangePosition) -> Result<Piece<Self>, Error> {
         Err(StoreError::Failed("a watcher fell behind, which this measures nothing of".to_owned())
             .into())
     }
 
-    fn live(&self, after: ChangePlace) -> Option<Piece<Self>> {
+    fn live(&self, after: ChangePosition) -> Option<Piece<Self>> {
         let batches = self.feed.after_revision(Keyspace::User, after.revision, BATCHES_MAX)?;
         gather(&batches, &self.filter, after, BYTES_MAX, |_| Some(None)).map(Piece::from)
     }
 
-    fn is_behind(&self, place: ChangePlace, head: &FeedHead) -> bool {
+    fn is_behind(&self, place: ChangePosition, head: &FeedHead) -> bool {
         place.revision < head.kv_revision
     }
 }
@@ -112,7 +112,7 @@ fn batch(before: Revision) -> Published {
 async fn watch(source: Live, seen: Arc<Seen>, watchers: u64) {
     let metrics = Metrics::new();
     let head = source.feed.subscribe();
-    let cursor = Cursor::caught_up(source, head, ChangePlace::default()).measured(&metrics);
+    let cursor = Cursor::caught_up(source, head, ChangePosition::default()).measured(&metrics);
     let drain = CancellationToken::new();
     let (outages, needs) = (Outages::default(), Needs::Nothing);
     let terms = StreamScope {

@@ -21,7 +21,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{from_store_error, streaming::StreamScope};
-use quorate_state_machine::{Requirement, Requires, Rights, Verdict, View, Wanted};
+use quorate_state_machine::{Authorization, RequiredAccess, Requirement, Requires, Rights, View};
 use quorate_types::Duration;
 
 /// How long a node tries to catch up before it denies a call.
@@ -70,13 +70,13 @@ impl Api {
         let view = self.node.view();
         let rights = self.auth.rights(&view, &call.principal, None);
         let mut rights = rights.map_err(|refusal| self.auth.refused("", what, refusal))?;
-        let mut verdict = self.auth.judge(&view, &rights, permission)?;
+        let mut authorization = self.auth.authorize(&view, &rights, permission)?;
         drop(view);
         let is_unknown =
             !rights.is_known() && matches!(call.principal.client(), Principal::Token(_));
         let is_early = |rights: &Rights| self.requires_auth && rights.head().version == 0;
-        if is_unknown || is_early(&rights) || matches!(verdict, Verdict::Denied(_)) {
-            (rights, verdict) = Box::pin(self.judge_current(call, permission)).await?;
+        if is_unknown || is_early(&rights) || matches!(authorization, Authorization::Denied(_)) {
+            (rights, authorization) = Box::pin(self.authorize_current(call, permission)).await?;
         }
         if is_early(&rights) {
             let message =
@@ -84,8 +84,10 @@ impl Api {
             return Err(refusal(Reason::NoQuorum, message));
         }
         // The authorization of the request will report the same result.
-        if *permission != Permission::OfRequest || !matches!(verdict, Verdict::Observed(_)) {
-            self.auth.conclude(&rights, verdict, what)?;
+        if *permission != Permission::OfRequest
+            || !matches!(authorization, Authorization::Observed(_))
+        {
+            self.auth.enforce(&rights, authorization, what)?;
         }
         if let Some(home) = rights.home().filter(|_| call.operation.kind.is_open_ended()) {
             call.share = Some(call.quotas.admit_namespace(call.operation, home)?);
@@ -103,7 +105,7 @@ impl Api {
     pub async fn log_in(&self, user: &str, token: &str, mut call: Call) -> Result<(), Refusal> {
         call.principal = if call.is_confidential() {
             Principal::Token(token_sha256(token.as_bytes()))
-        } else if self.rights_of_anyone()?.head().version == 0 {
+        } else if self.anonymous_rights()?.head().version == 0 {
             Principal::Anonymous
         } else {
             Principal::ExposedToken
@@ -158,11 +160,11 @@ impl Api {
     /// `NO_QUORUM`.
     pub async fn enforcement(&self, call: &Call) -> Result<(bool, u64), Refusal> {
         self.barrier(call.deadline).await?;
-        let rights = self.rights_of_anyone()?;
+        let rights = self.anonymous_rights()?;
         Ok((rights.is_restricted(), rights.head().version))
     }
 
-    fn rights_of_anyone(&self) -> Result<Arc<Rights>, Refusal> {
+    fn anonymous_rights(&self) -> Result<Arc<Rights>, Refusal> {
         self.auth.rights(&self.node.view(), &Principal::Anonymous, None)
     }
 
@@ -207,7 +209,7 @@ impl Api {
     }
 
     /// Authorizes a read on its view, and returns the view as the caller may see it.
-    pub(crate) fn judged(
+    pub(crate) fn authorized_view(
         &self,
         view: View,
         call: &Call,
@@ -215,7 +217,7 @@ impl Api {
     ) -> Result<View, Refusal> {
         let caller = (&call.principal, call.rights.as_ref());
         let rights = self.auth.check(&view, caller, request, call.label())?;
-        Ok(view.seen_by(rights))
+        Ok(view.for_viewer(rights))
     }
 
     /// The rights of a call when it was authenticated.
@@ -231,26 +233,26 @@ impl Api {
         request: &(impl Requires + Sync),
     ) -> Result<Arc<Rights>, Refusal> {
         let mut rights = self.rights(call)?;
-        let mut verdict = self.auth.judge(&self.node.view(), &rights, request)?;
-        if matches!(verdict, Verdict::Denied(_)) {
-            (rights, verdict) = Box::pin(self.judge_current(call, request)).await?;
+        let mut authorization = self.auth.authorize(&self.node.view(), &rights, request)?;
+        if matches!(authorization, Authorization::Denied(_)) {
+            (rights, authorization) = Box::pin(self.authorize_current(call, request)).await?;
         }
-        self.auth.conclude(&rights, verdict, call.label())?;
+        self.auth.enforce(&rights, authorization, call.label())?;
         Ok(rights)
     }
 
     /// Authorizes a request on a state that has all changes that were acknowledged before.
-    async fn judge_current(
+    async fn authorize_current(
         &self,
         call: &Call,
         request: &(dyn Requires + Sync),
-    ) -> Result<(Arc<Rights>, Verdict), Refusal> {
+    ) -> Result<(Arc<Rights>, Authorization), Refusal> {
         let limit = Instant::now() + CATCH_UP_MAX;
         let is_current = self.barrier(Some(call.deadline.map_or(limit, |it| it.min(limit)))).await;
         let view = self.node.view();
         let rights = self.auth.rights(&view, &call.principal, None)?;
-        match (self.auth.judge(&view, &rights, request)?, is_current) {
-            (Verdict::Denied(denial), Err(_)) if call.principal != Principal::Anonymous => {
+        match (self.auth.authorize(&view, &rights, request)?, is_current) {
+            (Authorization::Denied(denial), Err(_)) if call.principal != Principal::Anonymous => {
                 let message = format!(
                     "this node cannot reach the leader to confirm its permissions: use another \
                      node; by its own state, {}",
@@ -258,7 +260,7 @@ impl Api {
                 );
                 Err(refusal(Reason::NoQuorum, message))
             }
-            (verdict, _) => Ok((rights, verdict)),
+            (authorization, _) => Ok((rights, authorization)),
         }
     }
 
@@ -281,7 +283,11 @@ impl Api {
 
     /// As [`Api::scope`], for a stream that ends when its caller loses its credential or one of these
     /// accesses.
-    pub(crate) fn guarded_scope(&self, call: Call, wanted: Vec<Wanted<'static>>) -> StreamScope {
+    pub(crate) fn guarded_scope(
+        &self,
+        call: Call,
+        wanted: Vec<RequiredAccess<'static>>,
+    ) -> StreamScope {
         let guard = Arc::new(self.guard(&call, None, wanted));
         StreamScope { guard: Some(guard), ..self.scope(call) }
     }

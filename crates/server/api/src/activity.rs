@@ -20,14 +20,14 @@ use quorate_runtime::Clock;
 use quorate_types::{Duration, Instant, NodeId};
 
 /// How long the node records after an observation.
-const RECORD_FOR: Duration = Duration::from_secs(10);
+const RECORDING_DURATION: Duration = Duration::from_secs(10);
 
 /// The number of sampled requests that are kept.
 const SAMPLES_MAX: usize = 16;
 
 /// In each window, this many successful requests are sampled, and as many failed ones.
 const SAMPLES_PER_WINDOW: usize = 2;
-const WINDOW: Duration = Duration::from_millis(200);
+const SAMPLE_WINDOW: Duration = Duration::from_millis(200);
 
 /// The recent activity of a node.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ struct Counts {
     requests: [u64; 2],
     latencies: BTreeMap<u64, u64>,
     samples: VecDeque<ObservedRequest>,
-    window_ends: Instant,
+    window_end: Instant,
     /// Successful and failed requests that were sampled in this window.
     sampled: [usize; 2],
 }
@@ -77,8 +77,8 @@ impl Activity {
         if let Some(latency) = latency {
             *counts.latencies.entry(bucket(latency)).or_default() += 1;
         }
-        if now >= counts.window_ends {
-            counts.window_ends = now.after(WINDOW);
+        if now >= counts.window_end {
+            counts.window_end = now.after(SAMPLE_WINDOW);
             counts.sampled = [0; 2];
         }
         if counts.sampled[class] < SAMPLES_PER_WINDOW
@@ -97,7 +97,7 @@ impl Activity {
     pub(crate) fn report(&self, into: &mut ObserveResponse) {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.clock.now();
-        counts.until = now.after(RECORD_FOR);
+        counts.until = now.after(RECORDING_DURATION);
         self.is_observed.store(true, Relaxed);
         into.uptime_us = now.as_nanos().div_ceil(1_000);
         [into.answered, into.failed] = counts.requests;
@@ -153,7 +153,7 @@ mod tests {
         };
         assert_eq!(load(), (0, 0, 0));
         assert_eq!(load(), (9_999, 1, 3), "the rare failure is sampled too");
-        tokio::time::advance(2 * RECORD_FOR).await;
+        tokio::time::advance(2 * RECORDING_DURATION).await;
         assert_eq!(load(), (9_999, 1, 3));
         assert_eq!(bucket(Duration::from_micros(1_025)), 1_152);
     }

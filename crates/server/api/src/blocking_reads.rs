@@ -87,32 +87,34 @@ async fn run<T: Send + 'static>(
     let permit = Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed");
     // This handle is dropped together with the future, which stops the read.
     let caller = Arc::new(());
-    let rows = Watched { rows: Arc::clone(view.reader()), caller: Arc::downgrade(&caller) };
+    let rows =
+        CancellableReader { rows: Arc::clone(view.reader()), caller: Arc::downgrade(&caller) };
     let view = view.through(Arc::new(rows));
     let work = move || {
-        let answer = read(&view);
+        let response = read(&view);
         drop(view);
         drop(permit);
-        answer
+        response
     };
-    let answer = quorate_runtime::blocking(work).await;
+    let response = quorate_runtime::blocking(work).await;
     drop(caller);
-    answer.map_err(|error| refusal(Reason::Internal, format!("cannot read the state: {error}")))?
+    response
+        .map_err(|error| refusal(Reason::Internal, format!("cannot read the state: {error}")))?
 }
 
 /// A reader that returns rows only as long as the caller waits.
-struct Watched {
+struct CancellableReader {
     rows: Arc<dyn Reader>,
     caller: Weak<()>,
 }
 
-impl Watched {
+impl CancellableReader {
     fn watch<'a>(&'a self, rows: Rows<'a>) -> Rows<'a> {
         Box::new(rows.take_while(|_| self.caller.strong_count() > 0))
     }
 }
 
-impl Reader for Watched {
+impl Reader for CancellableReader {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.rows.get(key)
     }

@@ -4,7 +4,8 @@
 //! has determined about the request, or options that only another protocol offers (decision 2).
 
 use crate::{
-    areas::discovery::refuse_nodes, auth::guard::wanted_by, call::Call, node::Api, operation::Kind,
+    areas::discovery::refuse_nodes, auth::guard::required_accesses, call::Call, node::Api,
+    operation::Kind,
 };
 use quorate_proto::{
     Unary,
@@ -86,7 +87,8 @@ impl Api {
         if call.operation.kind != Kind::Wait {
             return self.propose_allowed(op, &rights, &call).await;
         }
-        let guard = may_wait(&op).then(|| self.guard(&call, Some(rights.clone()), wanted_by(&op)));
+        let guard =
+            may_wait(&op).then(|| self.guard(&call, Some(rights.clone()), required_accesses(&op)));
         Box::pin(call.run_waiting(guard.is_some(), |call| async move {
             let proposal = self.propose_allowed(op, &rights, &call);
             match guard {

@@ -5,34 +5,34 @@ use std::{
     sync::{Arc, Mutex, PoisonError, Weak},
 };
 
-use quorate_state_machine::Seen;
+use quorate_state_machine::SearchCursor;
 use quorate_types::LogIndex;
 
 /// One lock for each group with waiting fetches. The fetches search for events one at a time, so
 /// that an event leads to one command of this node and not to one for each consumer.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(Mutex<BTreeMap<String, Weak<Turn>>>);
+pub(crate) struct FetchLocks(Mutex<BTreeMap<String, Weak<FetchLock>>>);
 
-type Turn = tokio::sync::Mutex<Looked>;
+type FetchLock = tokio::sync::Mutex<FetchProgress>;
 
 /// The result of this node's last search for the events of a group.
 #[derive(Debug, Default)]
-pub(crate) struct Looked {
-    pub(crate) seen: Seen,
+pub(crate) struct FetchProgress {
+    pub(crate) seen: SearchCursor,
     /// The log index at which no consumer had an event to fetch.
-    pub(crate) nothing_at: Option<LogIndex>,
+    pub(crate) empty_at: Option<LogIndex>,
 }
 
-impl Turns {
-    pub(crate) fn of(&self, group: &str) -> Arc<Turn> {
+impl FetchLocks {
+    pub(crate) fn of(&self, group: &str) -> Arc<FetchLock> {
         // Each change of the map is atomic, so a poisoned lock is harmless.
-        let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(turn) = turns.get(group).and_then(Weak::upgrade) {
-            return turn;
+        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(fetch_lock) = locks.get(group).and_then(Weak::upgrade) {
+            return fetch_lock;
         }
-        turns.retain(|_, turn| turn.strong_count() > 0);
-        let turn = Arc::default();
-        turns.insert(group.to_owned(), Arc::downgrade(&turn));
-        turn
+        locks.retain(|_, fetch_lock| fetch_lock.strong_count() > 0);
+        let fetch_lock = Arc::default();
+        locks.insert(group.to_owned(), Arc::downgrade(&fetch_lock));
+        fetch_lock
     }
 }

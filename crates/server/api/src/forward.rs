@@ -24,7 +24,7 @@ pub const FORWARDED_BYTES_MAX: usize = 256 << 10;
 
 /// How long a read waits before it is forwarded although no problem is known; at most half of the
 /// read's remaining time.
-const PATIENCE: Duration = Duration::from_millis(500);
+const FORWARD_DELAY: Duration = Duration::from_millis(500);
 
 /// The backoff before the other nodes are asked again if none of them could respond; doubled each
 /// time.
@@ -32,7 +32,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// Another node's encoded response or refusal. `None` if no other node could respond.
-pub type PeerAnswer<'a> = Pending<'a, Option<Result<Bytes, Refusal>>>;
+pub type PeerResponse<'a> = Pending<'a, Option<Result<Bytes, Refusal>>>;
 
 /// Forwards reads that this node cannot serve to other nodes.
 pub trait PeerReads: fmt::Debug + Send + Sync + 'static {
@@ -47,14 +47,14 @@ pub trait PeerReads: fmt::Debug + Send + Sync + 'static {
         message: Bytes,
         client: Principal,
         deadline: Option<Instant>,
-    ) -> PeerAnswer<'_>;
+    ) -> PeerResponse<'_>;
 }
 
 /// The source of a read's response.
 #[derive(Debug)]
 pub(crate) enum ReadSource<A> {
     /// This node's state.
-    Here,
+    Local,
     /// Another node's response.
     Peer(A),
 }
@@ -64,24 +64,24 @@ pub(crate) async fn find<R: Unary>(
     peer_reads: &dyn PeerReads,
     request: &R,
     call: &Call,
-    here: impl Future<Output = Result<(), Refusal>>,
+    local: impl Future<Output = Result<(), Refusal>>,
 ) -> Result<ReadSource<R::Response>, Refusal> {
     if matches!(call.principal, Principal::Forwarded(..)) {
         if peer_reads.is_needed() {
-            let sentence = "the fallback node cannot reach the leader either";
-            return Err(refusal(Reason::NotLeader, sentence));
+            let message = "the fallback node cannot reach the leader either";
+            return Err(refusal(Reason::NotLeader, message));
         }
-        return here.await.map(|()| ReadSource::Here);
+        return local.await.map(|()| ReadSource::Local);
     }
     tokio::select! {
         biased;
-        current = here => current.map(|()| ReadSource::Here),
-        answer = there(peer_reads, request, call) => answer.map(ReadSource::Peer),
+        current = local => current.map(|()| ReadSource::Local),
+        answer = read_from_peer(peer_reads, request, call) => answer.map(ReadSource::Peer),
     }
 }
 
 /// Another node's response. Retries until a node has one.
-async fn there<R: Unary>(
+async fn read_from_peer<R: Unary>(
     peer_reads: &dyn PeerReads,
     request: &R,
     call: &Call,
@@ -93,7 +93,7 @@ async fn there<R: Unary>(
     if !peer_reads.is_needed() {
         let now = Instant::now();
         let half = deadline.map(|deadline| deadline.saturating_duration_since(now) / 2);
-        sleep_until(now + half.map_or(PATIENCE, |half| half.min(PATIENCE))).await;
+        sleep_until(now + half.map_or(FORWARD_DELAY, |half| half.min(FORWARD_DELAY))).await;
     }
     let message = Bytes::from(request.encode_to_vec());
     let mut failures = 0;
@@ -102,8 +102,8 @@ async fn there<R: Unary>(
             .ask(R::METHOD.path, message.clone(), call.principal.clone(), deadline)
             .await
         {
-            Some(Ok(answer)) => match R::Response::decode(answer) {
-                Ok(answer) => return Ok(answer),
+            Some(Ok(response)) => match R::Response::decode(response) {
+                Ok(response) => return Ok(response),
                 Err(error) => tracing::warn!(%error, "malformed response from another node"),
             },
             Some(Err(refused)) => return Err(refused),

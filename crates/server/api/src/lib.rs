@@ -46,9 +46,9 @@ pub use auth::principal::Principal;
 pub use call::{AdmittedCall, Call};
 pub use change::Change;
 pub use documents::traffic;
-pub use forward::{FORWARDED_BYTES_MAX, PeerAnswer, PeerReads};
+pub use forward::{FORWARDED_BYTES_MAX, PeerReads, PeerResponse};
 pub use limits::{
-    overload::{OverloadControl, Why},
+    overload::{OverloadCause, OverloadControl},
     quotas::Limits,
 };
 pub use node::{Api, ApiOptions, ProbePolicy};
@@ -64,5 +64,5 @@ pub use quorate_replica::{
     streaming::{Queue, Updates},
 };
 pub use quorate_state_machine::{
-    COMMAND_BYTES_MAX, Names, Requirement, Requires, Rights, Wanted, cluster_names,
+    COMMAND_BYTES_MAX, Names, RequiredAccess, Requirement, Requires, Rights, cluster_names,
 };

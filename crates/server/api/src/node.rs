@@ -14,7 +14,7 @@ use crate::{
     auth::{authorizer::Authorizer, rates::Rates},
     blocking_reads::Reads,
     call::Call,
-    fetch_locks::Turns,
+    fetch_locks::FetchLocks,
     forward::PeerReads,
     joining,
     limits::quotas::Limits,
@@ -32,7 +32,7 @@ use quorate_replica::{
     Directory, Handle, Needs, from_store_error, streaming::StreamScope, to_refusal,
 };
 use quorate_state_machine::{
-    self as machine, Disk, Error, Keyspace, Policy, Requires, Rights, Verdict, View,
+    self as machine, Authorization, Disk, Error, Keyspace, Policy, Requires, Rights, View,
 };
 use quorate_store::StoreError;
 use quorate_types::{Duration, NodeId, Revision, SessionId};
@@ -88,7 +88,7 @@ pub struct Api {
     pub(crate) activity: Arc<Activity>,
     /// Runs reads that may take long.
     pub(crate) reads: Reads,
-    pub(crate) fetches: Turns,
+    pub(crate) fetches: FetchLocks,
     pub(crate) backups: Arc<Semaphore>,
     pub(crate) settings: ArcSwap<EffectiveResponse>,
 }
@@ -111,7 +111,7 @@ impl Api {
             pool,
             activity,
             reads: Reads::default(),
-            fetches: Turns::default(),
+            fetches: FetchLocks::default(),
             backups: Arc::new(Semaphore::new(BACKUPS_MAX)),
             settings: ArcSwap::default(),
         })
@@ -169,7 +169,7 @@ impl Api {
         if let Some(limited) = self.rates.admit(&self.node, rights, &op, rate)? {
             return Err(denied(limited.refusal));
         }
-        about(subject);
+        set_trace_subject(subject);
         let outcome = self.node.propose_as(Some(rights.actor()), op, call.deadline).await;
         match outcome.map_err(|refusal| self.refused(refusal))?.result {
             Some(outcome::Result::Refusal(refusal)) => Err(denied(refusal)),
@@ -204,8 +204,9 @@ impl Api {
         };
         let known = {
             let rights = self.rights(call)?;
-            let view = self.node.view().seen_by(Arc::clone(&rights));
-            let is_denied = matches!(self.auth.judge(&view, &rights, request)?, Verdict::Denied(_));
+            let view = self.node.view().for_viewer(Arc::clone(&rights));
+            let is_denied =
+                matches!(self.auth.authorize(&view, &rights, request)?, Authorization::Denied(_));
             match find(&view)? {
                 Some(session) if !session.is_zero() && !is_denied && is_own(&view, session)? => {
                     Some(session)
@@ -220,7 +221,7 @@ impl Api {
             }
         };
         let (view, early) = join!(self.view(false, call), early);
-        let view = self.judged(view?, call, request)?;
+        let view = self.authorized_view(view?, call, request)?;
         let Some(session) = find(&view)? else { return Ok(Renewed::Gone) };
         if session.is_zero() {
             return Ok(Renewed::WithoutSession);
@@ -300,7 +301,7 @@ pub(crate) enum Renewed {
 }
 
 /// Records the subject of the request for the log of slow requests.
-pub(crate) fn about(name: &[u8]) {
+pub(crate) fn set_trace_subject(name: &[u8]) {
     quorate_metrics::note(|trace| trace.subject = Subject::new(name));
 }
 
@@ -315,7 +316,7 @@ fn refused(directory: &Directory, mut refusal: Refusal) -> Refusal {
 }
 
 /// The response of a read, or its refusal.
-pub(crate) fn answer<T>(read: Result<T, impl Into<Error>>) -> Result<T, Refusal> {
+pub(crate) fn flatten_read<T>(read: Result<T, impl Into<Error>>) -> Result<T, Refusal> {
     read.map_err(to_refusal)
 }
 
@@ -325,8 +326,8 @@ pub(crate) fn revision(view: &View, keyspace: Keyspace) -> Result<Revision, Refu
 }
 
 /// The refusal of an invalid request.
-pub(crate) fn invalid(sentence: impl Into<String>) -> Refusal {
-    refusal(Reason::InvalidArgument, sentence)
+pub(crate) fn invalid(message: impl Into<String>) -> Refusal {
+    refusal(Reason::InvalidArgument, message)
 }
 
 #[cfg(test)]

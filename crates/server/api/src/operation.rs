@@ -2,7 +2,7 @@
 
 use quorate_proto::auth::v1::{self as auth, Access};
 use quorate_replica::Needs;
-use quorate_state_machine::{Names, Require, Requirement, Requires, Wanted};
+use quorate_state_machine::{Names, Require, RequiredAccess, Requirement, Requires};
 
 /// The kind of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,9 +86,9 @@ impl Requires for Permission {
         let wanted = match *self {
             Self::Public | Self::Credential | Self::OfRequest => return,
             Self::Cluster(access, name) => {
-                Wanted::new(access, auth::Kind::Cluster, Names::exact(name))
+                RequiredAccess::new(access, auth::Kind::Cluster, Names::exact(name))
             }
-            Self::Administrator => Wanted::ADMINISTRATOR,
+            Self::Administrator => RequiredAccess::ADMINISTRATOR,
         };
         require(Requirement::Grant(wanted));
     }

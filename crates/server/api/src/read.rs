@@ -94,13 +94,13 @@ impl Api {
         if !request.is_stale() {
             // The local read keeps waiting if this node's state has stalled, because another node
             // responds.
-            let here = self.catch_up(call.deadline, Needs::Leader);
-            let source = forward::find(&*self.peer_reads, &request, &call, here).await?;
+            let local = self.catch_up(call.deadline, Needs::Leader);
+            let source = forward::find(&*self.peer_reads, &request, &call, local).await?;
             if let ReadSource::Peer(response) = source {
                 return Ok(response);
             }
         }
-        let view = self.judged(self.node.view(), &call, &request)?;
+        let view = self.authorized_view(self.node.view(), &call, &request)?;
         let mut response = if request.is_short() {
             request.run(&view)?
         } else {

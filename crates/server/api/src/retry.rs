@@ -35,7 +35,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(160);
 
 /// What follows a refused attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Next {
+enum RetryAction {
     /// Retry with the same id.
     Retry,
     /// Retry with a later id, because this node's clock is behind.
@@ -48,14 +48,18 @@ enum Next {
 
 /// `may_have_applied` is whether an earlier attempt has an unknown outcome; `has_time` is whether
 /// another attempt fits before the deadline.
-const fn decide(reason: Reason, in_doubt: bool, has_time: bool) -> Next {
+const fn decide(reason: Reason, may_have_applied: bool, has_time: bool) -> RetryAction {
     match reason {
-        Reason::NotLeader | Reason::NoQuorum | Reason::OutcomeUnknown if has_time => Next::Retry,
+        Reason::NotLeader | Reason::NoQuorum | Reason::OutcomeUnknown if has_time => {
+            RetryAction::Retry
+        }
         // Retry under overload only if an earlier outcome is unknown.
-        Reason::Overloaded | Reason::RateLimited if in_doubt && has_time => Next::Retry,
-        Reason::RequestForgotten if !in_doubt && has_time => Next::RetryWithNewId,
-        _ if in_doubt && !is_outcome_unknown(reason) => Next::Unknown,
-        _ => Next::Fail,
+        Reason::Overloaded | Reason::RateLimited if may_have_applied && has_time => {
+            RetryAction::Retry
+        }
+        Reason::RequestForgotten if !may_have_applied && has_time => RetryAction::RetryWithNewId,
+        _ if may_have_applied && !is_outcome_unknown(reason) => RetryAction::Unknown,
+        _ => RetryAction::Fail,
     }
 }
 
@@ -89,8 +93,8 @@ impl Api {
         let limit = Instant::now() + RETRY_TIMEOUT;
         let deadline = call.deadline.map_or(limit, |deadline| deadline.min(limit));
         call.deadline = Some(deadline);
-        let mut id = draw_id(self.node.wall().as_millis());
-        let (mut in_doubt, mut failures) = (false, 0);
+        let mut id = generate_id(self.node.wall().as_millis());
+        let (mut may_have_applied, mut failures) = (false, 0);
         loop {
             // The clone shares keys and values.
             let mut attempt = op.clone();
@@ -100,11 +104,13 @@ impl Api {
                 Err(refused) => refused,
             };
             let resume = Instant::now() + backoff::doubled(PAUSE_MIN, failures, PAUSE_MAX);
-            match decide(refused.reason(), in_doubt, resume + PAUSE_MAX < deadline) {
-                Next::Retry => in_doubt |= is_outcome_unknown(refused.reason()),
-                Next::RetryWithNewId => id = draw_id(cluster_time_ms(&refused).saturating_add(1)),
-                Next::Fail => return Err(refused),
-                Next::Unknown => return Err(unknown(&refused)),
+            match decide(refused.reason(), may_have_applied, resume + PAUSE_MAX < deadline) {
+                RetryAction::Retry => may_have_applied |= is_outcome_unknown(refused.reason()),
+                RetryAction::RetryWithNewId => {
+                    id = generate_id(cluster_time_ms(&refused).saturating_add(1))
+                }
+                RetryAction::Fail => return Err(refused),
+                RetryAction::Unknown => return Err(unknown(&refused)),
             }
             sleep_until(resume).await;
             failures += 1;
@@ -114,7 +120,7 @@ impl Api {
 
 /// A UUIDv7 (RFC 9562) of this time. A counter with a random start saves a system call for each
 /// write.
-fn draw_id(time_ms: u64) -> Uuid {
+fn generate_id(time_ms: u64) -> Uuid {
     static NEXT: LazyLock<AtomicU64> =
         LazyLock::new(|| AtomicU64::new(Uuid::new_v4().as_u64_pair().1));
     let number = NEXT.fetch_add(1, Ordering::Relaxed) & (u64::MAX >> 2);
@@ -137,7 +143,7 @@ fn unknown(last: &Refusal) -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::{
-        Next::{Fail, Retry, RetryWithNewId, Unknown},
+        RetryAction::{Fail, Retry, RetryWithNewId, Unknown},
         *,
     };
 
@@ -154,7 +160,8 @@ mod tests {
             (Reason::RequestForgotten, [RetryWithNewId, Unknown, Fail, Unknown]),
             (Reason::SessionNotFound, [Fail, Unknown, Fail, Unknown]),
         ] {
-            let decided = cases.map(|(in_doubt, has_time)| decide(reason, in_doubt, has_time));
+            let decided = cases
+                .map(|(may_have_applied, has_time)| decide(reason, may_have_applied, has_time));
             assert_eq!(decided, expected, "{reason:?}");
         }
     }
@@ -171,7 +178,7 @@ mod tests {
 
     #[test]
     fn ids_differ_and_show_their_time() {
-        let [first, second] = [1_700_000_000_123; 2].map(draw_id);
+        let [first, second] = [1_700_000_000_123; 2].map(generate_id);
         assert_ne!(first, second);
         assert_eq!(first.get_variant(), uuid::Variant::RFC4122);
         assert_eq!(first.get_timestamp().unwrap().to_unix(), (1_700_000_000, 123_000_000));

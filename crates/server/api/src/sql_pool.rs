@@ -38,7 +38,7 @@ const SPARE_STATEMENTS: usize = 8;
 const GUARANTEED_SHARE: usize = 512;
 
 /// An operation of this many steps takes about one time slice, so it yields to waiting jobs first.
-const TURN_STEPS: u64 = 100_000;
+const STEPS_PER_SLICE: u64 = 100_000;
 
 /// The limits of a node's queries.
 #[derive(Clone, Copy, Debug)]
@@ -53,10 +53,10 @@ pub struct SqlLimits {
 
 /// The threads and limits of a node's queries. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Pool(Arc<Shared>);
+pub struct Pool(Arc<PoolState>);
 
 #[derive(Debug)]
-struct Shared {
+struct PoolState {
     threads: Background,
     limits: SqlLimits,
     metrics: Metrics,
@@ -84,7 +84,7 @@ impl Pool {
         let threads = Background::start("sql", THREADS_MAX)?;
         let statements = Quota::new(Resource::Statements, limits.queries_max);
         let spare = Quota::new(Resource::Statements, SPARE_STATEMENTS);
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(PoolState {
             threads,
             limits,
             metrics,
@@ -230,7 +230,7 @@ impl Lease {
     pub fn pace(&self) -> Pace {
         let account = Arc::downgrade(&self.0);
         Pace::new(move |usage| {
-            if usage.steps < TURN_STEPS && !Background::is_turn_over() {
+            if usage.steps < STEPS_PER_SLICE && !Background::is_turn_over() {
                 return true;
             }
             let Some(lease) = account.upgrade().map(Self) else { return false };
@@ -244,7 +244,7 @@ impl Lease {
     }
 
     /// Yields if the job's time slice is over. Returns whether its caller still waits.
-    pub(crate) fn take_turns(&self) -> bool {
+    pub(crate) fn yield_if_due(&self) -> bool {
         if Background::is_turn_over() {
             Background::yield_turn();
         }

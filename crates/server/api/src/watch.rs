@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{auth::guard::wanted_by, call::Call, node::Api};
+use crate::{auth::guard::required_accesses, call::Call, node::Api};
 use quorate_proto::command::v1::Refusal;
 use quorate_replica::streaming::{Guard as _, Updates};
 use quorate_state_machine::Requires;
@@ -40,7 +40,7 @@ impl Api {
             return request.open(self, call).await;
         }
         let rights = self.authorize(&call, &request).await?;
-        let guard = Arc::new(self.guard(&call, Some(rights), wanted_by(&request)));
+        let guard = Arc::new(self.guard(&call, Some(rights), required_accesses(&request)));
         call.guard = Some(Arc::clone(&guard));
         let opened = request.open(self, call).await;
         // `open` may have read a newer state, and even a refusal reveals something about it.

@@ -29,7 +29,8 @@ use crate::{
     spans::Spans,
 };
 use quorate_api::{
-    Activity, Admission, Api, Arrival, Class, Kind, Operation, Principal, Refusal, Rejection, Why,
+    Activity, Admission, Api, Arrival, Class, Kind, Operation, OverloadCause, Principal, Refusal,
+    Rejection,
 };
 use quorate_metrics::{MethodMetrics, Metrics, Stage, Trace, traced};
 use quorate_net::Caller;
@@ -49,7 +50,7 @@ pub struct Requests {
     /// Authenticates calls; `None` in tests without a node.
     api: Option<Arc<Api>>,
     services: Services,
-    /// The prepared headers of each rejection by overload control, by class and by [`Why`].
+    /// The prepared headers of each rejection by overload control, by class and by [`OverloadCause`].
     rejections: [[HeaderMap; 2]; 4],
     /// The address that responses name as the leader's. They name none until it is set.
     pub leader: LeaderHint,
@@ -108,15 +109,17 @@ impl Requests {
         services: Services,
         reporters: Arc<Reporters>,
     ) -> Self {
-        let headers = |why: Why, class| refuse(protocol, why.refusal(class)).into_parts().0.headers;
+        let headers =
+            |why: OverloadCause, class| refuse(protocol, why.refusal(class)).into_parts().0.headers;
         Self {
             protocol,
             methods: methods(protocol, &reporters.metrics),
             admission,
             api,
             services,
-            rejections: Class::ALL
-                .map(|class| [headers(Why::Limit, class), headers(Why::Shed, class)]),
+            rejections: Class::ALL.map(|class| {
+                [headers(OverloadCause::Limit, class), headers(OverloadCause::Shed, class)]
+            }),
             leader: LeaderHint::default(),
             reporters,
         }

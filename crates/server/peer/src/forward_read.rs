@@ -16,7 +16,7 @@ use tokio::{
 };
 use tonic::{Code, Status};
 
-use quorate_api::{PeerAnswer, PeerReads, Principal};
+use quorate_api::{PeerReads, PeerResponse, Principal};
 use quorate_balance::{Avoid, Balancer, Endpoint, Error, Http2Connector, Picked, Resolver};
 use quorate_proto::{
     NODE_SERVICE,
@@ -33,7 +33,7 @@ use quorate_replica::{
     streaming::{Changes, Cursor},
 };
 use quorate_resilience::{backoff, outlier};
-use quorate_state_machine::{ChangePlace, Keyspace, View};
+use quorate_state_machine::{ChangePosition, Keyspace, View};
 use quorate_types::{Duration, KeyRange, NodeId};
 
 use crate::{
@@ -194,7 +194,7 @@ impl PeerReads for Reads {
         message: Bytes,
         client: Principal,
         deadline: Option<Instant>,
-    ) -> PeerAnswer<'_> {
+    ) -> PeerResponse<'_> {
         let mut request =
             ServeReadRequest { method: method.to_owned(), message, ..Default::default() };
         match client {
@@ -247,7 +247,8 @@ impl OwnState {
                 let range = KeyRange::prefix(format!("{NODE_SERVICE}\0").as_bytes());
                 let changes = Changes::new(self.node.clone(), Keyspace::Instances, range);
                 let head = self.node.feed().subscribe();
-                self.changes = Some(Cursor::caught_up(changes, head, ChangePlace::after(revision)));
+                self.changes =
+                    Some(Cursor::caught_up(changes, head, ChangePosition::after(revision)));
             }
         }
         let (view, me) = (self.node.view(), self.node.directory().node_id);

@@ -349,7 +349,7 @@ fn streams(query: &Query, output: &str) -> QueryStreams {
 /// What a command of [`Definitions::change`] has done, for people.
 #[must_use]
 pub fn message(op: &Op, CatalogChanged { changed, replaced }: CatalogChanged) -> String {
-    let (kind, name, done, needless) = match op {
+    let (kind, name, done, unchanged) = match op {
         Op::CreateDefinition(CreateDefinition { definition: Some(new), .. }) => {
             (new.kind(), &new.name, "created", "exists already")
         }
@@ -366,8 +366,8 @@ pub fn message(op: &Op, CatalogChanged { changed, replaced }: CatalogChanged) ->
                     false => format!("queries {names} exist already"),
                 };
             };
-            let needless = if *or_replace { "is unchanged" } else { "exists already" };
-            (new.kind(), &new.name, if replaced { "replaced" } else { "created" }, needless)
+            let unchanged = if *or_replace { "is unchanged" } else { "exists already" };
+            (new.kind(), &new.name, if replaced { "replaced" } else { "created" }, unchanged)
         }
         Op::DropDefinition(drop) => (drop.kind(), &drop.name, "dropped", "does not exist"),
         Op::PauseQuery(pause) => (ObjectKind::Query, &pause.name, "paused", "is paused already"),
@@ -375,5 +375,5 @@ pub fn message(op: &Op, CatalogChanged { changed, replaced }: CatalogChanged) ->
         _ => return String::new(),
     };
     let kind = kind_name(kind);
-    if changed { format!("{done} {kind} {name}") } else { format!("{kind} {name} {needless}") }
+    if changed { format!("{done} {kind} {name}") } else { format!("{kind} {name} {unchanged}") }
 }

@@ -17,5 +17,5 @@ mod tests;
 pub use convert::{columns, event, headers, invalid_sql, progress};
 pub use definitions::{Definitions, at_start, kind, message};
 pub use outbox::EntrySize;
-pub use owner::{Owner, Step};
+pub use owner::{Owner, OwnerStep};
 pub use run::Batch;

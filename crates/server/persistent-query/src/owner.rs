@@ -28,7 +28,7 @@ const IDLE_COMMIT_INTERVAL: Duration = Duration::from_secs(30);
 /// What the caller does before the next [`Owner::step`].
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it is returned, and never stored")]
-pub enum Step {
+pub enum OwnerStep {
     /// Nothing; other queries may run.
     Continue,
     /// Passes the next events to [`Owner::deliver`], if there are any in time.
@@ -89,19 +89,21 @@ impl Owner {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn step(&mut self, now: Instant, view: &View) -> Result<Step, StoreError> {
-        let Some(row) = view.owned_query(self.of.id, self.of.epoch)? else { return Ok(Step::Stop) };
+    pub fn step(&mut self, now: Instant, view: &View) -> Result<OwnerStep, StoreError> {
+        let Some(row) = view.owned_query(self.of.id, self.of.epoch)? else {
+            return Ok(OwnerStep::Stop);
+        };
         if let Some(part) = self.next_part(&row) {
-            return Ok(Step::Propose(Op::CommitQuery(part)));
+            return Ok(OwnerStep::Propose(Op::CommitQuery(part)));
         }
         if let Some(failure) = self.failure.as_ref().filter(|of| of.after <= row.progress.position)
         {
             self.run = None;
-            return Ok(Step::Propose(Self::pause(&self.of, &failure.reason)));
+            return Ok(OwnerStep::Propose(Self::pause(&self.of, &failure.reason)));
         }
         let Some(run) = &mut self.run else {
             self.plan(view, &row)?;
-            return Ok(Step::Continue);
+            return Ok(OwnerStep::Continue);
         };
         let last = self.failure.as_ref().map(|failure| failure.after);
         let worked = match run.loading {
@@ -110,14 +112,15 @@ impl Owner {
         };
         if let Err(failure) = worked {
             (self.run, self.failure) = (None, Some(failure));
-            return Ok(Step::Continue);
+            return Ok(OwnerStep::Continue);
         }
-        let has_news = !run.outbox.is_empty() || run.engine.counts().events != row.progress.events;
+        let has_changes =
+            !run.outbox.is_empty() || run.engine.counts().events != row.progress.events;
         let interval = if run.loading.is_some() {
-            return Ok(Step::Continue);
-        } else if last == Some(run.position) || (has_news && run.is_full(self.size)) {
+            return Ok(OwnerStep::Continue);
+        } else if last == Some(run.position) || (has_changes && run.is_full(self.size)) {
             Some(Duration::ZERO)
-        } else if has_news || (run.caught_up && !row.progress.caught_up) {
+        } else if has_changes || (run.caught_up && !row.progress.caught_up) {
             Some(COMMIT_INTERVAL)
         } else if run.position == row.progress.position {
             None
@@ -133,12 +136,12 @@ impl Owner {
             self.committed_at = Some(now);
         } else if run.batch.is_none() {
             let from_feed = run.position >= row.created_after;
-            return Ok(Step::Read { after: run.position, until, from_feed });
+            return Ok(OwnerStep::Read { after: run.position, until, from_feed });
         }
-        Ok(Step::Continue)
+        Ok(OwnerStep::Continue)
     }
 
-    /// Takes the events that [`Step::Read`] has asked for.
+    /// Takes the events that [`OwnerStep::Read`] has asked for.
     pub fn deliver(&mut self, batch: Batch) {
         if let Some(Err(mut failure)) = self.run.as_mut().map(|run| run.accept(batch)) {
             if let Some(first) = &self.failure {
@@ -148,13 +151,13 @@ impl Owner {
         }
     }
 
-    /// The events that [`Step::Read`] asks for.
+    /// The events that [`OwnerStep::Read`] asks for.
     #[must_use]
     pub fn selections(&self) -> Vec<Selection> {
         self.run.as_ref().map(|run| run.query.selections()).unwrap_or_default()
     }
 
-    /// Whether [`Step::Read`] also asks for batches that only have a later log time.
+    /// Whether [`OwnerStep::Read`] also asks for batches that only have a later log time.
     #[must_use]
     pub fn follows_log_time(&self) -> bool {
         self.run.as_ref().is_some_and(|run| run.engine.follows_log_time())
@@ -188,7 +191,7 @@ impl Owner {
         self.proposed.take_if(|part| part.sequence < row.sequence);
         if self.proposed.is_none() {
             let mut part = CommitQuery::default();
-            if !row.owes_output() {
+            if !row.has_pending_output() {
                 let (progress, full) = self.committing.clone()?;
                 let outbox = &mut self.run.as_mut()?.outbox;
                 part = outbox.take_part(self.size);

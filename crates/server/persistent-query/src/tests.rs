@@ -84,9 +84,9 @@ impl Node {
         let mut has_read = false;
         let op = loop {
             match owner.step(now, &view).unwrap() {
-                Step::Continue => has_read &= !owner.selections().is_empty(),
-                Step::Propose(op) => break op,
-                Step::Read { after, .. } if !has_read => {
+                OwnerStep::Continue => has_read &= !owner.selections().is_empty(),
+                OwnerStep::Propose(op) => break op,
+                OwnerStep::Read { after, .. } if !has_read => {
                     let page = view.merged_page(&[], &["in"], after, usize::MAX).unwrap().unwrap();
                     owner.deliver(Batch {
                         events: page.events.into(),
@@ -97,7 +97,7 @@ impl Node {
                     });
                     has_read = true;
                 }
-                Step::Read { .. } | Step::Stop => return None,
+                OwnerStep::Read { .. } | OwnerStep::Stop => return None,
             }
         };
         drop(view);
@@ -113,8 +113,8 @@ impl Node {
     fn until_read(&mut self) -> bool {
         loop {
             match self.owner.as_mut().unwrap().step(Instant::ZERO, &self.h.view()).unwrap() {
-                Step::Read { from_feed, .. } => return from_feed,
-                step => assert!(matches!(step, Step::Continue), "{step:?}"),
+                OwnerStep::Read { from_feed, .. } => return from_feed,
+                step => assert!(matches!(step, OwnerStep::Continue), "{step:?}"),
             }
         }
     }

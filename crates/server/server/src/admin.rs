@@ -42,7 +42,7 @@ use quorate_proto::{
     group::v1::ListRequest,
 };
 use quorate_runtime::tcp::TcpListener;
-use quorate_state_machine::{ApplyFailure, Rights, View, Wanted};
+use quorate_state_machine::{ApplyFailure, RequiredAccess, Rights, View};
 use quorate_store::StoreError;
 use quorate_types::Duration;
 
@@ -190,7 +190,7 @@ async fn metrics(
             api.metrics().set_decisions(it.commits, it.aborts);
             api.metrics().set_in_doubt(it.in_doubt, oldest, scan);
         }
-        let check = |principal| api.check(&principal, &Vec::<Wanted<'_>>::new(), "metrics");
+        let check = |principal| api.check(&principal, &Vec::<RequiredAccess<'_>>::new(), "metrics");
         Ok::<_, Refusal>(named(&view, principal.map(check).transpose()?, failure.as_deref()))
     };
     // It counts the newest events, which takes too long for the thread of the connections.
@@ -222,7 +222,7 @@ fn named(
         None => Arc::new(view.rights_of(Actor::default())?),
     };
     let named = failure_series(failure, rights.is_restricted());
-    let view = if rights.is_restricted() { view.clone().seen_by(rights) } else { view.clone() };
+    let view = if rights.is_restricted() { view.clone().for_viewer(rights) } else { view.clone() };
     // A cluster has no more groups or namespaces than fit into a page.
     for it in view.groups(&ListRequest::default())?.groups {
         let counts = GroupCounts { lag: it.lag, parked: it.parked_count, missed: it.missed_count };

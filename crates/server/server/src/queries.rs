@@ -21,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use quorate_api::sql::{Input, Lease, Pool};
 use quorate_metrics::QueryKind;
-use quorate_persistent_query::{EntrySize, Owner, Step};
+use quorate_persistent_query::{EntrySize, Owner, OwnerStep};
 use quorate_proto::command::v1::{AssignQueries, Refusal, command::Op, outcome};
 use quorate_replica::{Handle, from_store_error};
 use quorate_state_machine::{Assignment, OFFER_TTL};
@@ -152,10 +152,10 @@ impl Persistent {
             lease.check()?;
             lease.set_memory(owner.memory_bytes())?;
             match step {
-                Step::Continue => {}
-                Step::Stop => return Ok(()),
-                Step::Propose(op) => drop(self.propose(op).await?),
-                Step::Read { after, until, from_feed } => {
+                OwnerStep::Continue => {}
+                OwnerStep::Stop => return Ok(()),
+                OwnerStep::Propose(op) => drop(self.propose(op).await?),
+                OwnerStep::Read { after, until, from_feed } => {
                     input.take_if(|input: &mut Input| input.position() != after);
                     let input = input.get_or_insert_with(|| {
                         let (of, timed) = (owner.selections(), owner.follows_log_time());
@@ -182,7 +182,7 @@ impl Persistent {
         lease: &Lease,
         mut owner: Box<Owner>,
         age: Duration,
-    ) -> Result<(Box<Owner>, Step), Refusal> {
+    ) -> Result<(Box<Owner>, OwnerStep), Refusal> {
         let node = self.node.clone();
         let job = move || {
             let before = owner.counts();

@@ -103,7 +103,7 @@ impl RequestRow {
 }
 
 /// The time in a UUIDv7; other versions have none.
-fn drawn_at(uuid: Uuid) -> Option<LogTime> {
+fn generated_at(uuid: Uuid) -> Option<LogTime> {
     let is_v7 = uuid.get_version_num() == 7 && uuid.get_variant() == Variant::RFC4122;
     let millis = u64::try_from(uuid.as_u128() >> 80).expect("48 bits");
     is_v7.then(|| LogTime::from_millis(millis))
@@ -115,14 +115,14 @@ pub(crate) fn refuse_forgotten(
     request_id: &str,
 ) -> Result<Option<Refusal>, StoreError> {
     let Ok(RequestId::Uuid(uuid)) = RequestId::parse(request_id) else { return Ok(None) };
-    let Some(drawn) = drawn_at(uuid) else { return Ok(None) };
+    let Some(generated) = generated_at(uuid) else { return Ok(None) };
     plant!(ForgottenRequestRunsAgain => return Ok(None));
     let Requester { user, window } = buffer.requester();
     let forgotten_ms = Window::load(buffer, window)?.forgotten_ms.max(buffer.counters.forgotten_ms);
-    if drawn.as_millis() > forgotten_ms || buffer.requests.number(uuid, user).is_some() {
+    if generated.as_millis() > forgotten_ms || buffer.requests.number(uuid, user).is_some() {
         return Ok(None);
     }
-    let behind = buffer.time_of_day().since(drawn);
+    let behind = buffer.time_of_day().since(generated);
     let message = format!(
         "request {uuid} was generated {behind:?} ago by the cluster's clock, and the cluster no \
          longer remembers requests of that time: read the state to see whether an earlier attempt \
@@ -146,7 +146,7 @@ pub(crate) fn load(reader: &dyn Reader) -> Result<Requests, StoreError> {
 }
 
 /// What is known of a request: the outcome to repeat, or `None` if it is not remembered.
-pub(crate) fn recall(
+pub(crate) fn lookup(
     buffer: &WriteBuffer<'_>,
     request_id: &str,
     fingerprint: Fingerprint,
@@ -191,7 +191,7 @@ pub(crate) fn remember(
     let Ok(id) = RequestId::parse(request_id) else { return Ok(()) };
     forget(buffer, requester.user, request_id)?;
     let mut window = Window::load(buffer, requester.window)?;
-    let outcome = Some(repeatable(buffer, &window, id, outcome));
+    let outcome = Some(retry_outcome(buffer, &window, id, outcome));
     let mut row = RequestRow { fingerprint, outcome, ..RequestRow::default() };
     match id {
         RequestId::Uuid(uuid) => {
@@ -204,7 +204,7 @@ pub(crate) fn remember(
             buffer.save(number_key(number), &row);
             buffer.set_request(RequestKey::new(uuid, row.user), Some(number));
             forget_oldest(buffer, window, FORGET_STEPS)?;
-            age_next_window(buffer)
+            expire_next_window(buffer)
         }
         RequestId::Sequence { session, sequence, low_water } => {
             // If the session has ended, or the number is below the mark, no retry will come.
@@ -218,7 +218,7 @@ pub(crate) fn remember(
 }
 
 /// The outcome to record for retries: the original, or a note that it was too large to keep.
-fn repeatable(
+fn retry_outcome(
     buffer: &WriteBuffer<'_>,
     window: &Window,
     id: RequestId,
@@ -308,19 +308,19 @@ fn forget_oldest(
         let number = window.number(window.first);
         if let Some(time) = remembered_at(buffer, window.id, number)? {
             let is_old = buffer.now.since(time) > REQUEST_WINDOW;
-            if !is_old && !window.is_crowded(buffer) {
+            if !is_old && !window.is_over_share(buffer) {
                 break;
             }
             if let Some(uuid) = forget_number(buffer, &mut window, number)?
-                && let Some(drawn) = drawn_at(uuid)
-                && drawn <= time.before(buffer.head.time_offset).after(CLOCK_AHEAD_MAX)
+                && let Some(generated) = generated_at(uuid)
+                && generated <= time.before(buffer.head.time_offset).after(CLOCK_AHEAD_MAX)
             {
                 let forgotten = if is_old {
                     &mut buffer.counters.forgotten_ms
                 } else {
                     &mut window.forgotten_ms
                 };
-                *forgotten = drawn.as_millis().max(*forgotten);
+                *forgotten = generated.as_millis().max(*forgotten);
             }
         }
         window.first += 1;
@@ -329,16 +329,16 @@ fn forget_oldest(
     Ok(())
 }
 
-fn age_next_window(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+fn expire_next_window(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     if buffer.counters.request_windows == 0 {
         return Ok(());
     }
-    buffer.counters.request_turn += 1;
-    if !buffer.counters.request_turn.is_multiple_of(AGING_INTERVAL) {
+    buffer.counters.request_tick += 1;
+    if !buffer.counters.request_tick.is_multiple_of(AGING_INTERVAL) {
         return Ok(());
     }
-    let window = Window::after(buffer, buffer.counters.aged_window)?;
-    buffer.counters.aged_window = window.id.into();
+    let window = Window::after(buffer, buffer.counters.last_expired_window)?;
+    buffer.counters.last_expired_window = window.id.into();
     forget_oldest(buffer, window, FORGET_STEPS * AGING_INTERVAL as usize)
 }
 

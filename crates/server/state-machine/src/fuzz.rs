@@ -10,7 +10,7 @@ use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    Applied, ChangeFilter, ChangePlace, Keyspace, Limits, Machine, MachineConfig, RequestId,
+    Applied, ChangeFilter, ChangePosition, Keyspace, Limits, Machine, MachineConfig, RequestId,
     SnapshotLoader, SnapshotWriter, View, catch_refusal,
     core::level,
     restore,
@@ -49,7 +49,8 @@ fn command(rng: &mut Rng) -> Vec<u8> {
 fn admitted(data: Bytes) -> Payload {
     let op = Command::decode(data.clone()).ok().and_then(|command| command.op);
     let is_supported = op.as_ref().and_then(level::level_set_by) <= Some(level::FEATURE_LEVEL);
-    let is_admitted = level::need(&data).is_ok_and(|need| !need.sets_level || is_supported);
+    let is_admitted =
+        level::required_level(&data).is_ok_and(|need| !need.sets_level || is_supported);
     if is_admitted { Payload::Command(data) } else { Payload::Noop }
 }
 
@@ -252,7 +253,7 @@ fn read_everything(view: &View, rng: &mut Rng) -> Result<(), StoreError> {
         let from = Revision::new(edge(rng));
         let all = ChangeFilter::new(keyspace, KeyRange::prefix(b""));
         let filter = ChangeFilter { with_prev: rng.below(2) == 0, ..all };
-        let after = ChangePlace { revision: from, changes: rng.below(3) as u32 };
+        let after = ChangePosition { revision: from, changes: rng.below(3) as u32 };
         let list = catch_refusal(view.changes(&filter, after, rng.below(2_000) as usize))?;
         for change in list.unwrap_or_default().changes {
             let _ = view.replaced(&change)?;

@@ -30,14 +30,14 @@ mod transaction;
 pub use crate::core::access::cache::RightsCache;
 pub use crate::core::access::names::{Names, namespace_of};
 pub use crate::core::access::requirement::{
-    Require, Requirement, Requires, Wanted, cluster as cluster_names,
+    Require, RequiredAccess, Requirement, Requires, cluster as cluster_names,
 };
-pub use crate::core::access::rights::{AuthHead, Home, Rights};
+pub use crate::core::access::rights::{AuthHead, HomeNamespace, Rights};
 pub use crate::core::command::{COMMAND_VERSION, cancellation, may_wait, policy, validate};
 pub use crate::core::effect::{Change, ChangeKind, Keyspace, SessionEffect};
 pub use crate::core::error::{Error, catch_refusal, session_not_found};
 pub use crate::core::level::{
-    FEATURE_LEVEL, FIRST_LEVEL, LEVEL_DRAFT, Need, TEST_LEVEL, draft_of, need,
+    FEATURE_LEVEL, FIRST_LEVEL, LEVEL_DRAFT, RequiredLevel, TEST_LEVEL, draft_of, required_level,
 };
 pub use crate::core::limits::COMMAND_BYTES_MAX;
 pub use crate::core::policy::{Disk, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry};
@@ -46,7 +46,7 @@ pub use crate::core::rows::applied::Applied;
 pub use crate::core::rows::block::{Block, StoredEvent};
 pub use crate::core::rows::head::{Counts, Head, KvHead};
 pub use crate::core::rows::history::{
-    ChangeFilter, ChangeGatherer, ChangeList, ChangePlace, RowList,
+    ChangeCollector, ChangeFilter, ChangeList, ChangePosition, RowList,
 };
 pub use crate::core::rows::read::validate_range;
 pub use crate::core::rows::tables::{
@@ -65,16 +65,16 @@ pub use event::page::EventPage;
 pub use event::start::{check_from, check_past};
 pub use event::stream::{StreamBounds, check_start, check_stream};
 pub use event::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX};
-pub use group::{Seen, Supply};
+pub use group::{Availability, SearchCursor};
 pub use kafka::{GROUP_BYTES_MAX, GroupSummary, PARTITIONS_MAX, Partition, RECORDS_MAX, TopicInfo};
 pub use kv::deletions::limit_deletion;
 pub use kv::put_stream::validate_streamed_put;
 pub use kv::range::Reserve;
 pub use kv::txn::only_reads;
-pub use lock::{lock_event, lock_rows, take_back};
-pub use machine::authorize::Verdict;
+pub use lock::{lock_event, lock_rows, revocation};
+pub use machine::authorize::Authorization;
 pub use machine::restore::restore;
-pub use machine::trace::{Object, Use};
+pub use machine::trace::{Object, RowAccess};
 pub use machine::{ApplyError, ApplyFailure, Machine};
 pub use session::lease::{KEY_BYTES_MAX as LEASE_KEY_BYTES_MAX, KEYS_MAX as LEASE_KEYS_MAX};
 pub use shard::{ShardCounts, shard_event, shard_rows};
@@ -83,7 +83,7 @@ pub use snapshot::delta::{Chunks, Delta, DeltaStep, DeltaWriter, is_delta, summa
 pub use snapshot::scrub::skip_newer_rows;
 pub use snapshot::{SnapshotError, SnapshotLoader, SnapshotWriter};
 pub use sql::{
-    Assignment, MEMBERS_MAX, OFFER_TTL, QueryRow, REASON_BYTES_MAX, SQL_BYTES_MAX, Share,
+    Assignment, MEMBERS_MAX, OFFER_TTL, QueryRow, QueryShare, REASON_BYTES_MAX, SQL_BYTES_MAX,
     definition_not_found, kind_name,
 };
 pub use transaction::TransactionCounts;

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    Applied, ApplyError, COMMAND_VERSION, ChangeFilter, ChangeList, ChangePlace, Keyspace, Machine,
-    MachineConfig, View,
+    Applied, ApplyError, COMMAND_VERSION, ChangeFilter, ChangeList, ChangePosition, Keyspace,
+    Machine, MachineConfig, View,
 };
 use quorate_proto::{
     command::v1::{Command, Origin, Outcome, Refusal, command::Op, outcome},
@@ -204,7 +204,7 @@ impl Harness {
     pub fn refused(&mut self, op: Op) -> Refusal {
         let command =
             Command { version: COMMAND_VERSION, actor: None, origin: None, op: Some(op.clone()) };
-        if crate::need(&command.encode_to_vec()).is_err() {
+        if crate::required_level(&command.encode_to_vec()).is_err() {
             return crate::validate(&op).expect_err("an unknown value is invalid");
         }
         match self.outcome(op).result {
@@ -270,7 +270,7 @@ pub fn range(key: &str, end: &str, revision: u64) -> RangeRequest {
 /// All changes of users' keys from a revision on, with the versions before them.
 pub fn changes(view: &View, from: u64, bytes_max: usize) -> Result<ChangeList, Refusal> {
     let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
-    let after = ChangePlace::after(Revision::new(from).previous());
+    let after = ChangePosition::after(Revision::new(from).previous());
     view.changes(&ChangeFilter { with_prev: true, ..all }, after, bytes_max).decided()
 }
 

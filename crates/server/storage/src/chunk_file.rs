@@ -82,7 +82,7 @@ impl Chunks for ChunkFile {
 
 /// Opens an incremental snapshot whose merge was interrupted, and verifies it again: the store may
 /// have been lost or replaced meanwhile.
-pub(crate) fn checked_delta(store: &dyn Store, file: &Path) -> Result<Delta, StoreError> {
+pub(crate) fn open_verified_delta(store: &dyn Store, file: &Path) -> Result<Delta, StoreError> {
     let damaged = |error| StoreError::Failed(format!("{}: {error}; {LOST_MEMBER}", file.display()));
     let delta = ChunkFile::open(file).map_err(Into::into).and_then(Delta::open).map_err(damaged)?;
     delta.verify_result(store.snapshot()).map_err(damaged)?;

@@ -24,7 +24,7 @@ use rustix::fs::{Access, FlockOperation, access, flock};
 
 use crate::{
     Disks, Error, Identity, LOST_MEMBER, RecoveredLog, Step, Wal, WalOptions,
-    chunk_file::checked_delta,
+    chunk_file::open_verified_delta,
     joined::{self, JOINED_FILE},
     reached,
 };
@@ -366,7 +366,7 @@ impl DataDir {
         let file = self.inner.state(DELTA_FILE);
         if file.exists() {
             tracing::info!("completing the installation of a snapshot");
-            checked_delta(&store, &file)?.merge(&store, || {}).map_err(unmerged)?;
+            open_verified_delta(&store, &file)?.merge(&store, || {}).map_err(merge_error)?;
             self.remove_delta()?;
         }
         Ok(Arc::new(store))
@@ -394,7 +394,7 @@ impl DataDir {
         self.sync_state_directory()?;
         reached(Step::Switched);
         switched();
-        delta.merge(store, || reached(Step::Merging)).map_err(unmerged)?;
+        delta.merge(store, || reached(Step::Merging)).map_err(merge_error)?;
         reached(Step::Merged);
         self.remove_delta()
     }
@@ -582,7 +582,7 @@ pub fn with_advice(error: StoreError) -> StoreError {
     if error.is_corruption() { error.with_advice(LOST_MEMBER) } else { error }
 }
 
-fn unmerged(error: StoreError) -> StoreError {
+fn merge_error(error: StoreError) -> StoreError {
     error.with_advice(
         "the next start completes the snapshot, and needs twice the size of state/delta as free \
          space: never delete that file",

@@ -29,6 +29,6 @@ pub use error::Error;
 pub use error::LOST_MEMBER;
 pub use identity::Identity;
 #[cfg(any(test, feature = "simulated"))]
-pub use steps::DIES_AT;
+pub use steps::KILL_AT;
 pub use steps::{Step, reached};
 pub use wal::{Loaded, LogReader, RecoveredLog, Wal, WalOptions};

@@ -16,7 +16,7 @@ impl DataDir {
     /// If the disk fails.
     pub fn has_incoming(&self) -> Result<bool, Error> {
         let directory = self.incoming_path();
-        let look = || -> io::Result<bool> {
+        let scan = || -> io::Result<bool> {
             for entry in fs::read_dir(&directory)? {
                 if entry?.path().extension().is_some_and(|it| it == Self::INCOMING_EXTENSION) {
                     return Ok(true);
@@ -25,7 +25,7 @@ impl DataDir {
             sync_directory(&directory).map(|()| false)
         };
         let found =
-            look().map_err(|why| Error::io("list", directory.display().to_string(), why))?;
+            scan().map_err(|why| Error::io("list", directory.display().to_string(), why))?;
         // The store into which a snapshot is loaded does not outlive the snapshot's file.
         self.sync_state_directory().map(|()| found)
     }

@@ -34,7 +34,7 @@ pub enum Step {
 pub const fn reached(_: Step) {}
 
 #[cfg(any(test, feature = "simulated"))]
-pub use dying::{DIES_AT, reached};
+pub use dying::{KILL_AT, reached};
 
 #[cfg(any(test, feature = "simulated"))]
 mod dying {
@@ -43,11 +43,11 @@ mod dying {
     use super::Step;
 
     /// The point at which this process dies; only the child process of a test sets it.
-    pub static DIES_AT: OnceLock<Step> = OnceLock::new();
+    pub static KILL_AT: OnceLock<Step> = OnceLock::new();
 
     /// Kills the process if it is to die at this point, without flushing or dropping anything.
     pub fn reached(step: Step) {
-        if DIES_AT.get() == Some(&step) {
+        if KILL_AT.get() == Some(&step) {
             std::process::abort();
         }
     }

@@ -10,7 +10,9 @@ use super::{
 };
 use crate::recorder::{Ended, Finding, Recorder, list};
 use quorate_proto::{command::v1::command::Op, kv::v1::CompactRequest};
-use quorate_state_machine::{ChangeFilter, ChangeKind, ChangePlace, Keyspace, Machine};
+use quorate_state_machine::{
+    ChangeFilter, ChangeKind, ChangePosition, Keyspace, Machine, catch_refusal,
+};
 use quorate_timeline::Event;
 use quorate_types::{KeyRange, Revision};
 
@@ -129,10 +131,8 @@ impl Watch {
 
     fn follow(&self, scene: &mut Recorder, machine: &Machine, cache: &mut Cache) {
         let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
-        let after = ChangePlace::after(cache.revision);
-        match quorate_state_machine::catch_refusal(view(machine).changes(&all, after, 1 << 20))
-            .expect(IN_MEMORY)
-        {
+        let after = ChangePosition::after(cache.revision);
+        match catch_refusal(view(machine).changes(&all, after, 1 << 20)).expect(IN_MEMORY) {
             Ok(found) => {
                 for change in found.changes {
                     let key = text(&change.kv.key);

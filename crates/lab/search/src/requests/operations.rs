@@ -6,7 +6,7 @@ use prost::Message as _;
 
 use super::{generator::put_bytes, schema::Schema};
 use quorate_proto::command::v1::{Command, command::Op};
-use quorate_state_machine::{need, validate};
+use quorate_state_machine::{required_level, validate};
 
 /// The full name of the message in an entry.
 pub(crate) const COMMAND: &str = "quorate.command.v1.Command";
@@ -32,7 +32,7 @@ pub(crate) static OPERATIONS: LazyLock<Vec<Operation>> = LazyLock::new(|| {
         name: field.name().to_owned(),
         number: field.number(),
         message: field.kind().as_message().expect("a command is a message").full_name().to_owned(),
-        level: need(&wrap(field.number(), &[])).expect("levels.txt is complete").level,
+        level: required_level(&wrap(field.number(), &[])).expect("levels.txt is complete").level,
     });
     operations.collect()
 });
@@ -56,7 +56,7 @@ impl Operation {
     /// The operation with this encoded message, and the feature level that its fields need.
     pub(crate) fn decode(&self, message: &[u8]) -> Option<(Op, u32)> {
         let command = wrap(self.number, message);
-        Some((Command::decode(&command[..]).ok()?.op?, need(&command).ok()?.level))
+        Some((Command::decode(&command[..]).ok()?.op?, required_level(&command).ok()?.level))
     }
 
     /// Whether a node would propose it with this encoded message.

@@ -9,7 +9,7 @@ use quorate_proto::{
 };
 use quorate_raft::{Entry, Payload};
 use quorate_state_machine::{
-    Applied, ChangeFilter, ChangeKind, ChangePlace, Keyspace, View, catch_refusal,
+    Applied, ChangeFilter, ChangeKind, ChangePosition, Keyspace, View, catch_refusal,
 };
 use quorate_types::KeyRange;
 
@@ -40,7 +40,7 @@ pub(crate) fn check_deletions(
         return Ok(());
     }
     let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
-    let compacted = ChangePlace::after(applied.head.kv.compact_revision);
+    let compacted = ChangePosition::after(applied.head.kv.compact_revision);
     let kept =
         catch_refusal(view.changes(&all, compacted, usize::MAX)).expect("the store is in memory");
     let kept = kept.expect("history is kept after the compact revision").changes;

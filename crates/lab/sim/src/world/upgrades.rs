@@ -17,7 +17,7 @@ use quorate_replica::{
     Support,
     replica::{Event, Jobs, WalJob},
 };
-use quorate_state_machine::{FEATURE_LEVEL, TEST_LEVEL, need};
+use quorate_state_machine::{FEATURE_LEVEL, TEST_LEVEL, required_level};
 use quorate_types::{Duration, NodeId, Rng};
 
 const OLD: Support = Support { supported: FEATURE_LEVEL, allowed: FEATURE_LEVEL };
@@ -113,8 +113,9 @@ impl World {
             let WalJob::Append(append) = job else { continue };
             for entry in append.entries.iter().filter(|entry| entry.term == status.term) {
                 let Payload::Command(data) = &entry.payload else { continue };
-                if !need(data).is_ok_and(|need| need.level <= level) {
-                    let message = format!("{:?} needs {:?} at {level}", entry.index, need(data));
+                if !required_level(data).is_ok_and(|need| need.level <= level) {
+                    let message =
+                        format!("{:?} needs {:?} at {level}", entry.index, required_level(data));
                     return Err(Broken::new("command-within-level", message));
                 }
                 let op = Command::decode(data.clone()).ok().and_then(|command| command.op);

@@ -16,7 +16,7 @@ use quorate_types::Duration;
 pub(crate) const DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
 
 /// The maximum margin by which the node's two deadlines precede the client's.
-const HEAD_START_MAX: Duration = Duration::from_millis(4);
+const MARGIN_MAX: Duration = Duration::from_millis(4);
 
 /// A call's deadlines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,8 +37,8 @@ impl Deadline {
         };
         // A deadline beyond the range of `Instant` is no deadline.
         let end = now.checked_add(span)?;
-        let head_start = (span / 4).min(HEAD_START_MAX);
-        Some(Self { handler: end - 2 * head_start, gate: end - head_start })
+        let margin = (span / 4).min(MARGIN_MAX);
+        Some(Self { handler: end - 2 * margin, gate: end - margin })
     }
 
     /// Whether the deadline has expired.
@@ -49,14 +49,14 @@ impl Deadline {
 
 /// The refusal of a call whose deadline expired before any work was done.
 pub(crate) fn passed() -> Refusal {
-    let sentence = "the deadline expired before processing began; nothing was done";
-    refusal(Reason::DeadlineExceeded, sentence)
+    let message = "the deadline expired before processing began; nothing was done";
+    refusal(Reason::DeadlineExceeded, message)
 }
 
 /// The refusal of a call whose deadline expired while it was processed.
 #[must_use]
 pub fn deadline_exceeded(kind: Kind) -> Refusal {
-    let sentence = match kind {
+    let message = match kind {
         Kind::Change => {
             "the deadline expired; the change may still take effect: retry with the same \
              request_id, or read the state"
@@ -66,7 +66,7 @@ pub fn deadline_exceeded(kind: Kind) -> Refusal {
             "the deadline expired before the response"
         }
     };
-    refusal(Reason::DeadlineExceeded, sentence)
+    refusal(Reason::DeadlineExceeded, message)
 }
 
 #[cfg(test)]

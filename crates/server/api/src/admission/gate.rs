@@ -17,7 +17,7 @@ use crate::{
     auth::principal::Principal,
     call::{AdmittedCall, Call},
     limits::{
-        overload::{Overload, OverloadControl, Why},
+        overload::{Overload, OverloadCause, OverloadControl},
         quotas::{Limits, Quotas},
     },
     operation::{Class, Kind, Operation},
@@ -54,7 +54,7 @@ pub struct Arrival {
 pub enum Rejection {
     /// Overload control rejected the call. This allocates nothing, so a front end can prepare its
     /// responses.
-    Overloaded(Class, Why),
+    Overloaded(Class, OverloadCause),
     /// The call was refused for any other reason.
     Refused(Refusal),
 }

@@ -1,6 +1,6 @@
 //! Users, roles and namespaces: their reads. Their changes are ordinary commands.
 
-use crate::{node::answer, read::Read};
+use crate::{node::flatten_read, read::Read};
 use quorate_proto::{
     auth::v1::{
         CanRequest, CanResponse, ListNamespacesRequest, ListNamespacesResponse, ListRolesRequest,
@@ -23,7 +23,7 @@ impl Read for StatusRequest {
 
 impl Read for CanRequest {
     fn run(&self, view: &View) -> Result<CanResponse, Refusal> {
-        answer(view.can(self))
+        flatten_read(view.can(self))
     }
 }
 

@@ -33,15 +33,15 @@ use quorate_state_machine::{SnapshotWriter, View};
 use quorate_types::Duration;
 
 /// How long a stale backup waits for its audit event.
-const RECORD_PATIENCE: Duration = Duration::from_secs(1);
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a reader may take to read a chunk.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// The minimum time limit of a snapshot, whatever its size.
-const GRACE: Duration = Duration::from_secs(60);
+const TIME_LIMIT_MIN: Duration = Duration::from_secs(60);
 
-/// The minimum average speed of the reader after [`GRACE`].
+/// The minimum average speed of the reader after [`TIME_LIMIT_MIN`].
 const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 
 impl Watch for SaveSnapshotRequest {
@@ -53,18 +53,19 @@ impl Watch for SaveSnapshotRequest {
         call: Call,
     ) -> Result<Updates<SaveSnapshotResponse>, Refusal> {
         let permit = Arc::clone(&api.backups).try_acquire_owned().map_err(|_| {
-            let words = "this node already streams two snapshots; retry later or use another node";
-            refusal(Reason::Overloaded, words).with("limit", BACKUPS_MAX)
+            let description =
+                "this node already streams two snapshots; retry later or use another node";
+            refusal(Reason::Overloaded, description).with("limit", BACKUPS_MAX)
         })?;
         let difference = api.node.status().state_difference;
         if !difference.is_empty() && !self.stale {
-            let words = format!("use another node for the backup, because {difference}");
-            return Err(refusal(Reason::NoQuorum, words));
+            let description = format!("use another node for the backup, because {difference}");
+            return Err(refusal(Reason::NoQuorum, description));
         }
         let recorded = api.record(record_call::Call::SaveSnapshot(self), &call);
         if !self.stale {
             recorded.await?;
-        } else if !timeout_at(Instant::now() + RECORD_PATIENCE, recorded)
+        } else if !timeout_at(Instant::now() + AUDIT_TIMEOUT, recorded)
             .await
             .is_ok_and(|it| it.is_ok())
         {
@@ -85,9 +86,9 @@ impl Watch for SaveSnapshotRequest {
 }
 
 fn header(view: &View) -> Result<SnapshotHeader, Refusal> {
-    let words = "this node has no state yet; retry once the cluster has a leader";
+    let description = "this node has no state yet; retry once the cluster has a leader";
     let header = view.backup_header().map_err(|error| from_store_error(&error))?;
-    header.ok_or_else(|| refusal(Reason::NoQuorum, words))
+    header.ok_or_else(|| refusal(Reason::NoQuorum, description))
 }
 
 async fn stream(
@@ -100,7 +101,7 @@ async fn stream(
     drop(view);
     let started = Instant::now();
     let mut end = SnapshotEnd::default();
-    send(&queue, Part::Header(header), started + allowed(0)).await?;
+    send(&queue, Part::Header(header), started + time_limit(0)).await?;
     loop {
         // The permit moves into the task: if the reader leaves, it is released after this chunk.
         let read = quorate_runtime::blocking(move || (writer.next(), writer, permit)).await;
@@ -115,14 +116,14 @@ async fn stream(
         end.bytes += data.len() as u64;
         let crc32c = crc32c::crc32c(&data);
         let part = Part::Chunk(SnapshotChunk { data, crc32c });
-        send(&queue, part, started + allowed(end.bytes)).await?;
+        send(&queue, part, started + time_limit(end.bytes)).await?;
     }
-    send(&queue, Part::End(end), started + allowed(end.bytes)).await
+    send(&queue, Part::End(end), started + time_limit(end.bytes)).await
 }
 
 /// The time limit for reading this many bytes.
-fn allowed(bytes: u64) -> Duration {
-    GRACE + Duration::from_millis(bytes.saturating_mul(1_000) / BYTES_PER_SECOND_MIN)
+fn time_limit(bytes: u64) -> Duration {
+    TIME_LIMIT_MIN + Duration::from_millis(bytes.saturating_mul(1_000) / BYTES_PER_SECOND_MIN)
 }
 
 /// Waits for space in the queue, at most until `due`. If the reader is gone, the caller ends the
@@ -137,7 +138,7 @@ async fn send(
     if timeout_at(stalled.min(due), queue.send(response)).await.is_ok() {
         return Ok(());
     }
-    let words = if stalled < due {
+    let description = if stalled < due {
         format!("the client read nothing for {STALL_MAX:?}; start again")
     } else {
         format!(
@@ -146,7 +147,7 @@ async fn send(
             BYTES_PER_SECOND_MIN >> 10
         )
     };
-    Err(refusal(Reason::DeadlineExceeded, words))
+    Err(refusal(Reason::DeadlineExceeded, description))
 }
 
 #[cfg(test)]
@@ -155,9 +156,9 @@ mod tests {
 
     #[test]
     fn a_snapshot_may_take_a_minute_and_its_size_at_the_least_rate() {
-        assert_eq!(allowed(0), Duration::from_secs(60));
-        assert_eq!(allowed(256 << 10), Duration::from_secs(61));
-        assert_eq!(allowed(10 << 30), Duration::from_secs(60 + 40_960));
+        assert_eq!(time_limit(0), Duration::from_secs(60));
+        assert_eq!(time_limit(256 << 10), Duration::from_secs(61));
+        assert_eq!(time_limit(10 << 30), Duration::from_secs(60 + 40_960));
     }
 
     #[tokio::test]

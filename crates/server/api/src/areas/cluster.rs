@@ -6,7 +6,7 @@ use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     call::Call,
-    node::{Api, answer},
+    node::{Api, flatten_read},
     peers::Peers,
     read::Read,
 };
@@ -25,7 +25,7 @@ use quorate_state_machine::{self as machine, ApplyFailure, View};
 use quorate_types::{Duration, LogTime, NodeId, Revision};
 
 /// The time limit for a node's status.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The maximum number of repairs of log time per request. In an idle log, only the first repair
 /// shows how far log time is ahead.
@@ -78,9 +78,9 @@ impl Api {
     pub async fn hash_keys(&self, revision: u64, call: &Call) -> Result<KeysHash, Refusal> {
         // Hashes are comparable only on current nodes, but a node without a leader must respond
         // too.
-        let patience = Instant::now() + PATIENCE;
-        let _ = self.barrier(Some(call.deadline.map_or(patience, |at| at.min(patience)))).await;
-        let hash = move |view: &View| answer(view.hash_of_keys(Revision::new(revision)));
+        let timeout = Instant::now() + STATUS_TIMEOUT;
+        let _ = self.barrier(Some(call.deadline.map_or(timeout, |at| at.min(timeout)))).await;
+        let hash = move |view: &View| flatten_read(view.hash_of_keys(Revision::new(revision)));
         let (hash, newest, oldest) = self.reads.run_hash(self.node.view(), hash).await?;
         Ok(KeysHash { hash, revision: newest.value(), compact_revision: oldest.value() })
     }
@@ -141,8 +141,9 @@ impl Api {
         _call: Call,
     ) -> Result<StateHashResponse, Refusal> {
         let revision = Revision::new(request.revision);
-        let hash =
-            self.reads.run_hash(self.node.view(), move |view| answer(view.state_hash(revision)));
+        let hash = self
+            .reads
+            .run_hash(self.node.view(), move |view| flatten_read(view.state_hash(revision)));
         let node_id = self.node.directory().node_id.value();
         Ok(StateHashResponse { node_id, ..hash.await? })
     }
@@ -156,7 +157,7 @@ impl Api {
         _request: ScrubRequest,
         call: Call,
     ) -> Result<ScrubResponse, Refusal> {
-        self.judged(self.view(false, &call).await?, &call, &call.operation.permission)?;
+        self.authorized_view(self.view(false, &call).await?, &call, &call.operation.permission)?;
         let report = self.node.outages().guard(Needs::CurrentState, self.peers.scrub()).await;
         report.flatten().map_err(|refusal| self.refused(refusal))
     }
@@ -232,7 +233,7 @@ impl Api {
             .iter()
             .filter(|(id, _)| id.value() != local.node_id && !directory.is_removed(**id))
             .map(|(id, peer)| (*id, peer.clone()));
-        let mut nodes = ask(&self.peers, others, deadline).await;
+        let mut nodes = request_statuses(&self.peers, others, deadline).await;
         nodes.push(local);
         nodes.sort_by_key(|node| node.node_id);
         nodes
@@ -265,31 +266,32 @@ impl Api {
         }
         // A replaced voter counts in quorums until its successor has caught up.
         let voters = rest.len() + usize::from(successor.is_some());
-        let lacks_majority = |silent: &[u64]| (rest.len() - silent.len()) * 2 <= voters;
+        let lacks_majority = |unresponsive: &[u64]| (rest.len() - unresponsive.len()) * 2 <= voters;
         // A node whose disk hangs still responds, so each must apply a new entry.
         self.propose(Op::AdvanceTime(AdvanceTime {}), call).await?;
         let index =
             self.view(true, call).await?.head().map_err(|error| from_store_error(&error))?.index;
-        let me = self.node.directory().node_id.value();
-        let mut silent: Vec<u64> = rest.iter().copied().filter(|id| *id != me).collect();
-        let until = Instant::now() + 2 * PATIENCE;
-        while lacks_majority(&silent) && Instant::now() < until {
-            tokio::time::sleep_until(Instant::now() + PATIENCE / 20).await;
+        let own_id = self.node.directory().node_id.value();
+        let mut unresponsive: Vec<u64> = rest.iter().copied().filter(|id| *id != own_id).collect();
+        let until = Instant::now() + 2 * STATUS_TIMEOUT;
+        while lacks_majority(&unresponsive) && Instant::now() < until {
+            tokio::time::sleep_until(Instant::now() + STATUS_TIMEOUT / 20).await;
             let others: Vec<_> =
-                silent.iter().map(|id| (NodeId::new(*id), Peer::default())).collect();
-            let answers = ask(&self.peers, others.into_iter(), call.deadline).await;
-            let behind = answers
+                unresponsive.iter().map(|id| (NodeId::new(*id), Peer::default())).collect();
+            let statuses = request_statuses(&self.peers, others.into_iter(), call.deadline).await;
+            let behind = statuses
                 .iter()
                 .filter(|it| it.applied_index < index.value() || !it.problem.is_empty());
-            silent = behind.map(|it| it.node_id).collect();
+            unresponsive = behind.map(|it| it.node_id).collect();
         }
-        let Some(first) = silent.iter().min().filter(|_| lacks_majority(&silent)) else {
+        let Some(first) = unresponsive.iter().min().filter(|_| lacks_majority(&unresponsive))
+        else {
             return Ok(());
         };
         let message = format!(
             "without node {node_id}, only {} of {voters} voters would respond: start, replace or remove \
              node {first} first",
-            rest.len() - silent.len(),
+            rest.len() - unresponsive.len(),
         );
         Err(refusal(Reason::MembershipConflict, message).with("node_id", node_id))
     }
@@ -330,36 +332,36 @@ fn hide_names(status: &mut NodeStatus) {
 }
 
 fn not_a_voter(target: NodeId) -> Refusal {
-    let sentence =
+    let message =
         format!("node {target} is not a voter of this cluster; `quorate status` lists the voters");
-    refusal(Reason::NotAVoter, sentence)
+    refusal(Reason::NotAVoter, message)
 }
 
 /// Requests the status of all nodes concurrently; a node that does not respond is listed with the
 /// reason.
-async fn ask(
+async fn request_statuses(
     peers: &Arc<dyn Peers>,
     nodes: impl Iterator<Item = (NodeId, Peer)>,
     deadline: Option<Instant>,
 ) -> Vec<NodeStatus> {
-    let patience = Instant::now() + PATIENCE;
-    let deadline = deadline.map_or(patience, |deadline| deadline.min(patience));
-    let mut asked = JoinSet::new();
+    let timeout = Instant::now() + STATUS_TIMEOUT;
+    let deadline = deadline.map_or(timeout, |deadline| deadline.min(timeout));
+    let mut requests = JoinSet::new();
     for (id, peer) in nodes {
         let peers = Arc::clone(peers);
-        asked.spawn(async move {
-            let answer = tokio::time::timeout_at(deadline, peers.status(id, deadline));
-            match answer.await {
+        requests.spawn(async move {
+            let response = tokio::time::timeout_at(deadline, peers.status(id, deadline));
+            match response.await {
                 Ok(Ok(status)) => NodeStatus { reachable: true, ..status },
-                Ok(Err(error)) => silent(id, peer, error),
-                Err(_) => silent(id, peer, "no response in time".to_owned()),
+                Ok(Err(error)) => unreachable_status(id, peer, error),
+                Err(_) => unreachable_status(id, peer, "no response in time".to_owned()),
             }
         });
     }
-    asked.join_all().await
+    requests.join_all().await
 }
 
-fn silent(id: NodeId, peer: Peer, error: String) -> NodeStatus {
+fn unreachable_status(id: NodeId, peer: Peer, error: String) -> NodeStatus {
     NodeStatus {
         node_id: id.value(),
         client_address: peer.client_address,
@@ -406,11 +408,12 @@ mod tests {
             (NodeId::new(id), peer)
         });
         let deadline = Some(Instant::now() + Duration::from_millis(50));
-        let mut answers = ask(&(Arc::new(Three) as _), nodes.into_iter(), deadline).await;
-        answers.sort_by_key(|node| node.node_id);
-        assert!(answers[0].reachable && answers[0].term == 7 && answers[0].error.is_empty());
-        assert!(!answers[1].reachable && answers[1].error == "connection refused");
-        assert_eq!(answers[1].peer_address, "h3:1");
-        assert!(!answers[2].reachable && answers[2].error.contains("in time"));
+        let mut statuses =
+            request_statuses(&(Arc::new(Three) as _), nodes.into_iter(), deadline).await;
+        statuses.sort_by_key(|node| node.node_id);
+        assert!(statuses[0].reachable && statuses[0].term == 7 && statuses[0].error.is_empty());
+        assert!(!statuses[1].reachable && statuses[1].error == "connection refused");
+        assert_eq!(statuses[1].peer_address, "h3:1");
+        assert!(!statuses[2].reachable && statuses[2].error.contains("in time"));
     }
 }

@@ -11,7 +11,7 @@ use prost::Message as _;
 use crate::{
     call::Call,
     documents,
-    node::{Api, answer, invalid, revision},
+    node::{Api, flatten_read, invalid, revision},
     read::Read,
     watch::Watch,
 };
@@ -55,16 +55,16 @@ impl Api {
     pub async fn read_documents(
         self: &Arc<Self>,
         call: Call,
-        answer: impl FnOnce(FindDocument<'_>) -> Result<String, Refusal> + Send + 'static,
+        render: impl FnOnce(FindDocument<'_>) -> Result<String, Refusal> + Send + 'static,
     ) -> Result<String, Refusal> {
         let view = self.view(false, &call).await?;
         // The thread's own view cuts scans short once the caller is gone, so authorization must use
         // the complete view.
         let (api, whole) = (Arc::clone(self), view.clone());
         let read = move |view: &View| {
-            answer(&|name: &str| {
+            render(&|name: &str| {
                 let request = GetRequest { name: name.to_owned(), ..GetRequest::default() };
-                api.judged(whole.clone(), &call, &request)?;
+                api.authorized_view(whole.clone(), &call, &request)?;
                 match view.document(name, 0).map_err(to_refusal) {
                     Err(missing) if missing.reason() == Reason::ConfigNotFound => Ok(None),
                     found => found.map(Some),
@@ -87,7 +87,7 @@ impl Api {
             let op = op.clone();
             let view = self.view(false, call).await?;
             let view =
-                view.clone().seen_by(self.auth.rights(&view, &call.principal, Some(rights))?);
+                view.clone().for_viewer(self.auth.rights(&view, &call.principal, Some(rights))?);
             let checked = self.reads.run_validation(view, |view| with_check(op, view)).await?;
             match self.propose_allowed(checked, rights, call).await {
                 Err(why)
@@ -211,13 +211,13 @@ fn refuse(field: &str, what: &str, mut fault: Fault) -> Refusal {
 
 impl Read for GetRequest {
     fn run(&self, view: &View) -> Result<GetResponse, Refusal> {
-        Ok(GetResponse { document: Some(answer(view.document(&self.name, self.version))?) })
+        Ok(GetResponse { document: Some(flatten_read(view.document(&self.name, self.version))?) })
     }
 }
 
 impl Read for HistoryRequest {
     fn run(&self, view: &View) -> Result<HistoryResponse, Refusal> {
-        Ok(HistoryResponse { versions: answer(view.document_history(&self.name))? })
+        Ok(HistoryResponse { versions: flatten_read(view.document_history(&self.name))? })
     }
 }
 

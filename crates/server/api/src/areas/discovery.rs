@@ -51,10 +51,10 @@ impl Api {
         let RenewRequest { service, instance_id, registration_id } = request.clone();
         refuse_nodes(&service)?;
         let gone = || {
-            let sentence = format!(
+            let message = format!(
                 "instance {instance_id:?} of service {service:?} does not exist; register it again"
             );
-            let refusal = refusal(Reason::InstanceNotFound, sentence);
+            let refusal = refusal(Reason::InstanceNotFound, message);
             refusal.with("service", &service).with("instance_id", &instance_id)
         };
         let session = |view: &View| {
@@ -176,7 +176,7 @@ mod tests {
         discovery::v1::{Health, InstanceState},
         kv::v1::KeyValue,
     };
-    use quorate_state_machine::{Change, ChangePlace};
+    use quorate_state_machine::{Change, ChangePosition};
     use quorate_types::Revision;
 
     #[test]
@@ -206,7 +206,7 @@ mod tests {
                 change(ChangeKind::Put, 3, instance.encode_to_vec().into()),
                 change(ChangeKind::Delete, 4, Default::default()),
             ],
-            place: ChangePlace::after(Revision::new(4)),
+            place: ChangePosition::after(Revision::new(4)),
             caught_up: true,
             fell_behind: false,
             fragment: false,

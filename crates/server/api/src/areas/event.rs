@@ -7,7 +7,7 @@ use uuid::Uuid;
 use crate::{
     areas::stored::WithEvents,
     call::Call,
-    node::{Api, answer, invalid},
+    node::{Api, flatten_read, invalid},
     read::Read,
     watch::Watch,
 };
@@ -106,8 +106,8 @@ impl Watch for ReadRequest {
         } else {
             let bounds = bounds(&view, &self.stream)?;
             if !bounds.exists {
-                let sentence = format!("stream {:?} does not exist", self.stream);
-                let refusal = refusal(Reason::StreamNotFound, sentence);
+                let message = format!("stream {:?} does not exist", self.stream);
+                let refusal = refusal(Reason::StreamNotFound, message);
                 return Err(refusal.with("stream", &self.stream));
             }
             bounds.start(&self.stream, self.from)?;
@@ -116,14 +116,14 @@ impl Watch for ReadRequest {
         match self.from_time {
             Some(time) if self.backwards => {
                 let stream = self.stream.clone();
-                let search = move |view: &View| answer(view.last_until(&stream, time));
+                let search = move |view: &View| flatten_read(view.last_until(&stream, time));
                 last = api.reads.run(view, search).await?;
             }
             Some(time) => self.from = first_since(api, view, self.stream.clone(), time).await?,
             None => {}
         }
-        let api_of_task = Arc::clone(api);
-        let produce = move |queue| read_all(api_of_task, last, self, queue);
+        let task_api = Arc::clone(api);
+        let produce = move |queue| read_all(task_api, last, self, queue);
         Ok(updates(api.scope(call), produce))
     }
 }
@@ -200,24 +200,24 @@ fn first_notice(view: &View, request: &SubscribeRequest, from: u64) -> Result<u6
         return Err(refusal(Reason::FutureRevision, message).with("next_deletion", next));
     }
     if request.from_deletion > 0 {
-        return answer(view.notices(request.from_deletion, 1)).map(|_| request.from_deletion);
+        return flatten_read(view.notices(request.from_deletion, 1)).map(|_| request.from_deletion);
     }
     if from <= 1 {
         return Ok(next);
     }
     if request.stream.is_empty() {
-        return answer(view.first_notice_after(from - 1));
+        return flatten_read(view.first_notice_after(from - 1));
     }
     // If the event before the start is no longer retained, the subscriber may have missed any
     // notice.
     let of = Selection { stream: &request.stream, filters: &[], backwards: true };
     let before = page(view, &of, from - 1, 1)?.events;
-    answer(view.first_notice_after(before.first().map_or(0, |event| event.position)))
+    flatten_read(view.first_notice_after(before.first().map_or(0, |event| event.position)))
 }
 
 impl Read for ListStreamsRequest {
     fn run(&self, view: &View) -> Result<ListStreamsResponse, Refusal> {
-        answer(view.streams(self))
+        flatten_read(view.streams(self))
     }
 }
 
@@ -229,7 +229,7 @@ impl Read for ListPrefixLimitsRequest {
 
 impl Read for quorate_proto::event::v1::DescribeErasureRequest {
     fn run(&self, view: &View) -> Result<Self::Response, Refusal> {
-        let erasure = Some(answer(view.erasure(self.erasure_id))?);
+        let erasure = Some(flatten_read(view.erasure(self.erasure_id))?);
         Ok(quorate_proto::event::v1::DescribeErasureResponse { erasure })
     }
 }
@@ -240,7 +240,7 @@ impl Read for DescribeStreamRequest {
     }
 
     fn run(&self, view: &View) -> Result<DescribeStreamResponse, Refusal> {
-        answer(view.describe_stream(self))
+        flatten_read(view.describe_stream(self))
     }
 }
 
@@ -251,7 +251,7 @@ async fn first_since(
     stream: String,
     time: prost_types::Timestamp,
 ) -> Result<u64, Refusal> {
-    api.reads.run(view, move |view: &View| answer(view.first_since(&stream, time))).await
+    api.reads.run(view, move |view: &View| flatten_read(view.first_since(&stream, time))).await
 }
 
 /// The id of this cluster, unless a resumed subscription began at another one.
@@ -288,9 +288,9 @@ async fn read_all(
         let Ok(permit) = queue.reserve_read().await else { return Ok(()) };
         let count_max =
             usize::try_from(left).map_or(READ_EVENTS_MAX, |left| left.min(READ_EVENTS_MAX));
-        let (read_of, start) = (Arc::clone(&of), from);
+        let (selection, start) = (Arc::clone(&of), from);
         let read = move |view: &View| {
-            let (stream, filters) = &*read_of;
+            let (stream, filters) = &*selection;
             page(view, &Selection { stream, filters, backwards }, start, count_max)
         };
         let page = api.reads.run(api.node.view(), read).await?;

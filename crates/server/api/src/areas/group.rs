@@ -7,8 +7,8 @@ use tokio::{
 
 use crate::{
     call::Call,
-    fetch_locks::Looked,
-    node::{Api, answer},
+    fetch_locks::FetchProgress,
+    node::{Api, flatten_read},
     read::Read,
 };
 use quorate_proto::{
@@ -20,7 +20,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{Needs, from_store_error};
-use quorate_state_machine::{self as machine, Supply, View};
+use quorate_state_machine::{self as machine, Availability, View};
 use quorate_types::Duration;
 
 impl Api {
@@ -48,12 +48,13 @@ impl Api {
     ) -> Result<Vec<Delivery>, Refusal> {
         // Later checks read this node's state, which then has the group if it was created before.
         self.barrier(call.deadline).await?;
-        let turn = self.fetches.of(&request.group);
+        let fetch_lock = self.fetches.of(&request.group);
         let mut head = self.node.feed().subscribe();
         let mut outage = core::pin::pin!(self.node.outages().wait(Needs::CurrentState));
         loop {
             head.borrow_and_update();
-            let deliveries = self.try_deliver(&request, &mut *turn.lock().await, call).await?;
+            let deliveries =
+                self.try_deliver(&request, &mut *fetch_lock.lock().await, call).await?;
             if !deliveries.is_empty() {
                 return Ok(deliveries);
             }
@@ -78,31 +79,34 @@ impl Api {
     async fn try_deliver(
         &self,
         request: &FetchRequest,
-        last: &mut Looked,
+        last: &mut FetchProgress,
         call: &Call,
     ) -> Result<Vec<Delivery>, Refusal> {
         loop {
             // The view may be newer, never older.
             let index = self.node.feed().head().index;
-            if last.nothing_at.is_some_and(|at| at >= index) {
+            if last.empty_at.is_some_and(|at| at >= index) {
                 return Ok(Vec::new());
             }
             let FetchRequest { group, consumer, .. } = request.clone();
             let mut seen = last.seen;
             // The search may skip many events, so it runs on a blocking thread.
-            let mut look = move |view: &View| {
-                let supply = answer(view.supply(&group, &consumer, &mut seen))?;
+            let mut search = move |view: &View| {
+                let supply = flatten_read(view.supply(&group, &consumer, &mut seen))?;
                 Ok((supply, seen))
             };
             let view = self.node.view();
             let supply;
-            (supply, last.seen) =
-                if last.seen.is_new() { self.reads.run(view, look).await? } else { look(&view)? };
+            (supply, last.seen) = if last.seen.is_new() {
+                self.reads.run(view, search).await?
+            } else {
+                search(&view)?
+            };
             match supply {
-                Supply::Events => {}
-                Supply::Taken => return Ok(Vec::new()),
-                Supply::Nothing => {
-                    last.nothing_at = Some(index);
+                Availability::Events => {}
+                Availability::Taken => return Ok(Vec::new()),
+                Availability::Nothing => {
+                    last.empty_at = Some(index);
                     return Ok(Vec::new());
                 }
             }
@@ -131,12 +135,12 @@ impl Read for ListRequest {
 
 impl Read for DescribeRequest {
     fn run(&self, view: &View) -> Result<DescribeResponse, Refusal> {
-        answer(view.describe_group(self))
+        flatten_read(view.describe_group(self))
     }
 }
 
 impl Read for ListParkedRequest {
     fn run(&self, view: &View) -> Result<ListParkedResponse, Refusal> {
-        answer(view.parked(self))
+        flatten_read(view.parked(self))
     }
 }

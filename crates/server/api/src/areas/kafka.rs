@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{
     call::Call,
-    node::{Api, answer},
+    node::{Api, flatten_read},
     operation::Permission,
     peers::Pending,
     retry::RETRY_TIMEOUT,
@@ -26,7 +26,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{Needs, from_store_error};
-use quorate_state_machine::{self as machine, Names, Requirement, Selection, View, Wanted};
+use quorate_state_machine::{self as machine, Names, RequiredAccess, Requirement, Selection, View};
 use quorate_types::{Duration, Position};
 
 pub use quorate_state_machine::{
@@ -34,7 +34,7 @@ pub use quorate_state_machine::{
 };
 
 /// The maximum number of topics or partitions that one read may name.
-pub const NAMED_MAX: usize = 10_000;
+pub const NAMES_MAX: usize = 10_000;
 
 /// A fetch returns at most this many bytes of events, or a single event.
 pub const FETCH_BYTES_MAX: usize = 4 << 20;
@@ -72,7 +72,7 @@ pub struct Broker {
 /// A request for the records of partitions.
 #[derive(Clone, Debug, Default)]
 pub struct Fetch {
-    /// The partitions; the first ones are served first. At most [`NAMED_MAX`].
+    /// The partitions; the first ones are served first. At most [`NAMES_MAX`].
     pub partitions: Vec<FetchFrom>,
     /// The fetch waits until there are this many bytes, by [`StoredEvent::size`].
     pub bytes_min: usize,
@@ -205,13 +205,13 @@ impl Kafka<'_> {
     /// may neither read nor write it, or `NO_QUORUM` if this node cannot confirm one of these.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED`; `TOO_LARGE` above [`NAMED_MAX`] names.
+    /// `UNAUTHENTICATED`; `TOO_LARGE` above [`NAMES_MAX`] names.
     pub async fn topics(self, names: Vec<String>, call: &Call) -> Result<Each<TopicInfo>, Refusal> {
         check_count(names.len())?;
         let is_current = self.try_catch_up(call).await;
-        let view = self.api.judged(self.api.node.view(), call, &Permission::Credential)?;
-        let read = move |view: &View| answer(view.topics(&names));
-        Ok(confirmed(self.api.reads.run(view, read).await?, &is_current))
+        let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
+        let read = move |view: &View| flatten_read(view.topics(&names));
+        Ok(replace_unconfirmed(self.api.reads.run(view, read).await?, &is_current))
     }
 
     /// The topics of the caller's namespace that it may read or write, ordered by name and without
@@ -223,9 +223,9 @@ impl Kafka<'_> {
     pub async fn all_topics(self, call: &Call) -> Result<Vec<TopicInfo>, Refusal> {
         call.admit_list()?;
         let _ = self.try_catch_up(call).await;
-        let view = self.api.judged(self.api.node.view(), call, &Permission::Credential)?;
+        let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
         let prefix = self.namespace(call);
-        let read = move |view: &View| answer(view.all_topics(&prefix));
+        let read = move |view: &View| flatten_read(view.all_topics(&prefix));
         let (topics, is_cut) = self.api.reads.run(view, read).await?;
         if is_cut {
             tracing::warn!(listed = topics.len(), "list of topics cut, clients must name the rest");
@@ -274,7 +274,7 @@ impl Kafka<'_> {
             let rights = rights?;
             match api.propose_allowed(op, &rights, &call).await? {
                 outcome::Result::Produce(response) => Ok(response),
-                _ => Err(another_result()),
+                _ => Err(unexpected_result()),
             }
         });
         // The first poll queues the command.
@@ -291,7 +291,7 @@ impl Kafka<'_> {
     /// `TOPIC_NOT_FOUND`, `PERMISSION_DENIED`, or `NO_QUORUM` if this node cannot confirm one of these.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED`, `OVERLOADED`, `NO_QUORUM`; `TOO_LARGE` above [`NAMED_MAX`] partitions.
+    /// `UNAUTHENTICATED`, `OVERLOADED`, `NO_QUORUM`; `TOO_LARGE` above [`NAMES_MAX`] partitions.
     pub async fn fetch(self, fetch: Fetch, call: Call) -> Result<Each<Fetched>, Refusal> {
         check_count(fetch.partitions.len())?;
         let waits = !fetch.wait.is_zero();
@@ -305,11 +305,13 @@ impl Kafka<'_> {
         let (fetch, mut is_current, mut is_due) = (Arc::new(fetch), None, false);
         let mut outage = core::pin::pin!(self.api.node.outages().wait(Needs::CurrentState));
         loop {
-            let (found, position, is_enough) = self.look(&fetch, call).await?;
+            let (found, position, is_enough) = self.fetch_once(&fetch, call).await?;
             if found.iter().any(Result::is_err) {
                 match is_current {
                     Some(is_current) => {
-                        return Ok(self.reported(confirmed(found, &is_current), call));
+                        return Ok(
+                            self.report_denial(replace_unconfirmed(found, &is_current), call)
+                        );
                     }
                     None => is_current = Some(self.try_catch_up(call).await),
                 }
@@ -340,12 +342,12 @@ impl Kafka<'_> {
 
     /// Reads the records from one view. Also returns the view's position, and whether the fetch
     /// need not wait.
-    async fn look(
+    async fn fetch_once(
         self,
         fetch: &Arc<Fetch>,
         call: &Call,
     ) -> Result<(Each<Fetched>, Position, bool), Refusal> {
-        let view = self.api.judged(self.api.node.view(), call, &Permission::Credential)?;
+        let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
         if fetch.partitions.len() <= SHORT_PARTITIONS_MAX {
             let located = locate(&view, fetch);
             let behind = located.iter().flatten().map(|(partition, from)| partition.end - from);
@@ -362,17 +364,20 @@ impl Kafka<'_> {
     /// partition's result may be `TOPIC_NOT_FOUND` or `PERMISSION_DENIED`.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED`, `NO_QUORUM`; `TOO_LARGE` above [`NAMED_MAX`] partitions.
+    /// `UNAUTHENTICATED`, `NO_QUORUM`; `TOO_LARGE` above [`NAMES_MAX`] partitions.
     pub async fn offsets(
         self,
         places: Vec<(String, u32, OffsetAt)>,
         call: &Call,
     ) -> Result<Each<Option<FoundOffset>>, Refusal> {
         check_count(places.len())?;
-        let view =
-            self.api.judged(self.api.view(false, call).await?, call, &Permission::Credential)?;
+        let view = self.api.authorized_view(
+            self.api.view(false, call).await?,
+            call,
+            &Permission::Credential,
+        )?;
         let read = move |view: &View| Ok(places.iter().map(|it| find_offset(view, it)).collect());
-        Ok(self.reported(self.api.reads.run(view, read).await?, call))
+        Ok(self.report_denial(self.api.reads.run(view, read).await?, call))
     }
 
     /// Checks that the caller may be a member of a group.
@@ -380,7 +385,7 @@ impl Kafka<'_> {
     /// # Errors
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`; `NO_QUORUM` if this node cannot confirm that.
     pub async fn admit_member(self, group: &str, call: &Call) -> Result<(), Refusal> {
-        let wanted = Wanted::new(Access::Write, Kind::Group, Names::exact(group));
+        let wanted = RequiredAccess::new(Access::Write, Kind::Group, Names::exact(group));
         self.api.authorize(call, &wanted).await.map(drop)
     }
 
@@ -406,7 +411,7 @@ impl Kafka<'_> {
         match result {
             Some(outcome::Result::SaveKafkaGroup(saved)) => Ok(saved.revision),
             Some(outcome::Result::Refusal(refused)) => Err(refused),
-            _ => Err(another_result()),
+            _ => Err(unexpected_result()),
         }
     }
 
@@ -416,7 +421,7 @@ impl Kafka<'_> {
     /// `NO_QUORUM` or `DEADLINE_EXCEEDED`.
     pub async fn load_group(self, name: &str) -> Result<Option<(Group, u64)>, Refusal> {
         self.api.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
-        answer(self.api.node.view().kafka_group(name))
+        flatten_read(self.api.node.view().kafka_group(name))
     }
 
     /// The names of at most `limit` groups that have members, for the node itself as the coordinator.
@@ -425,7 +430,7 @@ impl Kafka<'_> {
     /// As [`Kafka::load_group`].
     pub async fn occupied_groups(self, limit: usize) -> Result<Vec<String>, Refusal> {
         self.api.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
-        let read = move |view: &View| answer(view.occupied_kafka_groups(limit));
+        let read = move |view: &View| flatten_read(view.occupied_kafka_groups(limit));
         self.api.reads.run(self.api.node.view(), read).await
     }
 
@@ -434,7 +439,7 @@ impl Kafka<'_> {
     /// # Errors
     /// `PERMISSION_DENIED` if the caller may neither read nor write it; `UNAUTHENTICATED`, `NO_QUORUM`.
     pub async fn group(self, name: &str, call: &Call) -> Result<Option<(Group, u64)>, Refusal> {
-        answer(self.view_of_group(name, call).await?.kafka_group(name))
+        flatten_read(self.view_of_group(name, call).await?.kafka_group(name))
     }
 
     /// The committed offsets of a group, at most 2 MiB, ordered by topic and partition. The result
@@ -444,7 +449,7 @@ impl Kafka<'_> {
     /// As [`Kafka::group`].
     pub async fn committed(self, group: &str, call: &Call) -> Result<Vec<Offset>, Refusal> {
         let (view, group) = (self.view_of_group(group, call).await?, group.to_owned());
-        self.api.reads.run(view, move |view| answer(view.committed_offsets(&group))).await
+        self.api.reads.run(view, move |view| flatten_read(view.committed_offsets(&group))).await
     }
 
     /// The groups of the caller's namespace that it may read, ordered by name.
@@ -453,10 +458,13 @@ impl Kafka<'_> {
     /// `UNAUTHENTICATED`, `NO_QUORUM`, `OVERLOADED`; `TOO_LARGE` above 10,000 groups.
     pub async fn groups(self, call: &Call) -> Result<Vec<GroupSummary>, Refusal> {
         call.admit_list()?;
-        let view =
-            self.api.judged(self.api.view(false, call).await?, call, &Permission::Credential)?;
+        let view = self.api.authorized_view(
+            self.api.view(false, call).await?,
+            call,
+            &Permission::Credential,
+        )?;
         let prefix = self.namespace(call);
-        self.api.reads.run(view, move |view| answer(view.kafka_groups(&prefix))).await
+        self.api.reads.run(view, move |view| flatten_read(view.kafka_groups(&prefix))).await
     }
 
     fn node_id(self) -> u64 {
@@ -464,13 +472,16 @@ impl Kafka<'_> {
     }
 
     async fn view_of_group(self, name: &str, call: &Call) -> Result<View, Refusal> {
-        let view =
-            self.api.judged(self.api.view(false, call).await?, call, &Permission::Credential)?;
-        let wanted = |access| Wanted::new(access, Kind::Group, Names::exact(name));
+        let view = self.api.authorized_view(
+            self.api.view(false, call).await?,
+            call,
+            &Permission::Credential,
+        )?;
+        let wanted = |access| RequiredAccess::new(access, Kind::Group, Names::exact(name));
         if view.viewer().is_some_and(|rights| rights.allows(&wanted(Access::Write))) {
             return Ok(view);
         }
-        self.api.judged(view, call, &wanted(Access::Read))
+        self.api.authorized_view(view, call, &wanted(Access::Read))
     }
 
     async fn try_catch_up(self, call: &Call) -> Result<(), Refusal> {
@@ -483,7 +494,7 @@ impl Kafka<'_> {
     }
 
     /// Logs and counts the first denial among the results.
-    fn reported<T>(self, results: Each<T>, call: &Call) -> Each<T> {
+    fn report_denial<T>(self, results: Each<T>, call: &Call) -> Each<T> {
         let mut refusals = results.iter().filter_map(|result| result.as_ref().err());
         if let Some(denial) = refusals.find(|it| it.reason() == Reason::PermissionDenied) {
             let user = call.rights.as_ref().map_or("", |rights| rights.user());
@@ -494,28 +505,28 @@ impl Kafka<'_> {
 }
 
 fn check_count(count: usize) -> Result<(), Refusal> {
-    if count <= NAMED_MAX {
+    if count <= NAMES_MAX {
         return Ok(());
     }
     let message =
-        format!("the request names {count} topics or partitions; at most {NAMED_MAX} fit");
-    Err(refusal(Reason::TooLarge, message).with("limit", NAMED_MAX))
+        format!("the request names {count} topics or partitions; at most {NAMES_MAX} fit");
+    Err(refusal(Reason::TooLarge, message).with("limit", NAMES_MAX))
 }
 
-fn another_result() -> Refusal {
+fn unexpected_result() -> Refusal {
     refusal(Reason::Internal, "the state machine returned a result of another kind")
 }
 
 /// Replaces the refusals of a state that may be out of date.
-fn confirmed<T>(results: Each<T>, is_current: &Result<(), Refusal>) -> Each<T> {
-    let Err(doubt) = is_current else { return results };
-    results.into_iter().map(|result| result.map_err(|_| doubt.clone())).collect()
+fn replace_unconfirmed<T>(results: Each<T>, is_current: &Result<(), Refusal>) -> Each<T> {
+    let Err(unconfirmed) = is_current else { return results };
+    results.into_iter().map(|result| result.map_err(|_| unconfirmed.clone())).collect()
 }
 
 /// The partitions of a fetch, each with its first offset, which is within its bounds.
 fn locate(view: &View, fetch: &Fetch) -> Each<(Partition, u64)> {
     let locate = |from: &FetchFrom| {
-        let partition = answer(view.partition(&from.topic, from.partition))?;
+        let partition = flatten_read(view.partition(&from.topic, from.partition))?;
         let (start, end) = (partition.start, partition.end);
         let reason = match u64::try_from(from.offset) {
             Ok(offset) if (start..=end).contains(&offset) => return Ok((partition, offset)),
@@ -562,11 +573,11 @@ fn find_offset(
     view: &View,
     (topic, partition, at): &(String, u32, OffsetAt),
 ) -> Result<Option<FoundOffset>, Refusal> {
-    let partition = answer(view.partition(topic, *partition))?;
+    let partition = flatten_read(view.partition(topic, *partition))?;
     Ok(match *at {
         OffsetAt::Start => Some(FoundOffset { offset: partition.start, time_ms: None }),
         OffsetAt::End => Some(FoundOffset { offset: partition.end, time_ms: None }),
-        OffsetAt::Time(time_ms) => answer(view.offset_since(&partition, time_ms))?
+        OffsetAt::Time(time_ms) => flatten_read(view.offset_since(&partition, time_ms))?
             .map(|(offset, time_ms)| FoundOffset { offset, time_ms: Some(time_ms) }),
     })
 }

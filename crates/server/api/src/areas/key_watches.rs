@@ -88,7 +88,7 @@ impl Api {
     ///
     /// # Errors
     /// As [`Api::watch`]; `OVERLOADED` at the limit of streams.
-    pub async fn watch_beside(
+    pub async fn watch_multiplexed(
         self: &Arc<Self>,
         request: WatchRequest,
         demand: watch::Receiver<u64>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     admission::Memory,
     call::Call,
-    node::{Api, about, answer, revision},
+    node::{Api, flatten_read, revision, set_trace_subject},
     read::Read,
     watch::Watch,
 };
@@ -23,7 +23,7 @@ use quorate_types::{KeyRange, Revision};
 impl Read for RangeRequest {
     fn check(&self, call: &Call) -> Result<(), Refusal> {
         validate_range(self)?;
-        about(&self.key);
+        set_trace_subject(&self.key);
         if self.is_short() { Ok(()) } else { call.admit_list() }
     }
 
@@ -32,7 +32,7 @@ impl Read for RangeRequest {
     }
 
     fn run(&self, view: &View) -> Result<RangeResponse, Refusal> {
-        answer(view.range(self))
+        flatten_read(view.range(self))
     }
 }
 
@@ -42,7 +42,7 @@ impl Read for GetRetentionRequest {
     }
 
     fn run(&self, view: &View) -> Result<GetRetentionResponse, Refusal> {
-        answer(view.retention())
+        flatten_read(view.retention())
     }
 }
 
@@ -80,18 +80,23 @@ impl Api {
             return self.read(request, call).await;
         }
         request.check(&call)?;
-        let view = self.judged(self.view(request.stale, &call).await?, &call, &request)?;
+        let view = self.authorized_view(self.view(request.stale, &call).await?, &call, &request)?;
         let (memory, mut held) = (Memory::of(&call), None);
         let mut reserve = move |bytes| memory.hold_read(&mut held, bytes);
-        self.reads.run(view, move |view| answer(view.range_whole(&request, &mut reserve))).await
+        self.reads
+            .run(view, move |view| flatten_read(view.range_whole(&request, &mut reserve)))
+            .await
     }
 
     /// Executes a read-only transaction, which needs no log entry, and does not delay writes.
     pub(crate) async fn read_txn(&self, op: Op, call: &Call) -> Result<outcome::Result, Refusal> {
         call.admit_list()?;
-        let view = self.judged(self.view(false, call).await?, call, &op)?;
+        let view = self.authorized_view(self.view(false, call).await?, call, &op)?;
         let Op::Txn(request) = op else { unreachable!("the caller has matched it") };
-        self.reads.run(view, move |view| answer(view.txn(&request))).await.map(outcome::Result::Txn)
+        self.reads
+            .run(view, move |view| flatten_read(view.txn(&request)))
+            .await
+            .map(outcome::Result::Txn)
     }
 }
 

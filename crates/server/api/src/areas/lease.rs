@@ -11,7 +11,7 @@ use tokio_stream::Stream;
 use crate::{
     admission::deadline::DEADLINE_DEFAULT,
     call::Call,
-    node::{Api, answer},
+    node::{Api, flatten_read},
     operation::Permission,
 };
 use quorate_proto::command::v1::Refusal;
@@ -57,7 +57,7 @@ impl Api {
     /// As [`Api::lease`]; `TOO_LARGE` if they are too many for a response.
     pub async fn lease_ids(&self, call: &Call) -> Result<Vec<i64>, Refusal> {
         self.barrier(call.deadline).await?;
-        self.reads.run(self.view_of_leases(call)?, |view| answer(view.lease_ids())).await
+        self.reads.run(self.view_of_leases(call)?, |view| flatten_read(view.lease_ids())).await
     }
 
     /// The remaining time of a lease; `None` if it does not exist. It does not renew the lease.
@@ -95,7 +95,7 @@ impl Api {
 
     /// This node's state, in which the leases of other users are missing.
     fn view_of_leases(&self, call: &Call) -> Result<View, Refusal> {
-        self.judged(self.node.view(), call, &Permission::Credential)
+        self.authorized_view(self.node.view(), call, &Permission::Credential)
     }
 }
 

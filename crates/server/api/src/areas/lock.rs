@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     call::Call,
-    node::{Api, Renewed, answer, invalid, revision},
+    node::{Api, Renewed, flatten_read, invalid, revision},
     read::Read,
     watch::Watch,
 };
@@ -35,10 +35,10 @@ impl Api {
     ) -> Result<RenewResponse, Refusal> {
         let RenewRequest { name, fencing_token } = request.clone();
         let lost = || {
-            let sentence = format!(
+            let message = format!(
                 "lock {name:?} is not held with token {fencing_token}; stop the work that it protects"
             );
-            let refusal = refusal(Reason::WrongFencingToken, sentence);
+            let refusal = refusal(Reason::WrongFencingToken, message);
             refusal.with("lock", &name).with("fencing_token", fencing_token)
         };
         let session = |view: &View| view.lock_session(&name, fencing_token);
@@ -65,7 +65,7 @@ impl Read for DescribeRequest {
 
 impl Read for ListRequest {
     fn run(&self, view: &View) -> Result<ListResponse, Refusal> {
-        answer(view.locks(self))
+        flatten_read(view.locks(self))
     }
 }
 
@@ -104,7 +104,7 @@ mod tests {
         kv::v1::KeyValue,
         lock::v1::{Holder, Lock, lock_event},
     };
-    use quorate_state_machine::{Change, ChangeKind, ChangePlace};
+    use quorate_state_machine::{Change, ChangeKind, ChangePosition};
     use quorate_types::Revision;
 
     #[test]
@@ -129,7 +129,7 @@ mod tests {
                 change(ChangeKind::Put, 7, lock.encode_to_vec().into()),
                 change(ChangeKind::Delete, 8, Default::default()),
             ],
-            place: ChangePlace::after(Revision::new(9)),
+            place: ChangePosition::after(Revision::new(9)),
             caught_up: false,
             fell_behind: false,
             fragment: false,

@@ -45,7 +45,7 @@ use quorate_types::Duration;
 const MESSAGE_PUTS_MAX: usize = 10_000;
 
 /// The maximum number of messages that are read before other tasks can run.
-const TURN_MESSAGES_MAX: usize = 64;
+const MESSAGES_PER_POLL_MAX: usize = 64;
 
 /// The maximum number of puts per log entry.
 const ENTRY_PUTS_MAX: usize = 512;
@@ -66,10 +66,10 @@ const WINDOW_BYTES_MAX: usize = 4 << 20;
 const PARTIAL_ENTRIES_MAX: usize = 2;
 
 /// How long an entry is retried if its outcome is unknown or a queue was full.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before a retry.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
 /// An entry in flight.
 struct InFlight {
@@ -77,13 +77,13 @@ struct InFlight {
     bytes: usize,
     proposal: Result<Proposal, Refusal>,
     /// When the retries of the entry began.
-    troubled: Option<Instant>,
+    retrying_since: Option<Instant>,
     /// Whether an earlier attempt may still take effect.
     unknown: bool,
     /// Whether the state knew the stream when the entry was first proposed.
     known: bool,
     /// Whether the entry was proposed again, and therefore after all earlier entries.
-    again: bool,
+    is_reproposed: bool,
 }
 
 impl InFlight {
@@ -95,12 +95,12 @@ impl InFlight {
     /// because it arrived before an earlier one. The earlier ones are applied by now, so a retry
     /// succeeds. If it is refused again, or the state no longer knows the stream, the stream was
     /// forgotten.
-    fn overtook(&self, refusal: &Refusal, first: u64) -> bool {
+    fn arrived_early(&self, refusal: &Refusal, first: u64) -> bool {
         let forgotten =
             || refusal.metadata.get("expected_sequence").is_some_and(|next| next == "1");
         refusal.reason() == Reason::PutStreamGap
             && self.batch.first_sequence > first
-            && !self.again
+            && !self.is_reproposed
             && !(self.known && forgotten())
     }
 }
@@ -152,7 +152,7 @@ struct PutStream<S> {
     waiting_bytes: usize,
     /// Whether the next entry waits because all streams of the node together have too much in
     /// flight.
-    crowded: bool,
+    is_node_window_full: bool,
     window: VecDeque<InFlight>,
     window_bytes: usize,
     /// Whether a put was acknowledged on this connection.
@@ -184,7 +184,7 @@ where
             next: 1,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
-            crowded: false,
+            is_node_window_full: false,
             window: VecDeque::new(),
             window_bytes: 0,
             acknowledged: false,
@@ -200,7 +200,7 @@ where
         let mut denied = guard.denied();
         loop {
             self.propose();
-            if self.window.is_empty() && self.requests.is_none() && !self.crowded {
+            if self.window.is_empty() && self.requests.is_none() && !self.is_node_window_full {
                 return self.end;
             }
             let has_space =
@@ -208,14 +208,14 @@ where
             let throttled = self.throttled.as_ref().map(|(until, _)| *until);
             tokio::select! {
                 biased;
-                outcome = outcome(&mut self.window) => self.settle(outcome).await?,
+                outcome = outcome(&mut self.window) => self.handle_outcome(outcome).await?,
                 () = drain.cancelled(), if self.requests.is_some() => self.finish(Err(draining())),
                 refusal = &mut outage, if self.requests.is_some() => {
                     self.waiting.clear();
                     self.waiting_bytes = 0;
                     self.finish(Err(refusal));
                 }
-                () = self.api.node.capacity(), if self.crowded => {}
+                () = self.api.node.capacity(), if self.is_node_window_full => {}
                 denial = &mut denied, if self.requests.is_some() => self.finish(Err(denial)),
                 () = async { sleep_until(throttled.expect("it is set")).await }, if throttled.is_some() => {
                     let (_, request) = self.throttled.take().expect("it has waited");
@@ -232,7 +232,7 @@ where
     /// Reads the messages that are available without waiting. Counts messages, because they can be
     /// empty.
     async fn take_ready(&mut self) {
-        for _ in 0..TURN_MESSAGES_MAX {
+        for _ in 0..MESSAGES_PER_POLL_MAX {
             if self.waiting.len() >= ENTRY_PUTS_MAX || self.waiting_bytes >= ENTRY_BYTES_MAX {
                 return;
             }
@@ -281,11 +281,11 @@ where
 
     /// Validates a message.
     fn check(&mut self, request: &PutStreamRequest) -> Result<(), Refusal> {
-        self.place(request)?;
+        self.check_sequence(request)?;
         let count = request.puts.len();
         if count > MESSAGE_PUTS_MAX {
-            let sentence = format!("a message can contain at most {MESSAGE_PUTS_MAX} puts");
-            let refusal = refusal(Reason::InvalidArgument, sentence);
+            let message = format!("a message can contain at most {MESSAGE_PUTS_MAX} puts");
+            let refusal = refusal(Reason::InvalidArgument, message);
             return Err(refusal.with("limit", MESSAGE_PUTS_MAX).with("puts", count));
         }
         let bytes = request.encoded_len();
@@ -315,7 +315,7 @@ where
     }
 
     /// Checks that a message belongs to the stream and continues its numbering.
-    fn place(&mut self, request: &PutStreamRequest) -> Result<(), Refusal> {
+    fn check_sequence(&mut self, request: &PutStreamRequest) -> Result<(), Refusal> {
         let named = if request.stream_id.is_empty() {
             None
         } else {
@@ -349,8 +349,8 @@ where
             return Err(invalid("stream_id differs from the first message"));
         }
         if first != 0 && first != self.next {
-            let sentence = format!("puts must be numbered without gaps; expected {}", self.next);
-            let refusal = refusal(Reason::InvalidArgument, sentence);
+            let message = format!("puts must be numbered without gaps; expected {}", self.next);
+            let refusal = refusal(Reason::InvalidArgument, message);
             return Err(refusal.with("expected_sequence", self.next));
         }
         Ok(())
@@ -359,8 +359,8 @@ where
     /// Proposes queued puts as far as the window allows, but none after an entry that is being
     /// retried, because they would overtake it.
     fn propose(&mut self) {
-        self.crowded = false;
-        while !self.waiting.is_empty() && !self.is_held() {
+        self.is_node_window_full = false;
+        while !self.waiting.is_empty() && !self.is_blocked() {
             let full =
                 self.waiting.len() >= ENTRY_PUTS_MAX || self.waiting_bytes >= ENTRY_BYTES_MAX;
             let entries_max = if full { WINDOW_ENTRIES_MAX } else { PARTIAL_ENTRIES_MAX };
@@ -370,27 +370,27 @@ where
             let (count, bytes) = self.next_entry();
             let reserved = self.api.node.reserve(bytes);
             if reserved.is_none() {
-                self.crowded = true;
+                self.is_node_window_full = true;
                 return;
             }
-            let batch = self.cut(count, bytes);
+            let batch = self.take_batch(count, bytes);
             let proposal = self.api.node.begin(self.actor, Op::PutBatch(batch.clone()), reserved);
             self.window_bytes += bytes;
             self.window.push_back(InFlight {
                 batch,
                 bytes,
                 proposal,
-                troubled: None,
+                retrying_since: None,
                 unknown: false,
                 known: self.acknowledged,
-                again: false,
+                is_reproposed: false,
             });
         }
     }
 
     /// Whether the oldest entry must be proposed again, or a queue was full for the newest.
-    fn is_held(&self) -> bool {
-        self.window.front().is_some_and(|entry| entry.troubled.is_some())
+    fn is_blocked(&self) -> bool {
+        self.window.front().is_some_and(|entry| entry.retrying_since.is_some())
             || self.window.back().is_some_and(|entry| entry.proposal.is_err())
     }
 
@@ -408,7 +408,7 @@ where
     }
 
     /// Removes the puts of one entry from the queue.
-    fn cut(&mut self, count: usize, bytes: usize) -> PutBatch {
+    fn take_batch(&mut self, count: usize, bytes: usize) -> PutBatch {
         let first_sequence = self.next - self.waiting.len() as u64;
         let puts = self.waiting.drain(..count).collect();
         self.waiting_bytes -= bytes;
@@ -418,7 +418,7 @@ where
     }
 
     /// Processes the outcome of the oldest entry in flight.
-    async fn settle(&mut self, outcome: Result<Outcome, Refusal>) -> Result<(), Refusal> {
+    async fn handle_outcome(&mut self, outcome: Result<Outcome, Refusal>) -> Result<(), Refusal> {
         let entry = self.window.front_mut().expect("its outcome came");
         let refusal = match outcome.map(|outcome| outcome.result) {
             Ok(Some(outcome::Result::PutBatch(done))) => return self.acknowledge(done).await,
@@ -431,20 +431,20 @@ where
             }
         };
         let reason = refusal.reason();
-        let overtook = entry.overtook(&refusal, self.first);
+        let arrived_early = entry.arrived_early(&refusal, self.first);
         let unknown = is_outcome_unknown(reason);
         entry.unknown |= unknown;
-        let since = *entry.troubled.get_or_insert_with(Instant::now);
-        let again = overtook || unknown || reason == Reason::Overloaded;
+        let since = *entry.retrying_since.get_or_insert_with(Instant::now);
+        let is_retryable = arrived_early || unknown || reason == Reason::Overloaded;
         let serves = self.api.node.outages().current(Needs::CurrentState).is_none();
-        if !again || !serves || since.elapsed() >= PATIENCE {
+        if !is_retryable || !serves || since.elapsed() >= RETRY_TIMEOUT {
             return Err(self.api.refused(self.with_position(refusal)));
         }
-        if !overtook {
-            sleep_until(Instant::now() + RETRY_PAUSE).await;
+        if !arrived_early {
+            sleep_until(Instant::now() + RETRY_BACKOFF).await;
         }
         let entry = self.window.front_mut().expect("it is still there");
-        entry.again = true;
+        entry.is_reproposed = true;
         // A retried entry already counts in the stream's window, and has priority.
         let reserved = self.api.node.reserve(entry.bytes);
         entry.proposal =
@@ -456,8 +456,9 @@ where
     fn with_position(&self, mut refusal: Refusal) -> Refusal {
         let entry = self.window.front().expect("it is still there");
         let acknowledged = entry.batch.first_sequence - 1;
-        let state_says = matches!(refusal.reason(), Reason::PutStreamGap | Reason::SessionNotFound);
-        if entry.unknown && !state_says {
+        let applied_sequence =
+            matches!(refusal.reason(), Reason::PutStreamGap | Reason::SessionNotFound);
+        if entry.unknown && !applied_sequence {
             refusal.reason = Reason::OutcomeUnknown.into();
             refusal.message = format!(
                 "the outcome of puts after {acknowledged} is unknown; continue from there with the same \
@@ -514,8 +515,8 @@ fn size(put: &StreamedPut) -> usize {
 }
 
 fn too_large() -> Refusal {
-    let sentence = format!("a message can have at most {COMMAND_BYTES_MAX} bytes");
-    refusal(Reason::TooLarge, sentence).with("limit", COMMAND_BYTES_MAX)
+    let message = format!("a message can have at most {COMMAND_BYTES_MAX} bytes");
+    refusal(Reason::TooLarge, message).with("limit", COMMAND_BYTES_MAX)
 }
 
 fn draining() -> Refusal {
@@ -535,10 +536,10 @@ mod tests {
             batch: PutBatch { first_sequence, ..Default::default() },
             bytes: 0,
             proposal: Err(refusal(Reason::Overloaded, "full")),
-            troubled: None,
+            retrying_since: None,
             unknown: false,
             known: false,
-            again: false,
+            is_reproposed: false,
         }
     }
 
@@ -547,14 +548,17 @@ mod tests {
         let gap = |expected: u64| {
             refusal(Reason::PutStreamGap, "too early").with("expected_sequence", expected)
         };
-        assert!(entry(9).overtook(&gap(5), 1));
-        assert!(entry(9).overtook(&gap(1), 1), "the stream's first entry fell with its leader");
-        assert!(!entry(9).overtook(&gap(5), 9), "nothing goes before it over this connection");
-        assert!(!entry(9).overtook(&refusal(Reason::Overloaded, "full"), 1));
-        let again = InFlight { again: true, ..entry(9) };
-        assert!(!again.overtook(&gap(5), 1), "what goes before it was acknowledged");
+        assert!(entry(9).arrived_early(&gap(5), 1));
+        assert!(
+            entry(9).arrived_early(&gap(1), 1),
+            "the stream's first entry fell with its leader"
+        );
+        assert!(!entry(9).arrived_early(&gap(5), 9), "nothing goes before it over this connection");
+        assert!(!entry(9).arrived_early(&refusal(Reason::Overloaded, "full"), 1));
+        let again = InFlight { is_reproposed: true, ..entry(9) };
+        assert!(!again.arrived_early(&gap(5), 1), "what goes before it was acknowledged");
         let known = InFlight { known: true, ..entry(9) };
-        assert!(known.overtook(&gap(5), 1));
-        assert!(!known.overtook(&gap(1), 1), "the state knew the stream and does no longer");
+        assert!(known.arrived_early(&gap(5), 1));
+        assert!(!known.arrived_early(&gap(1), 1), "the state knew the stream and does no longer");
     }
 }

@@ -9,7 +9,7 @@ use prost::Message as _;
 
 use crate::{
     call::Call,
-    node::{Api, answer, revision},
+    node::{Api, flatten_read, revision},
     read::Read as _,
     watch::Watch,
 };
@@ -58,7 +58,7 @@ async fn send(api: Arc<Api>, mut pages: Pages, queue: Queue<RangeResponse>) -> R
     while let Ok(slot) = queue.reserve_read().await {
         let (part, is_last) = loop {
             let request = pages.next.clone();
-            let read = move |view: &View| answer(view.range(&request));
+            let read = move |view: &View| flatten_read(view.range(&request));
             let page = api.reads.run(api.node.view(), read).await?;
             let is_last = !page.more;
             if let Some(part) = pages.add(page) {

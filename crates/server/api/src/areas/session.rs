@@ -8,7 +8,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use crate::{
     admission::deadline::DEADLINE_DEFAULT,
     call::Call,
-    node::{Api, answer, invalid},
+    node::{Api, flatten_read, invalid},
     read::Read,
 };
 use quorate_proto::{
@@ -80,9 +80,9 @@ impl Api {
     /// ended.
     pub(crate) fn unless_ended(
         &self,
-        answer: Result<Duration, Refusal>,
+        response: Result<Duration, Refusal>,
     ) -> Result<Option<Duration>, Refusal> {
-        match answer {
+        match response {
             Ok(time) => Ok(Some(time)),
             Err(refusal) if refusal.reason() == Reason::SessionNotFound => Ok(None),
             Err(refusal) => Err(self.refused(refusal)),
@@ -92,7 +92,7 @@ impl Api {
 
 impl Read for ListRequest {
     fn run(&self, view: &View) -> Result<ListResponse, Refusal> {
-        answer(view.session_list(self))
+        flatten_read(view.session_list(self))
     }
 }
 
@@ -108,14 +108,14 @@ impl Read for DescribeRequest {
     }
 
     fn run(&self, view: &View) -> Result<DescribeResponse, Refusal> {
-        answer(match self.lease_id {
+        flatten_read(match self.lease_id {
             0 => view.session_description(SessionId::new(self.session_id)),
             lease_id => view.lease_description(lease_id),
         })
     }
 }
 
-type Answer<R> = oneshot::Receiver<Result<R, Refusal>>;
+type PendingRenewal<R> = oneshot::Receiver<Result<R, Refusal>>;
 
 /// Responds in the order of the requests, while several renewals are in flight. A session that
 /// does not exist gets a normal response; an error that ends the stream concerns all its sessions.
@@ -128,31 +128,31 @@ where
     R: Send + 'static,
     F: Future<Output = Result<R, Refusal>> + Send + 'static,
 {
-    let (line, mut answers) = mpsc::channel::<Answer<R>>(RENEWALS_MAX);
-    let take = async move {
+    let (in_flight, mut pending) = mpsc::channel::<PendingRenewal<R>>(RENEWALS_MAX);
+    let read_requests = async move {
         while let Some(request) = requests.next().await {
-            let Ok(permit) = line.reserve().await else { break };
-            let (answer, receiver) = oneshot::channel();
+            let Ok(permit) = in_flight.reserve().await else { break };
+            let (response, receiver) = oneshot::channel();
             let renewal = renew(request?);
-            tokio::spawn(async move { answer.send(renewal.await) });
+            tokio::spawn(async move { response.send(renewal.await) });
             permit.send(receiver);
         }
-        drop(line);
+        drop(in_flight);
         Ok(())
     };
-    let give = async move {
-        while let Some(answer) = answers.recv().await {
-            let answer = answer.await.unwrap_or_else(|_| {
+    let send_responses = async move {
+        while let Some(response) = pending.recv().await {
+            let response = response.await.unwrap_or_else(|_| {
                 Err(refusal(Reason::Internal, "the result of a renewal was lost"))
             });
-            if queue.send(answer?).await.is_err() {
+            if queue.send(response?).await.is_err() {
                 break;
             }
         }
         Ok(())
     };
     // The first error ends both futures.
-    tokio::try_join!(take, give).map(|_| ())
+    tokio::try_join!(read_requests, send_responses).map(|_| ())
 }
 
 async fn renew(
@@ -165,7 +165,7 @@ async fn renew(
     let session = SessionId::new(session_id);
     let gone = KeepAliveResponse { session_id, ttl: None, expired: true };
     let may_use = || -> Result<_, Refusal> {
-        let view = api.judged(api.node.view(), &call, &request)?;
+        let view = api.authorized_view(api.node.view(), &call, &request)?;
         let may = view.may_renew(session).map_err(|error| from_store_error(&error))?;
         // The leader knows sessions that this node does not yet, but not their users.
         Ok(may.or(view.viewer().is_some_and(|it| !it.is_restricted()).then_some(true)))

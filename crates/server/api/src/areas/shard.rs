@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     call::Call,
-    node::{Api, answer, revision},
+    node::{Api, flatten_read, revision},
     read::Read,
     watch::Watch,
 };
@@ -22,7 +22,7 @@ use quorate_state_machine::{Keyspace, View, shard_event, shard_rows};
 
 impl Read for DescribeRequest {
     fn run(&self, view: &View) -> Result<DescribeResponse, Refusal> {
-        answer(view.describe_shards(self))
+        flatten_read(view.describe_shards(self))
     }
 }
 
@@ -37,7 +37,7 @@ impl Watch for WatchRequest {
 
     async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<WatchResponse>, Refusal> {
         let view = api.view(false, &call).await?;
-        answer(view.shard_set(&self.name))?;
+        flatten_read(view.shard_set(&self.name))?;
         let revision = revision(&view, Keyspace::Shards)?;
         let changes = Changes::new(api.node.clone(), Keyspace::Shards, shard_rows(&self.name));
         Ok(follow_rows(api.scope(call), changes, revision, watch_response))

@@ -7,7 +7,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::{
-    auth::guard::{CallGuard, wanted_by},
+    auth::guard::{CallGuard, required_accesses},
     call::Call,
     documents::traffic::{self, Policy},
     node::{Api, invalid, revision},
@@ -24,7 +24,7 @@ use quorate_replica::{
     streaming::{Changes, Guard as _, Queue, Updates, updates},
 };
 use quorate_state_machine::{
-    Keyspace, Require, Requirement, Requires, View, Wanted, catch_refusal,
+    Keyspace, Require, RequiredAccess, Requirement, Requires, View, catch_refusal,
 };
 use quorate_store::StoreError;
 use quorate_types::{KeyRange, Revision};
@@ -47,7 +47,7 @@ pub struct Subscriber {
 
 /// What a stream requires at the moment.
 #[derive(Clone, Debug, Default)]
-struct Grants(Arc<Mutex<Vec<Wanted<'static>>>>);
+struct Grants(Arc<Mutex<Vec<RequiredAccess<'static>>>>);
 
 impl Requires for Grants {
     fn requires<'a>(&'a self, require: Require<'_, 'a>) {
@@ -96,8 +96,8 @@ impl Subscriber {
                 )));
             }
             let name = traffic::document_of(service);
-            wanted.extend(wanted_by(&WatchRequest { service: service.clone() }));
-            wanted.extend(wanted_by(&GetRequest { name, ..GetRequest::default() }));
+            wanted.extend(required_accesses(&WatchRequest { service: service.clone() }));
+            wanted.extend(required_accesses(&GetRequest { name, ..GetRequest::default() }));
         }
         let current = revision(&api.view(false, call).await?, Keyspace::Instances)?;
         *self.wanted.0.lock().unwrap_or_else(PoisonError::into_inner) = wanted;

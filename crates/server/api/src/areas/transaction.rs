@@ -4,7 +4,7 @@ use prost_types::Timestamp;
 
 use crate::{
     call::Call,
-    node::{Api, answer},
+    node::{Api, flatten_read},
     read::Read,
 };
 use quorate_proto::{
@@ -39,7 +39,7 @@ impl Read for ResolveRequest {
     }
 
     fn run(&self, view: &View) -> Result<ResolveResponse, Refusal> {
-        answer(view.transaction_verdicts(self))
+        flatten_read(view.transaction_verdicts(self))
     }
 }
 
@@ -49,13 +49,13 @@ impl Read for DescribeRequest {
     }
 
     fn run(&self, view: &View) -> Result<DescribeResponse, Refusal> {
-        answer(view.transaction_description(self))
+        flatten_read(view.transaction_description(self))
     }
 }
 
 impl Read for ListRequest {
     fn run(&self, view: &View) -> Result<ListResponse, Refusal> {
-        answer(view.transaction_list(self))
+        flatten_read(view.transaction_list(self))
     }
 
     fn complete(response: &mut ListResponse, api: &Api) {
@@ -65,7 +65,7 @@ impl Read for ListRequest {
 
 impl Read for ListResourcesRequest {
     fn run(&self, view: &View) -> Result<ListResourcesResponse, Refusal> {
-        answer(view.resource_list(self))
+        flatten_read(view.resource_list(self))
     }
 
     fn complete(response: &mut ListResourcesResponse, api: &Api) {

@@ -12,7 +12,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{Handle, from_store_error};
-use quorate_state_machine::{Requires, Rights, RightsCache, Verdict, View};
+use quorate_state_machine::{Authorization, Requires, Rights, RightsCache, View};
 use quorate_types::LogTime;
 
 /// The permissions as one node sees them.
@@ -71,29 +71,29 @@ impl Authorizer {
         rights.expires().map_or(LogTime::ZERO, |_| rights.log_time(self.node.wall()))
     }
 
-    pub(crate) fn judge(
+    pub(crate) fn authorize(
         &self,
         view: &View,
         rights: &Rights,
         request: &dyn Requires,
-    ) -> Result<Verdict, Refusal> {
-        view.judge(rights, request, self.now(rights)).map_err(|error| from_store_error(&error))
+    ) -> Result<Authorization, Refusal> {
+        view.authorize(rights, request, self.now(rights)).map_err(|error| from_store_error(&error))
     }
 
     /// Reports the authorization of the call `what`, and fails if it is a denial.
-    pub(crate) fn conclude(
+    pub(crate) fn enforce(
         &self,
         rights: &Rights,
-        verdict: Verdict,
+        authorization: Authorization,
         what: Label,
     ) -> Result<(), Refusal> {
-        match verdict {
-            Verdict::Allowed => Ok(()),
-            Verdict::Observed(denial) => {
+        match authorization {
+            Authorization::Allowed => Ok(()),
+            Authorization::Observed(denial) => {
                 self.denials.report(self.node.metrics(), (rights.user(), what), &denial, false);
                 Ok(())
             }
-            Verdict::Denied(denial) => Err(self.refused(rights.user(), what, denial)),
+            Authorization::Denied(denial) => Err(self.refused(rights.user(), what, denial)),
         }
     }
 
@@ -113,7 +113,7 @@ impl Authorizer {
     ) -> Result<Arc<Rights>, Refusal> {
         let rights =
             self.rights(view, principal, known).map_err(|it| self.refused("", what, it))?;
-        self.conclude(&rights, self.judge(view, &rights, request)?, what)?;
+        self.enforce(&rights, self.authorize(view, &rights, request)?, what)?;
         Ok(rights)
     }
 }

@@ -12,7 +12,7 @@ use crate::{
 use quorate_net::Permit;
 use quorate_proto::{auth::v1::Mode, command::v1::Refusal};
 use quorate_replica::streaming::Guard;
-use quorate_state_machine::{Requirement, Requires, Rights, Wanted};
+use quorate_state_machine::{RequiredAccess, Requirement, Requires, Rights};
 use quorate_types::Duration;
 
 /// The longest wait for an expiry without reading the wall clock, which may be set meanwhile.
@@ -33,7 +33,7 @@ pub(crate) struct CallGuard {
 impl CallGuard {
     /// Authorizes the call, unless nothing has changed. Returns how long the call's token is still
     /// valid.
-    fn judge(&self) -> Result<Option<Duration>, Refusal> {
+    fn reauthorize(&self) -> Result<Option<Duration>, Refusal> {
         let Self { authorizer, principal, what, request, .. } = self;
         let view = authorizer.node.view();
         let left = |rights: &Rights| {
@@ -45,7 +45,8 @@ impl CallGuard {
         let is_same = allowed.as_ref().is_some_and(|allowed| Arc::ptr_eq(allowed, &rights));
         let valid_for = left(&rights);
         if !is_same || valid_for.is_some_and(|span| span.is_zero()) {
-            authorizer.conclude(&rights, authorizer.judge(&view, &rights, &**request)?, *what)?;
+            let authorization = authorizer.authorize(&view, &rights, &**request)?;
+            authorizer.enforce(&rights, authorization, *what)?;
             *allowed = Some(rights);
         }
         Ok(valid_for)
@@ -66,14 +67,14 @@ impl CallGuard {
 
 impl Guard for CallGuard {
     fn check(&self) -> Result<(), Refusal> {
-        self.judge().map(drop)
+        self.reauthorize().map(drop)
     }
 
     fn denied(&self) -> Pending<'_, Refusal> {
         Box::pin(async {
             let mut changes = self.authorizer.node.feed().watch_permissions();
             loop {
-                let valid_for = match self.judge() {
+                let valid_for = match self.reauthorize() {
                     Ok(valid_for) => valid_for,
                     Err(denial) => return denial,
                 };
@@ -94,7 +95,7 @@ impl Guard for CallGuard {
 }
 
 /// The grants that a request requires, for a guard that outlives it.
-pub(crate) fn wanted_by(request: &dyn Requires) -> Vec<Wanted<'static>> {
+pub(crate) fn required_accesses(request: &dyn Requires) -> Vec<RequiredAccess<'static>> {
     let mut all = Vec::new();
     request.requires(&mut |requirement| {
         if let Requirement::Grant(wanted) = requirement {

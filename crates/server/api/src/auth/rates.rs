@@ -42,7 +42,7 @@ struct Bucket {
 
 /// A request that must wait.
 #[derive(Debug)]
-pub(crate) struct Limited {
+pub(crate) struct RateLimited {
     pub(crate) refusal: Refusal,
     pub(crate) until: Instant,
 }
@@ -73,7 +73,7 @@ impl Buckets {
         &mut self,
         now: Instant,
         writes: impl Fn(&mut dyn FnMut(&[u8], f64)),
-    ) -> Option<Limited> {
+    ) -> Option<RateLimited> {
         let mut limited = None;
         writes(&mut |name, _| {
             let Some(bucket) = self.limited.get_mut(name).filter(|_| limited.is_none()) else {
@@ -88,7 +88,7 @@ impl Buckets {
                 );
                 let refusal = refusal(Reason::RateLimited, message).with("namespace", name);
                 let refusal = refusal.with("quota", "writes_per_second").with("limit", limit);
-                limited = Some(Limited { refusal, until: now + wait });
+                limited = Some(RateLimited { refusal, until: now + wait });
             }
         });
         if limited.is_none() {
@@ -108,7 +108,7 @@ impl Rates {
         rights: &Rights,
         op: &Op,
         rate: Rate,
-    ) -> Result<Option<Limited>, Refusal> {
+    ) -> Result<Option<RateLimited>, Refusal> {
         match rate {
             Rate::Free | Rate::CountedEarlier => Ok(None),
             Rate::Counted | Rate::CountedWithLocks if rights.head().version == 0 => Ok(None),
@@ -124,7 +124,7 @@ impl Rates {
         rights: &Rights,
         request: &dyn Requires,
         counts_locks: bool,
-    ) -> Result<Option<Limited>, Refusal> {
+    ) -> Result<Option<RateLimited>, Refusal> {
         let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if buckets.version < rights.head().version {
             let all =

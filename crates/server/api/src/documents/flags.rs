@@ -62,7 +62,7 @@ pub(crate) fn check(document: &Value) -> Result<(), Fault> {
     SCHEMA.validate_unbounded(&Value::Object(frame.collect()))?;
     check_metadata("", document)?;
     for (name, rule) in evaluators {
-        let path = below("/$evaluators", name);
+        let path = child_pointer("/$evaluators", name);
         check_levels(&path, rule)?;
         count(&path, weight("", rule))?;
         SCHEMA
@@ -71,16 +71,16 @@ pub(crate) fn check(document: &Value) -> Result<(), Fault> {
         check_rule(&path, rule, None)?;
     }
     for (name, flag) in flags {
-        let path = below("/flags", name);
+        let path = child_pointer("/flags", name);
         check_types(&path, flag)?;
-        check_levels(&below(&path, "targeting"), &flag["targeting"])?;
+        check_levels(&child_pointer(&path, "targeting"), &flag["targeting"])?;
         count(&path, weight("", flag))?;
         SCHEMA.validate_unbounded(&json!({"flags": {name: outline("", flag)}}))?;
         check_flag(&path, flag)?;
-        check_rule(&below(&path, "targeting"), &flag["targeting"], Some(evaluators))?;
+        check_rule(&child_pointer(&path, "targeting"), &flag["targeting"], Some(evaluators))?;
     }
     let sizes = evaluators.iter().map(|(name, rule)| (name.as_str(), rule.to_string().len()));
-    if inserted(&document["flags"], &sizes.collect()) > INSERTED_BYTES_MAX {
+    if inserted_bytes(&document["flags"], &sizes.collect()) > INSERTED_BYTES_MAX {
         let reason = format!("its references expand to more than {INSERTED_BYTES_MAX} bytes");
         return Err(fault("", reason));
     }
@@ -88,9 +88,9 @@ pub(crate) fn check(document: &Value) -> Result<(), Fault> {
 }
 
 /// The bytes of the evaluators that a value refers to, once for each reference.
-fn inserted(value: &Value, sizes: &BTreeMap<&str, usize>) -> usize {
+fn inserted_bytes(value: &Value, sizes: &BTreeMap<&str, usize>) -> usize {
     let own = value["$ref"].as_str().and_then(|name| sizes.get(name)).copied().unwrap_or(0);
-    own + children(value).map(|child| inserted(child, sizes)).sum::<usize>()
+    own + children(value).map(|child| inserted_bytes(child, sizes)).sum::<usize>()
 }
 
 fn check_levels(path: &str, rule: &Value) -> Result<(), Fault> {
@@ -127,7 +127,7 @@ fn weight(key: &str, value: &Value) -> usize {
 
 /// A copy of only what [`weight`] counts. A whole copy would double the memory of a large document.
 fn outline(key: &str, value: &Value) -> Value {
-    let hollow = |value: &Value| match value {
+    let outlined = |value: &Value| match value {
         Value::Array(_) => json!([]),
         Value::Object(_) => json!({}),
         scalar => scalar.clone(),
@@ -135,10 +135,10 @@ fn outline(key: &str, value: &Value) -> Value {
     match (key, value) {
         ("in", Value::Array(items)) => items
             .iter()
-            .map(|it| if it.is_array() { hollow(it) } else { outline("", it) })
+            .map(|it| if it.is_array() { outlined(it) } else { outline("", it) })
             .collect(),
         ("variants", Value::Object(variants)) => {
-            Value::Object(variants.iter().map(|(name, it)| (name.clone(), hollow(it))).collect())
+            Value::Object(variants.iter().map(|(name, it)| (name.clone(), outlined(it))).collect())
         }
         (_, Value::Array(items)) => items.iter().map(|item| outline("", item)).collect(),
         (_, Value::Object(table)) => {
@@ -155,7 +155,7 @@ fn check_types(path: &str, flag: &Value) -> Result<(), Fault> {
     let kind = std::mem::discriminant::<Value>;
     variants.find(|(_, value)| kind(value) != kind(model)).map_or(Ok(()), |(name, _)| {
         let reason = format!("it has another type than the variant {first:?}");
-        Err(fault(&below(&below(path, "variants"), name), reason))
+        Err(fault(&child_pointer(&child_pointer(path, "variants"), name), reason))
     })
 }
 
@@ -163,13 +163,13 @@ fn check_flag(path: &str, flag: &Value) -> Result<(), Fault> {
     let mut fields = flag.as_object().into_iter().flat_map(Map::keys);
     if let Some(field) = fields.find(|field| !FIELDS.contains(&field.as_str())) {
         let reason = format!("a flag has only {}; put notes into metadata", FIELDS.join(", "));
-        return Err(fault(&below(path, field), reason));
+        return Err(fault(&child_pointer(path, field), reason));
     }
     check_metadata(path, flag)?;
     for field in ["defaultVariant", "targeting"] {
         // Providers treat an empty default as absent.
         if flag[field] != "" {
-            check_result(&below(path, field), &flag[field], &flag["variants"])?;
+            check_result(&child_pointer(path, field), &flag[field], &flag["variants"])?;
         }
     }
     Ok(())
@@ -177,7 +177,7 @@ fn check_flag(path: &str, flag: &Value) -> Result<(), Fault> {
 
 fn check_metadata(path: &str, owner: &Value) -> Result<(), Fault> {
     let empty = owner["metadata"].get("");
-    empty.map_or(Ok(()), |_| Err(fault(&below(path, "metadata"), "a key is empty")))
+    empty.map_or(Ok(()), |_| Err(fault(&child_pointer(path, "metadata"), "a key is empty")))
 }
 
 /// Checks that each literal result of a rule names a variant.
@@ -232,7 +232,7 @@ fn check_rule(
     if operators.next().is_some() {
         return Err(fault(path, "a rule has one operator; combine several with \"and\""));
     }
-    let path = below(path, operator);
+    let path = child_pointer(path, operator);
     match (operands.as_str().filter(|_| operator == "$ref"), evaluators) {
         (None, _) => check_rule(&path, operands, evaluators),
         (Some(name), Some(known)) if known.contains_key(name) => Ok(()),
@@ -242,7 +242,7 @@ fn check_rule(
 }
 
 /// The JSON Pointer of a member.
-fn below(path: &str, key: &str) -> String {
+fn child_pointer(path: &str, key: &str) -> String {
     format!("{path}/{}", key.replace('~', "~0").replace('/', "~1"))
 }
 

@@ -19,9 +19,9 @@ struct Others {
 }
 
 impl Others {
-    fn new(needed: bool, mut answers: Vec<Option<Result<Bytes, Refusal>>>) -> Self {
-        answers.reverse();
-        Self { needed, answers: Mutex::new(answers), asked: Mutex::default() }
+    fn new(needed: bool, mut responses: Vec<Option<Result<Bytes, Refusal>>>) -> Self {
+        responses.reverse();
+        Self { needed, answers: Mutex::new(responses), asked: Mutex::default() }
     }
 
     fn asked(&self) -> usize {
@@ -40,10 +40,10 @@ impl PeerReads for Others {
         message: Bytes,
         _: Principal,
         _: Option<Instant>,
-    ) -> PeerAnswer<'_> {
+    ) -> PeerResponse<'_> {
         self.asked.lock().unwrap().push((method, message));
-        let answer = self.answers.lock().unwrap().pop().flatten();
-        Box::pin(async move { answer })
+        let response = self.answers.lock().unwrap().pop().flatten();
+        Box::pin(async move { response })
     }
 }
 
@@ -66,31 +66,34 @@ fn range() -> RangeRequest {
     RangeRequest { key: "a".into(), ..RangeRequest::default() }
 }
 
-fn answer() -> RangeResponse {
+fn peer_response() -> RangeResponse {
     RangeResponse { count: 1, revision: 9, ..RangeResponse::default() }
 }
 
 fn given() -> Option<Result<Bytes, Refusal>> {
-    Some(Ok(answer().encode_to_vec().into()))
+    Some(Ok(peer_response().encode_to_vec().into()))
 }
 
-fn refused_here() -> Refusal {
+fn refused_locally() -> Refusal {
     refusal(Reason::NoQuorum, "no leader in time")
 }
 
 async fn find_with(
     others: &Others,
     call: &Call,
-    here: impl Future<Output = Result<(), Refusal>>,
+    local: impl Future<Output = Result<(), Refusal>>,
 ) -> Result<RangeResponse, Refusal> {
-    match find(others, &range(), call, here).await? {
-        ReadSource::Here => panic!("there is no state here"),
-        ReadSource::Peer(answer) => Ok(answer),
+    match find(others, &range(), call, local).await? {
+        ReadSource::Local => panic!("there is no state here"),
+        ReadSource::Peer(response) => Ok(response),
     }
 }
 
 /// The result of `find` if this node never responds; `None` if there is none.
-async fn find_without_here(others: &Others, call: &Call) -> Option<Result<RangeResponse, Refusal>> {
+async fn find_without_local_state(
+    others: &Others,
+    call: &Call,
+) -> Option<Result<RangeResponse, Refusal>> {
     let found = find_with(others, call, std::future::pending());
     timeout(Duration::from_secs(60), found).await.ok()
 }
@@ -98,8 +101,8 @@ async fn find_without_here(others: &Others, call: &Call) -> Option<Result<RangeR
 #[tokio::test(start_paused = true)]
 async fn a_read_that_could_only_wait_is_forwarded_at_once() {
     let (others, began) = (Others::new(true, vec![given()]), Instant::now());
-    let found = find_without_here(&others, &call()).await.expect("an answer");
-    assert_eq!(found.expect("not a refusal"), answer());
+    let found = find_without_local_state(&others, &call()).await.expect("an answer");
+    assert_eq!(found.expect("not a refusal"), peer_response());
     assert_eq!(Instant::now(), began);
     let asked = others.asked.lock().unwrap();
     assert_eq!(asked[..], [(RANGE, range().encode_to_vec().into())]);
@@ -107,13 +110,13 @@ async fn a_read_that_could_only_wait_is_forwarded_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_read_that_waits_for_long_is_forwarded_although_nothing_seems_wrong() {
-    for (left, patience) in [(None, PATIENCE), (Some(100), Duration::from_millis(50))] {
+    for (left, delay) in [(None, FORWARD_DELAY), (Some(100), Duration::from_millis(50))] {
         let (others, began) = (Others::new(false, vec![given()]), Instant::now());
         let deadline = left.map(|left| began + Duration::from_millis(left));
         let call = Call { deadline, ..call() };
-        find_without_here(&others, &call).await.expect("an answer").expect("not a refusal");
+        find_without_local_state(&others, &call).await.expect("an answer").expect("not a refusal");
         let waited = began.elapsed();
-        assert!((patience..patience * 2).contains(&waited), "{left:?}: {waited:?}");
+        assert!((delay..delay * 2).contains(&waited), "{left:?}: {waited:?}");
     }
 }
 
@@ -124,24 +127,25 @@ async fn a_read_is_never_forwarded_twice() {
         ..call()
     };
     let needed = Others::new(true, vec![given()]);
-    let refused = find_without_here(&needed, &call).await.expect("at once").expect_err("refused");
+    let refused =
+        find_without_local_state(&needed, &call).await.expect("at once").expect_err("refused");
     let reason = Some(refused.reason());
     assert_eq!(reason, Some(Reason::NotLeader), "{refused:?}");
     assert_eq!(needed.asked(), 0);
     let slow = Others::new(false, vec![given()]);
-    assert!(find_without_here(&slow, &call).await.is_none(), "it waits here, and only here");
+    assert!(find_without_local_state(&slow, &call).await.is_none(), "it waits here, and only here");
     assert_eq!(slow.asked(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn if_no_other_node_can_respond_this_node_refuses_as_ever() {
     let others = Others::new(true, Vec::new());
-    let here = async {
+    let local = async {
         sleep_until(Instant::now() + Duration::from_secs(2)).await;
-        Err(refused_here())
+        Err(refused_locally())
     };
-    let refused = find_with(&others, &call(), here).await.expect_err("refused");
-    assert_eq!(refused.message, refused_here().message);
+    let refused = find_with(&others, &call(), local).await.expect_err("refused");
+    assert_eq!(refused.message, refused_locally().message);
     assert!(others.asked() > 1, "asked once only");
 }
 
@@ -149,16 +153,16 @@ async fn if_no_other_node_can_respond_this_node_refuses_as_ever() {
 async fn others_are_asked_again_until_one_can_say() {
     let damaged = Some(Ok(Bytes::from_static(b"\xff")));
     let others = Others::new(true, vec![None, damaged, given()]);
-    let found = find_without_here(&others, &call()).await.expect("an answer");
-    assert_eq!(found.expect("not a refusal"), answer());
+    let found = find_without_local_state(&others, &call()).await.expect("an answer");
+    assert_eq!(found.expect("not a refusal"), peer_response());
     assert_eq!(others.asked(), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_verdict_on_the_read_is_the_clients() {
+async fn a_peers_refusal_of_the_read_goes_to_the_client() {
     let compacted = refusal(Reason::Compacted, "revision 3 was compacted");
     let others = Others::new(true, vec![Some(Err(compacted))]);
-    let refused = find_without_here(&others, &call()).await.expect("an answer");
+    let refused = find_without_local_state(&others, &call()).await.expect("an answer");
     let refused = refused.expect_err("a refusal");
     assert_eq!(Some(refused.reason()), Some(Reason::Compacted));
 }

@@ -44,27 +44,27 @@ const LATENCY_MAX: Duration = Duration::from_millis(250);
 /// proportionally higher weight: the mean latency may be half of the deadline, as [`LATENCY_MAX`]
 /// is half of this. That applies only to a latency that the load has raised, because the caller
 /// chooses the deadline.
-const PATIENCE: Duration = Duration::from_millis(500);
+const ASSUMED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Shorter deadlines count as this one: missing a few milliseconds is no sign of overload.
-const PATIENCE_MIN: Duration = Duration::from_millis(100);
+const ASSUMED_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
 /// A call that begins with at most this many in flight measures the baseline latency.
-const UNLOADED_CALLS_MAX: usize = 64;
+const BASELINE_CALLS_MAX: usize = 64;
 
 /// A latency of this many times the baseline counts as raised by load.
-const RAISED: u32 = 2;
+const LOADED_LATENCY_FACTOR: u32 = 2;
 
 /// The limit is multiplied by this after a tenth of a second in which the mean latency was above
 /// [`LATENCY_MAX`] and at least [`LIMIT_MIN`] calls were in flight (not half of the limit, because
 /// calls with short deadlines end early and never fill it). The limit starts at the fixed limit, so
 /// that a burst is admitted as long as it is served quickly, and reaches its minimum within two
 /// seconds.
-const BACKOFF: f64 = 0.8;
+const LIMIT_DECREASE_FACTOR: f64 = 0.8;
 
 /// The limit grows by this share in a tenth of a second in which half of it was used without
 /// problems: from the minimum to the maximum in about six seconds.
-const GROWTH: f64 = 0.05;
+const LIMIT_GROWTH: f64 = 0.05;
 
 /// The minimum of the limit. Concurrent writes share an fsync and a replication round, so a low
 /// limit means low throughput; a pause of all calls, such as an election, must not cause that.
@@ -80,7 +80,7 @@ const DELAY_INTERVAL: Duration = Duration::from_millis(200);
 /// The percentage of the limit that each class can use: keys leave a part to locks, and lists
 /// leave half to keys. The shares are not lower because the limit only grows if half of it is
 /// used. Calls that keep sessions alive are not limited.
-const SHARES: [u32; CLASSES] = [100, 100, 90, 50, 50, 50, 50, 50];
+const CLASS_SHARES_PERCENT: [u32; CLASSES] = [100, 100, 90, 50, 50, 50, 50, 50];
 
 /// How a node limits concurrent calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -96,14 +96,14 @@ pub enum OverloadControl {
 
 /// Why a call was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum OverloadCause {
     /// The part of the limit for the call's class is in use.
     Limit,
     /// The call's class is being shed.
     Shed,
 }
 
-impl Why {
+impl OverloadCause {
     /// The label of this cause in metrics.
     const fn name(self) -> &'static str {
         match self {
@@ -116,7 +116,7 @@ impl Why {
     #[must_use]
     pub fn refusal(self, class: Class) -> Refusal {
         let class = class.name();
-        let sentence = match self {
+        let message = match self {
             Self::Limit => format!(
                 "too many concurrent calls, no more {class} are accepted: retry later or use \
                  another node"
@@ -126,25 +126,25 @@ impl Why {
                  retry later or use another node"
             ),
         };
-        refusal(Reason::Overloaded, sentence).with("class", class)
+        refusal(Reason::Overloaded, message).with("class", class)
     }
 }
 
 /// The baseline latency of one kind of call, without load, in nanoseconds: an average that rises
 /// quickly and falls slowly, so that it is near the slower calls of a mix.
 #[derive(Debug, Default)]
-struct Unloaded(AtomicU64);
+struct BaselineLatency(AtomicU64);
 
-impl Unloaded {
+impl BaselineLatency {
     fn get(&self) -> Duration {
         Duration::from_nanos(self.0.load(Relaxed))
     }
 
-    fn record(&self, took: Duration) {
+    fn record(&self, latency: Duration) {
         let mean = self.get();
-        let mean = match took.checked_sub(mean) {
+        let mean = match latency.checked_sub(mean) {
             Some(more) => mean + more / 8,
-            None => mean - (mean - took) / 64,
+            None => mean - (mean - latency) / 64,
         };
         // A concurrent sample may be lost, which an average tolerates.
         self.0.store(u64::try_from(mean.as_nanos()).unwrap_or(u64::MAX), Relaxed);
@@ -162,8 +162,8 @@ pub(crate) fn is_rejection<T>(result: &Result<T, Refusal>) -> bool {
 pub(crate) struct Overload {
     limit: Arc<Entry>,
     shed: LoadShedHandle,
-    reads: Unloaded,
-    changes: Unloaded,
+    reads: BaselineLatency,
+    changes: BaselineLatency,
     metrics: Metrics,
 }
 
@@ -172,14 +172,14 @@ impl Overload {
         let limit = concurrency_limit::Config {
             algorithm: Algorithm::Aimd(Aimd {
                 latency_max: LATENCY_MAX,
-                backoff: BACKOFF,
-                growth: GROWTH,
+                backoff: LIMIT_DECREASE_FACTOR,
+                growth: LIMIT_GROWTH,
                 heeded_from: LIMIT_MIN,
             }),
             initial: calls_max,
             min: LIMIT_MIN.min(calls_max),
             max: calls_max.min(1_000_000),
-            shares: SHARES,
+            shares: CLASS_SHARES_PERCENT,
             ..concurrency_limit::Config::default()
         };
         let limit = limit.validate().expect("these figures work, and a node takes at least a call");
@@ -200,17 +200,24 @@ impl Overload {
                 pressure: read.stats().pressure,
             }
         });
-        Self { limit, shed, reads: Unloaded::default(), changes: Unloaded::default(), metrics }
+        Self {
+            limit,
+            shed,
+            reads: BaselineLatency::default(),
+            changes: BaselineLatency::default(),
+            metrics,
+        }
     }
 
     /// Admits or rejects a call that turned out to be a list.
     pub(crate) fn admit_list(&self) -> Result<(), Refusal> {
         let class = Class::Lists;
-        let judged = self.sheds(class).and_then(|()| match self.limit.fits(class as u8) {
-            true => Ok(()),
-            false => Err(self.refused(class, Why::Limit)),
-        });
-        judged.map_err(|why| why.refusal(class))
+        let admission =
+            self.check_shedding(class).and_then(|()| match self.limit.fits(class as u8) {
+                true => Ok(()),
+                false => Err(self.refused(class, OverloadCause::Limit)),
+            });
+        admission.map_err(|why| why.refusal(class))
     }
 
     /// Measures how long an admitted call waited for the CPU, if a measurement is due.
@@ -219,8 +226,8 @@ impl Overload {
     }
 
     /// Admits a call, with a slot if the limit applies to it.
-    pub(crate) fn enter(&self, kind: Kind, class: Class) -> Result<Option<Permit>, Why> {
-        self.sheds(class)?;
+    pub(crate) fn enter(&self, kind: Kind, class: Class) -> Result<Option<Permit>, OverloadCause> {
+        self.check_shedding(class)?;
         // The latency of calls that wait or stream says nothing about load. And calls that keep
         // sessions alive must not wait until a new overload is over: lowering a limit takes time.
         if !matches!(kind, Kind::Read | Kind::Change) || class == Class::Sessions {
@@ -229,9 +236,9 @@ impl Overload {
         self.acquire_slot(class).map(Some)
     }
 
-    pub(crate) fn acquire_slot(&self, class: Class) -> Result<Permit, Why> {
+    pub(crate) fn acquire_slot(&self, class: Class) -> Result<Permit, OverloadCause> {
         let slot = self.limit.try_enter(class as u8);
-        let slot = slot.ok_or_else(|| self.refused(class, Why::Limit))?;
+        let slot = slot.ok_or_else(|| self.refused(class, OverloadCause::Limit))?;
         // If the caller cancels after this time, the call counts as too slow.
         Ok(slot.weigh_from(LATENCY_MAX))
     }
@@ -248,24 +255,31 @@ impl Overload {
         if was_rejected {
             return slot.end(Ended::Ignored);
         }
-        let unloaded = if kind == Kind::Read { &self.reads } else { &self.changes };
-        let took = slot.age();
+        let baseline = if kind == Kind::Read { &self.reads } else { &self.changes };
+        let latency = slot.age();
         // If the deadline may have ended the call, its duration is only a lower bound of the
         // latency.
-        let was_cut = allowed.is_some_and(|allowed| took >= allowed / 2);
-        if slot.in_flight() <= UNLOADED_CALLS_MAX && (!was_cut || took > unloaded.get()) {
-            unloaded.record(took);
+        let hit_deadline = allowed.is_some_and(|allowed| latency >= allowed / 2);
+        if slot.in_flight() <= BASELINE_CALLS_MAX && (!hit_deadline || latency > baseline.get()) {
+            baseline.record(latency);
         }
-        let allowed = allowed.filter(|_| took > RAISED * unloaded.get());
-        let patience = allowed.map_or(PATIENCE, |allowed| allowed.clamp(PATIENCE_MIN, PATIENCE));
-        slot.end(Ended::Answered(took.mul_f64(PATIENCE.div_duration_f64(patience))));
+        let allowed = allowed.filter(|_| latency > LOADED_LATENCY_FACTOR * baseline.get());
+        let effective_timeout = allowed
+            .map_or(ASSUMED_TIMEOUT, |allowed| allowed.clamp(ASSUMED_TIMEOUT_MIN, ASSUMED_TIMEOUT));
+        slot.end(Ended::Answered(
+            latency.mul_f64(ASSUMED_TIMEOUT.div_duration_f64(effective_timeout)),
+        ));
     }
 
-    fn sheds(&self, class: Class) -> Result<(), Why> {
-        if self.shed.admit(class as u8) { Ok(()) } else { Err(self.refused(class, Why::Shed)) }
+    fn check_shedding(&self, class: Class) -> Result<(), OverloadCause> {
+        if self.shed.admit(class as u8) {
+            Ok(())
+        } else {
+            Err(self.refused(class, OverloadCause::Shed))
+        }
     }
 
-    fn refused(&self, class: Class, why: Why) -> Why {
+    fn refused(&self, class: Class, why: OverloadCause) -> OverloadCause {
         self.metrics.record_overload_refused(class.name(), why.name());
         why
     }
@@ -279,7 +293,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn is_let_in(overload: &Overload, class: Class) -> bool {
+    fn is_admitted(overload: &Overload, class: Class) -> bool {
         overload.enter(Kind::Change, class).is_ok()
     }
 
@@ -311,7 +325,7 @@ mod tests {
         let overload = Overload::new(1_000, metrics.clone());
         let classes = [Class::Lists, Class::Keys, Class::Locks, Class::Sessions];
         let admitted =
-            || classes.map(|class| (0..10).filter(|_| is_let_in(&overload, class)).count());
+            || classes.map(|class| (0..10).filter(|_| is_admitted(&overload, class)).count());
         assert_eq!(admitted(), [10, 10, 10, 10]);
         stand(&overload, 10).await;
         assert_eq!(admitted(), [0, 10, 10, 10], "lists, wholly");

@@ -19,7 +19,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
-use quorate_state_machine::Home;
+use quorate_state_machine::HomeNamespace;
 
 /// The maximum number of open health check and reflection calls. They have separate quotas, so
 /// that they work when everything else is refused; a client that watches a node's health has one
@@ -140,7 +140,7 @@ impl Quotas {
     pub(crate) fn admit_namespace(
         &self,
         call: &Operation,
-        home: &Home,
+        home: &HomeNamespace,
     ) -> Result<Arc<Permit>, Refusal> {
         let (quota, what) = match (call.kind, call.class) {
             (Kind::Wait, _) => (&self.shares[0], "calls that may wait"),
@@ -189,12 +189,12 @@ impl Quotas {
         full: Full,
         method: &Operation,
         bytes: usize,
-        of_answer: bool,
+        is_response: bool,
     ) -> Refusal {
         let class = method.class;
         self.metrics.record_overload_refused(class.name(), "memory");
         let (scope, limit) = scope(full);
-        let sentence = match full {
+        let message = match full {
             Full::Node { .. } => format!(
                 "this node has reached its limit of {limit} bytes for unread responses and unanswered \
                  requests, and cannot hold {bytes} more; retry later or use another node"
@@ -205,13 +205,13 @@ impl Quotas {
             ),
         };
         let refusal = match method.kind {
-            Kind::Change | Kind::Wait if of_answer => refusal(
+            Kind::Change | Kind::Wait if is_response => refusal(
                 Reason::OutcomeUnknown,
                 format!(
-                    "{sentence}; the request may have taken effect, so retry with the same request_id"
+                    "{message}; the request may have taken effect, so retry with the same request_id"
                 ),
             ),
-            _ => refusal(Reason::Overloaded, sentence).with("class", class.name()),
+            _ => refusal(Reason::Overloaded, message).with("class", class.name()),
         };
         refusal.with("resource", "bytes").with("scope", scope).with("limit", limit)
     }
@@ -225,7 +225,7 @@ impl Quotas {
     ) -> Result<Arc<Permit>, Refusal> {
         quota.of(caller).take(1).map(Arc::new).map_err(|full| {
             let (scope, limit) = scope(full);
-            let (reason, sentence) = match full {
+            let (reason, message) = match full {
                 Full::Node { .. } => (
                     "limit",
                     format!(
@@ -242,7 +242,7 @@ impl Quotas {
                 ),
             };
             self.metrics.record_overload_refused(class.name(), reason);
-            let refusal = refusal(Reason::Overloaded, sentence).with("class", class.name());
+            let refusal = refusal(Reason::Overloaded, message).with("class", class.name());
             refusal.with("resource", what).with("scope", scope).with("limit", limit)
         })
     }

@@ -9,7 +9,7 @@ use prost::Message as _;
 
 use crate::{
     call::Call,
-    node::{Api, answer},
+    node::{Api, flatten_read},
     read::Read,
     sql::{
         interactive::send,
@@ -49,7 +49,9 @@ impl Watch for ExecuteRequest {
 
         let mut scope = match &planned {
             Planned::Select(_, wanted) => api.guarded_scope(call.clone(), wanted.clone()),
-            Planned::Answer(_) | Planned::Change(..) | Planned::Streams => api.scope(call.clone()),
+            Planned::Responses(_) | Planned::Change(..) | Planned::Streams => {
+                api.scope(call.clone())
+            }
         };
         // A drain ends only a SELECT: DRAINING would deny a change that has taken effect.
         let drain = mem::take(&mut scope.drain);
@@ -58,7 +60,7 @@ impl Watch for ExecuteRequest {
             scope.needs = Needs::Nothing;
         }
         let responses = match planned {
-            Planned::Answer(responses) => responses,
+            Planned::Responses(responses) => responses,
             Planned::Change(op, notes) => {
                 let done = match api.propose((*op).clone(), &call).await? {
                     outcome::Result::CatalogChanged(done) => done,
@@ -92,7 +94,7 @@ impl Watch for ExecuteRequest {
 
 impl Read for ListDefinitionsRequest {
     fn run(&self, view: &View) -> Result<ListDefinitionsResponse, Refusal> {
-        let mut page = answer(view.definitions(self))?;
+        let mut page = flatten_read(view.definitions(self))?;
         // A readable view may be built on others that are not.
         let is_visible = |name: &String| {
             view.viewer().is_none_or(|it| it.may_read(quorate_proto::auth::v1::Kind::Sql, name))
@@ -104,7 +106,7 @@ impl Read for ListDefinitionsRequest {
 
 impl Read for ListQueriesRequest {
     fn run(&self, view: &View) -> Result<ListQueriesResponse, Refusal> {
-        answer(view.queries(self))
+        flatten_read(view.queries(self))
     }
 }
 
@@ -117,7 +119,7 @@ async fn list_streams(
 ) -> Result<(), Refusal> {
     let mut token = String::new();
     loop {
-        let view = api.judged(api.node.view(), &call, &ExecuteRequest::default())?;
+        let view = api.authorized_view(api.node.view(), &call, &ExecuteRequest::default())?;
         let headers = usize::from(!token.is_empty());
         let (parts, next) = lease.run(move || show::streams(&view, token)).await??;
         for part in parts.into_iter().skip(headers) {

@@ -8,10 +8,13 @@ use std::borrow::Cow;
 use quorate_persistent_query::Definitions;
 use quorate_proto::auth::v1::{Access, Kind};
 use quorate_sql::{Selection, Statement};
-use quorate_state_machine::{Names, Wanted};
+use quorate_state_machine::{Names, RequiredAccess};
 
 /// What the caller must be allowed to read. For a SELECT, this holds as long as it runs.
-pub(super) fn of_statement(statement: &Statement, known: &Definitions) -> Vec<Wanted<'static>> {
+pub(super) fn of_statement(
+    statement: &Statement,
+    known: &Definitions,
+) -> Vec<RequiredAccess<'static>> {
     match statement {
         Statement::Select(query) | Statement::Explain(query) => {
             let stored = query.uses().iter().filter(|name| known.local(name).is_none());
@@ -33,12 +36,12 @@ pub(super) fn of_statement(statement: &Statement, known: &Definitions) -> Vec<Wa
     }
 }
 
-pub(super) fn of_definition(name: &str) -> Wanted<'static> {
-    Wanted::new(Access::Read, Kind::Sql, Names::exact(name)).into_owned()
+pub(super) fn of_definition(name: &str) -> RequiredAccess<'static> {
+    RequiredAccess::new(Access::Read, Kind::Sql, Names::exact(name)).into_owned()
 }
 
-fn of_events(selection: &Selection) -> Wanted<'static> {
+fn of_events(selection: &Selection) -> RequiredAccess<'static> {
     let name = Cow::Owned(selection.stream.clone().into_bytes());
     let names = if selection.prefix { Names::Prefix(name) } else { Names::Exact(name) };
-    Wanted::new(Access::Read, Kind::Stream, names)
+    RequiredAccess::new(Access::Read, Kind::Stream, names)
 }

@@ -27,7 +27,7 @@ const BATCH_BYTES: usize = 128 << 10;
 const LIVE_BATCHES_MAX: usize = 256;
 
 /// The delay of a query that has caught up, so that it does not wake for every write.
-const PAUSE: Duration = Duration::from_millis(10);
+const IDLE_DELAY: Duration = Duration::from_millis(10);
 
 /// How often log time advances in an idle cluster while a query follows it.
 const TICK: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ pub struct Input {
     /// the feed.
     reads_feed: bool,
     /// When the last batch caught up, and at which log index; `None` if it did not.
-    resting: Option<(Instant, LogIndex)>,
+    caught_up_at: Option<(Instant, LogIndex)>,
 }
 
 impl Input {
@@ -72,7 +72,7 @@ impl Input {
             ends: None,
             query: None,
             reads_feed: false,
-            resting: None,
+            caught_up_at: None,
         }
     }
 
@@ -88,7 +88,7 @@ impl Input {
     }
 
     /// Resumes a query that has read these versions on another node. No later event may be missing.
-    pub(crate) fn having_read(self, versions: Vec<(String, u64)>) -> Self {
+    pub(crate) fn resume_after(self, versions: Vec<(String, u64)>) -> Self {
         Self { versions: versions.into_iter().collect(), ..self }
     }
 
@@ -105,8 +105,8 @@ impl Input {
     /// The next batch; after one that has caught up, it waits until the log grows. Cancel safe.
     /// Fails if events of a named stream were removed before they were read.
     pub async fn next(&mut self) -> Result<Batch, Refusal> {
-        if let Some((since, index)) = self.resting {
-            sleep_until(since + PAUSE).await;
+        if let Some((since, index)) = self.caught_up_at {
+            sleep_until(since + IDLE_DELAY).await;
             self.wait(index).await;
         } else if let Some(until) = self.pool.rest_until() {
             sleep_until(until).await;
@@ -126,7 +126,7 @@ impl Input {
         page.events.retain(|e| selections.iter().any(|of| of.matches(&e.stream, &e.r#type)));
         let caught_up = page.through >= head.position.value();
         // The state is a moment ahead of the feed, so the end of the feed is a reason to wait too.
-        self.resting = (!page.more).then(|| (Instant::now(), head.index));
+        self.caught_up_at = (!page.more).then(|| (Instant::now(), head.index));
         self.reads_feed |= !page.more;
         self.position = page.through;
         let time = i64::try_from(head.time_of_day().as_millis()).ok();
@@ -149,15 +149,16 @@ impl Input {
                     || (self.follows_log_time && head.index > index)
             });
             // The deadline survives a cancellation, because it counts from the last batch.
-            let rested = self.resting.map_or(Duration::ZERO, |(since, _)| since.elapsed());
-            if self.follows_log_time && rested >= TICK && self.pool.claim_tick(TICK) {
+            let delay_end = self.caught_up_at.map_or(Duration::ZERO, |(since, _)| since.elapsed());
+            if self.follows_log_time && delay_end >= TICK && self.pool.claim_tick(TICK) {
                 let node = self.node.clone();
                 // After a failure, the next tick tries again.
                 tokio::spawn(async move {
                     node.propose(Op::AdvanceTime(AdvanceTime {}), Some(Instant::now() + TICK)).await
                 });
             }
-            if timeout(if rested < TICK { TICK - rested } else { TICK }, grown).await.is_ok() {
+            if timeout(if delay_end < TICK { TICK - delay_end } else { TICK }, grown).await.is_ok()
+            {
                 return;
             }
         }

@@ -35,7 +35,7 @@ const RESPONSE_BYTES: usize = 64 << 10;
 const ROW_BYTES_MAX: usize = 3 << 20;
 
 /// A job yields its thread after this time.
-const SLICE: Duration = Duration::from_millis(10);
+const TIME_SLICE: Duration = Duration::from_millis(10);
 
 /// How often a query reports its progress while it catches up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -50,12 +50,12 @@ pub(crate) struct Interactive {
     /// The versions of the named streams at which a resumed query starts.
     versions: Vec<(String, u64)>,
     /// The query's state; `None` while a job owns it.
-    work: Option<Box<Work>>,
+    work: Option<Box<QueryState>>,
 }
 
 /// What a query needs beside its plan.
 #[derive(Debug)]
-pub(super) struct Selected {
+pub(super) struct SelectOptions {
     /// The position of the last event so far.
     pub(super) last: u64,
     pub(super) include_late: bool,
@@ -69,7 +69,7 @@ pub(super) struct Selected {
 
 /// The part of a query that jobs work on.
 #[derive(Debug)]
-struct Work {
+struct QueryState {
     engine: Engine,
     inspector: Inspector,
     delivery: Option<Delivery>,
@@ -99,7 +99,7 @@ struct Output {
 
 /// What a query needs after a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Next {
+enum JobResult {
     Job,
     Input,
     End,
@@ -107,8 +107,8 @@ enum Next {
 
 impl Interactive {
     /// Prepares a query; call it on the pool.
-    pub(super) fn new(query: &Query, pool: Pool, lease: Lease, selected: Selected) -> Self {
-        let Selected { last, include_late, inferred, notes, inspector, delivery } = selected;
+    pub(super) fn new(query: &Query, pool: Pool, lease: Lease, selected: SelectOptions) -> Self {
+        let SelectOptions { last, include_late, inferred, notes, inspector, delivery } = selected;
         let (position, versions) = delivery.as_ref().map(|it| it.start(query)).unwrap_or_default();
         let memory_bytes = pool.limits().query_memory;
         let header = pb::Header {
@@ -117,7 +117,7 @@ impl Interactive {
             updating: query.is_updating(),
             inferred,
         };
-        let work = Work {
+        let work = QueryState {
             engine: Engine::new(query, Limits { state_bytes: memory_bytes, memory_bytes })
                 .paced(lease.pace()),
             inspector,
@@ -158,7 +158,7 @@ impl Interactive {
         let ticks = self.header.continuous && self.work().engine.follows_log_time();
         let (selections, after) = (mem::take(&mut self.selections), self.work().position);
         let mut input = Input::new(node.clone(), &self.pool, selections, after, ticks)
-            .having_read(mem::take(&mut self.versions));
+            .resume_after(mem::take(&mut self.versions));
         if !self.header.continuous {
             input = input.bounded();
         }
@@ -170,10 +170,10 @@ impl Interactive {
         let mut reported_at = Instant::now();
         let end = loop {
             match self.job(&node, &queue).await {
-                Ok(Next::End) => break Ok(()),
+                Ok(JobResult::End) => break Ok(()),
                 Err(refusal) => break Err(refusal),
-                Ok(Next::Job) => continue,
-                Ok(Next::Input) => {}
+                Ok(JobResult::Job) => continue,
+                Ok(JobResult::Input) => {}
             }
             let progress = self.work().progress();
             let is_replaying = self.work().delivery.as_mut().is_some_and(|delivery| {
@@ -231,12 +231,12 @@ impl Interactive {
         &mut self,
         node: &Handle,
         queue: &Queue<ExecuteResponse>,
-    ) -> Result<Next, Refusal> {
+    ) -> Result<JobResult, Refusal> {
         // Both queue slots are reserved first, so that a query that fails does not wait for the
         // client.
-        let slot = queue.reserve_read().await.map_err(|_| left())?;
+        let slot = queue.reserve_read().await.map_err(|_| client_gone())?;
         let late_slot = match self.work().include_late {
-            true => Some(queue.reserve().await.map_err(|_| left())?),
+            true => Some(queue.reserve().await.map_err(|_| client_gone())?),
             false => None,
         };
         let mut work = self.work.take().expect("one job runs at a time");
@@ -267,7 +267,7 @@ impl Interactive {
         next
     }
 
-    fn work(&mut self) -> &mut Work {
+    fn work(&mut self) -> &mut QueryState {
         self.work.as_mut().expect("no job runs")
     }
 }
@@ -278,7 +278,7 @@ impl Drop for Interactive {
     }
 }
 
-impl Work {
+impl QueryState {
     fn accept(&mut self, batch: Batch) {
         let end = self.end.unwrap_or(u64::MAX);
         self.events = batch.events;
@@ -289,7 +289,7 @@ impl Work {
     }
 
     /// Works until a response is full, the time is up, or the input is used up.
-    fn step(&mut self, output: &mut Output) -> Result<Next, Refusal> {
+    fn step(&mut self, output: &mut Output) -> Result<JobResult, Refusal> {
         let began = Instant::now();
         while output.bytes < RESPONSE_BYTES {
             if let Some(change) = self.engine.pop() {
@@ -300,13 +300,13 @@ impl Work {
                 }
             } else if self.finished || (self.end.is_none() && self.engine.is_done()) {
                 self.delivery.as_ref().map_or(Ok(()), Delivery::has_caught_up)?;
-                return Ok(Next::End);
+                return Ok(JobResult::End);
             } else if self.engine.is_done() || (self.caught_up && self.end == Some(self.position)) {
                 self.engine.finish().map_err(failure)?;
                 self.finished = true;
             } else if let Some(event) = self.events.pop_front() {
                 self.push(event, output)?;
-                if began.elapsed() >= SLICE {
+                if began.elapsed() >= TIME_SLICE {
                     break;
                 }
             } else if let Some(through) = self.through.take() {
@@ -317,10 +317,10 @@ impl Work {
             } else {
                 let caught_up = self.delivery.as_ref().filter(|_| self.caught_up);
                 caught_up.map_or(Ok(()), Delivery::has_caught_up)?;
-                return Ok(Next::Input);
+                return Ok(JobResult::Input);
             }
         }
-        Ok(Next::Job)
+        Ok(JobResult::Job)
     }
 
     fn push(&mut self, event: RecordedEvent, output: &mut Output) -> Result<(), Refusal> {
@@ -434,10 +434,10 @@ pub(crate) async fn send(
     queue: &Queue<ExecuteResponse>,
     response: ExecuteResponse,
 ) -> Result<(), Refusal> {
-    queue.reserve_read().await.map_err(|_| left())?.send(response);
+    queue.reserve_read().await.map_err(|_| client_gone())?.send(response);
     Ok(())
 }
 
-fn left() -> Refusal {
+fn client_gone() -> Refusal {
     refusal(Reason::WaitCancelled, "the client has left")
 }

@@ -7,7 +7,7 @@ use crate::{
     node::Api,
     sql::{
         grants,
-        interactive::{Interactive, Selected},
+        interactive::{Interactive, SelectOptions},
         resume::Delivery,
         show,
         streams::Streams,
@@ -22,7 +22,7 @@ use quorate_proto::{
 };
 use quorate_replica::from_store_error;
 use quorate_sql::{Catalog, Inspector, Object, Query, SqlError, Statement, is_stored};
-use quorate_state_machine::{Requires, SQL_BYTES_MAX, View, Wanted, definition_not_found};
+use quorate_state_machine::{RequiredAccess, Requires, SQL_BYTES_MAX, View, definition_not_found};
 use quorate_store::StoreError;
 
 /// The maximum number of streams without a source in one statement. Each costs a sample and another
@@ -33,10 +33,10 @@ const NOTES_MAX: usize = 32;
 
 /// What a checked statement needs next.
 pub(super) enum Planned {
-    Answer(Vec<ExecuteResponse>),
+    Responses(Vec<ExecuteResponse>),
     /// A command, and the notes to send if it succeeds.
     Change(Box<Op>, Vec<String>),
-    Select(Interactive, Vec<Wanted<'static>>),
+    Select(Interactive, Vec<RequiredAccess<'static>>),
     Streams,
 }
 
@@ -63,13 +63,13 @@ pub(super) fn plan(
     lease: &Lease,
 ) -> Result<Planned, Refusal> {
     Definitions::check_length(&request.sql)?;
-    let view = &api.judged(api.node.view(), call, request)?;
+    let view = &api.authorized_view(api.node.view(), call, request)?;
     let mut definitions = stored(Definitions::read(view))?.paced(lease.pace());
     // The last entry of an idle log is old, and this node's clock may be behind the log.
     let now = stored(view.head())?.time_of_day().max(api.node.wall());
     definitions.set_now(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
     temporaries::load(&mut definitions, request)?;
-    let streams = Streams { view, proceed: &|| lease.take_turns() };
+    let streams = Streams { view, proceed: &|| lease.yield_if_due() };
     let inferred = Vec::new();
     let planned = Planner { api, call, request, lease, view, streams, definitions, inferred }.run();
     lease.check().and(planned)
@@ -100,7 +100,7 @@ impl Planner<'_> {
             notes.push(format!("there are {more} further notes"));
         }
         if let Some(response) = temporaries::change(&self.definitions, self.request, &statement)? {
-            return Ok(Planned::Answer(vec![ExecuteResponse { notes, ..response }]));
+            return Ok(Planned::Responses(vec![ExecuteResponse { notes, ..response }]));
         }
         let parts = match statement {
             Statement::Select(query) => {
@@ -127,11 +127,11 @@ impl Planner<'_> {
         };
         let mut responses = Vec::from_iter(parts.into_iter().map(show::response));
         responses[0].notes = notes;
-        Ok(Planned::Answer(responses))
+        Ok(Planned::Responses(responses))
     }
 
     fn require(&self, wanted: &dyn Requires) -> Result<(), Refusal> {
-        self.api.judged(self.view.clone(), self.call, wanted).map(drop)
+        self.api.authorized_view(self.view.clone(), self.call, wanted).map(drop)
     }
 
     /// A name that the caller may not read is missing from its catalog.
@@ -199,12 +199,13 @@ impl Planner<'_> {
 
     fn notes(&self, statement: &Statement) -> Result<Vec<String>, Refusal> {
         match statement {
-            Statement::Select(query) | Statement::Explain(query) => {
-                Ok([query.notes().to_vec(), stored(self.streams.absent(&query.selections()))?]
-                    .concat())
-            }
+            Statement::Select(query) | Statement::Explain(query) => Ok([
+                query.notes().to_vec(),
+                stored(self.streams.missing_notes(&query.selections()))?,
+            ]
+            .concat()),
             Statement::Create { object: Object::Source, selections, .. } => {
-                stored(self.streams.absent(selections))
+                stored(self.streams.missing_notes(selections))
             }
             Statement::Insert { query, .. } => stored(self.streams.preview(query)),
             Statement::Set(members) => {
@@ -212,7 +213,7 @@ impl Planner<'_> {
                 for (_, sql) in members {
                     let query = self.definitions.catalog().query(sql).map_err(invalid_sql)?;
                     notes.extend_from_slice(query.notes());
-                    notes.extend(stored(self.streams.absent(&query.selections()))?);
+                    notes.extend(stored(self.streams.missing_notes(&query.selections()))?);
                 }
                 notes.sort();
                 notes.dedup();
@@ -232,7 +233,7 @@ impl Planner<'_> {
         let delivery =
             query.is_continuous().then(|| Delivery::new(self.view, sql, query, resume_token));
         let inferred = self.inferred.iter().filter_map(|name| self.definitions.local(name));
-        let selected = Selected {
+        let selected = SelectOptions {
             last: stored(self.view.head())?.position.value(),
             include_late: *include_late,
             inferred: inferred.map(|it| it.sql.clone()).collect(),

@@ -19,22 +19,22 @@ use quorate_state_machine::View;
 
 /// What a client has received.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Token {
+struct ResumeToken {
     /// A hash of the statement and its definitions.
     #[prost(fixed64, tag = "1")]
     plan: u64,
     #[prost(message, required, tag = "2")]
-    changes: Changes,
+    changes: ChangeDigest,
     /// The position of the last late event.
     #[prost(uint64, tag = "3")]
     last_late: u64,
     #[prost(message, required, tag = "4")]
-    mark: Mark,
+    mark: BatchMark,
 }
 
 /// The number and a hash of the first changes of a result.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-struct Changes {
+struct ChangeDigest {
     #[prost(uint64, tag = "1")]
     count: u64,
     #[prost(fixed64, tag = "2")]
@@ -43,7 +43,7 @@ struct Changes {
 
 /// The end of a batch whose changes were all sent.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Mark {
+struct BatchMark {
     #[prost(uint64, tag = "1")]
     position: u64,
     /// The last version that was read of each named stream, in the order of the names.
@@ -54,18 +54,18 @@ struct Mark {
     #[prost(uint64, tag = "4")]
     skipped: u64,
     #[prost(message, required, tag = "5")]
-    changes: Changes,
+    changes: ChangeDigest,
 }
 
 /// Follows the output of a continuous query.
 #[derive(Debug)]
 pub(super) struct Delivery {
     /// What the client will have once it has read all responses.
-    sent: Token,
+    sent: ResumeToken,
     /// The changes of this run, and those before its start.
-    produced: Changes,
+    produced: ChangeDigest,
     /// Where this run started.
-    start: Mark,
+    start: BatchMark,
     /// Whether this run has yet to reach the mark of the client's token.
     is_before_mark: bool,
 }
@@ -100,9 +100,9 @@ impl Delivery {
         let texts = query.definitions().iter().map(String::as_str).chain([sql]);
         let plan = texts.fold(0, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash));
         let sent = if token.is_empty() {
-            Ok(Token { plan, ..Token::default() })
+            Ok(ResumeToken { plan, ..ResumeToken::default() })
         } else {
-            Token::decode(token)
+            ResumeToken::decode(token)
         };
         let foreign = || cannot_resume(Reason::QueryFailed, "`resume_token` is not from this log");
         let sent = sent.map_err(|_| foreign())?;
@@ -131,7 +131,7 @@ impl Delivery {
                 });
             }
         }
-        let start = if query.is_stateless() { mark.clone() } else { Mark::default() };
+        let start = if query.is_stateless() { mark.clone() } else { BatchMark::default() };
         let is_before_mark = start.position < mark.position;
         Ok(Self { produced: start.changes, start, is_before_mark, sent })
     }
@@ -153,9 +153,9 @@ impl Delivery {
 
     /// Takes the next change, and returns whether it is new to the client.
     pub(super) fn is_new(&mut self, row: &Row) -> Result<bool, Refusal> {
-        let Changes { count, hash } = self.produced;
+        let ChangeDigest { count, hash } = self.produced;
         let hash = xxh3_64_with_seed(row.json.as_bytes(), hash.wrapping_add(row.kind as u64));
-        self.produced = Changes { count: count + 1, hash };
+        self.produced = ChangeDigest { count: count + 1, hash };
         if count < self.sent.changes.count {
             let is_last = count + 1 == self.sent.changes.count;
             return if is_last && self.produced != self.sent.changes {
@@ -203,7 +203,8 @@ impl Delivery {
     pub(super) fn mark(&mut self, progress: &Progress, versions: Vec<u64>) {
         let Progress { position, events, skipped, .. } = *progress;
         if !self.is_replaying() {
-            self.sent.mark = Mark { position, versions, events, skipped, changes: self.produced };
+            self.sent.mark =
+                BatchMark { position, versions, events, skipped, changes: self.produced };
         }
     }
 

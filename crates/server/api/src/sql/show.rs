@@ -1,6 +1,6 @@
 //! The results of SHOW and DESCRIBE.
 
-use crate::node::answer;
+use crate::node::flatten_read;
 use quorate_persistent_query::Definitions;
 use quorate_proto::{
     command::v1::Refusal,
@@ -26,7 +26,7 @@ pub(crate) fn names(definitions: &Definitions, kind: ObjectKind) -> Vec<Part> {
 /// SHOW QUERIES.
 pub(crate) fn queries(view: &View) -> Result<Vec<Part>, Refusal> {
     let listed = view.queries(&pb::ListQueriesRequest::default());
-    let listed = answer(listed)?;
+    let listed = flatten_read(listed)?;
     let rows = listed.queries.into_iter().map(|query| {
         let state = query.state().as_str_name().trim_start_matches("QUERY_STATE_").to_lowercase();
         let pb::Progress { position, events, late, skipped, rows, state_bytes, watermark, .. } =
@@ -56,7 +56,7 @@ pub(crate) fn columns(columns: impl Iterator<Item = [String; 3]>) -> Vec<Part> {
 pub(crate) fn streams(view: &View, page_token: String) -> Result<(Vec<Part>, String), Refusal> {
     let request =
         ListStreamsRequest { page_token, page_size: STREAMS_PER_PAGE, ..Default::default() };
-    let page = answer(view.streams(&request))?;
+    let page = flatten_read(view.streams(&request))?;
     let rows = page.streams.iter().filter(|it| it.version > 0 && !it.deleted).map(|it| {
         vec![
             text(&it.name),

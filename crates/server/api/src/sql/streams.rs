@@ -89,7 +89,10 @@ impl Streams<'_> {
     }
 
     /// A note for each selection without a stream.
-    pub(super) fn absent(&self, selections: &[Selection]) -> Result<Vec<String>, StoreError> {
+    pub(super) fn missing_notes(
+        &self,
+        selections: &[Selection],
+    ) -> Result<Vec<String>, StoreError> {
         let mut notes = Vec::new();
         let distinct = BTreeMap::from_iter(selections.iter().map(|it| (&it.stream, it.prefix)));
         for (stream, prefix) in distinct.into_iter().filter(|(it, _)| self.may_read(it)) {
@@ -113,6 +116,7 @@ impl Streams<'_> {
                 inspector.inspect(&quorate_persistent_query::event(it, &[]))
             })?;
         }
-        Ok([query.notes().to_vec(), self.absent(&selections)?, inspector.take_notes(true)].concat())
+        Ok([query.notes().to_vec(), self.missing_notes(&selections)?, inspector.take_notes(true)]
+            .concat())
     }
 }

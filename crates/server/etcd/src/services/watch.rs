@@ -222,7 +222,7 @@ impl Watches {
             prev_kv: create.prev_kv,
         };
         let (demand, call) = (self.demand.subscribe(), self.call.clone());
-        match self.translator.api.watch_beside(request, demand, call).await {
+        match self.translator.api.watch_multiplexed(request, demand, call).await {
             Ok(updates) => {
                 let (updates, handle) = stream::abortable(updates);
                 let id = self.multiplexer.create(&create, revision, AbortOnDrop(handle));

@@ -6,7 +6,7 @@ use crate::{
     context::Context,
     errors::{Code, Failure},
 };
-use quorate_api::kafka::{NAMED_MAX, TopicInfo};
+use quorate_api::kafka::{NAMES_MAX, TopicInfo};
 use quorate_proto::{command::v1::command::Op, kafka::v1::AlterTopicRequest};
 
 /// Types of resources.
@@ -48,7 +48,7 @@ pub(crate) async fn describe(
     response: &mut Writer,
 ) -> Decoded<()> {
     let resources = request.array(|it| Ok((it.i8()?, it.string()?, it.array(Reader::string)?)))?;
-    if resources.len() > NAMED_MAX {
+    if resources.len() > NAMES_MAX {
         return Err(Malformed("the request names more than 10000 resources"));
     }
     let names = resources.iter().map(|(kind, name, _)| topic(context, *kind, name));

@@ -7,7 +7,7 @@ use crate::{
     context::Context,
     errors::Code,
 };
-use quorate_api::kafka::NAMED_MAX;
+use quorate_api::kafka::NAMES_MAX;
 use quorate_proto::{
     command::v1::{Reason, command::Op, outcome},
     kafka::v1::{CommitOffsetsRequest, Offset},
@@ -40,7 +40,7 @@ async fn store(context: &Context, commit: &mut Commit<'_>) -> Result<Vec<u32>, C
     let (api, refused) = (&context.api, |refusal| Code::of_group(&refusal));
     let (group, call) = (context.group(commit.group)?, context.call().map_err(refused)?);
     api.kafka().admit_member(&group, &call).await.map_err(refused)?;
-    if commit.topics.iter().map(|(_, offsets)| offsets.len()).sum::<usize>() > NAMED_MAX {
+    if commit.topics.iter().map(|(_, offsets)| offsets.len()).sum::<usize>() > NAMES_MAX {
         return Err(Code::INVALID_COMMIT_OFFSET_SIZE);
     }
     let mut request = CommitOffsetsRequest {

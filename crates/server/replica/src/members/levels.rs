@@ -10,7 +10,7 @@ use quorate_proto::{
     raft::v1::FeatureLevels,
     refusal,
 };
-use quorate_state_machine::{FIRST_LEVEL, Need};
+use quorate_state_machine::{FIRST_LEVEL, RequiredLevel};
 use quorate_types::{NodeId, plant};
 
 /// The feature levels of a node.
@@ -80,8 +80,12 @@ impl Levels {
     }
 
     /// The refusal of a command above the level, if any of these nodes holds the level back.
-    pub(crate) fn refuse(&self, need: Need, members: &BTreeSet<NodeId>) -> Option<Refusal> {
-        let Need { level, feature, .. } = need;
+    pub(crate) fn refuse(
+        &self,
+        need: RequiredLevel,
+        members: &BTreeSet<NodeId>,
+    ) -> Option<Refusal> {
+        let RequiredLevel { level, feature, .. } = need;
         let obstacle = |node: &NodeId| {
             let why = match self.of(*node) {
                 None => format!("start node {node}, which does not answer"),

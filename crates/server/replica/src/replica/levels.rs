@@ -16,7 +16,7 @@ use quorate_proto::{
     command::v1::{RaiseStateFormat, Reason, Refusal, command::Op},
     refusal,
 };
-use quorate_state_machine::need;
+use quorate_state_machine::required_level;
 use quorate_types::{Duration, Instant, LogTime, NodeId, plant};
 
 /// A raise is proposed again after this time, in case it was lost.
@@ -96,7 +96,7 @@ impl Replica {
         }
         let invalid = |message| Admission::Refused(refusal(Reason::InvalidArgument, message));
         let me = self.config.raft.id;
-        let need = match need(command) {
+        let need = match required_level(command) {
             Ok(need) if need.sets_level => {
                 return invalid("only the leader sets the feature level".to_owned());
             }

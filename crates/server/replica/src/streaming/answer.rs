@@ -23,7 +23,7 @@ mod tests {
     use super::*;
     use crate::Handle;
     use quorate_proto::kv::v1::{KeyValue, kv_event::Kind};
-    use quorate_state_machine::{Change, ChangeKind, ChangePlace, Keyspace};
+    use quorate_state_machine::{Change, ChangeKind, ChangePosition, Keyspace};
     use quorate_types::Revision;
 
     fn update(kind: ChangeKind, changes: u32) -> Update<Changes<Handle>> {
@@ -38,7 +38,7 @@ mod tests {
         };
         Update {
             items: vec![change],
-            place: ChangePlace {
+            place: ChangePosition {
                 revision: Revision::new(if changes > 0 { 5 } else { 6 }),
                 changes,
             },

@@ -17,7 +17,7 @@ use crate::{
 use quorate_metrics::ReaderKind;
 use quorate_proto::kv::v1::KeyValue;
 use quorate_state_machine::{
-    Change, ChangeFilter, ChangeGatherer, ChangeList, ChangePlace, Error, Keyspace, RowList,
+    Change, ChangeCollector, ChangeFilter, ChangeList, ChangePosition, Error, Keyspace, RowList,
 };
 use quorate_store::StoreError;
 use quorate_types::{KeyRange, Revision, plant, planted_helper};
@@ -67,14 +67,14 @@ impl<N: Local> Changes<N> {
     #[must_use]
     pub fn core_catching_up(self, after: Revision) -> CursorCore<Self> {
         let head = self.node.feed().head();
-        CursorCore::catching_up(self, &head, ChangePlace::after(after))
+        CursorCore::catching_up(self, &head, ChangePosition::after(after))
     }
 
     /// Starts after a revision that the reader knows to be the live end.
     #[must_use]
     pub fn core_caught_up(self, after: Revision) -> CursorCore<Self> {
         let head = self.node.feed().head();
-        CursorCore::caught_up(self, &head, ChangePlace::after(after))
+        CursorCore::caught_up(self, &head, ChangePosition::after(after))
     }
 }
 
@@ -96,7 +96,7 @@ impl Changes {
 
 impl<N: Local> Source for Changes<N> {
     type Item = Change;
-    type Place = ChangePlace;
+    type Place = ChangePosition;
 
     const KIND: ReaderKind = ReaderKind::Changes;
 
@@ -104,15 +104,15 @@ impl<N: Local> Source for Changes<N> {
         if self.filter.keyspace == Keyspace::User { ReaderKind::Keys } else { Self::KIND }
     }
 
-    fn number(place: ChangePlace) -> u64 {
+    fn number(place: ChangePosition) -> u64 {
         place.revision.value()
     }
 
-    fn splits_step(place: ChangePlace) -> bool {
+    fn splits_step(place: ChangePosition) -> bool {
         place.splits_revision()
     }
 
-    fn history(&self, after: ChangePlace) -> Result<Piece<Self>, Error> {
+    fn history(&self, after: ChangePosition) -> Result<Piece<Self>, Error> {
         plant!(WatchSkipsRevision => let after = skip_revision(self, after));
         let read = self.node.view().changes(&self.filter, after, self.piece_bytes_max)?;
         Ok(read.into())
@@ -122,7 +122,7 @@ impl<N: Local> Source for Changes<N> {
         self.filter.with_prev
     }
 
-    fn live(&self, after: ChangePlace) -> Option<Piece<Self>> {
+    fn live(&self, after: ChangePosition) -> Option<Piece<Self>> {
         let batches = self.node.feed().after_revision(
             self.filter.keyspace,
             after.revision,
@@ -137,21 +137,21 @@ impl<N: Local> Source for Changes<N> {
         gather(&batches, &self.filter, after, self.piece_bytes_max, replaced).map(Piece::from)
     }
 
-    fn sleep(&self, after: ChangePlace) -> Option<Sleeper> {
+    fn sleep(&self, after: ChangePosition) -> Option<Sleeper> {
         let ChangeFilter { keyspace, range, .. } = &self.filter;
         self.node.feed().sleep(Topic::Changes(*keyspace), range, after.revision.value())
     }
 
-    fn skip(_: ChangePlace, revision: u64) -> ChangePlace {
-        ChangePlace::after(Revision::new(revision))
+    fn skip(_: ChangePosition, revision: u64) -> ChangePosition {
+        ChangePosition::after(Revision::new(revision))
     }
 
-    fn is_behind(&self, place: ChangePlace, head: &FeedHead) -> bool {
+    fn is_behind(&self, place: ChangePosition, head: &FeedHead) -> bool {
         place.revision < head.revision_of(self.filter.keyspace)
     }
 }
 
-impl<S: Source<Item = Change, Place = ChangePlace>> From<ChangeList> for Piece<S> {
+impl<S: Source<Item = Change, Place = ChangePosition>> From<ChangeList> for Piece<S> {
     fn from(ChangeList { changes, place, more }: ChangeList) -> Self {
         Self { items: changes, place, more }
     }
@@ -164,11 +164,11 @@ impl<S: Source<Item = Change, Place = ChangePlace>> From<ChangeList> for Piece<S
 pub fn gather(
     batches: &[Arc<Published>],
     filter: &ChangeFilter,
-    after: ChangePlace,
+    after: ChangePosition,
     bytes_max: usize,
     replaced: impl Fn(&Change) -> Option<Option<KeyValue>>,
 ) -> Option<ChangeList> {
-    let mut gatherer = ChangeGatherer::new(bytes_max);
+    let mut gatherer = ChangeCollector::new(bytes_max);
     let mut through = after.revision;
     for batch in batches {
         for change in batch.selected(filter) {
@@ -191,10 +191,10 @@ pub fn gather(
 }
 
 planted_helper! {
-    fn skip_revision(changes: &Changes<impl Local>, after: ChangePlace) -> ChangePlace {
+    fn skip_revision(changes: &Changes<impl Local>, after: ChangePosition) -> ChangePosition {
         let is_behind = changes.is_behind(after, &changes.node.feed().head());
         let skips = is_behind && !after.revision.is_zero();
-        if skips { ChangePlace::after(after.revision.next()) } else { after }
+        if skips { ChangePosition::after(after.revision.next()) } else { after }
     }
 }
 
@@ -255,11 +255,11 @@ mod tests {
         ]
     }
 
-    fn at(revision: u64, changes: u32) -> ChangePlace {
-        ChangePlace { revision: Revision::new(revision), changes }
+    fn at(revision: u64, changes: u32) -> ChangePosition {
+        ChangePosition { revision: Revision::new(revision), changes }
     }
 
-    fn gathered(after: ChangePlace, bytes_max: usize, prev: Option<&KeyValue>) -> ChangeList {
+    fn gathered(after: ChangePosition, bytes_max: usize, prev: Option<&KeyValue>) -> ChangeList {
         let filter = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
         let filter =
             ChangeFilter { range: KeyRange { end: Some("x".into()), ..filter.range }, ..filter };

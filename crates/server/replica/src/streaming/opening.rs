@@ -17,7 +17,7 @@ use crate::{
         updates::{StreamScope, Updates, deliver, updates},
     },
 };
-use quorate_state_machine::ChangePlace;
+use quorate_state_machine::ChangePosition;
 use quorate_types::Revision;
 
 /// Streams the rows that existed at a revision, then the changes after it. `since` is a revision
@@ -39,7 +39,7 @@ pub fn follow_rows<R: Send + 'static>(
             if !list.rows.is_empty() {
                 slot.send(respond(Update {
                     items: list.rows,
-                    place: ChangePlace::default(),
+                    place: ChangePosition::default(),
                     caught_up: false,
                     fell_behind: false,
                     fragment: false,

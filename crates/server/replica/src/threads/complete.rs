@@ -5,7 +5,7 @@
 
 use crate::{Directory, Feed, FeedHead, Published, calls::is_internal, replica::AppliedReport};
 use quorate_proto::command::v1::{Origin, Outcome, Reason, outcome};
-use quorate_state_machine::{Applied, Head, View, take_back};
+use quorate_state_machine::{Applied, Head, View, revocation};
 use quorate_store::StoreError;
 use quorate_types::{ClusterId, NodeId};
 
@@ -80,7 +80,7 @@ pub fn complete(
             notice_own(&outcome, callers);
             continue;
         }
-        let cancellation = take_back(&outcome, origin);
+        let cancellation = revocation(&outcome, origin);
         let delivered = callers.settle(origin.sequence, outcome);
         if let (Some(cancellation), false) = (cancellation, delivered) {
             report.undelivered.push((origin.sequence, cancellation));

@@ -24,7 +24,7 @@ use quorate_proto::{
     discovery::v1::RegisterRequest,
     group::v1::Group,
 };
-use quorate_state_machine::{Rights, Wanted};
+use quorate_state_machine::{RequiredAccess, Rights};
 use quorate_types::Duration;
 
 /// The only member of a cluster, with the first token in `dir`.
@@ -183,7 +183,11 @@ async fn the_admin_port_shows_a_caller_exactly_the_names_that_it_may_read() {
     let refusal = |from: &str| {
         let caller = Caller::in_plaintext(from.parse().unwrap());
         let principal = Principal::of(Some(header.as_bytes()), &caller);
-        server.api.check(&principal, &Wanted::ADMINISTRATOR, "test").err().map(|it| it.reason())
+        server
+            .api
+            .check(&principal, &RequiredAccess::ADMINISTRATOR, "test")
+            .err()
+            .map(|it| it.reason())
     };
     assert_eq!(["127.0.0.1", "10.0.0.1"].map(refusal), [None, Some(Reason::Unauthenticated)]);
 }

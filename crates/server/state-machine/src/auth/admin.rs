@@ -3,7 +3,7 @@
 use core::fmt::Display;
 
 use crate::core::{
-    Error, Key, Require, Requirement, Wanted, WriteBuffer,
+    Error, Key, Require, RequiredAccess, Requirement, WriteBuffer,
     access::names::NAMESPACE_BYTES_MAX,
     audit::list,
     invalid,
@@ -94,7 +94,7 @@ pub(super) fn exists(what: &str, name: &str) -> Refusal {
 }
 
 pub(crate) fn require_grants<'a>(grants: &'a [Grant], require: Require<'_, 'a>) {
-    grants.iter().for_each(|grant| require(Requirement::Grant(Wanted::of(grant))));
+    grants.iter().for_each(|grant| require(Requirement::Grant(RequiredAccess::of(grant))));
 }
 
 /// A name in certificates is not in any namespace, so only an administrator binds it.
@@ -121,14 +121,14 @@ pub(crate) fn changes_detail<T: Display>(added: &[&Vec<T>], removed: &[&Vec<T>])
     list(removed.chain(added.iter().copied().flatten().map(|item| format!("+{item}"))))
 }
 
-pub(crate) fn token_detail(answer: &Answer) -> String {
-    let Answer::CreateToken(created) = answer else { return String::new() };
+pub(crate) fn token_detail(response: &Answer) -> String {
+    let Answer::CreateToken(created) = response else { return String::new() };
     let Token { token_id, expire_time, .. } = created.token.clone().unwrap_or_default();
     format!("token {token_id} until {}", expire_time.unwrap_or_default())
 }
 
-pub(crate) fn quotas_detail(answer: &Answer) -> String {
-    let namespace: Option<&Namespace> = match answer {
+pub(crate) fn quotas_detail(response: &Answer) -> String {
+    let namespace: Option<&Namespace> = match response {
         Answer::CreateNamespace(it) => it.namespace.as_ref(),
         Answer::UpdateNamespace(it) => it.namespace.as_ref(),
         _ => None,

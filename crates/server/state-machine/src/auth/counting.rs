@@ -37,7 +37,7 @@ pub(crate) fn counting_key(name: &str) -> Key {
 }
 
 /// Continues to count older data; runs after each entry.
-pub(crate) fn keep_counting(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+pub(crate) fn continue_counting(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     if buffer.counters.counting_namespaces == 0 {
         return Ok(());
     }

@@ -68,8 +68,8 @@ impl Command for CreateNamespaceRequest {
         require_in_any_mode(Requirement::ADMINISTRATOR, require);
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        vec![Record::new("CreateNamespace", &self.name, quotas_detail(answer))]
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        vec![Record::new("CreateNamespace", &self.name, quotas_detail(response))]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -127,8 +127,8 @@ impl Command for UpdateNamespaceRequest {
         require_in_any_mode(Requirement::ADMINISTRATOR, require);
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        vec![Record::new("UpdateNamespace", &self.name, quotas_detail(answer))]
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        vec![Record::new("UpdateNamespace", &self.name, quotas_detail(response))]
     }
 
     fn check(&self) -> Result<(), Refusal> {

@@ -5,7 +5,8 @@ use prost::Message;
 use crate::{
     auth::{admin::not_found, roles::check_wanted},
     core::{
-        Error, Fields, Key, Names, Rights, Table, View, Wanted, decode, invalid, miscounted,
+        Error, Fields, Key, Names, RequiredAccess, Rights, Table, View, decode, invalid,
+        miscounted,
         rows::page::{page_size, page_start},
         tenant::rows::{NamespaceRow, UserRow, load_role},
         text,
@@ -55,7 +56,7 @@ impl View {
         let Some(user) = UserRow::named(self.reader().as_ref(), name)? else {
             return Err(not_found("user", name).into());
         };
-        let wanted = Wanted::of(grant);
+        let wanted = RequiredAccess::of(grant);
         let allowed = self.rights_of_user(name)?.allows(&wanted);
         let gives = |grant: &Grant| {
             let mut rights = Rights::default();
@@ -108,7 +109,7 @@ impl View {
         let start = page_start(range.start, &key(&request.page_token));
         let is_visible = |name: &[u8]| {
             let prefix = [name, b"/"].concat();
-            let managed = Wanted::new(Access::Admin, Kind::Cluster, Names::prefix(&prefix));
+            let managed = RequiredAccess::new(Access::Admin, Kind::Cluster, Names::prefix(&prefix));
             self.viewer().is_none_or(|rights| {
                 rights.allows(&managed)
                     || rights.home().is_some_and(|it| it.name.as_bytes() == name)

@@ -33,7 +33,7 @@ const RECOVERY_TTL: Duration = Duration::from_secs(86_400);
 fn admit_administrator(
     buffer: &mut WriteBuffer<'_>,
     secret: Option<&Secret>,
-    terms: (Duration, &str),
+    token_options: (Duration, &str),
 ) -> Result<Option<Token>, Error> {
     if load_role(buffer, ADMIN)?.is_none() {
         let everything = Grant::on_prefix(Access::Admin, Kind::Cluster, "");
@@ -49,7 +49,7 @@ fn admit_administrator(
     if let Some(oldest) = oldest.filter(|_| tokens == TOKENS_MAX) {
         user.credentials.remove(oldest);
     }
-    let token = add_token(buffer, &mut user, secret, terms);
+    let token = add_token(buffer, &mut user, secret, token_options);
     store(buffer, old.as_ref(), Some(&user))?;
     Ok(token)
 }
@@ -104,8 +104,8 @@ impl Command for InitRequest {
                            auth recover` on a node";
             return Err(refusal(Reason::AuthObjectExists, message).into());
         }
-        let terms = (read_ttl(self.ttl.as_ref()).expect(CHECKED), "init");
-        let token = admit_administrator(buffer, self.secret.as_ref(), terms)?;
+        let token_options = (read_ttl(self.ttl.as_ref()).expect(CHECKED), "init");
+        let token = admit_administrator(buffer, self.secret.as_ref(), token_options)?;
         buffer.head.auth.mode = self.mode().max(Mode::Off);
         changed(buffer, InitResponse { token })
     }

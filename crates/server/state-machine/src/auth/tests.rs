@@ -191,7 +191,7 @@ fn a_session_is_not_renewed_while_it_holds_what_its_user_may_no_longer_write() {
     let may_renew = |h: &Harness| {
         let rights = h.view().rights_of_user("shop/app").unwrap();
         h.view()
-            .seen_by(rights.into())
+            .for_viewer(rights.into())
             .may_renew(quorate_types::SessionId::new(session_id))
             .unwrap()
     };

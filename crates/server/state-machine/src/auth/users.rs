@@ -379,8 +379,8 @@ impl Command for CreateTokenRequest {
         require_in_any_mode(Requirement::User(&self.user), require);
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        vec![Record::new("CreateToken", &self.user, token_detail(answer))]
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        vec![Record::new("CreateToken", &self.user, token_detail(response))]
     }
 
     fn check(&self) -> Result<(), Refusal> {

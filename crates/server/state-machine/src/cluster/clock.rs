@@ -58,9 +58,9 @@ pub fn repair(
         shown != LogTime::ZERO && shown.since(clocks).max(clocks.since(shown)) <= CLOCKS_DIFFER_MAX
     };
     if quorum::vote_result(&head.membership, |node| Some(agrees(node))) != VoteResult::Won {
-        let sentence = "the clocks of no majority of the nodes agree within 10 s: set them right \
+        let message = "the clocks of no majority of the nodes agree within 10 s: set them right \
                         first, `quorate status -o json` shows them";
-        return Err(refusal(Reason::ClocksDiffer, sentence));
+        return Err(refusal(Reason::ClocksDiffer, message));
     }
     let lead = head.time_of_day().since(clocks);
     Ok((lead >= LEAD_MIN).then(|| SetTimeOffset {

@@ -186,7 +186,7 @@ impl Roster {
         let disk = Incarnation::parse(&request.incarnation);
         let repeated =
             self.members().find(|member| Incarnation::parse(&member.incarnation) == disk);
-        let is_meant = |member: &&Member| match request.node_id {
+        let is_target = |member: &&Member| match request.node_id {
             0 => member.peer_address == request.peer_address,
             id => member.node_id == id,
         };
@@ -194,7 +194,7 @@ impl Roster {
             plant!(NewDiskKeepsId => return true);
             member.state() == MemberState::Reserved
         };
-        let known = repeated.or_else(|| self.members().filter(is_open).find(is_meant)).cloned();
+        let known = repeated.or_else(|| self.members().filter(is_open).find(is_target)).cloned();
         let is_new = known.is_none();
         let member = Member {
             incarnation: request.incarnation.clone(),
@@ -263,8 +263,8 @@ impl Command for AddMemberRequest {
         require(Requirement::ADMINISTRATOR);
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        vec![Record::new("AddMember", new_member(answer), &self.peer_address)]
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        vec![Record::new("AddMember", new_member(response), &self.peer_address)]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -334,11 +334,11 @@ impl Command for ReplaceMemberRequest {
         require(Requirement::ADMINISTRATOR);
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
         vec![Record::new(
             "ReplaceMember",
             self.node_id,
-            format_args!("by node {}", new_member(answer)),
+            format_args!("by node {}", new_member(response)),
         )]
     }
 
@@ -504,8 +504,8 @@ impl Command for RetireMembers {
     }
 }
 
-pub(crate) fn new_member(answer: &Answer) -> u64 {
-    let member = match answer {
+pub(crate) fn new_member(response: &Answer) -> u64 {
+    let member = match response {
         Answer::AddMember(it) => it.member.as_ref(),
         Answer::ReplaceMember(it) => it.member.as_ref(),
         _ => None,

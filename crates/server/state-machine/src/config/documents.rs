@@ -65,8 +65,8 @@ impl Command for PublishConfig {
         }
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        match (&self.request, answer) {
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        match (&self.request, response) {
             (Some(request), Answer::PublishConfig(new)) if !new.unchanged => {
                 vec![Record::new(
                     "PublishDocument",
@@ -138,8 +138,8 @@ impl Command for RollbackConfig {
         }
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        match (&self.request, answer) {
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        match (&self.request, response) {
             (Some(request), Answer::RollbackConfig(new)) if !new.unchanged => {
                 let detail =
                     format!("version {} restores version {}", new.version, request.version);

@@ -23,7 +23,7 @@ impl Record {
 }
 
 /// A key as text. A long one ends with `...`, because audit events count against no quota.
-pub(crate) fn shown(key: &[u8]) -> String {
+pub(crate) fn key_text(key: &[u8]) -> String {
     let mut text =
         core::str::from_utf8(key).map_or_else(|_| key.escape_ascii().to_string(), str::to_owned);
     if text.len() > KEY_SHOWN_BYTES_MAX {

@@ -87,42 +87,42 @@ impl Budget {
 
 /// The remaining budget of an entry for releasing what ended sessions held.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Allowance {
-    things: u64,
+pub(crate) struct ReleaseBudget {
+    items: u64,
     bytes: usize,
 }
 
-impl Allowance {
-    pub(crate) const fn new(things: u64) -> Self {
-        Self { things, bytes: RELEASED_BYTES_MAX }
+impl ReleaseBudget {
+    pub(crate) const fn new(items: u64) -> Self {
+        Self { items, bytes: RELEASED_BYTES_MAX }
     }
 
     /// An unlimited budget, for a state that is not in use by a cluster yet.
     pub(crate) const fn unlimited() -> Self {
-        Self { things: u64::MAX, bytes: usize::MAX }
+        Self { items: u64::MAX, bytes: usize::MAX }
     }
 
     /// Counts one item with this many bytes in its name; `false` if the release budget is used up.
     pub(crate) fn take(&mut self, bytes: usize) -> bool {
-        if self.things == 0 || self.bytes == 0 {
+        if self.items == 0 || self.bytes == 0 {
             return false;
         }
-        self.things -= 1;
+        self.items -= 1;
         self.bytes = self.bytes.saturating_sub(bytes);
         true
     }
 
     /// Counts items that are released together. They may exceed the budget if any of it is left.
-    pub(crate) fn take_all(&mut self, things: u64, bytes: u64) -> bool {
+    pub(crate) fn take_all(&mut self, items: u64, bytes: u64) -> bool {
         let is_taken = self.take(usize::try_from(bytes).unwrap_or(usize::MAX));
         if is_taken {
-            self.things = self.things.saturating_sub(things.saturating_sub(1));
+            self.items = self.items.saturating_sub(items.saturating_sub(1));
         }
         is_taken
     }
 
-    pub(crate) fn at_most(self, things: u64) -> Self {
-        Self { things: self.things.min(things), ..self }
+    pub(crate) fn at_most(self, items: u64) -> Self {
+        Self { items: self.items.min(items), ..self }
     }
 }
 

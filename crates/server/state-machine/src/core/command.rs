@@ -36,7 +36,7 @@ pub(crate) trait Command: ToOp {
     fn grants<'a>(&'a self, require: Require<'_, 'a>);
 
     /// Its records for the audit log, after it has succeeded with this answer. Ordinary work has none.
-    fn audit(&self, buffer: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record>;
+    fn audit(&self, buffer: &WriteBuffer<'_>, response: &Answer) -> Vec<Record>;
 
     /// The command in the form that all its retries share: without the request id, and without
     /// fields that may differ.
@@ -71,7 +71,7 @@ pub(crate) trait Command: ToOp {
 
     /// Whether the state shows that the command was applied, even if its request id is forgotten.
     /// Any other command is rejected then.
-    fn recognizes_itself(&self) -> bool {
+    fn is_self_deduplicating(&self) -> bool {
         false
     }
 

@@ -25,8 +25,8 @@ pub(crate) fn read(duration: &prost_types::Duration, field: &str) -> Result<Dura
     let (Ok(seconds), Ok(nanos @ 0..1_000_000_000)) =
         (u64::try_from(duration.seconds), u32::try_from(duration.nanos))
     else {
-        let sentence = format!("`{field}` must be a duration that is not negative");
-        return Err(invalid(sentence));
+        let message = format!("`{field}` must be a duration that is not negative");
+        return Err(invalid(message));
     };
     let millis = seconds.saturating_mul(1_000).saturating_add(u64::from(nanos.div_ceil(1_000_000)));
     Ok(Duration::from_millis(millis))
@@ -47,8 +47,8 @@ pub(crate) fn read_ttl_up_to(
     if (TTL_MIN..=max).contains(&ttl) {
         return Ok(ttl);
     }
-    let sentence = format!("`ttl` is {ttl:?}; it must be from 1 s to {} h", max.as_secs() / 3_600);
-    Err(invalid(sentence))
+    let message = format!("`ttl` is {ttl:?}; it must be from 1 s to {} h", max.as_secs() / 3_600);
+    Err(invalid(message))
 }
 
 /// The duration in milliseconds, as rows store it.

@@ -35,7 +35,7 @@ const LIST: &str = include_str!("../../levels.txt");
 
 /// What a command needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Need {
+pub struct RequiredLevel {
     /// The highest level among the command's parts.
     pub level: u32,
     /// The name of the first command, field or enum value with that level.
@@ -50,8 +50,8 @@ pub struct Need {
 ///
 /// # Errors
 /// The first part that this program does not know, such as `field 9 of kv.v1.PutRequest`.
-pub fn need(command: &[u8]) -> Result<Need, String> {
-    FEATURES.need(command)
+pub fn required_level(command: &[u8]) -> Result<RequiredLevel, String> {
+    FEATURES.required_level(command)
 }
 
 /// The level that a command of a leader sets, if any.
@@ -103,7 +103,7 @@ struct Limit {
     max: u64,
 }
 
-impl Need {
+impl RequiredLevel {
     const fn include(&mut self, level: u32, feature: &'static str) {
         if level > self.level {
             (self.level, self.feature) = (level, feature);
@@ -146,8 +146,8 @@ impl Features {
         })
     }
 
-    fn need(&self, command: &[u8]) -> Result<Need, String> {
-        let mut need = Need::default();
+    fn required_level(&self, command: &[u8]) -> Result<RequiredLevel, String> {
+        let mut need = RequiredLevel::default();
         self.walk(&self.0[0], command, 0, &mut need)?;
         Ok(need)
     }
@@ -158,7 +158,7 @@ impl Features {
         of: &Type,
         mut data: &[u8],
         depth: usize,
-        need: &mut Need,
+        need: &mut RequiredLevel,
     ) -> Result<(), String> {
         let malformed = || format!("an encoding of {}", of.name);
         // Nodes encode the elements of a field one after the other.

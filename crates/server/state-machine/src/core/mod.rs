@@ -22,7 +22,7 @@ pub(crate) mod timers;
 // What most commands need.
 pub(crate) use access::{
     names::Names,
-    requirement::{Require, Requirement, Requires, Wanted},
+    requirement::{Require, RequiredAccess, Requirement, Requires},
     rights::Rights,
 };
 pub(crate) use audit::Record;

@@ -29,7 +29,7 @@ fn forgetful() -> Harness {
 }
 
 /// An id of version 7, generated at this time.
-fn drawn(millis: u64, chance: u8) -> String {
+fn generated(millis: u64, chance: u8) -> String {
     Builder::from_unix_timestamp_millis(millis, &[chance; 10]).into_uuid().to_string()
 }
 
@@ -80,7 +80,7 @@ fn expire(harness: &mut Harness, session_id: u64, epoch: u64) {
 fn forget_all(harness: &mut Harness) {
     for number in 0..4 {
         harness.now_ms += 1_000;
-        let id = drawn(harness.now_ms, number);
+        let id = generated(harness.now_ms, number);
         harness.outcome(put("later", &id));
     }
 }
@@ -155,7 +155,7 @@ fn the_ttl_in_the_answer_to_a_retry_counts_from_the_retry() {
 #[test]
 fn a_forgotten_request_is_refused_and_not_carried_out_again() {
     let mut harness = forgetful();
-    let late = drawn(harness.now_ms, 1);
+    let late = generated(harness.now_ms, 1);
     harness.outcome(put("1", &late));
     forget_all(&mut harness);
     let before = harness.state();
@@ -168,7 +168,7 @@ fn a_forgotten_request_is_refused_and_not_carried_out_again() {
     harness.machine = Machine::open(store, MachineConfig::default()).unwrap();
     assert_eq!(harness.refused(put("1", &late)), refused, "also after a restart");
     harness.now_ms += 1;
-    harness.outcome(put("new", &drawn(harness.now_ms, 1)));
+    harness.outcome(put("new", &generated(harness.now_ms, 1)));
     assert_eq!(value(&harness), "new");
 }
 
@@ -186,17 +186,17 @@ fn an_id_without_a_time_runs_again_once_it_is_forgotten() {
 fn a_clock_that_is_far_ahead_has_no_request_of_others_refused() {
     let mut harness = forgetful();
     for number in 0..10 {
-        let hour_ahead = drawn(harness.now_ms + 3_600_000, number);
+        let hour_ahead = generated(harness.now_ms + 3_600_000, number);
         harness.outcome(put("ahead", &hour_ahead));
     }
-    harness.outcome(put("right", &drawn(harness.now_ms, 1)));
+    harness.outcome(put("right", &generated(harness.now_ms, 1)));
     assert_eq!(value(&harness), "right");
 }
 
 #[test]
 fn an_acquire_finds_its_position_and_its_grant_though_it_is_forgotten() {
     let mut harness = forgetful();
-    let (held, waits) = (drawn(harness.now_ms, 1), drawn(harness.now_ms, 2));
+    let (held, waits) = (generated(harness.now_ms, 1), generated(harness.now_ms, 2));
     let grant = harness.outcome(acquire(&held));
     assert_eq!(harness.apply(acquire(&waits)).parked.len(), 1);
     forget_all(&mut harness);
@@ -234,10 +234,10 @@ fn ids_drawn_by_clocks_that_were_ahead_refuse_no_fresh_request_after_a_repair() 
     let now = harness.now_ms;
     harness.now_ms += YEAR_MS;
     for chance in 0..9 {
-        harness.outcome(put("a", &drawn(harness.now_ms, chance)));
+        harness.outcome(put("a", &generated(harness.now_ms, chance)));
     }
-    let refused = harness.refused(put("a", &drawn(now, 9)));
+    let refused = harness.refused(put("a", &generated(now, 9)));
     assert_eq!(refused.reason(), Reason::RequestForgotten);
     harness.outcome(Op::SetTimeOffset(SetTimeOffset { expected_ms: 0, offset_ms: YEAR_MS }));
-    revision(&harness.outcome(put("a", &drawn(now + 1, 9))));
+    revision(&harness.outcome(put("a", &generated(now + 1, 9))));
 }

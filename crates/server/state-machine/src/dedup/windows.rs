@@ -97,7 +97,7 @@ impl Window {
     }
 
     /// Whether the window must forget a request although that is not old.
-    pub(super) fn is_crowded(&self, buffer: &WriteBuffer<'_>) -> bool {
+    pub(super) fn is_over_share(&self, buffer: &WriteBuffer<'_>) -> bool {
         let (limit, counters) = (buffer.config.remembered_requests, &buffer.counters);
         let sharers = if self.id == 0 { 1 } else { counters.request_windows.max(1) };
         counters.request_count > limit && self.count > limit / 2 / sharers

@@ -7,8 +7,8 @@ use crate::{
     },
     discovery::{
         instances::{
-            NAME_BYTES_MAX, check_health, check_state, find, kept_health, kept_state, load, remove,
-            update,
+            NAME_BYTES_MAX, check_health, check_state, find, load, remove, stored_health,
+            stored_state, update,
         },
         maintenance,
     },
@@ -83,8 +83,8 @@ impl Command for SetInstanceStateRequest {
             maintenance::begin(buffer, &instance)?;
         }
         let state =
-            if in_maintenance { InstanceState::Maintenance } else { kept_state(self.state()) };
-        if kept_state(instance.state()) != state {
+            if in_maintenance { InstanceState::Maintenance } else { stored_state(self.state()) };
+        if stored_state(instance.state()) != state {
             instance.set_state(state);
             update(buffer, &mut instance)?;
         }
@@ -131,7 +131,7 @@ impl Command for SetInstanceHealthRequest {
             ))
             .into());
         }
-        let health = kept_health(self.health());
+        let health = stored_health(self.health());
         if instance.checked_health() != health {
             instance.set_checked_health(health);
             instance.health_detail.clone_from(&self.detail);
@@ -182,7 +182,7 @@ impl Command for ReportProbe {
         }
         plant!(CriticalRemovedEarly => if let Some(at) = &mut instance.removal_time { *at = buffer.now.to_timestamp() });
         if !self.remove {
-            instance.set_checked_health(kept_health(self.health()));
+            instance.set_checked_health(stored_health(self.health()));
             instance.health_detail.clone_from(&self.detail);
             update(buffer, &mut instance)?;
         } else if instance.removal_time.is_some_and(|at| LogTime::from_timestamp(at) <= buffer.now)

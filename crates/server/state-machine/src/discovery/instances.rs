@@ -147,7 +147,7 @@ impl Command for RegisterRequest {
         let registration_id =
             if self.registration_id == 0 { revision } else { self.registration_id };
         let probe = self.probe.as_ref().map(|probe| probe::complete(probe).expect(CHECKED));
-        let (health, health_detail) = first_health(self, probe.as_ref(), before.as_ref());
+        let (health, health_detail) = initial_health(self, probe.as_ref(), before.as_ref());
         let in_maintenance = maintenance::holds(buffer, &self.service, &id)?;
         plant!(RegistrationEndsMaintenance => let in_maintenance = false);
         let state = if in_maintenance { InstanceState::Maintenance } else { self.state() };
@@ -165,7 +165,7 @@ impl Command for RegisterRequest {
             revision,
             registration_id,
             register_time: Some(buffer.time_of_day().to_timestamp()),
-            state: kept_state(state).into(),
+            state: stored_state(state).into(),
             health: Health::Unspecified.into(),
             checked_health: health.into(),
             health_detail,
@@ -181,7 +181,7 @@ impl Command for RegisterRequest {
         let revision = buffer.write_row(Keyspace::Instances, &key, value, session)?;
         let session_before = SessionId::new(before.map_or(0, |row| row.session_id));
         if session_before != session {
-            end_own(buffer, session_before)?;
+            close_own_session(buffer, session_before)?;
         }
         done(RegisterResponse {
             instance_id: instance.instance_id,
@@ -198,17 +198,17 @@ impl Command for RegisterRequest {
         &self,
         buffer: &mut WriteBuffer<'_>,
         _: &Origin,
-        answer: &Outcome,
+        response: &Outcome,
     ) -> Result<(), Error> {
-        let Some(Answer::Register(registered)) = &answer.result else { return Ok(()) };
+        let Some(Answer::Register(registered)) = &response.result else { return Ok(()) };
         let (service, id) = (&self.service, &registered.instance_id);
         let session = SessionId::new(registered.session_id);
         let kind = session::load(buffer, session)?.map(|row| row.kind());
-        let is_there = load(buffer, service, id)?.is_some_and(|it| {
+        let exists = load(buffer, service, id)?.is_some_and(|it| {
             (it.registration_id, it.session_id)
                 == (registered.registration_id, registered.session_id)
         });
-        if !is_there || !session.is_zero() && kind.is_none() {
+        if !exists || !session.is_zero() && kind.is_none() {
             let what = format!("registered instance \"{id}\" of service \"{service}\"");
             let refused = grant_ended(&what).with("service", service).with("instance_id", id);
             return Err(refused.with("session_id", registered.session_id).into());
@@ -221,7 +221,7 @@ impl Command for RegisterRequest {
 }
 
 /// The checked health of a new registration, with its reason. `probe` is complete.
-fn first_health(
+fn initial_health(
     request: &RegisterRequest,
     probe: Option<&Probe>,
     before: Option<&Instance>,
@@ -232,14 +232,14 @@ fn first_health(
     let may_return_critical = request.registration_id != 0
         && critical_limit(request.deregister_critical_after).expect(CHECKED).is_some();
     match before {
-        _ if probe.is_none() => (kept_health(request.health()), String::new()),
+        _ if probe.is_none() => (stored_health(request.health()), String::new()),
         Some(old)
             if old.address == request.address && shown(old.probe.as_ref()) == shown(probe) =>
         {
             (old.checked_health(), old.health_detail.clone())
         }
         _ if request.health == 0 || may_return_critical => (Health::Critical, String::new()),
-        _ => (kept_health(request.health()), String::new()),
+        _ => (stored_health(request.health()), String::new()),
     }
 }
 
@@ -310,7 +310,7 @@ fn schedule_removal(instance: &mut Instance, now: LogTime) {
 /// Removes an instance, and closes its own session.
 pub(super) fn remove(buffer: &mut WriteBuffer<'_>, instance: &Instance) -> Result<(), StoreError> {
     buffer.delete_row(Keyspace::Instances, &row_key(&instance.service, &instance.instance_id))?;
-    end_own(buffer, SessionId::new(instance.session_id))
+    close_own_session(buffer, SessionId::new(instance.session_id))
 }
 
 /// Removes an instance.
@@ -402,16 +402,16 @@ fn choose_id(buffer: &WriteBuffer<'_>, service: &str, address: &str) -> Result<S
     }
     let index = buffer.entry_number();
     let mut id = format!("{CHOSEN_ID_PREFIX}{index}");
-    let mut turn = 1_u64;
+    let mut attempt = 1_u64;
     while buffer.row(Keyspace::Instances, &row_key(service, &id))?.is_some() {
-        turn += 1;
-        id = format!("{CHOSEN_ID_PREFIX}{index}-{turn}");
+        attempt += 1;
+        id = format!("{CHOSEN_ID_PREFIX}{index}-{attempt}");
     }
     Ok(id)
 }
 
 /// The state as rows store it: serving is the default and is not stored.
-pub(super) const fn kept_state(state: InstanceState) -> InstanceState {
+pub(super) const fn stored_state(state: InstanceState) -> InstanceState {
     match state {
         InstanceState::Serving => InstanceState::Unspecified,
         other => other,
@@ -419,7 +419,7 @@ pub(super) const fn kept_state(state: InstanceState) -> InstanceState {
 }
 
 /// The checked health as rows store it: passing is the default and is not stored.
-pub(super) const fn kept_health(health: Health) -> Health {
+pub(super) const fn stored_health(health: Health) -> Health {
     match health {
         Health::Passing => Health::Unspecified,
         other => other,
@@ -463,7 +463,7 @@ pub(crate) fn remove_nodes(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreErro
 }
 
 /// Closes a session that was opened for an instance which no longer exists.
-fn end_own(buffer: &mut WriteBuffer<'_>, session: SessionId) -> Result<(), StoreError> {
+fn close_own_session(buffer: &mut WriteBuffer<'_>, session: SessionId) -> Result<(), StoreError> {
     match session::load(buffer, session)? {
         Some(row) if row.kind() == Kind::Instance => ending::end(buffer, &[session], End::Closed),
         _ => Ok(()),

@@ -52,8 +52,8 @@ pub(super) fn complete(probe: &Probe) -> Result<Probe, Refusal> {
     check_tls(probe)?;
     check_headers(probe)?;
     Ok(Probe {
-        interval: Some(span("probe.interval", probe.interval, 5_000, 100..=3_600_000)?),
-        timeout: Some(span("probe.timeout", probe.timeout, 2_000, 10..=10_000)?),
+        interval: Some(bounded_duration("probe.interval", probe.interval, 5_000, 100..=3_600_000)?),
+        timeout: Some(bounded_duration("probe.timeout", probe.timeout, 2_000, 10..=10_000)?),
         failure_threshold: threshold("probe.failure_threshold", probe.failure_threshold, 3)?,
         success_threshold: threshold("probe.success_threshold", probe.success_threshold, 1)?,
         ..probe.clone()
@@ -108,7 +108,7 @@ fn check_headers(probe: &Probe) -> Result<(), Refusal> {
             return Err(invalid("`probe.headers` has a name that is not an HTTP token"));
         }
         let name = name.to_ascii_lowercase();
-        let flaw = if RESERVED_HEADERS.contains(&name.as_str())
+        let problem = if RESERVED_HEADERS.contains(&name.as_str())
             || probe.kind() == Kind::Grpc && name == "content-type"
         {
             "which only the prober may set"
@@ -119,12 +119,12 @@ fn check_headers(probe: &Probe) -> Result<(), Refusal> {
         } else {
             continue;
         };
-        return Err(invalid(format!("`probe.headers` has {name:.64}, {flaw}")));
+        return Err(invalid(format!("`probe.headers` has {name:.64}, {problem}")));
     }
     Ok(())
 }
 
-fn span(
+fn bounded_duration(
     field: &str,
     given: Option<prost_types::Duration>,
     default_ms: u64,

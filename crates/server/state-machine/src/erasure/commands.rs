@@ -14,7 +14,7 @@ use crate::{
             StreamRow, check_stream, check_writable, erasure_running, load_stream,
             removal_requirement, stream_key,
         },
-        sweep::next_turn,
+        sweep::resume_time,
         write::{Edit, rewrite},
     },
     group,
@@ -74,7 +74,7 @@ impl Command for RedactEventRequest {
                     };
                     rewrite(buffer, &mut row, &span, &block, edit)?;
                     retention::save(buffer, name, &row)?;
-                    crate::event::removals::note_earlier(buffer)?;
+                    crate::event::removals::record_level_1_position(buffer)?;
                     notices::note(buffer, name, version, true);
                 }
                 group::forget_reasons(buffer, name, position)?;
@@ -109,8 +109,8 @@ impl Command for EraseStreamRequest {
         require(removal_requirement(&self.stream));
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        match answer {
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        match response {
             Answer::EraseStream(EraseStreamResponse { erasure: Some(new) }) => {
                 let object = if new.erases_name { &new.stream_hash } else { &self.stream };
                 vec![Record::new("EraseStream", object, format_args!("erasure {}", new.erasure_id))]
@@ -153,7 +153,7 @@ impl Command for EraseStreamRequest {
             buffer.put_copy(erased_key(&stream_hash), &id.to_be_bytes());
         }
         retention::save(buffer, name, &stream)?;
-        let shown = Erasure {
+        let summary = Erasure {
             erasure_id: id,
             stream_hash,
             state: ErasureState::Removing.into(),
@@ -162,7 +162,7 @@ impl Command for EraseStreamRequest {
             ..Erasure::default()
         };
         let row = ErasureRow {
-            shown,
+            summary,
             user: buffer.requester().user,
             stream: name.clone(),
             trimmed: stream.trimmed,
@@ -170,16 +170,16 @@ impl Command for EraseStreamRequest {
             ..ErasureRow::default()
         };
         buffer.save(ErasureRow::key(id), &row);
-        let due = next_turn(buffer);
+        let due = resume_time(buffer);
         buffer.set_timer(due, TimerKind::Erasure, &id.to_be_bytes());
-        done(EraseStreamResponse { erasure: Some(row.shown) })
+        done(EraseStreamResponse { erasure: Some(row.summary) })
     }
 }
 
 /// Deletes the rows of an old erasure, if there is one with this id.
 fn drop_erasure(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError> {
     if let Some(old) = buffer.load::<ErasureRow>(&ErasureRow::key(id))? {
-        let key = erased_key(&old.shown.stream_hash);
+        let key = erased_key(&old.summary.stream_hash);
         if buffer.get(&key)?.is_some_and(|last| last[..] == id.to_be_bytes()) {
             buffer.delete(key);
         }

@@ -14,8 +14,10 @@ static MENTIONS: LazyLock<Vec<Mention>> =
     LazyLock::new(|| Op::all().flat_map(|op| policy(&op).streams).copied().collect());
 
 pub(super) fn outcome_names(outcome: &Outcome, name: &str) -> bool {
-    let Some(answer) = &outcome.result else { return false };
-    MENTIONS.iter().any(|mention| matches!(mention, Mention::Outcome(names) if names(answer, name)))
+    let Some(response) = &outcome.result else { return false };
+    MENTIONS
+        .iter()
+        .any(|mention| matches!(mention, Mention::Outcome(names) if names(response, name)))
 }
 
 /// Whether a row has the bytes of a name anywhere. Most rows do not, and need no decoding.

@@ -81,11 +81,11 @@ pub(crate) fn finish_erasures(
             all.running.push(id);
             continue;
         }
-        row.shown.set_state(ErasureState::Done);
-        row.shown.end_time = Some(buffer.time_of_day().to_timestamp());
+        row.summary.set_state(ErasureState::Done);
+        row.summary.end_time = Some(buffer.time_of_day().to_timestamp());
         buffer.save(key, &row);
         let detail = format!("erasure {id}");
-        audit::append(buffer, Record::new("FinishErasure", &row.shown.stream_hash, detail))?;
+        audit::append(buffer, Record::new("FinishErasure", &row.summary.stream_hash, detail))?;
     }
     buffer.save(Erasures::key(), &all);
     Ok(())
@@ -134,7 +134,7 @@ impl View {
         Ok(Erasures::load(self.reader().as_ref())?.running.len() as u64)
     }
 
-    /// An erasure. A restricted [viewer](View::seen_by) finds only those that it has started.
+    /// An erasure. A restricted [viewer](View::for_viewer) finds only those that it has started.
     ///
     /// # Errors
     /// If the store cannot be read, or the refusal of an unknown id.
@@ -147,15 +147,15 @@ impl View {
             );
             return Err(refusal(Reason::ErasureNotFound, message).with("erasure_id", id).into());
         };
-        if row.shown.state() != ErasureState::Done {
+        if row.summary.state() != ErasureState::Done {
             let (all, roster) = (Erasures::load(reader.as_ref())?, self.roster()?);
             let waits = |node_id: &u64| !row.is_purging() || all.reported(*node_id) < row.purge;
             let waiting = members(&roster).filter(waits).collect();
-            row.shown.waiting_node_ids = waiting;
+            row.summary.waiting_node_ids = waiting;
         }
         if let Some(rights) = viewer {
-            row.shown.remainders.iter_mut().for_each(|remainder| restrict(remainder, rights));
+            row.summary.remainders.iter_mut().for_each(|remainder| restrict(remainder, rights));
         }
-        Ok(row.shown)
+        Ok(row.summary)
     }
 }

@@ -26,7 +26,7 @@ impl ErasureRow {
     fn list(&mut self, kind: &str, name: &str, detail: &str) {
         let masked = self.masked(name);
         let hint = if masked == name { "" } else { "; the hash stands for the stream's name" };
-        let (kind, name, detail) = match self.shown.remainders.len() {
+        let (kind, name, detail) = match self.summary.remainders.len() {
             ..REMAINDERS_MAX => (kind, masked, format!("{detail}{hint}")),
             REMAINDERS_MAX => {
                 ("more", String::new(), "remove these, and erase again for the rest".to_owned())
@@ -34,18 +34,18 @@ impl ErasureRow {
             _ => return,
         };
         let remainder = Remainder { kind: kind.to_owned(), name, detail };
-        self.shown.remainders.push(remainder);
+        self.summary.remainders.push(remainder);
     }
 
     /// Another name, with the hash for each erased name in it that is not part of a longer word.
     fn masked(&self, text: &str) -> String {
         let (mut masked, mut from) = (String::new(), 0);
-        for (at, name) in text.match_indices(&self.stream).filter(|_| self.shown.erases_name) {
+        for (at, name) in text.match_indices(&self.stream).filter(|_| self.summary.erases_name) {
             let end = at + name.len();
             if !text[..at].ends_with(char::is_alphanumeric)
                 && !text[end..].starts_with(char::is_alphanumeric)
             {
-                masked.extend([&text[from..at], self.shown.stream_hash.as_str()]);
+                masked.extend([&text[from..at], self.summary.stream_hash.as_str()]);
                 from = end;
             }
         }
@@ -73,7 +73,7 @@ pub(super) fn list_objects(
             reached.extend(query.outputs().cloned());
         }
     }
-    if !row.shown.erases_name {
+    if !row.summary.erases_name {
         return Ok(());
     }
     for query in queries.iter().filter(|query| query.outputs().any(|output| *output == name)) {
@@ -115,8 +115,8 @@ pub(super) fn mask_remainders(
     (key, stored): (Bytes, Bytes),
 ) -> Result<(), StoreError> {
     let (mut other, name, hash) =
-        (decode::<ErasureRow>(stored)?, &row.stream, &row.shown.stream_hash);
-    for remainder in &mut other.shown.remainders {
+        (decode::<ErasureRow>(stored)?, &row.stream, &row.summary.stream_hash);
+    for remainder in &mut other.summary.remainders {
         remainder.name = row.masked(&remainder.name);
         remainder.detail = remainder.detail.replace(&format!("{name:?}"), &format!("{hash:?}"));
     }

@@ -18,7 +18,7 @@ use crate::{
         notices, prefixes, retention,
         span::{Span, spans},
         stream::{StreamRow, load_stream, stream_key},
-        sweep::{is_spent, next_turn, spend, spend_all},
+        sweep::{is_spent, resume_time, spend, spend_all},
         write::{Edit, rewrite},
     },
     group, kafka, transaction,
@@ -41,12 +41,12 @@ pub(crate) fn continue_erasure(
     deadline: LogTime,
 ) -> Result<(), StoreError> {
     buffer.clear_timer(deadline, TimerKind::Erasure, timer);
-    let (key, next) = (ErasureRow::key(Fields::of_value(timer).u64()?), next_turn(buffer));
+    let (key, next) = (ErasureRow::key(Fields::of_value(timer).u64()?), resume_time(buffer));
     let mut row: ErasureRow = buffer.load(&key)?.ok_or_else(|| miscounted("erasures"))?;
     while !row.is_purging() && !is_spent(buffer) && run_stage(buffer, &mut row)? {
         (row.next_key, row.next_number) = (Bytes::new(), 0);
         // The later stages only remove the name.
-        let continues = row.shown.erases_name || row.stage() != Stage::Objects;
+        let continues = row.summary.erases_name || row.stage() != Stage::Objects;
         match row.stage().next(buffer.has_level(2)).filter(|_| continues) {
             Some(next) => row.set_stage(next),
             None => finish(buffer, &mut row)?,
@@ -75,7 +75,7 @@ fn run_stage(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool,
         Stage::Decisions => visit(buffer, row, Table::Decision),
         Stage::Erasures => visit(buffer, row, Table::Erasure),
         Stage::Notices => {
-            let hash = &row.shown.stream_hash;
+            let hash = &row.summary.stream_hash;
             let next = notices::erase_name(buffer, &row.stream, hash, row.next_number)?;
             spend_all(buffer);
             row.next_number = next.unwrap_or_default();
@@ -114,7 +114,7 @@ fn visit(
                 }
                 _ if !contains(&value, &row.stream) => {}
                 Table::Decision => {
-                    let names = (&*row.stream, &*row.shown.stream_hash);
+                    let names = (&*row.stream, &*row.summary.stream_hash);
                     transaction::rename_stream_in_reason(buffer, (key, value), names)?;
                 }
                 _ => mask_remainders(buffer, row, (key, value))?,
@@ -126,7 +126,7 @@ fn visit(
 
 /// Continues to replace the name in the audit log. Returns whether it has reached the end.
 fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool, StoreError> {
-    let (name, hash) = (&row.stream, &row.shown.stream_hash);
+    let (name, hash) = (&row.stream, &row.summary.stream_hash);
     let edit = |event: &StoredEvent| {
         let data = audit_without(event.kind(), event.data().unwrap_or_default(), name, hash);
         data.map_or(Edit::Keep, |data| {
@@ -161,7 +161,7 @@ fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool
 fn finish(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<(), StoreError> {
     let name = core::mem::take(&mut row.stream);
     let mut stream = StreamRow::default();
-    if row.shown.erases_name {
+    if row.summary.erases_name {
         kafka::erase(buffer, &name)?;
         group::rewind(buffer, &name)?;
         spend_all(buffer);
@@ -176,6 +176,6 @@ fn finish(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<(), Stor
     all.purge += 1;
     buffer.save(Erasures::key(), &all);
     row.purge = all.purge;
-    row.shown.set_state(ErasureState::Purging);
+    row.summary.set_state(ErasureState::Purging);
     Ok(())
 }

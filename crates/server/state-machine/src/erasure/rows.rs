@@ -84,7 +84,7 @@ impl Stage {
 pub(super) struct ErasureRow {
     /// What the erasure shows, without the members that it waits for.
     #[prost(message, required, tag = "1")]
-    pub(super) shown: Erasure,
+    pub(super) summary: Erasure,
     /// The user that started the erasure; 0 without one.
     #[prost(uint64, tag = "2")]
     pub(super) user: u64,
@@ -116,7 +116,7 @@ impl ErasureRow {
     }
 
     pub(super) fn is_purging(&self) -> bool {
-        self.shown.state() == ErasureState::Purging
+        self.summary.state() == ErasureState::Purging
     }
 }
 

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::mentions::contains;
 use crate::{
-    FEATURE_LEVEL, Limits, Machine, MachineConfig, Seen, Supply,
+    Availability, FEATURE_LEVEL, Limits, Machine, MachineConfig, SearchCursor,
     core::Table,
     testing::{Decided as _, Harness},
 };
@@ -36,9 +36,9 @@ fn uuid(number: u64) -> String {
 
 #[track_caller]
 fn ok(h: &mut Harness, op: Op) -> Answer {
-    let answer = h.outcome(op).result.expect("an outcome has a result");
-    assert!(!matches!(answer, Answer::Refusal(_)), "{answer:?}");
-    answer
+    let response = h.outcome(op).result.expect("an outcome has a result");
+    assert!(!matches!(response, Answer::Refusal(_)), "{response:?}");
+    response
 }
 
 fn set_voters(h: &mut Harness, voters: &[u64]) {
@@ -76,7 +76,7 @@ fn cluster() -> Harness {
 fn log_in(h: &mut Harness, token: &str) -> crate::View {
     let rights = h.view().rights_of_token(format!("{token:32}").as_bytes()).expect("it is read");
     h.actor = Some(rights.actor());
-    h.view().seen_by(Arc::new(rights))
+    h.view().for_viewer(Arc::new(rights))
 }
 
 fn event(text: &str) -> Event {
@@ -448,8 +448,8 @@ fn objects_of_users_are_listed_for_callers_that_may_read_them_and_a_group_starts
     ] {
         ok(&mut h, op);
     }
-    let mut seen = Seen::default();
-    assert_eq!(h.view().supply("sums-of-s", "c", &mut seen).decided(), Ok(Supply::Nothing));
+    let mut seen = SearchCursor::default();
+    assert_eq!(h.view().supply("sums-of-s", "c", &mut seen).decided(), Ok(Availability::Nothing));
     log_in(&mut h, "eraser");
     let report = Op::ReportPurge(command::ReportPurge { node_id: 1, purge: 0 });
     for op in [erase("ss"), redact("ss", 1), report] {
@@ -466,7 +466,7 @@ fn objects_of_users_are_listed_for_callers_that_may_read_them_and_a_group_starts
     assert!(view.erasure(2).unwrap().remainders.iter().all(|it| it.name.is_empty()));
     h.actor = None;
     ok(&mut h, append("s", "", ""));
-    assert_eq!(h.view().supply("sums-of-s", "c", &mut seen).decided(), Ok(Supply::Events));
+    assert_eq!(h.view().supply("sums-of-s", "c", &mut seen).decided(), Ok(Availability::Events));
     assert_eq!(fetch(&mut h, "sums-of-s").len(), 1);
 }
 

@@ -181,7 +181,7 @@ pub(crate) fn append(
         row.check_not_erasing(name)?;
         targets.push(Target { name, first: row.version + 1, row });
     }
-    if let Some(answer) = answer_known(buffer, request, &targets)? {
+    if let Some(answer) = deduplicate(buffer, request, &targets)? {
         return Ok(answer);
     }
     check_lock(buffer, request.require_lock.as_ref())?;
@@ -329,7 +329,7 @@ fn check_event(event: &Event) -> Result<Option<Uuid>, Refusal> {
 
 /// Deduplicates an append by its event ids. Returns the original response if all ids are stored, as
 /// one run in each stream, and a refusal if only some are. Ids of trimmed events are forgotten.
-fn answer_known(
+fn deduplicate(
     buffer: &WriteBuffer<'_>,
     request: &AppendRequest,
     targets: &[Target<'_>],

@@ -12,7 +12,7 @@ use crate::{
     },
     event::{
         filter::check_indexed,
-        index::{Found, Search},
+        index::{IndexMatch, Search},
         stream::{StreamRow, Trims, check_stream, stream_key},
     },
 };
@@ -135,7 +135,7 @@ fn first_match(
             return Ok(None);
         }
         match found {
-            Found::At(position) => {
+            IndexMatch::At(position) => {
                 let block = Block::load(buffer, position)?;
                 if !budget.spend(1, block.stored_bytes()) {
                     return Ok(None);
@@ -148,8 +148,8 @@ fn first_match(
                 }
                 from = position + 1;
             }
-            Found::Interrupted(next) => from = next,
-            Found::Nothing => return Ok(None),
+            IndexMatch::Interrupted(next) => from = next,
+            IndexMatch::Nothing => return Ok(None),
         }
     }
 }
@@ -189,7 +189,7 @@ fn mismatch<'a>(stream: &'a str, expected: Expected, row: &StreamRow) -> Option<
 }
 
 fn wrong_versions(failed: &[Mismatch<'_>]) -> Refusal {
-    let sentence = |Mismatch { stream, expected, actual }: &Mismatch<'_>| {
+    let message = |Mismatch { stream, expected, actual }: &Mismatch<'_>| {
         format!("stream \"{stream}\" is at version {actual}; expected was {expected}")
     };
     let mut bytes = 0;
@@ -198,7 +198,7 @@ fn wrong_versions(failed: &[Mismatch<'_>]) -> Refusal {
         bytes <= FAILED_BYTES_MAX
     };
     let listed = &failed[..failed.iter().take_while(fits).count().max(1)];
-    let mut sentences: Vec<String> = listed.iter().map(sentence).collect();
+    let mut sentences: Vec<String> = listed.iter().map(message).collect();
     if failed.len() > listed.len() {
         sentences.push(format!("and {} more", failed.len() - listed.len()));
     }

@@ -10,7 +10,7 @@ use crate::{
     },
     event::{
         filter::is_indexed,
-        index::{Found, Search, may_match},
+        index::{IndexMatch, Search, may_match},
         span::{Span, span_key, span_rows, spans},
         stream::StreamRow,
     },
@@ -38,7 +38,7 @@ impl Selection<'_> {
 
 /// What a cursor finds next.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum CursorItem {
     /// A block. Its events may lie before the start, and need not match.
     Block(Block),
     /// A block of the stream without a match.
@@ -92,13 +92,13 @@ impl<'a> Cursor<'a> {
     }
 
     /// The next step; `None` at the end.
-    pub(crate) fn next(&mut self) -> Result<Option<Step>, StoreError> {
+    pub(crate) fn next(&mut self) -> Result<Option<CursorItem>, StoreError> {
         let block = match &mut self.source {
             Source::Spans(rows) => {
                 let Some(row) = rows.next() else { return Ok(None) };
                 let span = Span::parse(row?)?;
                 if !may_match(span.labels, self.of.stream, self.of.filters) {
-                    return Ok(Some(Step::Skip(span)));
+                    return Ok(Some(CursorItem::Skip(span)));
                 }
                 span.block(self.reader)?
             }
@@ -108,13 +108,15 @@ impl<'a> Cursor<'a> {
             }
             Source::Index(search, from) => {
                 let found = search.next(*from)?;
-                let (Found::At(last) | Found::Interrupted(last)) = found else { return Ok(None) };
-                self.is_interrupted = found != Found::At(last);
+                let (IndexMatch::At(last) | IndexMatch::Interrupted(last)) = found else {
+                    return Ok(None);
+                };
+                self.is_interrupted = found != IndexMatch::At(last);
                 *from = if self.of.backwards { last - 1 } else { last.saturating_add(1) };
                 Block::load(self.reader, last)?
             }
         };
-        Ok(Some(Step::Block(block)))
+        Ok(Some(CursorItem::Block(block)))
     }
 
     /// How many rows of the index of types and tags the cursor has read.

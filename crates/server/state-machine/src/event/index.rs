@@ -77,7 +77,7 @@ impl<'a> Labels<'a> {
 
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Found {
+pub(crate) enum IndexMatch {
     /// The block that ends at this position has the types and tags of a filter.
     At(u64),
     /// The search has read too many rows; no block before the one that ends here matches.
@@ -88,20 +88,20 @@ pub(crate) enum Found {
 
 /// Finds blocks with the types and tags of filters, in the order of their positions or against it.
 pub(crate) struct Search<'a> {
-    lists: Lists<'a>,
-    filters: Vec<Wanted>,
+    lists: PostingLists<'a>,
+    filters: Vec<FilterLists>,
 }
 
 /// The lists that a filter consults, and its next match.
-struct Wanted {
+struct FilterLists {
     tags: Vec<Key>,
     types: Vec<Key>,
-    next: Option<Found>,
+    next: Option<IndexMatch>,
 }
 
 /// The posting lists of positions, read in one direction. Distances grow in that direction: they
 /// are the positions or, backwards, their complements.
-struct Lists<'a> {
+struct PostingLists<'a> {
     reader: &'a dyn Reader,
     backwards: bool,
     steps: u64,
@@ -109,32 +109,34 @@ struct Lists<'a> {
 
 impl<'a> Search<'a> {
     pub(crate) fn new(reader: &'a dyn Reader, filters: &[EventFilter], backwards: bool) -> Self {
-        let wanted = |filter: &EventFilter| Wanted {
+        let wanted = |filter: &EventFilter| FilterLists {
             tags: filter.tags.iter().map(|tag| list_key(TAG, tag.as_bytes())).collect(),
             types: filter.types.iter().map(|kind| list_key(TYPE, kind.as_bytes())).collect(),
             next: None,
         };
-        let lists = Lists { reader, backwards, steps: 0 };
+        let lists = PostingLists { reader, backwards, steps: 0 };
         Self { lists, filters: filters.iter().map(wanted).collect() }
     }
 
     /// The first match at or after a position, in the direction of the search. Each call must start
     /// after the match before it.
-    pub(crate) fn next(&mut self, from: u64) -> Result<Found, StoreError> {
-        let from = self.lists.turn(from);
-        let mut nearest = (u64::MAX, Found::Nothing);
+    pub(crate) fn next(&mut self, from: u64) -> Result<IndexMatch, StoreError> {
+        let from = self.lists.to_distance(from);
+        let mut nearest = (u64::MAX, IndexMatch::Nothing);
         for wanted in &mut self.filters {
             let next = match wanted.next {
-                Some(Found::At(next)) if next >= from => Found::At(next),
-                Some(Found::Interrupted(next)) if next > from => Found::Interrupted(next),
-                Some(Found::Nothing) => Found::Nothing,
+                Some(IndexMatch::At(next)) if next >= from => IndexMatch::At(next),
+                Some(IndexMatch::Interrupted(next)) if next > from => IndexMatch::Interrupted(next),
+                Some(IndexMatch::Nothing) => IndexMatch::Nothing,
                 _ => wanted.search(&mut self.lists, from)?,
             };
             wanted.next = Some(next);
             nearest = nearest.min(match next {
-                Found::At(to) => (to, Found::At(self.lists.turn(to))),
-                Found::Interrupted(to) => (to, Found::Interrupted(self.lists.turn(to))),
-                Found::Nothing => (u64::MAX, Found::Nothing),
+                IndexMatch::At(to) => (to, IndexMatch::At(self.lists.to_distance(to))),
+                IndexMatch::Interrupted(to) => {
+                    (to, IndexMatch::Interrupted(self.lists.to_distance(to)))
+                }
+                IndexMatch::Nothing => (u64::MAX, IndexMatch::Nothing),
             });
         }
         Ok(nearest.1)
@@ -146,14 +148,18 @@ impl<'a> Search<'a> {
     }
 }
 
-impl Wanted {
+impl FilterLists {
     /// The first distance from `from` on that is in the lists of all tags and of one type.
-    fn search(&self, lists: &mut Lists<'_>, mut from: u64) -> Result<Found, StoreError> {
+    fn search(
+        &self,
+        lists: &mut PostingLists<'_>,
+        mut from: u64,
+    ) -> Result<IndexMatch, StoreError> {
         let single = self.tags.len() + usize::from(!self.types.is_empty()) == 1;
         loop {
             let mut to = from;
             for tag in &self.tags {
-                let Some(next) = lists.first(tag, to)? else { return Ok(Found::Nothing) };
+                let Some(next) = lists.first(tag, to)? else { return Ok(IndexMatch::Nothing) };
                 to = next;
             }
             if !self.types.is_empty() {
@@ -161,23 +167,23 @@ impl Wanted {
                 for kind in &self.types {
                     nearest = nearest.into_iter().chain(lists.first(kind, to)?).min();
                 }
-                let Some(next) = nearest else { return Ok(Found::Nothing) };
+                let Some(next) = nearest else { return Ok(IndexMatch::Nothing) };
                 to = next;
             }
             if to == from || single {
-                return Ok(Found::At(to));
+                return Ok(IndexMatch::At(to));
             }
             if lists.steps >= STEPS_MAX {
-                return Ok(Found::Interrupted(to));
+                return Ok(IndexMatch::Interrupted(to));
             }
             from = to;
         }
     }
 }
 
-impl Lists<'_> {
+impl PostingLists<'_> {
     /// Converts a position to a distance, and back.
-    const fn turn(&self, position: u64) -> u64 {
+    const fn to_distance(&self, position: u64) -> u64 {
         if self.backwards { u64::MAX - position } else { position }
     }
 
@@ -186,11 +192,12 @@ impl Lists<'_> {
         self.steps += 1;
         let end = list.clone().prefix().end;
         let row = if self.backwards {
-            let after = self.turn(from).checked_add(1).map(|after| list.clone().u64(after).bytes());
+            let after =
+                self.to_distance(from).checked_add(1).map(|after| list.clone().u64(after).bytes());
             self.reader.scan_back(list, after.or(end).as_deref()).next()
         } else {
             self.reader.scan(&list.clone().u64(from), end.as_deref()).next()
         };
-        row.transpose()?.map(|(key, _)| Ok(self.turn(last_number(&key)?))).transpose()
+        row.transpose()?.map(|(key, _)| Ok(self.to_distance(last_number(&key)?))).transpose()
     }
 }

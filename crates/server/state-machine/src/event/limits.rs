@@ -119,7 +119,7 @@ impl LimitsRow {
     }
 
     /// How old a tombstone must be to be removed.
-    pub(crate) const fn tombstone_life(self) -> Duration {
+    pub(crate) const fn tombstone_retention(self) -> Duration {
         self.compaction_lag().saturating_add(match self.tombstone_age_ms {
             0 => TOMBSTONE_AGE_DEFAULT,
             age => Duration::from_millis(age),

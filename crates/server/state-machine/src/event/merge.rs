@@ -55,18 +55,18 @@ impl View {
             let row = write_buffer::load(reader, &stream_key(name))?;
             streams.insert((*name).to_owned(), row.unwrap_or_default());
         }
-        let mut lanes = Vec::new();
+        let mut inputs = Vec::new();
         let mut heads = BinaryHeap::new();
         for row in streams.values().filter(|row| row.last_position > after) {
             let first = version_until(reader, row, after)? + 1;
             let mut spans = spans(reader, row, first);
-            heads.extend(spans.next().transpose()?.map(|it| Reverse((it.position, lanes.len()))));
-            lanes.push((first, spans));
+            heads.extend(spans.next().transpose()?.map(|it| Reverse((it.position, inputs.len()))));
+            inputs.push((first, spans));
         }
         let mut page = EventPage { through: after, ..EventPage::default() };
         let mut bytes = 0;
-        while let Some(Reverse((position, lane))) = heads.pop() {
-            let (first, spans) = &mut lanes[lane];
+        while let Some(Reverse((position, input))) = heads.pop() {
+            let (first, spans) = &mut inputs[input];
             for event in Block::load(reader, position)?.events().filter(|it| it.version >= *first) {
                 if bytes >= bytes_max {
                     return Ok(Some(EventPage { more: true, ..page }));
@@ -75,7 +75,7 @@ impl View {
                 bytes += event.size();
                 page.events.push(event.decode()?);
             }
-            heads.extend(spans.next().transpose()?.map(|it| Reverse((it.position, lane))));
+            heads.extend(spans.next().transpose()?.map(|it| Reverse((it.position, input))));
         }
         Ok(Some(page))
     }

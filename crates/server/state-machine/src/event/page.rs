@@ -15,7 +15,7 @@ use crate::{
         },
     },
     event::{
-        cursor::{Cursor, Selection, Step},
+        cursor::{Cursor, CursorItem, Selection},
         limits::describe,
         span::find_id,
         stream::{StreamRow, Trims, load_stream, stream_key},
@@ -168,7 +168,7 @@ pub(crate) fn read_page(
 ) -> Result<EventPage<StoredEvent>, StoreError> {
     let from = if of.backwards && from == 0 { u64::MAX } else { from.max(1) };
     let through = if of.backwards { from } else { from - 1 };
-    let mut filling = Filling {
+    let mut filling = PageBuilder {
         of: *of,
         trims: if of.stream.is_empty() { Trims::of(reader)? } else { None },
         page: EventPage { through, ..EventPage::default() },
@@ -190,7 +190,7 @@ pub(crate) fn read_page(
     let mut cursor = Cursor::new(reader, *of, &stream, start)?;
     while let Some(step) = cursor.next()? {
         let next = match step {
-            Step::Block(block) => {
+            CursorItem::Block(block) => {
                 let mut events = block.events().filter(|event| places.contains(&of.place(event)));
                 if of.backwards {
                     filling.offer_all(&mut Vec::from_iter(events).into_iter().rev())?
@@ -198,7 +198,7 @@ pub(crate) fn read_page(
                     filling.offer_all(&mut events)?
                 }
             }
-            Step::Skip(span) => {
+            CursorItem::Skip(span) => {
                 let place = if of.backwards { span.first().clamp(first, from) } else { span.last };
                 filling.skip(place, span.position_of(place), 0)
             }
@@ -213,7 +213,7 @@ pub(crate) fn read_page(
 }
 
 /// A page that is being filled.
-struct Filling<'a> {
+struct PageBuilder<'a> {
     of: Selection<'a>,
     /// Removed events that are still stored; unused for one stream.
     trims: Option<Trims<'a>>,
@@ -226,7 +226,7 @@ struct Filling<'a> {
     skipped_bytes: usize,
 }
 
-impl Filling<'_> {
+impl PageBuilder<'_> {
     /// Adds the events that are selected. Breaks if the page is full.
     fn offer_all(
         &mut self,

@@ -17,7 +17,7 @@ use crate::{
     },
     event::{
         limits::{LimitsRow, check_change, limits_detail, rule_key},
-        retention::follow_rule,
+        retention::apply_prefix_rule,
         stream::{StreamRow, stream_key},
         sweep::is_spent,
     },
@@ -141,7 +141,7 @@ fn step(
     for (key, row) in rows {
         let row: StreamRow = decode(row)?;
         if row.exists() && !row.is_limited() {
-            follow_rule(buffer, &text(Fields::of_key(&key).rest())?, &row)?;
+            apply_prefix_rule(buffer, &text(Fields::of_key(&key).rest())?, &row)?;
         }
     }
     let Some((next, _)) = next else {

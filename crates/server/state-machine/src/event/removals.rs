@@ -59,7 +59,7 @@ pub(crate) fn note(
 }
 
 /// Records that a stream was deleted, also in its row.
-pub(super) fn note_deletion(
+pub(super) fn record_deletion(
     buffer: &mut WriteBuffer<'_>,
     stream: &str,
     row: &mut StreamRow,
@@ -71,7 +71,7 @@ pub(super) fn note_deletion(
 }
 
 /// Keeps the position of the last notice of level 1. Call it before each new notice.
-pub(crate) fn note_earlier(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+pub(crate) fn record_level_1_position(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     if buffer.has_level(2) && buffer.get(&earlier_key())?.is_none() {
         let last_deletion_position = notices::position_of(buffer, buffer.head.notices)?;
         buffer.save(earlier_key(), &Removals { last_deletion_position, stamp: 1 });

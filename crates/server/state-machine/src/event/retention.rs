@@ -16,10 +16,10 @@ use crate::{
         conditions::{check_expectation, check_expected},
         limits::{LimitsRow, check_change, describe, limits_detail},
         removals,
-        span::{Span, last_that, span_at, spans, version_until},
+        span::{Span, last_version_where, span_at, spans, version_until},
         stream::{
-            StreamBounds, StreamRow, check_stream, check_writable, first_owing, owing_key,
-            removal_requirement, stream_key,
+            StreamBounds, StreamRow, check_stream, check_writable, first_unswept,
+            removal_requirement, stream_key, unswept_key,
         },
         sweep::{RemovalReport, is_spent},
         write::{Edit, rewrite},
@@ -86,7 +86,7 @@ impl Command for SetStreamLimitsRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.stream;
         let mut row = buffer.load::<StreamRow>(&stream_key(name))?.unwrap_or_default();
-        let owed = row.owes();
+        let was_unswept = row.has_unswept_rows();
         let own = LimitsRow::own(&row).changed(self.limits);
         own.check(name).and(row.check_not_erasing(name))?;
         own.assign(&mut row);
@@ -94,9 +94,10 @@ impl Command for SetStreamLimitsRequest {
         let stream = Some(describe(buffer, name, &row)?);
         if row == StreamRow::default() {
             account(buffer, name, &row)?;
-            buffer.delete(stream_key(name)); // It never was, and nothing is asked of it any more.
+            // The stream has no events and no limits, so it needs no row.
+            buffer.delete(stream_key(name));
         } else {
-            sweep_and_save(buffer, name, row, owed, SWEPT_PER_COMMAND)?;
+            sweep_and_save(buffer, name, row, was_unswept, SWEPT_PER_COMMAND)?;
         }
         done(SetStreamLimitsResponse { stream })
     }
@@ -123,8 +124,8 @@ impl Command for TrimStreamRequest {
         require(removal_requirement(&self.stream));
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        match answer {
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        match response {
             Answer::TrimStream(trim) if trim.trimmed_count > 0 => {
                 vec![Record::new(
                     "TrimStream",
@@ -151,7 +152,7 @@ impl Command for TrimStreamRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.stream;
         let Some(mut row) = existing(buffer, name)? else { return Err(not_found(name).into()) };
-        let owed = row.owes();
+        let was_unswept = row.has_unswept_rows();
         let (what, before, end) = match self.before {
             Some(Before::BeforeVersion(version)) => ("version", version, row.version),
             Some(Before::BeforePosition(position)) => {
@@ -177,7 +178,7 @@ impl Command for TrimStreamRequest {
             first_version: row.trimmed + 1,
             trimmed_count: row.trimmed - trimmed_before,
         };
-        sweep_and_save(buffer, name, row, owed, SWEPT_PER_COMMAND)?;
+        sweep_and_save(buffer, name, row, was_unswept, SWEPT_PER_COMMAND)?;
         done(response)
     }
 }
@@ -216,16 +217,16 @@ impl Command for DeleteStreamRequest {
         let name = &self.stream;
         let Some(mut row) = existing(buffer, name)? else { return Err(not_found(name).into()) };
         check_expected(name, expected(self), &row)?;
-        let (owed, deleted_count) = (row.owes(), row.count());
+        let (was_unswept, deleted_count) = (row.has_unswept_rows(), row.count());
         let last = row.version;
         trim_to(buffer, name, &mut row, last)?;
         clear_age_timer(buffer, name, &mut row);
         LimitsRow::default().assign(&mut row);
         compact::arm(buffer, name, &mut row, LimitsRow::default())?;
         row.deleted = true;
-        removals::note_deletion(buffer, name, &mut row)?;
-        sweep_and_save(buffer, name, row, owed, SWEPT_PER_COMMAND)?;
-        removals::note_earlier(buffer)?;
+        removals::record_deletion(buffer, name, &mut row)?;
+        sweep_and_save(buffer, name, row, was_unswept, SWEPT_PER_COMMAND)?;
+        removals::record_level_1_position(buffer)?;
         super::notices::note(buffer, name, last, false);
         done(DeleteStreamResponse { stream: name.clone(), last_version: last, deleted_count })
     }
@@ -249,14 +250,14 @@ pub(crate) fn appended(
     count: u64,
     streams: usize,
 ) -> Result<(), StoreError> {
-    let owed = row.owes();
+    let was_unswept = row.has_unswept_rows();
     let limits = LimitsRow::of(buffer, name, row)?;
-    let to = within_size(buffer, row, limits)?;
+    let to = trim_point_by_size(buffer, row, limits)?;
     trim_to(buffer, name, row, to)?;
     arm_age_timer(buffer, name, row, limits)?;
     compact::arm(buffer, name, row, limits)?;
     let events_max = SWEPT_PER_COMMAND / streams as u64 + 2 * count;
-    sweep_stream(buffer, name, row, owed, events_max).map(|_| ())
+    sweep_stream(buffer, name, row, was_unswept, events_max).map(|_| ())
 }
 
 /// Enforces a stream's limits after they have changed.
@@ -267,7 +268,7 @@ fn enforce(
 ) -> Result<(), StoreError> {
     let limits = LimitsRow::of(buffer, name, row)?;
     clear_age_timer(buffer, name, row);
-    let to = within_size(buffer, row, limits)?.max(within_age(buffer, row, limits)?);
+    let to = trim_point_by_size(buffer, row, limits)?.max(trim_point_by_age(buffer, row, limits)?);
     trim_to(buffer, name, row, to)?;
     compact::arm(buffer, name, row, limits)?;
     arm_age_timer(buffer, name, row, limits)
@@ -275,18 +276,22 @@ fn enforce(
 
 /// Enforces a stream's limits after the rule for one of its prefixes has changed. The timer of the
 /// sweep deletes the rows.
-pub(super) fn follow_rule(
+pub(super) fn apply_prefix_rule(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
     before: &StreamRow,
 ) -> Result<(), StoreError> {
     let mut row = before.clone();
     enforce(buffer, name, &mut row)?;
-    if row == *before { Ok(()) } else { sweep_and_save(buffer, name, row, before.owes(), 0) }
+    if row == *before {
+        Ok(())
+    } else {
+        sweep_and_save(buffer, name, row, before.has_unswept_rows(), 0)
+    }
 }
 
 /// Handles the timer of a stream's age.
-pub(crate) fn grow_old(
+pub(crate) fn expire_by_age(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
     deadline: LogTime,
@@ -297,16 +302,16 @@ pub(crate) fn grow_old(
         return Ok(());
     }
     row.age_due_ms = 0;
-    let owed = row.owes();
+    let was_unswept = row.has_unswept_rows();
     enforce(buffer, name, &mut row)?;
-    sweep_and_save(buffer, name, row, owed, SWEPT_PER_COMMAND)
+    sweep_and_save(buffer, name, row, was_unswept, SWEPT_PER_COMMAND)
 }
 
 /// Handles the timer of the sweep: deletes the rows of some removed events.
 pub(crate) fn sweep(buffer: &mut WriteBuffer<'_>, deadline: LogTime) -> Result<(), StoreError> {
     buffer.clear_timer(deadline, TimerKind::EventSweep, &[]);
     let mut left = SWEPT_PER_TIMER;
-    while let Some(name) = first_owing(buffer)? {
+    while let Some(name) = first_unswept(buffer)? {
         if left == 0 || is_spent(buffer) {
             buffer.set_timer(buffer.now.after(SWEEP_INTERVAL), TimerKind::EventSweep, &[]);
             break;
@@ -328,7 +333,7 @@ pub(crate) fn not_found(name: &str) -> Refusal {
 }
 
 /// The last version to remove so that the rest is within the limits of count and bytes.
-fn within_size(
+fn trim_point_by_size(
     buffer: &WriteBuffer<'_>,
     row: &StreamRow,
     limits: LimitsRow,
@@ -340,7 +345,7 @@ fn within_size(
     let excess = row.bytes_end.saturating_sub(limits.max_bytes);
     if limits.max_bytes > 0 && excess > row.bytes_trimmed && to < row.version {
         let too_few = |span: &Span, version| Ok(span.bytes_through(buffer, version)? < excess);
-        let enough = last_that(buffer, row, to, &too_few)? + 1;
+        let enough = last_version_where(buffer, row, to, &too_few)? + 1;
         let done = to > row.trimmed && !too_few(&span_at(buffer, row, to)?, to)?;
         // The newest event stays, however large it is.
         to = if done { to } else { enough.min(row.version - 1).max(to) };
@@ -349,7 +354,7 @@ fn within_size(
 }
 
 /// The last version that is too old.
-fn within_age(
+fn trim_point_by_age(
     buffer: &WriteBuffer<'_>,
     row: &StreamRow,
     limits: LimitsRow,
@@ -359,7 +364,7 @@ fn within_age(
     }
     let age = Duration::from_millis(limits.max_age_ms);
     let now = buffer.now;
-    last_that(buffer, row, row.trimmed, &|span, _| Ok(span.time().after(age) <= now))
+    last_version_where(buffer, row, row.trimmed, &|span, _| Ok(span.time().after(age) <= now))
 }
 
 fn trim_to(
@@ -411,10 +416,10 @@ fn sweep_and_save(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
     mut row: StreamRow,
-    owed: bool,
+    was_unswept: bool,
     events_max: u64,
 ) -> Result<(), StoreError> {
-    sweep_stream(buffer, name, &mut row, owed, events_max).map(|_| ())
+    sweep_stream(buffer, name, &mut row, was_unswept, events_max).map(|_| ())
 }
 
 /// Deletes at most `events_max` removed events. Returns their number.
@@ -426,7 +431,7 @@ fn sweep_blocks(
 ) -> Result<u64, StoreError> {
     let (first, mut count, mut report) = (row.swept + 1, 0, RemovalReport::default());
     let has_time = |buffer: &WriteBuffer<'_>, count| count < events_max && !is_spent(buffer);
-    while row.owes() && has_time(buffer, count) {
+    while row.has_unswept_rows() && has_time(buffer, count) {
         let next = spans(buffer, row, row.swept + 1).next().transpose()?;
         let Some(span) = next.filter(|span| span.first() <= row.trimmed) else {
             row.swept = row.trimmed; // Compaction has removed the rest.
@@ -461,18 +466,18 @@ fn sweep_stream(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
     row: &mut StreamRow,
-    owed: bool,
+    was_unswept: bool,
     events_max: u64,
 ) -> Result<u64, StoreError> {
     let count = sweep_blocks(buffer, name, row, events_max)?;
-    match (owed, row.owes()) {
+    match (was_unswept, row.has_unswept_rows()) {
         (false, true) => {
-            if first_owing(buffer)?.is_none() {
+            if first_unswept(buffer)?.is_none() {
                 buffer.set_timer(buffer.now.after(SWEEP_INTERVAL), TimerKind::EventSweep, &[]);
             }
-            buffer.put(owing_key(name), bytes::Bytes::new());
+            buffer.put(unswept_key(name), bytes::Bytes::new());
         }
-        (true, false) => buffer.delete(owing_key(name)),
+        (true, false) => buffer.delete(unswept_key(name)),
         _ => {}
     }
     save(buffer, name, row)?;

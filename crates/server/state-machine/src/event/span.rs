@@ -125,7 +125,7 @@ pub(crate) fn span_at(
 /// The last version of a stream above `low` for which `holds` is true, given the version's span; `low`
 /// if there is none. `holds` must be true for all versions up to some point and false after it. Checks
 /// few versions if that point is near `low`, and never more than twice the logarithm of their number.
-pub(crate) fn last_that(
+pub(crate) fn last_version_where(
     reader: &dyn Reader,
     stream: &StreamRow,
     low: u64,
@@ -157,7 +157,9 @@ pub(crate) fn version_until(
     stream: &StreamRow,
     position: u64,
 ) -> Result<u64, StoreError> {
-    last_that(reader, stream, stream.trimmed, &|span, it| Ok(span.position_of(it) <= position))
+    last_version_where(reader, stream, stream.trimmed, &|span, it| {
+        Ok(span.position_of(it) <= position)
+    })
 }
 
 /// The key under which the version of an id is stored, if a client chose that id.

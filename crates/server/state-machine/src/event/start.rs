@@ -73,15 +73,15 @@ pub(crate) fn first_since(
     head: Position,
     time: Timestamp,
 ) -> Result<u64, StoreError> {
-    Ok(passed(reader, stream, head, |recorded| order(recorded) < order(time))?.end)
+    Ok(prefix_where(reader, stream, head, |recorded| order(recorded) < order(time))?.end)
 }
 
-/// The versions or positions from the first retained event on for which `is_passed` holds.
-fn passed(
+/// The versions or positions from the first retained event on for which `predicate` holds.
+fn prefix_where(
     reader: &dyn Reader,
     stream: &str,
     head: Position,
-    is_passed: impl Fn(Timestamp) -> bool,
+    predicate: impl Fn(Timestamp) -> bool,
 ) -> Result<core::ops::Range<u64>, StoreError> {
     let row = (!stream.is_empty()).then(|| load_stream(reader, stream)).transpose()?;
     let (first, last) = match &row {
@@ -96,7 +96,7 @@ fn passed(
             Some(row) => Some(span_at(reader, row, middle)?.block(reader)?),
             None => Block::first_in(reader, middle..high)?,
         };
-        match block.filter(|block| is_passed(block.record_time().to_timestamp())) {
+        match block.filter(|block| predicate(block.record_time().to_timestamp())) {
             Some(block) if row.is_some() => low = block.versions().end() + 1,
             Some(block) => low = block.positions().end() + 1,
             None => high = middle,
@@ -122,8 +122,9 @@ impl View {
     /// # Errors
     /// If the store cannot be read.
     pub fn last_until(&self, stream: &str, time: Timestamp) -> Result<u64, StoreError> {
-        let is_passed = |recorded| order(recorded) <= order(time);
-        let places = passed(self.reader().as_ref(), stream, self.head()?.position, is_passed)?;
+        let predicate = |recorded| order(recorded) <= order(time);
+        let places =
+            prefix_where(self.reader().as_ref(), stream, self.head()?.position, predicate)?;
         Ok(if places.is_empty() { 0 } else { places.end - 1 })
     }
 }

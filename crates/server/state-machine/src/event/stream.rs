@@ -158,7 +158,7 @@ impl StreamRow {
     }
 
     /// Whether rows of removed events are still stored.
-    pub(crate) const fn owes(&self) -> bool {
+    pub(crate) const fn has_unswept_rows(&self) -> bool {
         self.swept < self.trimmed
     }
 
@@ -314,12 +314,12 @@ impl Lookup {
     }
 }
 
-pub(crate) fn owing_key(name: &str) -> Key {
+pub(crate) fn unswept_key(name: &str) -> Key {
     Key::of(Table::StreamSweep).raw(name.as_bytes())
 }
 
 /// The first stream with rows to sweep.
-pub(crate) fn first_owing(reader: &dyn Reader) -> Result<Option<String>, StoreError> {
+pub(crate) fn first_unswept(reader: &dyn Reader) -> Result<Option<String>, StoreError> {
     let range = Key::of(Table::StreamSweep).prefix();
     let first = reader.scan(&range.start, range.end.as_deref()).next().transpose()?;
     first.map(|(key, _)| write_buffer::text(Fields::of_key(&key).rest())).transpose()
@@ -334,7 +334,7 @@ pub(crate) struct Trims<'a> {
 impl<'a> Trims<'a> {
     /// `None` if everything is swept.
     pub(crate) fn of(reader: &'a dyn Reader) -> Result<Option<Self>, StoreError> {
-        let some = first_owing(reader)?.is_some();
+        let some = first_unswept(reader)?.is_some();
         Ok(some.then(|| Self { reader, trimmed: BTreeMap::new() }))
     }
 

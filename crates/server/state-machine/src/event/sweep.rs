@@ -26,7 +26,7 @@ pub(crate) fn spend_all(buffer: &mut WriteBuffer<'_>) {
 
 /// When work that starts now resumes. If the share is already spent, this work resumes before the
 /// work that spent it, so that neither starves.
-pub(crate) fn next_turn(buffer: &WriteBuffer<'_>) -> LogTime {
+pub(crate) fn resume_time(buffer: &WriteBuffer<'_>) -> LogTime {
     buffer.now.after(Duration::from_millis(if is_spent(buffer) { 5 } else { 10 }))
 }
 

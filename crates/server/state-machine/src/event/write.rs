@@ -61,8 +61,8 @@ pub(super) fn append(
             }
             (count, bytes) = (count + 1, bytes + size);
         }
-        let these = events.split_off(..count).expect("they were counted");
-        append_block(buffer, stream, head, (these, bytes), default_type);
+        let block_events = events.split_off(..count).expect("they were counted");
+        append_block(buffer, stream, head, (block_events, bytes), default_type);
     }
     Ok(())
 }

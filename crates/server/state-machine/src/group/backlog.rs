@@ -11,8 +11,8 @@ use prost::Message as _;
 use crate::{
     core::{TimerKind, WriteBuffer, rows::write_buffer},
     event::{
-        cursor::{Cursor, Selection, Step},
-        stream::{StreamRow, load_stream, owing_key, stream_key},
+        cursor::{Cursor, CursorItem, Selection},
+        stream::{StreamRow, load_stream, stream_key, unswept_key},
     },
 };
 use quorate_proto::group::v1::{Group as Settings, Progress};
@@ -46,7 +46,7 @@ pub(super) fn settings_work(settings: &Settings) -> u64 {
 /// A search for the stored events that a group selects, whether they were removed or not. A *place*
 /// is a version of the group's stream, or a position if it has none.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Walk {
+pub(super) struct BacklogScan {
     /// The place after which the scan begins.
     pub(super) after: u64,
     /// The scan stops when it has found this many events.
@@ -55,9 +55,9 @@ pub(super) struct Walk {
     pub(super) work_max: u64,
 }
 
-/// The result of a [`Walk`].
+/// The result of a [`BacklogScan`].
 #[derive(Debug, Default)]
-pub(super) struct Walked {
+pub(super) struct BacklogScanResult {
     /// The places and positions of the events.
     pub(super) found: Vec<(u64, Position)>,
     /// The last place that was passed.
@@ -67,27 +67,28 @@ pub(super) struct Walked {
     pub(super) work: u64,
 }
 
-impl Walk {
+impl BacklogScan {
     /// Searches a state whose last position is `head`.
     pub(super) fn over(
         self,
         reader: &dyn Reader,
         settings: &Settings,
         head: Position,
-    ) -> Result<Walked, StoreError> {
+    ) -> Result<BacklogScanResult, StoreError> {
         let Settings { stream, filters, .. } = settings;
         let last = last_place(reader, settings, head)?;
-        let mut walked = Walked { through: self.after, last, ..Walked::default() };
+        let mut scanned =
+            BacklogScanResult { through: self.after, last, ..BacklogScanResult::default() };
         if self.after >= last {
-            return Ok(walked);
+            return Ok(scanned);
         }
         let matching = settings_work(settings);
         // Returns whether to stop.
         let mut visit = |place: u64, found: Option<Position>, work: u64| {
-            walked.found.extend(found.map(|position| (place, position)));
-            walked.through = place;
-            walked.work += work + matching;
-            walked.found.len() as u64 >= self.count_max || walked.work >= self.work_max
+            scanned.found.extend(found.map(|position| (place, position)));
+            scanned.through = place;
+            scanned.work += work + matching;
+            scanned.found.len() as u64 >= self.count_max || scanned.work >= self.work_max
         };
         let of = Selection { stream, filters, backwards: false };
         let row =
@@ -95,21 +96,21 @@ impl Walk {
         let (mut cursor, mut steps) = (Cursor::new(reader, of, &row, self.after + 1)?, 0);
         while let Some(step) = cursor.next()? {
             let block = match step {
-                Step::Block(block) => block,
-                Step::Skip(span) if visit(span.last, None, 1) => return Ok(walked),
-                Step::Skip(_) => continue,
+                CursorItem::Block(block) => block,
+                CursorItem::Skip(span) if visit(span.last, None, 1) => return Ok(scanned),
+                CursorItem::Skip(_) => continue,
             };
             let mut work = row_work(block.stored_bytes()) + cursor.steps() - steps;
             steps = cursor.steps();
             for event in block.events().filter(|event| of.place(event) > self.after) {
                 let found = event.is_selected(filters).then_some(Position::new(event.position));
                 if visit(of.place(&event), found, work) {
-                    return Ok(walked);
+                    return Ok(scanned);
                 }
                 work = 1;
             }
         }
-        Ok(Walked { through: last, ..walked })
+        Ok(BacklogScanResult { through: last, ..scanned })
     }
 }
 
@@ -128,7 +129,7 @@ pub(super) fn last_place(
 
 impl GroupRow {
     /// Counts further events. Returns the last place in the log, and the work that it took.
-    pub(super) fn count_on(
+    pub(super) fn count_more(
         &mut self,
         reader: &dyn Reader,
         head: Position,
@@ -145,8 +146,9 @@ impl GroupRow {
             self.pass(swept);
             return Ok((version, 1));
         }
-        let walk = Walk { after: self.counted, count_max: u64::MAX, work_max };
-        let Walked { found, through, last, work } = walk.over(reader, &self.settings, head)?;
+        let scan = BacklogScan { after: self.counted, count_max: u64::MAX, work_max };
+        let BacklogScanResult { found, through, last, work } =
+            scan.over(reader, &self.settings, head)?;
         if let Some((first, _)) = found.first().filter(|_| self.backlog == 0) {
             self.through = first - 1;
         }
@@ -180,8 +182,8 @@ impl GroupRow {
     ) -> Result<(Progress, u64), StoreError> {
         let stream = &self.settings.stream;
         let is_sweeping =
-            is_sweeping && (stream.is_empty() || reader.get(&owing_key(stream))?.is_some());
-        let work = if work_max > 0 { self.count_on(reader, head, work_max)?.1 } else { 0 };
+            is_sweeping && (stream.is_empty() || reader.get(&unswept_key(stream))?.is_some());
+        let work = if work_max > 0 { self.count_more(reader, head, work_max)?.1 } else { 0 };
         let last = last_place(reader, &self.settings, head)?;
         let progress = Progress {
             through: self.through,
@@ -207,7 +209,7 @@ impl GroupRow {
 }
 
 /// Runs after each entry: sets the timer for a round if there are events to count.
-pub(crate) fn keep_counting(buffer: &mut WriteBuffer<'_>) {
+pub(crate) fn continue_counting(buffer: &mut WriteBuffer<'_>) {
     let counters = &mut buffer.counters;
     if counters.groups == 0
         || counters.counting
@@ -240,7 +242,7 @@ pub(crate) fn count(
             break;
         }
         let before = row.counted;
-        let (last, spent) = row.count_on(buffer, head, work_max - work)?;
+        let (last, spent) = row.count_more(buffer, head, work_max - work)?;
         work += 1 + settings_work(&row.settings) + spent;
         is_complete &= row.counted == last;
         if row.counted != before {

@@ -10,7 +10,7 @@ use crate::{
         Require, Requirement, Retry, WriteBuffer, audit::list, done, duration, invalid,
         limits::check_text,
     },
-    event::{start::check_from, stream::first_owing},
+    event::{start::check_from, stream::first_unswept},
     group::settings::group_names,
 };
 use quorate_proto::{
@@ -105,8 +105,8 @@ impl Command for SeekRequest {
         require(Requirement::GroupInput(&self.group));
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        vec![Record::new("SeekGroup", &self.group, seek_detail(self, answer))]
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        vec![Record::new("SeekGroup", &self.group, seek_detail(self, response))]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -135,20 +135,20 @@ impl Command for SeekRequest {
         plant!(SeekKeepsBacklog => let row = GroupRow { backlog: old.backlog, ..row });
         buffer.save(group_key(&self.group), &row);
         buffer.counters.counted_position = 0;
-        let is_sweeping = first_owing(buffer)?.is_some();
+        let is_sweeping = first_unswept(buffer)?.is_some();
         let (progress, _) =
             row.progress(buffer, buffer.head.position, is_sweeping, COUNT_WORK_MAX)?;
         done(SeekResponse { progress: Some(progress), dropped_parked_count })
     }
 }
 
-pub(crate) fn seek_detail(request: &SeekRequest, answer: &Answer) -> String {
+pub(crate) fn seek_detail(request: &SeekRequest, response: &Answer) -> String {
     let to = match (request.from_time, request.from_end, request.from) {
         (Some(time), ..) => time.to_string(),
         (None, true, _) => "the end".to_owned(),
         (None, false, 0) => "the start".to_owned(),
         (None, false, from) => from.to_string(),
     };
-    let parked = if let Answer::SeekGroup(done) = answer { done.dropped_parked_count } else { 0 };
+    let parked = if let Answer::SeekGroup(done) = response { done.dropped_parked_count } else { 0 };
     format!("to {to}, {parked} parked events dropped")
 }

@@ -20,7 +20,7 @@ use quorate_store::StoreError;
 use quorate_types::{LogTime, plant};
 
 use super::{
-    backlog::{Walk, row_work},
+    backlog::{BacklogScan, row_work},
     rows::{EntryRow, Group, List, State, not_found},
     settings::NAME_BYTES_MAX,
 };
@@ -86,18 +86,18 @@ impl Command for FetchRequest {
                 group.row.active.clone_from(&self.consumer);
                 group.row.active_since = buffer.entry_number();
             }
-            group.row.stay_active(due);
+            group.row.extend_active(due);
         }
         let max = if self.max == 0 { FETCHED_DEFAULT } else { self.max as usize };
         let ready = group.row.first(buffer, List::Ready, max)?.len();
         if ready < max {
-            group.take_in(buffer, (max - ready).max(TAKEN_MIN))?;
+            group.admit_from_log(buffer, (max - ready).max(TAKEN_MIN))?;
         }
         let chosen = group.choose(buffer, max)?;
         let mut deliveries = Vec::with_capacity(chosen.len());
         for &(position, ref entry) in &chosen {
             let EntryRow { attempt, delivery_id, reason, .. } =
-                group.give(buffer, position, entry, due, chosen.len() > 1);
+                group.deliver_entry(buffer, position, entry, due, chosen.len() > 1);
             deliveries.push(Delivery { position, attempt, delivery_id, reason });
         }
         group.save(buffer)?;
@@ -139,17 +139,21 @@ impl Group {
     }
 
     /// Admits the next events from the log, as far as the group has space for them.
-    fn take_in(&mut self, buffer: &mut WriteBuffer<'_>, count: usize) -> Result<(), StoreError> {
+    fn admit_from_log(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        count: usize,
+    ) -> Result<(), StoreError> {
         let count = self.row.space().min(count as u64);
         if count == 0 {
             return Ok(());
         }
         let work_max = buffer.config.limits.keys / WORK_SHARE;
-        let walk = Walk { after: self.row.through, count_max: count, work_max };
-        let mut walked = walk.over(buffer, &self.row.settings, buffer.head.position)?;
-        assert!(walked.found.len() as u64 <= count, "a group takes in only what it has space for");
+        let scan = BacklogScan { after: self.row.through, count_max: count, work_max };
+        let mut scanned = scan.over(buffer, &self.row.settings, buffer.head.position)?;
+        assert!(scanned.found.len() as u64 <= count, "a group takes in only what it has space for");
         let mut lookup = Lookup::default();
-        for (count, (place, position)) in (0..).zip(walked.found) {
+        for (count, (place, position)) in (0..).zip(scanned.found) {
             let event = lookup.stored(buffer, position.value())?.expect("the walk has found it");
             let hidden = Trims::of(buffer)?.map(|mut trims| trims.hide(&event)).transpose()?;
             if hidden == Some(true) {
@@ -164,17 +168,17 @@ impl Group {
                 self.admit(buffer, position.value(), None, key.map(Bytes::copy_from_slice))?;
             }
             if count + row_work(lookup.read_bytes) >= work_max {
-                walked.through = place;
+                scanned.through = place;
                 break;
             }
         }
-        self.row.pass(walked.through);
+        self.row.pass(scanned.through);
         Ok(())
     }
 }
 
 /// Handles the timer of a group: ends deliveries and delays.
-pub(crate) fn fall_due(
+pub(crate) fn on_timer(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
     deadline: LogTime,
@@ -189,7 +193,7 @@ pub(crate) fn fall_due(
     let end =
         start.clone().u64(buffer.now.after(quorate_types::Duration::from_millis(1)).as_millis());
     // All groups share the budget of an entry.
-    let (due, _) = buffer.scan_allowed(&start, Some(&end), |key, _| last_number(&key))?;
+    let (due, _) = buffer.scan_within_budget(&start, Some(&end), |key, _| last_number(&key))?;
     for position in due {
         let entry = group.row.entry(buffer, position)?.expect("an event that is due has a row");
         if entry.state() == State::InFlight {

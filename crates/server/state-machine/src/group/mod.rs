@@ -20,13 +20,13 @@ mod rows;
 mod settings;
 mod settle;
 
-pub(crate) use backlog::{count, keep_counting};
-pub(crate) use deliver::fall_due;
+pub(crate) use backlog::{continue_counting, count};
+pub(crate) use deliver::on_timer;
 pub(crate) use erased::{all_settings, drop_swept, forget_reasons, rewind};
-pub use read::{Seen, Supply};
+pub use read::{Availability, SearchCursor};
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) use recount::recount;
-pub(crate) use removed::{Readers, forget_removals, note_removal};
+pub(crate) use removed::{AffectedGroups, forget_removals, record_removal};
 pub(crate) use rows::settings;
 pub(crate) use settings::{group_names, is_behind, sweep};
 

@@ -9,7 +9,7 @@ use crate::{
             write_buffer,
         },
     },
-    event::stream::{Lookup, first_owing, load_stream},
+    event::stream::{Lookup, first_unswept, load_stream},
 };
 use quorate_proto::{
     auth::v1::Kind,
@@ -23,7 +23,7 @@ use quorate_store::StoreError;
 use quorate_types::LogTime;
 
 use super::{
-    backlog::Walk,
+    backlog::BacklogScan,
     rows::{EntryRow, GroupRow, List, group_key, not_found},
 };
 
@@ -37,7 +37,7 @@ const LOOK_WORK_MAX: u64 = 5_000;
 
 /// How far the waiting fetches of a group have searched for events.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Seen {
+pub struct SearchCursor {
     group: u64,
     /// The id of the group's stream. After an erasure it has another, and its versions start again.
     stream: u64,
@@ -46,7 +46,7 @@ pub struct Seen {
 
 /// What a fetch would find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Supply {
+pub enum Availability {
     /// Events, or at least progress towards the next one.
     Events,
     /// Nothing, for any consumer.
@@ -55,7 +55,7 @@ pub enum Supply {
     Taken,
 }
 
-impl Seen {
+impl SearchCursor {
     /// Whether no fetch has searched yet.
     #[must_use]
     pub const fn is_new(&self) -> bool {
@@ -73,7 +73,7 @@ impl View {
         let start = page_start(range.start, &group_key(&request.page_token));
         let size = page_size(request.page_size);
         let (reader, head) = (self.reader().as_ref(), self.head()?.position);
-        let (is_sweeping, mut work_left) = (first_owing(reader)?.is_some(), LIST_WORK_MAX);
+        let (is_sweeping, mut work_left) = (first_unswept(reader)?.is_some(), LIST_WORK_MAX);
         let mut response = ListResponse::default();
         for row in self.scan_visible(
             Kind::Group,
@@ -102,7 +102,7 @@ impl View {
         let Some(row) = write_buffer::load::<GroupRow>(reader, &group_key(&request.group))? else {
             return Err(not_found(&request.group).into());
         };
-        let is_sweeping = first_owing(reader)?.is_some();
+        let is_sweeping = first_unswept(reader)?.is_some();
         let (progress, _) =
             row.progress(reader, self.head()?.position, is_sweeping, LIST_WORK_MAX)?;
         Ok(DescribeResponse { progress: Some(progress) })
@@ -113,36 +113,41 @@ impl View {
     ///
     /// # Errors
     /// If the store cannot be read, or the refusal if there is no such group.
-    pub fn supply(&self, name: &str, consumer: &str, seen: &mut Seen) -> Result<Supply, Error> {
+    pub fn supply(
+        &self,
+        name: &str,
+        consumer: &str,
+        seen: &mut SearchCursor,
+    ) -> Result<Availability, Error> {
         let reader = self.reader().as_ref();
         let Some(row) = write_buffer::load::<GroupRow>(reader, &group_key(name))? else {
             return Err(not_found(name).into());
         };
         let head = self.head()?;
         if row.is_taken(consumer, head.time) {
-            return Ok(Supply::Taken);
+            return Ok(Availability::Taken);
         }
         if !row.first(reader, List::Ready, 1)?.is_empty() {
-            return Ok(Supply::Events);
+            return Ok(Availability::Events);
         }
         if row.space() == 0 {
-            return Ok(Supply::Nothing);
+            return Ok(Availability::Nothing);
         }
         if row.backlog > 0 {
-            return Ok(Supply::Events);
+            return Ok(Availability::Events);
         }
         let stream = load_stream(reader, &row.settings.stream)?.id;
         if (seen.group, seen.stream) != (row.id, stream) {
-            *seen = Seen { group: row.id, stream, through: 0 };
+            *seen = SearchCursor { group: row.id, stream, through: 0 };
         }
         let after = row.through.max(seen.through);
-        let walk = Walk { after, count_max: 1, work_max: LOOK_WORK_MAX };
-        let walked = walk.over(reader, &row.settings, head.position)?;
-        if !walked.found.is_empty() || walked.through < walked.last {
-            return Ok(Supply::Events);
+        let scan = BacklogScan { after, count_max: 1, work_max: LOOK_WORK_MAX };
+        let scanned = scan.over(reader, &row.settings, head.position)?;
+        if !scanned.found.is_empty() || scanned.through < scanned.last {
+            return Ok(Availability::Events);
         }
-        seen.through = walked.through;
-        Ok(Supply::Nothing)
+        seen.through = scanned.through;
+        Ok(Availability::Nothing)
     }
 
     /// The contents of events that were delivered to a consumer. One that was removed since is

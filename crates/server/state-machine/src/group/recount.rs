@@ -1,7 +1,7 @@
 //! Compares the counters of each group with its rows. Only tests call it.
 
 use super::{
-    backlog::Walk,
+    backlog::BacklogScan,
     rows::{EntryRow, GroupRow, List, State, group_key},
 };
 use crate::{core::decode, testing::Recount};
@@ -19,8 +19,8 @@ pub(crate) fn recount(recount: &Recount<'_>, head: Position) -> Result<(), Store
         recount.equal(&of("open"), group.open_count, count(|it| it.state() != State::Parked))?;
         recount.equal(&of("swept"), group.swept_count, count(|it| it.swept))?;
         recount.equal_rows(&of("parked"), group.parked_count, group.list(List::Parked))?;
-        let walk = Walk { after: group.through, count_max: u64::MAX, work_max: u64::MAX };
-        let found = walk.over(recount.reader, &group.settings, head)?.found;
+        let scan = BacklogScan { after: group.through, count_max: u64::MAX, work_max: u64::MAX };
+        let found = scan.over(recount.reader, &group.settings, head)?.found;
         let backlog = found.iter().filter(|(place, _)| *place <= group.counted).count();
         recount.equal(&of("waiting"), group.backlog, backlog as u64)?;
     }

@@ -57,7 +57,7 @@ pub(super) fn names(
 }
 
 /// Records that this entry removes versions of a stream, if a group may miss them.
-pub(crate) fn note_removal(
+pub(crate) fn record_removal(
     buffer: &mut WriteBuffer<'_>,
     stream: &str,
     versions: RangeInclusive<u64>,
@@ -126,35 +126,35 @@ impl Group {
 }
 
 /// The groups that may select events of a stream that is being swept.
-pub(crate) struct Readers(Vec<Reading>);
+pub(crate) struct AffectedGroups(Vec<AffectedGroup>);
 
-struct Reading {
+struct AffectedGroup {
     group: Group,
     /// The work of loading the group, and of comparing an event with its filters.
     work: u64,
     changed: bool,
 }
 
-impl Readers {
+impl AffectedGroups {
     pub(crate) fn load(buffer: &mut WriteBuffer<'_>, stream: &str) -> Result<Self, StoreError> {
         let mut groups = Vec::new();
         for name in names(buffer, stream, usize::MAX)? {
             let group = Group::load(buffer, &name)?.ok_or_else(|| miscounted("groups"))?;
             let work = 1 + settings_work(&group.row.settings);
             buffer.removal_work += work;
-            groups.push(Reading { group, work, changed: false });
+            groups.push(AffectedGroup { group, work, changed: false });
         }
         Ok(Self(groups))
     }
 }
 
-impl RemovalObserver for Readers {
+impl RemovalObserver for AffectedGroups {
     fn event_removed(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
         event: &StoredEvent,
     ) -> Result<(), StoreError> {
-        for Reading { group, work, changed } in &mut self.0 {
+        for AffectedGroup { group, work, changed } in &mut self.0 {
             buffer.removal_work += *work;
             if event.is_selected(&group.row.settings.filters) {
                 *changed |= group.sweep(buffer, event.stream(), event.version, event.position)?;

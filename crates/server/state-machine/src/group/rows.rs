@@ -186,7 +186,7 @@ impl GroupRow {
 
     /// Excludes other consumers until a delivery is due. Earlier deliveries may last longer, if the
     /// timeout was shortened since.
-    pub(super) fn stay_active(&mut self, due: LogTime) {
+    pub(super) fn extend_active(&mut self, due: LogTime) {
         self.active_until_ms = self.active_until_ms.max(due.as_millis());
     }
 
@@ -292,7 +292,7 @@ impl Group {
     }
 
     /// Delivers an event to a consumer.
-    pub(super) fn give(
+    pub(super) fn deliver_entry(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
         position: u64,
@@ -346,8 +346,8 @@ impl Group {
         if park && self.row.parked_count == HELD_MAX {
             tracing::warn!(group = ?self.row.settings.name, "consumer group is full of parked events");
         }
-        let has_turn = !matches!(from.state(), State::Waiting | State::Parked);
-        let Some(key) = from.key.as_ref().filter(|_| has_turn) else { return Ok(()) };
+        let is_first_of_key = !matches!(from.state(), State::Waiting | State::Parked);
+        let Some(key) = from.key.as_ref().filter(|_| is_first_of_key) else { return Ok(()) };
         let busy = self.row.list(List::Busy).name(key);
         let waiting = self.row.list(List::Waiting).name(key);
         let next = buffer.scan_prefix(waiting).next().transpose()?;
@@ -394,9 +394,9 @@ impl Group {
             return self.miss(buffer, position, entry);
         }
         // Any event of a batch may be the reason why it timed out.
-        let is_blamed = !(entry.unsettled && entry.batched);
-        plant!(TimeoutParksBatch => let is_blamed = true);
-        if is_blamed && entry.is_last {
+        let is_cause = !(entry.unsettled && entry.batched);
+        plant!(TimeoutParksBatch => let is_cause = true);
+        if is_cause && entry.is_last {
             return self.release(buffer, position, entry, true);
         }
         let state = if due.is_some() { State::Delayed } else { State::Ready };

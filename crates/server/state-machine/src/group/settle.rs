@@ -87,7 +87,7 @@ impl Command for ExtendRequest {
             plant!(ExtensionIgnored => continue);
             group.hold(buffer, position, &entry, State::InFlight, due);
             if group.row.settings.strategy() == Strategy::SingleConsumer {
-                group.row.stay_active(due);
+                group.row.extend_active(due);
             }
         }
         let ack_timeout = group.row.settings.ack_timeout;
@@ -198,8 +198,8 @@ impl Command for SettleParkedRequest {
         require(Requirement::write(Kind::Group, &self.group));
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        match answer {
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        match response {
             Answer::SettleParked(parked) if parked.settled_count > 0 => {
                 let drops = self.action() == ParkedAction::Drop;
                 let action = if drops { "DropParked" } else { "ReplayParked" };

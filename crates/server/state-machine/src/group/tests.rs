@@ -6,7 +6,7 @@ mod change;
 use std::{cell::RefCell, collections::BTreeMap};
 
 use super::rows::{GroupRow, HELD_MAX, group_key};
-use crate::{Limits, MachineConfig, Seen, Supply, testing::Harness};
+use crate::{Availability, Limits, MachineConfig, SearchCursor, testing::Harness};
 use quorate_proto::{
     command::v1::{Deliveries, Reason, command::Op, outcome},
     event::v1::{
@@ -209,10 +209,10 @@ fn removed_events_do_not_fill_a_group_whether_they_are_parked_or_in_flight() {
             settle(&mut h, &all, Action::Park);
         }
         append(&mut h, "new", "");
-        let supply = |h: &Harness| h.view().supply("g", "a", &mut Seen::default()).unwrap();
-        assert_eq!((supply(&h), progress(&h).full), (Supply::Nothing, true));
+        let supply = |h: &Harness| h.view().supply("g", "a", &mut SearchCursor::default()).unwrap();
+        assert_eq!((supply(&h), progress(&h).full), (Availability::Nothing, true));
         trim(&mut h, "gone", 11);
-        assert_eq!((supply(&h), progress(&h).full), (Supply::Events, false));
+        assert_eq!((supply(&h), progress(&h).full), (Availability::Events, false));
         assert_eq!(fetch(&mut h, "a", 1), [(HELD_MAX + 1, 1)]);
     }
 }
@@ -351,16 +351,16 @@ fn an_extended_delivery_stays_with_its_consumer_and_costs_no_attempt() {
         let extensions = vec![Extension { position: 1, delivery_id: h.index().value() }];
         let extend =
             || Op::Extend(ExtendRequest { group: "g".into(), extensions: extensions.clone() });
-        let answer = |expired| ExtendResponse { expired, ack_timeout: Some(SECOND) }.into();
+        let response = |expired| ExtendResponse { expired, ack_timeout: Some(SECOND) }.into();
         // The last one is late, but no other consumer has asked.
         for pause in [999, 999, 5_000] {
             h.now_ms += pause;
-            assert_eq!(h.outcome(extend()), answer(Vec::new()));
+            assert_eq!(h.outcome(extend()), response(Vec::new()));
             assert!(fetch(&mut h, "b", 1).is_empty());
         }
         h.now_ms += 1_000;
         assert_eq!(fetch(&mut h, "b", 1), [(1, 2)]);
-        assert_eq!(h.outcome(extend()), answer(vec![1]));
+        assert_eq!(h.outcome(extend()), response(vec![1]));
     }
 }
 

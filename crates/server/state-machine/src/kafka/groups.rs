@@ -281,7 +281,7 @@ pub(crate) fn expire_group(
     let is_old = LogTime::from_millis(row.used_ms).after(KEPT_FOR) <= buffer.now;
     if is_old && row.group.members.is_empty() {
         let bytes = offsets::bytes_of(buffer, name)? as u64;
-        if buffer.allowance.take_all(1, bytes) {
+        if buffer.release_budget.take_all(1, bytes) {
             return delete(buffer, name);
         }
     }

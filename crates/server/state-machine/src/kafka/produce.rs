@@ -7,7 +7,7 @@ use crate::{
     },
     event::append::{append_batch, check_content},
     kafka::{
-        producers::{self, Verdict},
+        producers::{self, SequenceCheck},
         rows::{check_topic, load_partition, partitions_requirement},
     },
 };
@@ -76,9 +76,9 @@ impl Command for ProduceRequest {
         let mut producer = None;
         if let Some(batch) = &self.sequence {
             let place = (row.id, partition.base);
-            match producers::judge(buffer, &partition.stream, place, batch, count)? {
-                Verdict::Next(state) => producer = Some((batch, state)),
-                Verdict::Repeated { base_offset } => {
+            match producers::check_sequence(buffer, &partition.stream, place, batch, count)? {
+                SequenceCheck::Append(state) => producer = Some((batch, state)),
+                SequenceCheck::Duplicate { base_offset } => {
                     let start_offset = partition.start;
                     return done(ProduceResponse { base_offset, start_offset, duplicate: true });
                 }

@@ -42,7 +42,7 @@ const FORGOTTEN_PER_TIMER: usize = 256;
 const FORMER_TOPICS_MAX: usize = 64;
 
 /// The id of a partition's stream, and the partition's base.
-type Place = (u64, u64);
+type PartitionId = (u64, u64);
 
 /// What a partition remembers of a producer.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -84,18 +84,18 @@ struct Totals {
     forgotten: u64,
     /// Whether the timer is set.
     #[prost(bool, tag = "3")]
-    is_timed: bool,
+    has_timer: bool,
     /// No row of the queue is older, so a scan need not skip the deleted ones.
     #[prost(uint64, tag = "4")]
     oldest_ms: u64,
 }
 
 /// What to do with a batch.
-pub(super) enum Verdict {
+pub(super) enum SequenceCheck {
     /// Append the batch, and [`record`] it in this row.
-    Next(ProducerRow),
+    Append(ProducerRow),
     /// The batch was appended before.
-    Repeated { base_offset: u64 },
+    Duplicate { base_offset: u64 },
 }
 
 impl Command for InitProducerRequest {
@@ -128,7 +128,7 @@ impl Command for InitProducerRequest {
     }
 }
 
-fn producer_key((stream, base): Place, producer: u64) -> Key {
+fn producer_key((stream, base): PartitionId, producer: u64) -> Key {
     Key::of(Table::KafkaProducer).u64(stream).u64(base).u64(producer)
 }
 
@@ -154,13 +154,13 @@ pub(super) fn check(batch: &ProducerSequence) -> Result<(), Refusal> {
 }
 
 /// Compares a batch of `count` records with the earlier ones of its producer.
-pub(super) fn judge(
+pub(super) fn check_sequence(
     buffer: &WriteBuffer<'_>,
     stream: &str,
-    place: Place,
+    place: PartitionId,
     batch: &ProducerSequence,
     count: u32,
-) -> Result<Verdict, Error> {
+) -> Result<SequenceCheck, Error> {
     let ProducerSequence { producer_id: id, epoch, first_sequence: first } = *batch;
     let mut row: ProducerRow = buffer.load(&producer_key(place, id))?.unwrap_or_default();
     if epoch < row.epoch {
@@ -172,18 +172,18 @@ pub(super) fn judge(
     }
     let is_same = |it: &&BatchRow| (it.first_sequence, it.count) == (first, count);
     if let Some(&BatchRow { base_offset, .. }) = row.batches.iter().find(is_same) {
-        plant!(ProducerRetryAppended => return Ok(Verdict::Next(row)));
-        return Ok(Verdict::Repeated { base_offset });
+        plant!(ProducerRetryAppended => return Ok(SequenceCheck::Append(row)));
+        return Ok(SequenceCheck::Duplicate { base_offset });
     }
     let next = row.next_sequence();
-    plant!(ProducerGapAccepted if first > next => return Ok(Verdict::Next(row)));
+    plant!(ProducerGapAccepted if first > next => return Ok(SequenceCheck::Append(row)));
     if first == next {
-        return Ok(Verdict::Next(row));
+        return Ok(SequenceCheck::Append(row));
     }
     // A client may not notice that its topic was created again, and librdkafka stops permanently if
     // it is unknown after any other error.
     if row.queued_ms.is_none() && continues(buffer, stream, place, batch)? {
-        return Ok(Verdict::Next(row));
+        return Ok(SequenceCheck::Append(row));
     }
     // A client sends the missing batch again if there is a gap, and starts anew if its producer is
     // unknown.
@@ -200,10 +200,10 @@ pub(super) fn judge(
 fn continues(
     buffer: &WriteBuffer<'_>,
     stream: &str,
-    place: Place,
+    place: PartitionId,
     batch: &ProducerSequence,
 ) -> Result<bool, StoreError> {
-    let follows = |place: Place| -> Result<bool, StoreError> {
+    let follows = |place: PartitionId| -> Result<bool, StoreError> {
         let former = former_row(buffer, place, batch.producer_id)?;
         let next = former.map(|row| (row.epoch, row.next_sequence()));
         Ok(next == Some((batch.epoch, batch.first_sequence)))
@@ -220,7 +220,7 @@ fn continues(
 /// The row of a producer in the last deleted topic of this stream to which it has written.
 fn former_row(
     buffer: &WriteBuffer<'_>,
-    (stream, mut base): Place,
+    (stream, mut base): PartitionId,
     producer: u64,
 ) -> Result<Option<ProducerRow>, StoreError> {
     for _ in 0..FORMER_TOPICS_MAX {
@@ -244,7 +244,7 @@ fn former_row(
 /// Remembers an appended batch, with its number of records and its first offset.
 pub(super) fn record(
     buffer: &mut WriteBuffer<'_>,
-    place: Place,
+    place: PartitionId,
     mut row: ProducerRow,
     (batch, count, base_offset): (&ProducerSequence, u32, u64),
 ) -> Result<(), StoreError> {
@@ -276,7 +276,7 @@ fn admit(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
         forget(buffer, &mut totals, &oldest)?;
     }
     totals.count += 1;
-    if !core::mem::replace(&mut totals.is_timed, true) {
+    if !core::mem::replace(&mut totals.has_timer, true) {
         buffer.set_timer(due(buffer.now.as_millis()), TimerKind::KafkaProducers, &[]);
     }
     buffer.save(totals_key(), &totals);
@@ -313,7 +313,7 @@ fn forget(
 }
 
 /// Records that a partition may have forgotten any producer that exists now.
-pub(super) fn doubt_all(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+pub(super) fn mark_all_possibly_forgotten(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     let totals = Totals { forgotten: buffer.entry_number(), ..totals(buffer)? };
     buffer.save(totals_key(), &totals);
     Ok(())
@@ -326,7 +326,7 @@ pub(crate) fn expire_producers(
 ) -> Result<(), StoreError> {
     buffer.clear_timer(deadline, TimerKind::KafkaProducers, &[]);
     let (mut totals, mut left) = (totals(buffer)?, FORGOTTEN_PER_TIMER);
-    totals.is_timed = false;
+    totals.has_timer = false;
     while let Some(oldest) = oldest(buffer, &mut totals)? {
         let due = due(totals.oldest_ms);
         if left == 0 || due > buffer.now {
@@ -335,7 +335,7 @@ pub(crate) fn expire_producers(
                 TimerKind::KafkaProducers,
                 &[],
             );
-            totals.is_timed = true;
+            totals.has_timer = true;
             break;
         }
         forget(buffer, &mut totals, &oldest)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     core::{
-        Error, Names, Rights, View, Wanted, catch_refusal, decode, limits::too_many,
+        Error, Names, RequiredAccess, Rights, View, catch_refusal, decode, limits::too_many,
         rows::write_buffer::load, text,
     },
     event::{
@@ -262,7 +262,7 @@ impl View {
     fn may_see(&self, topic: &str, partitions: usize) -> bool {
         let Some(rights) = self.restricted() else { return true };
         streams(topic, partitions).any(|stream| {
-            let wanted = |access| Wanted::new(access, Kind::Stream, Names::exact(&stream));
+            let wanted = |access| RequiredAccess::new(access, Kind::Stream, Names::exact(&stream));
             rights.allows(&wanted(Access::Read)) || rights.allows(&wanted(Access::Write))
         })
     }

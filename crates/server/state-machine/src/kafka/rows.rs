@@ -4,7 +4,7 @@ use prost::Message;
 
 use crate::{
     core::{
-        Error, Key, Names, Requirement, Rights, Table, Wanted, WriteBuffer,
+        Error, Key, Names, RequiredAccess, Requirement, Rights, Table, WriteBuffer,
         access::names::NAMESPACE_BYTES_MAX, invalid, limits::check_text, rows::write_buffer::load,
     },
     event::stream::{StreamRow, stream_key},
@@ -136,8 +136,9 @@ pub(crate) fn require_partitions(
     access: Access,
     (topic, partition): (&str, Option<u32>),
 ) -> Result<(), Error> {
-    let allows =
-        |stream: &str| rights.allows(&Wanted::new(access, Kind::Stream, Names::exact(stream)));
+    let allows = |stream: &str| {
+        rights.allows(&RequiredAccess::new(access, Kind::Stream, Names::exact(stream)))
+    };
     let is_allowed = match (load::<Bases>(reader, &topic_key(topic))?, partition) {
         (Some(it), Some(index)) => allows(&partition_stream(topic, index, it.bases.len())),
         (Some(it), None) => streams(topic, it.bases.len()).all(|stream| allows(&stream)),
@@ -153,7 +154,7 @@ pub(crate) fn require_partitions(
 
 /// The denial names the prefix that covers the streams of any number of partitions.
 pub(super) fn denial(rights: &Rights, access: Access, topic: &str) -> Refusal {
-    rights.denial(&Wanted::new(access, Kind::Stream, Names::prefix(topic)))
+    rights.denial(&RequiredAccess::new(access, Kind::Stream, Names::prefix(topic)))
 }
 
 /// Writes or deletes a row whose key starts with `name`, and counts it for that name's namespace.

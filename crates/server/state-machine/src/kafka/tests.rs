@@ -359,7 +359,7 @@ fn a_partition_needs_the_grant_on_its_stream_and_a_denial_hides_whether_it_exist
     for op in [Op::Produce(batch("t", 0, 1)), create("own", 1), commit("g", None, &[("t", 1)])] {
         ok(&mut h, op);
     }
-    let view = h.view().seen_by(rights);
+    let view = h.view().for_viewer(rights);
     assert_eq!([0, 1].map(|index| view.partition("t", index).decided().is_ok()), [false, true]);
     assert!(view.all_topics("").unwrap().0.iter().map(|it| &*it.topic.name).eq(["own", "t"]));
     let hidden = view.topics(&["secret".into(), "missing".into()]).unwrap();

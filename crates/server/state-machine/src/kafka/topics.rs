@@ -198,8 +198,8 @@ impl Command for DeleteRecordsRequest {
         require(partitions_requirement(Access::Admin, (&self.topic, Some(self.partition)), 0));
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        let start = if let Answer::DeleteRecords(done) = answer { done.start_offset } else { 0 };
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        let start = if let Answer::DeleteRecords(done) = response { done.start_offset } else { 0 };
         let detail = format!("partition {} before offset {start}", self.partition);
         vec![Record::new("DeleteRecords", &self.topic, detail)]
     }
@@ -292,10 +292,11 @@ pub(crate) fn erase(buffer: &mut WriteBuffer<'_>, stream: &str) -> Result<(), St
         None => return Ok(()),
     };
     let count = topic.bases.len();
-    let is_its = |index: &u32| streams(name, count).nth(*index as usize).as_deref() == Some(stream);
-    let Some(index) = number.parse().ok().filter(is_its) else { return Ok(()) };
+    let matches_stream =
+        |index: &u32| streams(name, count).nth(*index as usize).as_deref() == Some(stream);
+    let Some(index) = number.parse().ok().filter(matches_stream) else { return Ok(()) };
     topic.bases[index as usize] = 0;
     store(buffer, name, topic_key(name), (count > 1).then(|| topic.encode_to_vec()))?;
-    producers::doubt_all(buffer)?;
+    producers::mark_all_possibly_forgotten(buffer)?;
     offsets::drop_of_topic(buffer, name, Some(index))
 }

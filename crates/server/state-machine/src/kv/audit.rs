@@ -1,6 +1,6 @@
 //! The audit records of deletions of keys.
 
-use crate::core::{Record, audit::shown};
+use crate::core::{Record, audit::key_text};
 use quorate_proto::kv::v1::{
     DeleteRangeRequest, DeleteRangeResponse, TxnRequest, TxnResponse, request_op::Request,
     response_op::Response,
@@ -32,7 +32,8 @@ pub(super) fn range_deletion(
     response: &DeleteRangeResponse,
 ) -> Option<Record> {
     (response.deleted > 0 && !request.range_end.is_empty()).then(|| {
-        let detail = format!("{} keys before \"{}\"", response.deleted, shown(&request.range_end));
-        Record::new("DeleteRange", shown(&request.key), detail)
+        let detail =
+            format!("{} keys before \"{}\"", response.deleted, key_text(&request.range_end));
+        Record::new("DeleteRange", key_text(&request.key), detail)
     })
 }

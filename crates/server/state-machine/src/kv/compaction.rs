@@ -95,7 +95,7 @@ pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
         if retained > 0 && kept > retained.saturating_add(retained / 10) {
             buffer.head.compact(keyspace, Revision::new(newest - retained));
         }
-        if lags(buffer, keyspace) {
+        if has_unswept_changes(buffer, keyspace) {
             sweep(buffer, keyspace)?;
         }
     }
@@ -104,7 +104,7 @@ pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
 
 /// Whether compacted changes are left to sweep.
 pub(crate) fn is_behind(buffer: &WriteBuffer<'_>) -> bool {
-    HISTORIES.into_iter().any(|keyspace| lags(buffer, keyspace))
+    HISTORIES.into_iter().any(|keyspace| has_unswept_changes(buffer, keyspace))
 }
 
 /// Stops the node if the revisions of a counter contradict each other.
@@ -118,7 +118,7 @@ pub(crate) fn check(buffer: &WriteBuffer<'_>) {
 }
 
 /// Whether compacted changes of one counter are left to sweep.
-pub(crate) fn lags(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> bool {
+pub(crate) fn has_unswept_changes(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> bool {
     swept(buffer, keyspace).revision < buffer.head.compact_revision_of(keyspace).value()
 }
 
@@ -129,15 +129,15 @@ fn swept(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> Swept {
 /// Deletes the versions that the next changes replaced. A change that created the current version
 /// of a row stays until it is replaced.
 fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreError> {
-    let least = if buffer.timed { SWEEP_STEPS_TIMED } else { SWEEP_STEPS };
-    let steps = least + 2 * buffer.change_count();
+    let min_steps = if buffer.timed { SWEEP_STEPS_TIMED } else { SWEEP_STEPS };
+    let steps = min_steps + 2 * buffer.change_count();
     let of_keys = keyspace == Keyspace::User;
     let mut through = buffer.head.compact_revision_of(keyspace);
     let Swept { revision, changes } = swept(buffer, keyspace);
     let mut left = buffer.counters.left_revision;
     if of_keys && left != 0 {
         if revision == left {
-            return sweep_left(buffer, steps);
+            return sweep_retained_deletions(buffer, steps);
         }
         through = Revision::new(left);
     }
@@ -180,7 +180,7 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
 }
 
 /// Deletes the next rows of deletions that were left at an earlier compact revision.
-fn sweep_left(buffer: &mut WriteBuffer<'_>, steps: usize) -> Result<(), StoreError> {
+fn sweep_retained_deletions(buffer: &mut WriteBuffer<'_>, steps: usize) -> Result<(), StoreError> {
     let revision = Revision::new(buffer.counters.left_revision);
     let from = (revision, buffer.counters.left_changes);
     let (mut dead, mut bytes, mut next) = (Vec::new(), 0, (0, 0));

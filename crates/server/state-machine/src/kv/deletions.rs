@@ -58,8 +58,8 @@ impl Command for LimitedDeletion {
         }
     }
 
-    fn audit(&self, buffer: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        inner(self).expect(CHECKED).audit(buffer, answer)
+    fn audit(&self, buffer: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        inner(self).expect(CHECKED).audit(buffer, response)
     }
 
     /// A retry is deduplicated whatever the limits of its attempts were.
@@ -88,7 +88,7 @@ impl Command for LimitedDeletion {
                  compacted; the limit is {limit}: split it into requests over smaller ranges"
             );
             refusal(Reason::TooLarge, message).with("bytes", bytes).with("limit", limit)
-        } else if compaction::lags(buffer, Keyspace::User) {
+        } else if compaction::has_unswept_changes(buffer, Keyspace::User) {
             let message = "a disk is nearly full, and a compaction is still freeing it: try again";
             refusal(Reason::Overloaded, message)
         } else {

@@ -13,7 +13,7 @@ use crate::core::{
     catch_refusal,
     rows::{
         head::Head,
-        read::{self, Collector, Found, validate_range},
+        read::{self, Collector, FoundKey, validate_range},
     },
     settings::Limits,
 };
@@ -82,7 +82,7 @@ fn whole<'a>(
     (budget, reserve): (&'a mut Budget, Reserve<'a>),
 ) -> Result<RangeResponse, Error> {
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
-    let mut whole = Whole {
+    let mut whole = WholeRangeBuilder {
         request,
         options: request.whole.unwrap_or_default(),
         limit: limit.unwrap_or(usize::MAX),
@@ -96,7 +96,7 @@ fn whole<'a>(
     };
     read::scan(reader, head, request, &mut whole)?;
     let kvs = whole.finish(reader)?;
-    let Whole { refusal, count, more, .. } = whole;
+    let WholeRangeBuilder { refusal, count, more, .. } = whole;
     let revision = head.kv_revision().value();
     match refusal {
         Some(refusal) => Err(refusal.into()),
@@ -105,10 +105,10 @@ fn whole<'a>(
 }
 
 /// A key that may be in the response. Its value is read only if the order depends on it.
-type Candidate = (KeyValue, Found);
+type Candidate = (KeyValue, FoundKey);
 
 /// The response to a whole range while it is built.
-struct Whole<'a> {
+struct WholeRangeBuilder<'a> {
     request: &'a RangeRequest,
     options: WholeRange,
     limit: usize,
@@ -122,7 +122,7 @@ struct Whole<'a> {
     more: bool,
 }
 
-impl Whole<'_> {
+impl WholeRangeBuilder<'_> {
     /// Whether the keys arrive in the order of the response.
     fn is_in_order(&self) -> bool {
         plant!(SortBeforeLimitSkipped => return true);
@@ -139,7 +139,7 @@ impl Whole<'_> {
     }
 
     /// Sorts the candidates, and drops those beyond the limit.
-    fn keep_best(&mut self) {
+    fn sort_and_truncate(&mut self) {
         self.kept.sort_unstable_by(|(a, _), (b, _)| order(&self.options, a, b));
         for (kv, _) in self.kept.drain(self.limit.min(self.kept.len())..) {
             (self.more, self.bytes) = (true, self.bytes - memory(&kv));
@@ -147,7 +147,7 @@ impl Whole<'_> {
     }
 
     fn finish(&mut self, reader: &dyn Reader) -> Result<Vec<KeyValue>, StoreError> {
-        self.keep_best();
+        self.sort_and_truncate();
         let (keys_only, has_values) =
             (self.request.keys_only, self.options.sort_by() == SortBy::Value);
         let mut kvs = Vec::with_capacity(self.kept.len());
@@ -167,7 +167,7 @@ impl Whole<'_> {
     }
 }
 
-impl Collector for Whole<'_> {
+impl Collector for WholeRangeBuilder<'_> {
     fn budget(&mut self) -> &mut Budget {
         self.budget
     }
@@ -176,7 +176,7 @@ impl Collector for Whole<'_> {
         false
     }
 
-    fn add(&mut self, reader: &dyn Reader, found: Found) -> Result<ControlFlow<()>, StoreError> {
+    fn add(&mut self, reader: &dyn Reader, found: FoundKey) -> Result<ControlFlow<()>, StoreError> {
         self.count += 1;
         let mut continues = self.budget.spend(1, found.key().len());
         let only_counts = self.request.count_only || self.more && self.is_in_order();
@@ -196,7 +196,7 @@ impl Collector for Whole<'_> {
             continues =
                 self.hold(if is_counted || is_dropped { read_bytes } else { 0 }, kept_bytes);
             if self.kept.len() / 2 >= self.limit {
-                self.keep_best();
+                self.sort_and_truncate();
             }
         }
         Ok(if continues { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })

@@ -135,7 +135,7 @@ impl Command for SkipRevisionsRequest {
 }
 
 /// Runs after each entry: a timer ensures that new revisions are scheduled for compaction.
-pub(crate) fn keep_scheduling(buffer: &mut WriteBuffer<'_>) {
+pub(crate) fn schedule_compaction(buffer: &mut WriteBuffer<'_>) {
     if let Some(retained) = &mut buffer.counters.retained
         && retained.age_ms > 0
         && retained.due_ms == 0
@@ -148,7 +148,7 @@ pub(crate) fn keep_scheduling(buffer: &mut WriteBuffer<'_>) {
 }
 
 /// Handles a timer. The timer of a compaction has the setting's entry and the revision in its key.
-pub(crate) fn fall_due(
+pub(crate) fn on_timer(
     buffer: &mut WriteBuffer<'_>,
     key: &[u8],
     deadline: LogTime,

@@ -200,13 +200,13 @@ pub(crate) fn txn(
     request: &TxnRequest,
 ) -> Result<TxnResponse, Error> {
     let mut results = Vec::new();
-    choose(buffer, request, &mut results)?;
+    choose_branches(buffer, request, &mut results)?;
     let before = buffer.head.kv_revision();
-    execute(buffer, request, &mut Path { results: results.into_iter(), before })
+    execute(buffer, request, &mut BranchChoices { results: results.into_iter(), before })
 }
 
 /// What is known before the first operation runs.
-struct Path {
+struct BranchChoices {
     /// Whether the comparisons match, for each transaction in the order in which they begin.
     results: vec::IntoIter<bool>,
     /// The newest revision.
@@ -214,7 +214,7 @@ struct Path {
 }
 
 /// Evaluates the comparisons of a transaction, and of those in its chosen branch.
-fn choose(
+fn choose_branches(
     buffer: &mut WriteBuffer<'_>,
     request: &TxnRequest,
     results: &mut Vec<bool>,
@@ -226,7 +226,7 @@ fn choose(
     results.push(succeeded);
     for op in if succeeded { &request.success } else { &request.failure } {
         if let Some(Request::Txn(nested)) = &op.request {
-            choose(buffer, nested, results)?;
+            choose_branches(buffer, nested, results)?;
         }
     }
     Ok(())
@@ -235,7 +235,7 @@ fn choose(
 fn execute(
     buffer: &mut WriteBuffer<'_>,
     request: &TxnRequest,
-    path: &mut Path,
+    path: &mut BranchChoices,
 ) -> Result<TxnResponse, Error> {
     let succeeded = path.results.next().expect("each transaction on the path was evaluated");
     let ops = if succeeded { &request.success } else { &request.failure };
@@ -272,7 +272,11 @@ pub fn only_reads(request: &TxnRequest) -> bool {
     request.leaves().all(|leaf| matches!(leaf, Request::Range(_)))
 }
 
-fn run(buffer: &mut WriteBuffer<'_>, op: &RequestOp, path: &mut Path) -> Result<Response, Error> {
+fn run(
+    buffer: &mut WriteBuffer<'_>,
+    op: &RequestOp,
+    path: &mut BranchChoices,
+) -> Result<Response, Error> {
     Ok(match op.request.as_ref().expect("validation requires an operation") {
         Request::Range(request) if request.revision > path.before.value() => {
             return Err(read::future(Revision::new(request.revision), path.before).into());

@@ -91,11 +91,11 @@ impl Command for AcquireRequest {
         &self,
         buffer: &mut WriteBuffer<'_>,
         call: &Origin,
-        answer: &Outcome,
+        response: &Outcome,
     ) -> Result<(), Error> {
-        let Some(Answer::Acquire(granted)) = &answer.result else { return Ok(()) };
+        let Some(Answer::Acquire(granted)) = &response.result else { return Ok(()) };
         let (name, token) = (&granted.name, granted.fencing_token);
-        match holds::in_force(buffer, holds::find(buffer, name, token)?)? {
+        match holds::if_valid(buffer, holds::find(buffer, name, token)?)? {
             Some(hold) => {
                 confirm_hold(buffer, name, hold, call)?;
                 Ok(())
@@ -110,7 +110,7 @@ impl Command for AcquireRequest {
 
     /// The lock records its holder and its waiters. An acquire that is in neither list may run
     /// again.
-    fn recognizes_itself(&self) -> bool {
+    fn is_self_deduplicating(&self) -> bool {
         true
     }
 
@@ -130,7 +130,7 @@ fn cancel(name: &str, call: Origin) -> Op {
 /// The command that revokes what an outcome granted to a call that did not receive it; `None` if it
 /// granted nothing.
 #[must_use]
-pub fn take_back(outcome: &Outcome, call: Origin) -> Option<Op> {
+pub fn revocation(outcome: &Outcome, call: Origin) -> Option<Op> {
     let Some(Answer::Acquire(granted)) = &outcome.result else { return None };
     Some(cancel(&granted.name, call))
 }
@@ -184,7 +184,7 @@ fn acquire(
         requester: buffer.requester(),
     };
     if let Some(slot) = queue::find_by_request(buffer, &caller)? {
-        return attach_again(buffer, &slot, caller, options.wait);
+        return reattach(buffer, &slot, caller, options.wait);
     }
     let given = SessionId::new(request.session_id);
     if !given.is_zero() && session::load_own(buffer, given)?.is_none() {
@@ -202,8 +202,8 @@ fn acquire(
             Some(hold) => queue::is_same_request(&hold.caller, &caller).then_some(hold),
             None => holds::find_by_request(buffer, name, &caller)?,
         };
-        if let Some(hold) = holds::in_force(buffer, earlier)? {
-            return grant_again(buffer, name, hold, &caller);
+        if let Some(hold) = holds::if_valid(buffer, earlier)? {
+            return repeat_grant(buffer, name, hold, &caller);
         }
         if let Some(refusal) = refuse_conflict(buffer, request, options.mode, &sharing)? {
             return Err(refusal.into());
@@ -315,7 +315,7 @@ fn deadline_ms(buffer: &WriteBuffer<'_>, wait: Option<Duration>) -> u64 {
 }
 
 /// A retry of a waiting request: the new call takes over the position, with its own wait time.
-fn attach_again(
+fn reattach(
     buffer: &mut WriteBuffer<'_>,
     slot: &QueueSlot,
     caller: Caller,
@@ -365,7 +365,7 @@ fn confirm_hold(
 }
 
 /// Responds to a request whose grant is still valid although the request itself is forgotten.
-fn grant_again(
+fn repeat_grant(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
     hold: Hold,

@@ -34,7 +34,7 @@ pub(super) fn hand_over(
         && let Some(next) = next_waiter(buffer, name)?
         && next.waiter.mode() == Mode::Exclusive
     {
-        let token = wake(buffer, next)?;
+        let token = grant_to_waiter(buffer, next)?;
         assert!(token > hold.fencing_token, "the token of \"{name}\" must grow");
         return Ok(());
     }
@@ -51,17 +51,17 @@ pub(crate) fn admit(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), Stor
         && let Some(next) = next_waiter(buffer, name)?
         && next.waiter.mode().fits_beside(Sharing::load(buffer, name)?.grants)
     {
-        if !core::mem::take(&mut is_first) && !buffer.allowance.take(name.len()) {
-            admit_later(buffer, name);
+        if !core::mem::take(&mut is_first) && !buffer.release_budget.take(name.len()) {
+            schedule_admission(buffer, name);
             break;
         }
-        wake(buffer, next)?;
+        grant_to_waiter(buffer, next)?;
     }
     Ok(())
 }
 
 /// Leaves [`admit`] to the next entry with a later time.
-pub(super) fn admit_later(buffer: &mut WriteBuffer<'_>, name: &str) {
+pub(super) fn schedule_admission(buffer: &mut WriteBuffer<'_>, name: &str) {
     buffer.set_timer(
         buffer.now.after(Duration::from_millis(1)),
         TimerKind::LockAdmission,
@@ -70,18 +70,18 @@ pub(super) fn admit_later(buffer: &mut WriteBuffer<'_>, name: &str) {
 }
 
 /// The waiter at the head of a queue, and the TTL that its grant will have.
-struct Next {
+struct HeadWaiter {
     slot: QueueSlot,
     waiter: Waiter,
     ttl: Duration,
 }
 
 /// The first waiter whose session is alive. Removes all before it from the queue.
-fn next_waiter(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<Option<Next>, StoreError> {
+fn next_waiter(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<Option<HeadWaiter>, StoreError> {
     while let Some((slot, waiter)) = queue::first(buffer, name)? {
         if let Some(session) = session::load(buffer, waiter.session())? {
             let ttl = if waiter.own_session { waiter.ttl() } else { session.ttl() };
-            return Ok(Some(Next { slot, waiter, ttl }));
+            return Ok(Some(HeadWaiter { slot, waiter, ttl }));
         }
         queue::remove(buffer, &slot, &waiter)?;
         report_end(buffer, name, &waiter, "ended");
@@ -90,8 +90,8 @@ fn next_waiter(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<Option<Next>,
 }
 
 /// Turns a waiter into a holder and completes its call. Returns its token.
-fn wake(buffer: &mut WriteBuffer<'_>, next: Next) -> Result<u64, StoreError> {
-    let Next { slot, waiter, ttl } = next;
+fn grant_to_waiter(buffer: &mut WriteBuffer<'_>, next: HeadWaiter) -> Result<u64, StoreError> {
+    let HeadWaiter { slot, waiter, ttl } = next;
     queue::remove(buffer, &slot, &waiter)?;
     if waiter.own_session {
         session::start_holding(buffer, waiter.session(), ttl)?;

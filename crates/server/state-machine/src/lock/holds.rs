@@ -87,20 +87,20 @@ impl Hold {
     }
 
     /// Records that a call never took the grant.
-    pub(super) fn remove_receiver(&mut self, call: &Origin) -> Removed {
+    pub(super) fn remove_receiver(&mut self, call: &Origin) -> ReceiverRemoval {
         if self.receivers().count() >= RECEIVERS_MAX
             || self.receivers().all(|receiver| receiver != call)
         {
-            return Removed::Nothing;
+            return ReceiverRemoval::Nothing;
         }
         self.later_receivers.retain(|receiver| receiver != call);
         self.caller.attachment.take_if(|receiver| receiver == call);
-        if self.receivers().next().is_none() { Removed::Last } else { Removed::One }
+        if self.receivers().next().is_none() { ReceiverRemoval::Last } else { ReceiverRemoval::One }
     }
 }
 
 /// The effect on a hold if a call never took the grant.
-pub(super) enum Removed {
+pub(super) enum ReceiverRemoval {
     /// The call did not receive the grant, or there were too many calls to record.
     Nothing,
     /// Another call received the grant and may have taken it.
@@ -203,7 +203,7 @@ pub(super) fn find_by_session(
 }
 
 /// The grant, unless its token is void: its session has ended, or its lock delay has begun.
-pub(super) fn in_force(
+pub(super) fn if_valid(
     buffer: &WriteBuffer<'_>,
     hold: Option<Hold>,
 ) -> Result<Option<Hold>, StoreError> {
@@ -217,7 +217,7 @@ pub(crate) fn is_held(
     name: &str,
     fencing_token: u64,
 ) -> Result<bool, StoreError> {
-    Ok(in_force(buffer, find(buffer, name, fencing_token)?)?.is_some())
+    Ok(if_valid(buffer, find(buffer, name, fencing_token)?)?.is_some())
 }
 
 /// Whether an exclusive lock is held or in its lock delay.

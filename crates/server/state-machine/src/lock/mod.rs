@@ -14,7 +14,7 @@ mod queue;
 mod read;
 mod release;
 
-pub use acquire::take_back;
+pub use acquire::revocation;
 pub(crate) use grant::{admit, grant_to};
 pub use holds::lock_rows;
 pub(crate) use holds::{holder, is_held, is_taken};

@@ -139,15 +139,16 @@ impl Model {
 
     fn acquire(&mut self, index: u64, name: &'static str, ask: &Ask) {
         let deadline = ask.wait.map(|wait| self.now + wait * 1_000);
-        if let Some(answer) = ask.request.and_then(|request| self.answers.get(&request)).cloned() {
+        if let Some(response) = ask.request.and_then(|request| self.answers.get(&request)).cloned()
+        {
             let lock = self.lock(name);
             let same =
-                lock.holder.as_ref().is_some_and(|(_, token)| *token == answer.fencing_token);
+                lock.holder.as_ref().is_some_and(|(_, token)| *token == response.fencing_token);
             if same && lock.reported.len() < RECEIVERS_MAX {
                 lock.reported.push(index);
             }
             let reported =
-                if same { Reply::Again(answer) } else { Reply::Refused(Reason::GrantEnded) };
+                if same { Reply::Again(response) } else { Reply::Refused(Reason::GrantEnded) };
             self.reported.insert(index, reported);
             return;
         }

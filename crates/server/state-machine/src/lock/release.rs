@@ -6,8 +6,8 @@
 
 use super::{
     acquire::{check_name, held},
-    grant::{admit_later, complete, delay_to_wire, hand_over, report_end},
-    holds::{self, Hold, Removed},
+    grant::{complete, delay_to_wire, hand_over, report_end, schedule_admission},
+    holds::{self, Hold, ReceiverRemoval},
     mode::{Mode, Sharing},
     queue::{self, QueueSlot, Waiter},
 };
@@ -64,14 +64,14 @@ impl Command for ReleaseRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let hold = holds::find(buffer, &self.name, self.fencing_token)?;
         plant!(WrongTokenReleases => let hold = holds::exclusive(buffer, &self.name)?);
-        let Some(hold) = holds::in_force(buffer, hold)? else {
+        let Some(hold) = holds::if_valid(buffer, hold)? else {
             return Err(wrong_token(buffer, &self.name, self.fencing_token)?.into());
         };
         if session::is_intervention(buffer, hold.session())? {
             let detail = format_args!("token {}", self.fencing_token);
             buffer.intervention = Some(Record::new("Release", &self.name, detail));
         }
-        give_up(buffer, &self.name, &hold)?;
+        release_grant(buffer, &self.name, &hold)?;
         done(ReleaseResponse { revision: buffer.head.revision.value() })
     }
 }
@@ -108,16 +108,16 @@ impl Command for CancelAcquire {
         if let Some(slot) = queue::find_by_call(buffer, call)? {
             let message = "the waiting call was cancelled";
             let cancelled = refusal(Reason::WaitCancelled, message).with("lock", &slot.name);
-            quit(buffer, &slot, cancelled)?;
+            cancel_wait(buffer, &slot, cancelled)?;
         } else if let Some(mut hold) = received_by(buffer, &self.name, call)? {
             match hold.remove_receiver(call) {
-                Removed::Nothing => {}
-                Removed::One => holds::save(buffer, &self.name, &hold),
-                Removed::Last => {
+                ReceiverRemoval::Nothing => {}
+                ReceiverRemoval::One => holds::save(buffer, &self.name, &hold),
+                ReceiverRemoval::Last => {
                     // No client received the grant. A retry that still arrives starts a new
                     // request.
                     dedup::forget(buffer, hold.caller.requester.user, &hold.caller.request_id)?;
-                    give_up(buffer, &self.name, &hold)?;
+                    release_grant(buffer, &self.name, &hold)?;
                 }
             }
         }
@@ -209,11 +209,15 @@ impl Command for BreakRequest {
 pub(crate) fn time_out(buffer: &mut WriteBuffer<'_>, timer: &[u8]) -> Result<(), StoreError> {
     let slot = QueueSlot::of_timer(timer)?;
     let why = held(buffer, &slot.name)?;
-    quit(buffer, &slot, why)
+    cancel_wait(buffer, &slot, why)
 }
 
 /// Removes a position from its queue and completes its call. Its own session ends with it.
-fn quit(buffer: &mut WriteBuffer<'_>, slot: &QueueSlot, why: Refusal) -> Result<(), StoreError> {
+fn cancel_wait(
+    buffer: &mut WriteBuffer<'_>,
+    slot: &QueueSlot,
+    why: Refusal,
+) -> Result<(), StoreError> {
     let waiter = queue::load(buffer, slot)?.expect("every way to a slot is deleted with it");
     leave(buffer, slot, &waiter)?;
     complete(buffer, &waiter.caller, why);
@@ -231,8 +235,10 @@ pub(crate) fn leave_queues(
     why: End,
 ) -> Result<bool, StoreError> {
     let range = queue::session_waits(session).prefix();
-    let (slots, all) = buffer
-        .scan_allowed(&range.start, range.end.as_deref(), |_, row| write_buffer::decode(row))?;
+    let (slots, all) =
+        buffer.scan_within_budget(&range.start, range.end.as_deref(), |_, row| {
+            write_buffer::decode(row)
+        })?;
     for slot in slots {
         let waiter =
             queue::load(buffer, &slot)?.expect("a session's wait is deleted with the slot");
@@ -258,7 +264,7 @@ fn leave(
     if waiter.mode() == Mode::Exclusive && grants > 0 && waiters > 0 {
         // Admission is deferred: a restore empties the queues waiter by waiter, and must grant
         // nothing.
-        admit_later(buffer, &slot.name);
+        schedule_admission(buffer, &slot.name);
     }
     Ok(())
 }
@@ -303,7 +309,7 @@ fn grant_in(buffer: &WriteBuffer<'_>, row: &[u8]) -> Result<(String, Hold), Stor
 }
 
 /// Releases a grant. The session that was opened for it ends with it.
-fn give_up(buffer: &mut WriteBuffer<'_>, name: &str, hold: &Hold) -> Result<(), StoreError> {
+fn release_grant(buffer: &mut WriteBuffer<'_>, name: &str, hold: &Hold) -> Result<(), StoreError> {
     hand_over(buffer, name, hold)?;
     if hold.own_session { ending::end(buffer, &[hold.session()], End::Closed) } else { Ok(()) }
 }
@@ -312,7 +318,7 @@ fn wrong_token(buffer: &WriteBuffer<'_>, name: &str, token: u64) -> Result<Refus
     let refused = |state: &str| {
         refusal(Reason::WrongFencingToken, format!("lock \"{name}\" {state}")).with("lock", name)
     };
-    if let Some(hold) = holds::in_force(buffer, holds::exclusive(buffer, name)?)? {
+    if let Some(hold) = holds::if_valid(buffer, holds::exclusive(buffer, name)?)? {
         let state = format!("is held with token {}, not {token}", hold.fencing_token);
         return Ok(refused(&state).with("fencing_token", hold.fencing_token));
     }

@@ -377,7 +377,7 @@ fn a_grant_takes_the_deadline_back() {
 }
 
 #[test]
-fn many_deadlines_fall_due_over_several_entries() {
+fn many_deadlines_fire_over_several_entries() {
     let mut h = Harness::new();
     granted(&mut h, acquire("a"));
     for _ in 0..100 {

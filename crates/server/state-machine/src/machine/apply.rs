@@ -270,17 +270,17 @@ fn apply_entry(
     shard::follow_instances(buffer)?;
     Work::Step("compaction").begin();
     compaction::step(buffer)?;
-    kv::retention::keep_scheduling(buffer);
+    kv::retention::schedule_compaction(buffer);
     Work::Step("consumer-groups").begin();
     group::sweep(buffer)?;
-    group::keep_counting(buffer);
+    group::continue_counting(buffer);
     Work::Step("decisions").begin();
     transaction::drop_excess(buffer)?;
     Work::Step("usage").begin();
     usage::settle(buffer)?;
-    counting::keep_counting(buffer)?;
+    counting::continue_counting(buffer)?;
     Work::Step("final-checks").begin();
-    timers::keep_working(buffer);
+    timers::schedule_pending_work(buffer);
     check_head(buffer);
     Ok(())
 }
@@ -305,7 +305,7 @@ fn apply_command(
         }
     };
     let origin = command.origin.unwrap_or_default();
-    let op = usable(buffer, data, command.op);
+    let op = supported_op(buffer, data, command.op);
     plant!(UnknownCommandSkipped => let op = op.or(Ok(None)));
     let op = op.map_err(|part| ApplyError::Unknown { index: buffer.index, part })?;
     let decision = match op {
@@ -333,12 +333,16 @@ fn apply_command(
 }
 
 /// The operation, unless it is above the state's level. Fails with what this program does not know.
-fn usable(buffer: &WriteBuffer<'_>, data: &[u8], op: Option<Op>) -> Result<Option<Op>, String> {
+fn supported_op(
+    buffer: &WriteBuffer<'_>,
+    data: &[u8],
+    op: Option<Op>,
+) -> Result<Option<Op>, String> {
     let raised = op.as_ref().and_then(level::level_set_by);
     if let Some(level) = raised.filter(|level| *level > buffer.config.supported_level) {
         return Err(format!("feature level {level}"));
     }
-    let need = level::need(data)?;
+    let need = level::required_level(data)?;
     Ok(op.filter(|_| need.op_level <= buffer.counters.format.max(FIRST_LEVEL)))
 }
 
@@ -353,29 +357,29 @@ fn decide(
     validate(op)?;
     if let Op::CommitQuery(commit) = op {
         // No client waits for a commit, so a query that may not continue is paused instead.
-        let decision =
-            caller::judge_query(buffer, callers, commit).and_then(|()| execute(buffer, call, op));
+        let decision = caller::authorize_query(buffer, callers, commit)
+            .and_then(|()| execute(buffer, call, op));
         return sql::pause_if_refused(buffer, commit, catch_refusal(decision)?);
     }
     // Authorization precedes deduplication, so that a stored outcome goes only to a caller that is
     // still allowed.
-    caller::judge(buffer, op)?;
+    caller::authorize(buffer, op)?;
     let command = command::of(op);
     let request_id = command.policy().request_id();
     if request_id.is_empty() {
         return execute(buffer, call, op);
     }
     let fingerprint = dedup::fingerprint(command);
-    let recalled = dedup::recall(buffer, request_id, fingerprint)?;
+    let recalled = dedup::lookup(buffer, request_id, fingerprint)?;
     if recalled.is_none()
-        && !command.recognizes_itself()
+        && !command.is_self_deduplicating()
         && let Some(refusal) = dedup::refuse_forgotten(buffer, request_id)?
     {
         return Err(refusal.into());
     }
     plant!(RetryAppliedTwice => let recalled = None);
-    if let Some(answer) = recalled {
-        return repeat(buffer, call, command, answer);
+    if let Some(response) = recalled {
+        return replay_outcome(buffer, call, command, response);
     }
     let outcome = execute(buffer, call, op)?;
     if let Some(outcome) = &outcome {
@@ -404,9 +408,9 @@ fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Optio
         return Err(exceeded.into());
     }
     if buffer.head.auth.version != 0
-        && let Some(Outcome { result: Some(answer) }) = &outcome
+        && let Some(Outcome { result: Some(response) }) = &outcome
     {
-        for record in command.audit(buffer, answer) {
+        for record in command.audit(buffer, response) {
             event::audit::append(buffer, record)?;
         }
     }
@@ -415,15 +419,15 @@ fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Optio
 
 /// Responds to a retry with the first attempt's outcome, unless its grant has ended since. A
 /// session that was opened for the grant has its whole TTL from here on, as the response states.
-fn repeat(
+fn replay_outcome(
     buffer: &mut WriteBuffer<'_>,
     call: &Origin,
     command: &dyn Command,
-    answer: Outcome,
+    response: Outcome,
 ) -> Result<Option<Outcome>, Error> {
-    plant!(EndedGrantRepeated => return Ok(Some(answer)));
-    command.confirm(buffer, call, &answer)?;
-    Ok(Some(answer))
+    plant!(EndedGrantRepeated => return Ok(Some(response)));
+    command.confirm(buffer, call, &response)?;
+    Ok(Some(response))
 }
 
 planted_helper! {

@@ -7,7 +7,7 @@
 
 use crate::{
     core::{
-        Error, Names, Requirement, Requires, Rights, View, Wanted, catch_refusal,
+        Error, Names, RequiredAccess, Requirement, Requires, Rights, View, catch_refusal,
         tenant::rows::{UserRow, load_role},
     },
     group, kafka, lock, session, shard,
@@ -24,7 +24,7 @@ use quorate_types::{LogTime, SessionId};
 /// The result of authorizing a request.
 #[derive(Clone, Debug, PartialEq)]
 #[must_use]
-pub enum Verdict {
+pub enum Authorization {
     /// The request may run.
     Allowed,
     /// The request may run, but the mode `enforce` would deny it.
@@ -34,12 +34,12 @@ pub enum Verdict {
 }
 
 /// Authorizes a request at a log time.
-pub(crate) fn judge(
+pub(crate) fn authorize(
     reader: &dyn Reader,
     rights: &Rights,
     request: &dyn Requires,
     now: LogTime,
-) -> Result<Verdict, StoreError> {
+) -> Result<Authorization, StoreError> {
     let mut mode = rights.head.mode;
     let applies = |mode| matches!(mode, Mode::Observe | Mode::Enforce);
     let mut found =
@@ -58,21 +58,21 @@ pub(crate) fn judge(
             (mode, found) = (Mode::Enforce, Err(refusal(Reason::PermissionDenied, message).into()));
         }
         _ if !applies(mode) || rights.is_administrator() || found.is_err() => {}
-        requirement => found = Judge { reader, rights }.check(&requirement),
+        requirement => found = Authorizer { reader, rights }.check(&requirement),
     });
     Ok(match catch_refusal(found)? {
-        Ok(()) => Verdict::Allowed,
-        Err(refusal) if mode == Mode::Enforce => Verdict::Denied(refusal),
-        Err(refusal) => Verdict::Observed(refusal),
+        Ok(()) => Authorization::Allowed,
+        Err(refusal) if mode == Mode::Enforce => Authorization::Denied(refusal),
+        Err(refusal) => Authorization::Observed(refusal),
     })
 }
 
-struct Judge<'a> {
+struct Authorizer<'a> {
     reader: &'a dyn Reader,
     rights: &'a Rights,
 }
 
-impl Judge<'_> {
+impl Authorizer<'_> {
     fn check(&self, requirement: &Requirement<'_>) -> Result<(), Error> {
         let Self { reader, rights } = *self;
         match requirement {
@@ -104,7 +104,11 @@ impl Judge<'_> {
             Requirement::ShardService(name) => match shard::find_set(reader, name)? {
                 Some(set) => {
                     let service = Names::exact(&set.service);
-                    Ok(rights.require(&Wanted::new(Access::Write, Kind::Service, service))?)
+                    Ok(rights.require(&RequiredAccess::new(
+                        Access::Write,
+                        Kind::Service,
+                        service,
+                    ))?)
                 }
                 None => Ok(()),
             },
@@ -115,7 +119,7 @@ impl Judge<'_> {
             Requirement::User(name) => self.user(name),
             Requirement::SelfOrManager(name) if name.is_empty() || *name == rights.user => Ok(()),
             Requirement::SelfOrManager(name) => self.user(name),
-            Requirement::AnyMode | Requirement::Node => unreachable!("`judge` has handled it"),
+            Requirement::AnyMode | Requirement::Node => unreachable!("`authorize` has handled it"),
         }
     }
 
@@ -138,13 +142,17 @@ impl Judge<'_> {
 
     fn manages(&self, name: &str) -> Result<(), Refusal> {
         let namespace = name.split_once('/').map_or("", |(namespace, _)| &name[..=namespace.len()]);
-        self.rights.require(&Wanted::new(Access::Admin, Kind::Cluster, Names::prefix(namespace)))
+        self.rights.require(&RequiredAccess::new(
+            Access::Admin,
+            Kind::Cluster,
+            Names::prefix(namespace),
+        ))
     }
 
     fn role(&self, name: &str) -> Result<(), Error> {
         self.manages(name)?;
         let grants = load_role(self.reader, name)?.unwrap_or_default().grants;
-        Ok(grants.iter().try_for_each(|grant| self.rights.require(&Wanted::of(grant)))?)
+        Ok(grants.iter().try_for_each(|grant| self.rights.require(&RequiredAccess::of(grant)))?)
     }
 
     fn user(&self, name: &str) -> Result<(), Error> {
@@ -166,12 +174,12 @@ impl View {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn judge(
+    pub fn authorize(
         &self,
         rights: &Rights,
         request: &dyn Requires,
         now: LogTime,
-    ) -> Result<Verdict, StoreError> {
-        judge(self.reader().as_ref(), rights, request, now)
+    ) -> Result<Authorization, StoreError> {
+        authorize(self.reader().as_ref(), rights, request, now)
     }
 }

@@ -8,7 +8,7 @@ use crate::{
         Error, Requires, Rights, WriteBuffer, access::cache::RightsCache,
         tenant::resolve::rights_of,
     },
-    machine::authorize::{self, Verdict},
+    machine::authorize::{self, Authorization},
     sql::roster,
 };
 use quorate_proto::{
@@ -39,18 +39,18 @@ impl Callers {
 }
 
 /// Authorizes the current command. A node's own command needs nothing.
-pub(super) fn judge(buffer: &WriteBuffer<'_>, op: &Op) -> Result<(), Error> {
+pub(super) fn authorize(buffer: &WriteBuffer<'_>, op: &Op) -> Result<(), Error> {
     buffer.rights.as_ref().map_or(Ok(()), |rights| enforce(buffer, rights, op))
 }
 
 /// Authorizes the commit of a persistent query as a call of the query's user.
-pub(super) fn judge_query(
+pub(super) fn authorize_query(
     buffer: &WriteBuffer<'_>,
     callers: &mut Callers,
     commit: &CommitQuery,
 ) -> Result<(), Error> {
     if buffer.rights.is_some() {
-        return judge(buffer, &Op::CommitQuery(CommitQuery::default()));
+        return authorize(buffer, &Op::CommitQuery(CommitQuery::default()));
     }
     if buffer.head.auth.mode != Mode::Enforce {
         return Ok(());
@@ -67,8 +67,8 @@ pub(super) fn judge_query(
 }
 
 fn enforce(buffer: &WriteBuffer<'_>, rights: &Rights, request: &dyn Requires) -> Result<(), Error> {
-    match authorize::judge(buffer, rights, request, buffer.now)? {
-        Verdict::Allowed | Verdict::Observed(_) => Ok(()),
-        Verdict::Denied(denial) => Err(denial.into()),
+    match authorize::authorize(buffer, rights, request, buffer.now)? {
+        Authorization::Allowed | Authorization::Observed(_) => Ok(()),
+        Authorization::Denied(denial) => Err(denial.into()),
     }
 }

@@ -320,11 +320,11 @@ fn a_call_with_an_old_handle_neither_changes_the_successor_nor_succeeds() {
                 h.now_ms += 1;
                 h.apply_payload(Payload::Noop);
                 let before = h.state();
-                let answer = done(&mut h, call(old));
-                assert!(is_success(&answer) != Some(true), "{case}: {answer:?}");
+                let response = done(&mut h, call(old));
+                assert!(is_success(&response) != Some(true), "{case}: {response:?}");
                 assert!(h.state() == before, "{case} changed the state");
-                let answer = done(&mut h, call(new));
-                assert!(is_success(&answer) != Some(false), "{case}, new handle: {answer:?}");
+                let response = done(&mut h, call(new));
+                assert!(is_success(&response) != Some(false), "{case}, new handle: {response:?}");
                 assert!(h.state() != before, "{case} has no effect with the new handle either");
                 cases += 1;
             }
@@ -359,8 +359,8 @@ fn the_retry_of_a_registration_that_was_replaced_does_not_succeed() {
 }
 
 /// Whether an answer reports an effect; `None` if it is the same either way.
-fn is_success(answer: &Done) -> Option<bool> {
-    match answer {
+fn is_success(response: &Done) -> Option<bool> {
+    match response {
         // Nodes propose the first kind. The second describes the member that was named.
         Done::Done(_) | Done::RemoveMember(_) => None,
         Done::Refusal(_) => Some(false),
@@ -379,8 +379,8 @@ fn done(h: &mut Harness, op: Op) -> Done {
 }
 
 fn run(h: &mut Harness, op: Op) {
-    let answer = done(h, op);
-    assert!(is_success(&answer) != Some(false), "{answer:?}");
+    let response = done(h, op);
+    assert!(is_success(&response) != Some(false), "{response:?}");
 }
 
 fn open(h: &mut Harness) -> Handle {

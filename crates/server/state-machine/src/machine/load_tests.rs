@@ -5,7 +5,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    COMMAND_VERSION, ChangeFilter, ChangePlace, Keyspace, Selection, View,
+    COMMAND_VERSION, ChangeFilter, ChangePosition, Keyspace, Selection, View,
     testing::{Decided as _, Harness, range},
 };
 use quorate_proto::{
@@ -136,7 +136,7 @@ fn pages_at_a_past_revision_read_a_bounded_part_of_history_and_omit_no_key() {
 fn reads_that_skip_large_rows_end_early() {
     let (mut h, _) = overwritten(16, "small");
     let none = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b"none"));
-    let start = ChangePlace::after(Revision::ZERO);
+    let start = ChangePosition::after(Revision::ZERO);
     let (list, bytes) = reading(&mut h, |_, view| view.changes(&none, start, MIB).decided());
     assert!(list.unwrap().more && bytes < 3 * MIB, "changes: {bytes} bytes");
 

@@ -50,7 +50,7 @@ impl Observer for Areas {
         versions: RangeInclusive<u64>,
         last: Position,
     ) -> Result<(), StoreError> {
-        group::note_removal(buffer, stream, versions)?;
+        group::record_removal(buffer, stream, versions)?;
         sql::inputs::trimmed(buffer, stream, last)
     }
 
@@ -59,7 +59,7 @@ impl Observer for Areas {
         buffer: &mut WriteBuffer<'_>,
         stream: &str,
     ) -> Result<Box<dyn RemovalObserver>, StoreError> {
-        Ok(Box::new(group::Readers::load(buffer, stream)?))
+        Ok(Box::new(group::AffectedGroups::load(buffer, stream)?))
     }
 
     fn events_swept(

@@ -10,7 +10,7 @@ use crate::{
     cluster,
     core::{
         End, Fields, Key, Record, Table, WriteBuffer,
-        budget::Allowance,
+        budget::ReleaseBudget,
         rows::{
             head::{self, HISTORIES, Head},
             write_buffer::{self, Finished},
@@ -50,9 +50,9 @@ pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreErro
     let mut buffer = WriteBuffer::new(store, &config, &Areas, (head, counters), requests);
     buffer.begin();
     // No call waits for this, so all work is done at once.
-    (buffer.allowance, buffer.timed) = (Allowance::unlimited(), true);
+    (buffer.release_budget, buffer.timed) = (ReleaseBudget::unlimited(), true);
     // Queues come first: a lock of an ended session must not go to a caller of the old cluster.
-    carry_over(&mut buffer)?;
+    restore_sessions(&mut buffer)?;
     while buffer.counters.ended_sessions > 0 {
         ending::step(&mut buffer)?;
     }
@@ -74,7 +74,7 @@ pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreErro
 
 /// Keeps the sessions of a restored state and restarts their TTLs. Sessions that were opened to
 /// wait for a lock end, because the nodes that parked those calls no longer exist.
-fn carry_over(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+fn restore_sessions(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     let rows: Vec<(SessionId, SessionRow)> = buffer
         .scan_prefix(Key::of(Table::Session))
         .map(|row| {

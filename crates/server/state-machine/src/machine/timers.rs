@@ -39,20 +39,20 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
                 buffer.clear_timer(deadline, TimerKind::LockAdmission, &key);
                 lock::admit(buffer, &name()?)?;
             }
-            TimerKind::EventAge => retention::grow_old(buffer, &name()?, deadline)?,
+            TimerKind::EventAge => retention::expire_by_age(buffer, &name()?, deadline)?,
             TimerKind::EventSweep => retention::sweep(buffer, deadline)?,
             TimerKind::PrefixPass => {
                 prefixes::continue_pass(buffer, &name()?, deadline)?;
             }
             TimerKind::KeyCompaction => compact::step(buffer, &name()?, deadline)?,
             TimerKind::Erasure => erasure::continue_erasure(buffer, &key, deadline)?,
-            TimerKind::GroupDelivery => group::fall_due(buffer, &name()?, deadline)?,
+            TimerKind::GroupDelivery => group::on_timer(buffer, &name()?, deadline)?,
             TimerKind::GroupCount => group::count(buffer, &name()?, deadline)?,
             TimerKind::QuerySweep => sql::sweep(buffer, &key, deadline)?,
             TimerKind::NamespaceHistory => history::compact(buffer, &key, deadline)?,
-            TimerKind::KeyRetention => kv::retention::fall_due(buffer, &key, deadline)?,
-            TimerKind::DecisionAge => transaction::drop_old(buffer, deadline)?,
-            TimerKind::DecisionHistory => transaction::age_history(buffer, &key, deadline)?,
+            TimerKind::KeyRetention => kv::retention::on_timer(buffer, &key, deadline)?,
+            TimerKind::DecisionAge => transaction::expire_decisions(buffer, deadline)?,
+            TimerKind::DecisionHistory => transaction::expire_history(buffer, &key, deadline)?,
             TimerKind::ShardPass if has_passed => {
                 shard::postpone_pass(buffer, &name()?)?;
             }
@@ -60,7 +60,7 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
                 has_passed = true;
                 shard::run_pass(buffer, &name()?)?;
             }
-            TimerKind::ShardDeadline => shard::fall_due(buffer, &name()?)?,
+            TimerKind::ShardDeadline => shard::on_timer(buffer, &name()?)?,
             TimerKind::KafkaProducers => kafka::expire_producers(buffer, deadline)?,
             TimerKind::KafkaGroup => {
                 kafka::expire_group(buffer, &name()?, deadline)?;
@@ -78,7 +78,7 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
 }
 
 /// Runs after each entry: while there is pending work, a timer ensures that another entry comes.
-pub(super) fn keep_working(buffer: &mut WriteBuffer<'_>) {
+pub(super) fn schedule_pending_work(buffer: &mut WriteBuffer<'_>) {
     let left = buffer.counters.ended_sessions > 0
         || buffer.counters.counting_namespaces > 0
         || compaction::is_behind(buffer)

@@ -41,7 +41,7 @@ pub enum Object {
 
 /// How a command uses a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Use {
+pub enum RowAccess {
     /// The command looks the row up.
     Get,
     /// A scan returns the row.
@@ -52,7 +52,7 @@ pub enum Use {
     Write,
 }
 
-type Used = (Bytes, Option<Bytes>, Use);
+type Used = (Bytes, Option<Bytes>, RowAccess);
 
 struct Recording<'a> {
     reader: &'a dyn Reader,
@@ -67,7 +67,7 @@ impl Recording<'_> {
     fn scanned<'a>(&'a self, rows: Rows<'a>) -> Rows<'a> {
         Box::new(rows.inspect(|row| {
             if let Ok((key, value)) = row {
-                self.record((key.clone(), Some(value.clone()), Use::Scan));
+                self.record((key.clone(), Some(value.clone()), RowAccess::Scan));
             }
         }))
     }
@@ -76,7 +76,7 @@ impl Recording<'_> {
 impl Reader for Recording<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let value = self.reader.get(key)?;
-        self.record((Bytes::copy_from_slice(key), value.clone(), Use::Get));
+        self.record((Bytes::copy_from_slice(key), value.clone(), RowAccess::Get));
         Ok(value)
     }
 
@@ -99,7 +99,7 @@ impl View {
         config: &MachineConfig,
         entry: &Entry,
         (call, op): (&Origin, &Op),
-    ) -> Result<Vec<(Object, Use)>, StoreError> {
+    ) -> Result<Vec<(Object, RowAccess)>, StoreError> {
         let (head, counters) = head::load(self.reader().as_ref())?;
         let reader = Recording { reader: self.reader().as_ref(), rows: Mutex::default() };
         let mut buffer =
@@ -112,27 +112,27 @@ impl View {
         buffer.growth.clear();
         let written = Batch::from(buffer.finish().batch).rows;
         let read = reader.rows.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let written = written.into_iter().map(|(key, value)| (key, value, Use::Write));
+        let written = written.into_iter().map(|(key, value)| (key, value, RowAccess::Write));
         read.into_iter().chain(written).filter_map(|row| object(row).transpose()).collect()
     }
 }
 
-fn object((key, value, mut how): Used) -> Result<Option<(Object, Use)>, StoreError> {
+fn object((key, value, mut how): Used) -> Result<Option<(Object, RowAccess)>, StoreError> {
     let object = match (Table::from_byte(key[0])?.declaration().owner, value) {
-        (Owner::Listed(_), _) if how == Use::Scan => return Ok(None),
+        (Owner::Listed(_), _) if how == RowAccess::Scan => return Ok(None),
         (Owner::Raw(kind) | Owner::Listed(kind), _) => named(kind, &key[1..]),
         (Owner::Escaped(kind), _) => named(kind, &Fields::of_key(&key).name()?),
         (Owner::Part, _) => in_part(Keyspace::from_byte(key[1])?, &key[2..]),
         (Owner::BoundPart, _) => in_part(Keyspace::from_byte(key[9])?, &key[10..]),
         (Owner::Change, Some(row)) => {
             let change = ChangeRow::decode((&key, row))?;
-            if change.keyspace == Keyspace::User && how != Use::Write {
-                how = Use::Value;
+            if change.keyspace == Keyspace::User && how != RowAccess::Write {
+                how = RowAccess::Value;
             }
             in_part(change.keyspace, &change.kv()?.key)
         }
         // Filters pass over the events of other streams, so only writes count.
-        (Owner::Event, Some(row)) if how == Use::Write => {
+        (Owner::Event, Some(row)) if how == RowAccess::Write => {
             named(Kind::Stream, Block::parse(last_number(&key)?, &row)?.stream().as_bytes())
         }
         (Owner::Session, _) => Object::Session(Fields::of_key(&key).u64()?),

@@ -20,7 +20,7 @@ use crate::{
         Command, Disk, End, Error, Fields, Key, Keyspace, Policy, Precheck, QuotaCheck, Rate,
         Record, Require, Requirement, Retry, Table, View, WriteBuffer,
         access::requirement::require_session,
-        budget::Allowance,
+        budget::ReleaseBudget,
         done,
         effect::SessionEffect,
         error::session_not_found,
@@ -91,7 +91,7 @@ impl Command for CloseSessionRequest {
         }
         if buffer.has_level(2) {
             // The response promises a release, whatever the timers of this entry have used.
-            buffer.allowance = Allowance::new(buffer.config.limits.released);
+            buffer.release_budget = ReleaseBudget::new(buffer.config.limits.released);
         }
         end(buffer, &[session], End::Closed)?;
         done(CloseSessionResponse { revision: buffer.head.kv_revision().value() })
@@ -215,7 +215,7 @@ fn release(
     for stage in 0..STAGES.len() {
         let mut released = Vec::with_capacity(left.len());
         for (session, mut row) in left {
-            if take_stage(buffer, session, stage, &mut row)? {
+            if release_stage(buffer, session, stage, &mut row)? {
                 released.push((session, row));
                 continue;
             }
@@ -231,8 +231,9 @@ fn release(
 /// Continues with sessions that ended earlier; runs after each entry.
 pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     if !buffer.timed {
-        buffer.allowance =
-            buffer.allowance.at_most((buffer.config.limits.released / SHARE_OF_WRITERS).max(1));
+        buffer.release_budget = buffer
+            .release_budget
+            .at_most((buffer.config.limits.released / SHARE_OF_WRITERS).max(1));
     }
     for _ in 0..buffer.config.limits.released {
         if buffer.counters.ended_sessions == 0 {
@@ -244,7 +245,7 @@ pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
         let (stage, session) = (usize::from(fields.u8()?), SessionId::new(fields.u64()?));
         let mut row: EndedRow = write_buffer::decode(row)?;
         let before = row.clone();
-        if !take_stage(buffer, session, stage, &mut row)? {
+        if !release_stage(buffer, session, stage, &mut row)? {
             if row != before {
                 buffer.save(key, &row);
             }
@@ -262,7 +263,7 @@ pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
 
 /// Releases as much of one stage as the release budget permits. Returns whether the stage is
 /// complete.
-fn take_stage(
+fn release_stage(
     buffer: &mut WriteBuffer<'_>,
     session: SessionId,
     stage: usize,
@@ -299,8 +300,8 @@ fn release_rows(
         [] => range.start,
         after => page_start(range.start, &keyspace::bound_key(session, keyspace, after)),
     };
-    let (mut keys, all) =
-        buffer.scan_allowed(&start, range.end.as_deref(), |key, _| Ok(key.slice(prefix..)))?;
+    let (mut keys, all) = buffer
+        .scan_within_budget(&start, range.end.as_deref(), |key, _| Ok(key.slice(prefix..)))?;
     for key in &keys {
         if keyspace == Keyspace::Locks {
             buffer.observer.holder_ended(buffer, key, why)?;
@@ -323,7 +324,7 @@ fn release_lease(
     bound: &KeyRange,
     size: LeaseSize,
 ) -> Result<bool, StoreError> {
-    if !buffer.allowance.take_all(size.keys, size.bytes) {
+    if !buffer.release_budget.take_all(size.keys, size.bytes) {
         return Ok(false);
     }
     let rows = buffer.scan(&bound.start, bound.end.as_deref());

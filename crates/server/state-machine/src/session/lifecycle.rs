@@ -168,9 +168,9 @@ impl Command for OpenSessionRequest {
         &self,
         buffer: &mut WriteBuffer<'_>,
         _: &Origin,
-        answer: &Outcome,
+        response: &Outcome,
     ) -> Result<(), Error> {
-        let Some(Answer::OpenSession(opened)) = &answer.result else { return Ok(()) };
+        let Some(Answer::OpenSession(opened)) = &response.result else { return Ok(()) };
         let session = SessionId::new(opened.session_id);
         if restart(buffer, session)? {
             return Ok(());

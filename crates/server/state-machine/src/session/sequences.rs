@@ -50,7 +50,7 @@ pub(super) fn forget_all(
 ) -> Result<bool, StoreError> {
     let start = sequence_key(session, low_water(buffer, session)?);
     let end = Key::of(Table::Sequence).u64(session.value()).prefix().end;
-    let (keys, all) = buffer.scan_allowed(&start, end.as_deref(), |key, _| Ok(key))?;
+    let (keys, all) = buffer.scan_within_budget(&start, end.as_deref(), |key, _| Ok(key))?;
     for key in keys {
         buffer.delete(key);
     }

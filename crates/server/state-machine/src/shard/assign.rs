@@ -35,7 +35,7 @@ pub(super) struct Candidate<'a> {
 
 /// Where a shard is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Placement {
     /// The shard waits for `next`. It cannot be granted during a lock delay.
     Unowned { next: Option<usize>, is_delayed: bool },
     /// `is_replaced` if an earlier session of the member holds it.
@@ -47,7 +47,7 @@ pub(super) enum Place {
 /// A shard.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
-    pub(super) place: Place,
+    pub(super) place: Placement,
     pub(super) pin: Option<usize>,
 }
 
@@ -64,10 +64,11 @@ pub(super) struct Plan {
 pub(super) fn assign(members: &[Candidate<'_>], slots: &[Slot], moves_max: usize) -> Plan {
     let mut balance = Balance::new(members, slots);
     let grants = balance.grants(slots);
-    let moving = slots.iter().filter(|slot| matches!(slot.place, Place::Moving { .. })).count();
+    let moving = slots.iter().filter(|slot| matches!(slot.place, Placement::Moving { .. })).count();
     let limit = moves_max.saturating_sub(moving);
     plant!(ShardMovesNotLimited => let limit = usize::MAX);
-    let moves = if balance.best == Role::Active { balance.moves(slots, limit) } else { Vec::new() };
+    let moves =
+        if balance.best_role == Role::Active { balance.moves(slots, limit) } else { Vec::new() };
     Plan { grants, moves }
 }
 
@@ -75,18 +76,22 @@ pub(super) fn assign(members: &[Candidate<'_>], slots: &[Slot], moves_max: usize
 struct Balance<'a> {
     members: &'a [Candidate<'a>],
     /// The role of the members that receive shards.
-    best: Role,
+    best_role: Role,
     /// The shards of each member beyond its share; negative if it has too few.
     excess: Vec<i64>,
     /// The members that receive shards, by excess: once in their zone, and once without a zone.
-    takers: BTreeSet<(Option<&'a str>, i64, usize)>,
+    recipients: BTreeSet<(Option<&'a str>, i64, usize)>,
 }
 
 impl<'a> Balance<'a> {
     fn new(members: &'a [Candidate<'a>], slots: &[Slot]) -> Self {
-        let best = members.iter().map(|member| member.role).min().unwrap_or(Role::Excluded);
-        let mut balance =
-            Self { members, best, excess: vec![0; members.len()], takers: BTreeSet::new() };
+        let best_role = members.iter().map(|member| member.role).min().unwrap_or(Role::Excluded);
+        let mut balance = Self {
+            members,
+            best_role,
+            excess: vec![0; members.len()],
+            recipients: BTreeSet::new(),
+        };
         let mut total = 0;
         for slot in slots {
             if balance.pin(slot).is_none() {
@@ -98,25 +103,27 @@ impl<'a> Balance<'a> {
         }
         balance.subtract_shares(total);
         for (at, member) in members.iter().enumerate() {
-            if balance.takes(at) {
+            if balance.is_recipient(at) {
                 let excess = balance.excess[at];
-                balance.takers.extend([None, Some(member.zone)].map(|zone| (zone, excess, at)));
+                balance.recipients.extend([None, Some(member.zone)].map(|zone| (zone, excess, at)));
             }
         }
         balance
     }
 
-    fn takes(&self, member: usize) -> bool {
-        self.best != Role::Excluded && self.members[member].role == self.best
+    fn is_recipient(&self, member: usize) -> bool {
+        self.best_role != Role::Excluded && self.members[member].role == self.best_role
     }
 
     /// The member that a shard counts for.
     fn holder(&self, slot: &Slot) -> Option<usize> {
         match slot.place {
-            Place::Unowned { next, .. } => {
-                next.filter(|next| self.takes(*next) || self.members[*next].is_in_grace)
+            Placement::Unowned { next, .. } => {
+                next.filter(|next| self.is_recipient(*next) || self.members[*next].is_in_grace)
             }
-            Place::Owned { owner: member, .. } | Place::Moving { next: member } => Some(member),
+            Placement::Owned { owner: member, .. } | Placement::Moving { next: member } => {
+                Some(member)
+            }
         }
     }
 
@@ -132,7 +139,7 @@ impl<'a> Balance<'a> {
     /// already, which saves a move each, and then by the largest remainder.
     fn subtract_shares(&mut self, total: i64) {
         let weight = |(at, member): (usize, &Candidate<'_>)| {
-            let has_share = self.takes(at) || member.is_in_grace && member.had_share;
+            let has_share = self.is_recipient(at) || member.is_in_grace && member.had_share;
             plant!(ShardWeightsIgnored if has_share => return 1);
             if has_share { i64::from(member.weight) } else { 0 }
         };
@@ -158,33 +165,34 @@ impl<'a> Balance<'a> {
         let excess = self.excess[member];
         self.excess[member] += change;
         for zone in [None, Some(self.members[member].zone)] {
-            if self.takers.remove(&(zone, excess, member)) {
-                self.takers.insert((zone, excess + change, member));
+            if self.recipients.remove(&(zone, excess, member)) {
+                self.recipients.insert((zone, excess + change, member));
             }
         }
     }
 
     /// The recipient with the smallest excess in a zone, or in all.
-    fn emptiest(&self, zone: Option<&'a str>) -> Option<usize> {
-        let first = self.takers.range((zone, i64::MIN, 0)..).next();
+    fn least_loaded(&self, zone: Option<&'a str>) -> Option<usize> {
+        let first = self.recipients.range((zone, i64::MIN, 0)..).next();
         first.filter(|(of, ..)| *of == zone).map(|(.., member)| *member)
     }
 
     /// The least loaded recipient, if it has less than its share.
-    fn lacking(&self, zone: Option<&'a str>) -> Option<usize> {
-        self.emptiest(zone).filter(|member| self.excess[*member] < 0)
+    fn most_underloaded(&self, zone: Option<&'a str>) -> Option<usize> {
+        self.least_loaded(zone).filter(|member| self.excess[*member] < 0)
     }
 
     /// The recipient for a shard that must be assigned. It exceeds its share if only members in a
     /// grace lack shards.
-    fn receiver(&self, giver: Option<usize>) -> Option<usize> {
-        self.lacking(giver.map(|giver| self.members[giver].zone)).or_else(|| self.emptiest(None))
+    fn receiver(&self, donor: Option<usize>) -> Option<usize> {
+        self.most_underloaded(donor.map(|donor| self.members[donor].zone))
+            .or_else(|| self.least_loaded(None))
     }
 
     fn grants(&mut self, slots: &[Slot]) -> Vec<(usize, usize)> {
         let mut grants = Vec::new();
         for (shard, slot) in slots.iter().enumerate() {
-            let Place::Unowned { next, is_delayed: false } = slot.place else { continue };
+            let Placement::Unowned { next, is_delayed: false } = slot.place else { continue };
             if let Some(member) = self.pin(slot).or_else(|| self.holder(slot)) {
                 if self.members[member].role != Role::Excluded {
                     grants.push((shard, member));
@@ -200,7 +208,7 @@ impl<'a> Balance<'a> {
     fn moves(&mut self, slots: &[Slot], limit: usize) -> Vec<(usize, usize)> {
         let (mut forced, mut optional) = (Vec::new(), Vec::new());
         for (shard, slot) in slots.iter().enumerate() {
-            let Place::Owned { owner, is_replaced } = slot.place else { continue };
+            let Placement::Owned { owner, is_replaced } = slot.place else { continue };
             let Candidate { role, is_in_grace, .. } = self.members[owner];
             match self.pin(slot) {
                 Some(pin) if pin == owner && (is_in_grace || !is_replaced) => {}
@@ -215,7 +223,8 @@ impl<'a> Balance<'a> {
         for (_, shard, owner, pin) in forced.into_iter().take(limit) {
             if let Some(pin) = pin {
                 moves.push((shard, pin));
-            } else if self.takes(owner) && (self.excess[owner] <= 0 || self.lacking(None).is_none())
+            } else if self.is_recipient(owner)
+                && (self.excess[owner] <= 0 || self.most_underloaded(None).is_none())
             {
                 moves.push((shard, owner));
             } else if let Some(member) = self.receiver(Some(owner)) {
@@ -230,7 +239,7 @@ impl<'a> Balance<'a> {
                     return false;
                 }
                 let zone = is_within_zone.then_some(self.members[owner].zone);
-                let Some(member) = self.lacking(zone) else { return true };
+                let Some(member) = self.most_underloaded(zone) else { return true };
                 self.add(owner, -1);
                 self.add(member, 1);
                 moves.push((shard, member));

@@ -67,8 +67,8 @@ impl Command for DefineRequest {
         }
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        match answer {
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        match response {
             // Each member may send `if_not_exists` when self starts.
             Answer::DefineShards(DefineResponse { set: Some(set), created })
                 if *created || !self.if_not_exists =>

@@ -20,7 +20,7 @@ pub(crate) use pass::run_pass;
 pub use read::{ShardCounts, shard_event};
 pub(crate) use rows::find_set;
 pub use rows::shard_rows;
-pub(crate) use schedule::{fall_due, follow_instances, grant_ended, postpone_pass};
+pub(crate) use schedule::{follow_instances, grant_ended, on_timer, postpone_pass};
 
 #[cfg(test)]
 mod tests;

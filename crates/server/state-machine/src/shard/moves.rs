@@ -32,11 +32,11 @@ impl ShardRow {
         assert!(token > self.shard.fencing_token, "the token of \"{name}\" must grow");
         (self.shard.owner, self.shard.session_id, self.shard.fencing_token) =
             (id, session_id, token);
-        self.stay(buffer, set)
+        self.cancel_move(buffer, set)
     }
 
     /// Ends a move, and leaves the shard with its present owner.
-    pub(super) fn stay(
+    pub(super) fn cancel_move(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
         set: &ShardSet,

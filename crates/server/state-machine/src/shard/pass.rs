@@ -5,7 +5,7 @@
 //! requests another pass, which decides again.
 
 use super::{
-    assign::{Place, Plan, Slot, assign},
+    assign::{Placement, Plan, Slot, assign},
     members,
     rows::{self, Control, MemberRow, Part, ShardRow},
     schedule::{clear_pass, request_pass, set_deadline},
@@ -44,9 +44,9 @@ pub(crate) fn run_pass(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), S
     };
     let broken = pass.end_steps(buffer)?;
     let plan = pass.plan(buffer)?;
-    let mut allowance = CHANGES_PER_PASS;
-    let moves = pass.execute(buffer, &plan, &mut allowance)?;
-    let removed = pass.remove_members(buffer, &mut allowance)?;
+    let mut changes_left = CHANGES_PER_PASS;
+    let moves = pass.execute(buffer, &plan, &mut changes_left)?;
+    let removed = pass.remove_members(buffer, &mut changes_left)?;
 
     // A broken lock has requested the next pass since the row was read.
     let mut control = Control::load(buffer, name)?;
@@ -58,7 +58,7 @@ pub(crate) fn run_pass(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), S
     control.save(buffer, name);
     set_deadline(buffer, name, pass.deadline())?;
     // A shard that has just returned to its member may be a surplus, which only the next plan moves.
-    if allowance == 0 || !plan.grants.is_empty() { request_pass(buffer, name) } else { Ok(()) }
+    if changes_left == 0 || !plan.grants.is_empty() { request_pass(buffer, name) } else { Ok(()) }
 }
 
 /// The rows of a set during a pass.
@@ -95,14 +95,14 @@ impl Pass {
                         && pin.map_or(is_active, |_| shard.pin == shard.next)
                 });
                 if !is_wanted {
-                    row.stay(buffer, set)?;
+                    row.cancel_move(buffer, set)?;
                 } else if is_overdue {
                     row.enter(buffer, &set.name, State::Releasing)?;
                 }
             } else if is_overdue {
                 plant!(ShardTimeoutWithoutBreak => shard.owner.clone_from(&shard.next));
                 plant!(ShardTimeoutWithoutBreak => shard.session_id = shard.next_session_id);
-                plant!(ShardTimeoutWithoutBreak => { row.stay(buffer, set)?; continue });
+                plant!(ShardTimeoutWithoutBreak => { row.cancel_move(buffer, set)?; continue });
                 tracing::warn!(
                     set = ?set.name, shard = shard.number, owner = ?shard.owner,
                     fencing_token = shard.fencing_token, index = %buffer.index,
@@ -124,10 +124,12 @@ impl Pass {
                 State::Owned => {
                     let owner = known(&shard.owner)?;
                     let is_replaced = members[owner].member.session_id != shard.session_id;
-                    Place::Owned { owner, is_replaced }
+                    Placement::Owned { owner, is_replaced }
                 }
-                State::Preparing | State::Releasing => Place::Moving { next: known(&shard.next)? },
-                State::Unowned | State::Unspecified => Place::Unowned {
+                State::Preparing | State::Releasing => {
+                    Placement::Moving { next: known(&shard.next)? }
+                }
+                State::Unowned | State::Unspecified => Placement::Unowned {
                     next: find(members, &shard.next),
                     is_delayed: lock::is_taken(buffer, &shard_lock(&self.set.name, shard.number))?,
                 },
@@ -145,11 +147,11 @@ impl Pass {
         &mut self,
         buffer: &mut WriteBuffer<'_>,
         plan: &Plan,
-        allowance: &mut usize,
+        changes_left: &mut usize,
     ) -> Result<u64, StoreError> {
         let mut moves = 0;
-        for &(shard, member) in plan.grants.iter().chain(&plan.moves).take(*allowance) {
-            *allowance -= 1;
+        for &(shard, member) in plan.grants.iter().chain(&plan.moves).take(*changes_left) {
+            *changes_left -= 1;
             let (row, member) = (&mut self.shards[shard], &self.members[member].member);
             let (id, session_id) = (member.instance_id.clone(), member.session_id);
             if row.shard.state() == State::Owned {
@@ -168,7 +170,7 @@ impl Pass {
     fn remove_members(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
-        allowance: &mut usize,
+        changes_left: &mut usize,
     ) -> Result<u32, StoreError> {
         let is_gone = |at: usize| {
             self.members[at].member.state() == member::State::Absent
@@ -178,8 +180,8 @@ impl Pass {
         for row in &mut self.shards {
             let is_abandoned = row.shard.state() == State::Unowned
                 && find(&self.members, &row.shard.next).is_some_and(is_gone);
-            if is_abandoned && *allowance > 0 {
-                *allowance -= 1;
+            if is_abandoned && *changes_left > 0 {
+                *changes_left -= 1;
                 row.shard.next.clear();
                 row.save(buffer, &self.set.name)?;
             }

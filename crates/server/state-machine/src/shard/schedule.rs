@@ -25,24 +25,25 @@ pub(super) fn request_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<()
     if control.pass_ms != 0 {
         return Ok(());
     }
-    control.pass_ms = next_turn(buffer)?.max(buffer.now.as_millis().saturating_add(PASS_DELAY_MS));
-    set_next_turn(buffer, control.pass_ms.saturating_add(turn_length(control)));
+    control.pass_ms =
+        next_slot_start(buffer)?.max(buffer.now.as_millis().saturating_add(PASS_DELAY_MS));
+    set_next_slot_start(buffer, control.pass_ms.saturating_add(slot_length(control)));
     buffer.set_timer(LogTime::from_millis(control.pass_ms), TimerKind::ShardPass, set.as_bytes());
     control.save(buffer, set);
     Ok(())
 }
 
 /// When the last assigned time slot ends, in milliseconds of log time.
-fn next_turn(buffer: &WriteBuffer<'_>) -> Result<u64, StoreError> {
+fn next_slot_start(buffer: &WriteBuffer<'_>) -> Result<u64, StoreError> {
     buffer.get(&Key::of(Table::ShardTurn))?.map_or(Ok(0), |row| Fields::of_value(&row).u64())
 }
 
-fn set_next_turn(buffer: &mut WriteBuffer<'_>, start_ms: u64) {
+fn set_next_slot_start(buffer: &mut WriteBuffer<'_>, start_ms: u64) {
     buffer.put_copy(Key::of(Table::ShardTurn), &start_ms.to_be_bytes());
 }
 
 /// The length of a set's time slot, in milliseconds.
-fn turn_length(control: Control) -> u64 {
+fn slot_length(control: Control) -> u64 {
     u64::from(control.shards + control.members).div_ceil(ROWS_PER_MS)
 }
 
@@ -51,8 +52,8 @@ fn turn_length(control: Control) -> u64 {
 pub(super) fn cancel_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<(), StoreError> {
     let control = Control::load(buffer, set)?;
     if control.pass_ms != 0 {
-        let start_ms = next_turn(buffer)?.saturating_sub(turn_length(control));
-        set_next_turn(buffer, start_ms);
+        let start_ms = next_slot_start(buffer)?.saturating_sub(slot_length(control));
+        set_next_slot_start(buffer, start_ms);
     }
     clear_pass(buffer, set)
 }
@@ -98,7 +99,7 @@ pub(super) fn set_deadline(
 }
 
 /// Handles the timer of a set's deadline.
-pub(crate) fn fall_due(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<(), StoreError> {
+pub(crate) fn on_timer(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<(), StoreError> {
     set_deadline(buffer, set, 0)?;
     request_pass(buffer, set)
 }

@@ -174,8 +174,8 @@ impl Command for CreateDefinitions {
         self.members.requires(require);
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        match (answer, self.members.first().map(|first| &first.definition)) {
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        match (response, self.members.first().map(|first| &first.definition)) {
             (Answer::CatalogChanged(done), Some(Some(new))) if done.replaced => {
                 vec![Record::new("DropDefinition", &new.name, "replaced")]
             }
@@ -209,7 +209,7 @@ fn text_only(member: &CreateDefinition) -> CreateDefinition {
     CreateDefinition { definition: member.definition.as_ref().map(text), ..Default::default() }
 }
 
-fn stated(member: &CreateDefinition) -> &Definition {
+fn definition_of(member: &CreateDefinition) -> &Definition {
     member.definition.as_ref().expect(CHECKED)
 }
 
@@ -225,7 +225,7 @@ fn create(
     or_replace: bool,
 ) -> Result<Option<Outcome>, Error> {
     let mut all = load_all(buffer)?;
-    let first = stated(&members[0]);
+    let first = definition_of(&members[0]);
     let old = find(&all, &first.name).filter(|old| or_replace && old.kind == first.kind);
     if old.is_some_and(|old| old.sql == first.sql) {
         return changed(false);
@@ -234,7 +234,8 @@ fn create(
     let exists = |all: &[Definition], new: &Definition| {
         find(all, &new.name).is_some_and(|old| old.kind == new.kind)
     };
-    let mut needed = members.iter().filter(|it| !(it.if_not_exists && exists(&all, stated(it))));
+    let mut needed =
+        members.iter().filter(|it| !(it.if_not_exists && exists(&all, definition_of(it))));
     let mut checked = needed.try_for_each(|it| check_uses(&all, it));
     if or_replace {
         checked = checked.and_then(|()| check_readers(buffer, &all, members, replaced));
@@ -246,7 +247,7 @@ fn create(
         let new = Definition {
             id: buffer.entry_number() + if or_replace { 0 } else { number << MEMBER_SHIFT },
             create_time: Some(buffer.time_of_day().to_timestamp()),
-            ..stated(member).clone()
+            ..definition_of(member).clone()
         };
         let found = all.binary_search_by_key(&&new.name, |other| &other.name);
         plant!(StatementSetInPart if found.is_ok() && members.len() > 1 => continue);
@@ -276,7 +277,7 @@ fn create(
         }
         buffer.save(key(&new.name), &new);
         all.insert(at, new);
-        created.push(stated(member));
+        created.push(definition_of(member));
     }
     if created.is_empty() {
         return changed(false);
@@ -303,7 +304,7 @@ fn outdated(name: &str) -> Refusal {
 }
 
 fn check_uses(all: &[Definition], member: &CreateDefinition) -> Result<(), Refusal> {
-    for (name, id) in stated(member).uses.iter().zip(&member.used_ids) {
+    for (name, id) in definition_of(member).uses.iter().zip(&member.used_ids) {
         if find(all, name).is_none_or(|used| used.id != *id) {
             plant!(OutdatedStatementCounts => continue);
             return Err(outdated(name));
@@ -319,8 +320,8 @@ fn check_readers(
     members: &[CreateDefinition],
     replaces: bool,
 ) -> Result<(), Refusal> {
-    let name = &stated(&members[0]).name;
-    let checked = || members[1..].iter().map(stated);
+    let name = &definition_of(&members[0]).name;
+    let checked = || members[1..].iter().map(definition_of);
     let is_current = |it: &Definition| find(all, &it.name).is_some_and(|now| now.id == it.id);
     if let Some(view) = checked().find(|it| !is_current(it)) {
         return Err(outdated(&view.name));
@@ -421,8 +422,8 @@ impl Command for DropDefinition {
         require(Requirement::write(Kind::Sql, &self.name));
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        match answer {
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        match response {
             Answer::CatalogChanged(drop) if drop.changed => {
                 vec![Record::new("DropDefinition", &self.name, "")]
             }

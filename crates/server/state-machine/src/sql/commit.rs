@@ -101,7 +101,7 @@ struct Chunk {
 impl QueryRow {
     /// Whether committed output has to be appended before the next commit.
     #[must_use]
-    pub const fn owes_output(&self) -> bool {
+    pub const fn has_pending_output(&self) -> bool {
         self.output_from < self.output_to
     }
 
@@ -169,7 +169,7 @@ impl Command for CommitQuery {
         if !is_owner || !is_next {
             return done(Done {});
         }
-        let append = if !row.owes_output() {
+        let append = if !row.has_pending_output() {
             store(buffer, &mut row, self, &query.streams.output)
         } else if self.state.is_empty() && self.events.is_empty() && self.progress.is_none() {
             Some(take_output(buffer, &mut row, id)?)
@@ -183,7 +183,7 @@ impl Command for CommitQuery {
             // `pause_if_refused` pauses the query.
             appended?;
         }
-        if query.draining && !row.owes_output() {
+        if query.draining && !row.has_pending_output() {
             query.draining = false;
             query.disown();
             roster.save(buffer)?;

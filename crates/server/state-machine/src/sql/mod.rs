@@ -15,6 +15,6 @@ mod tests;
 pub use catalog::{MEMBERS_MAX, SQL_BYTES_MAX, definition_not_found, kind_name};
 pub use commit::QueryRow;
 pub(crate) use commit::sweep;
-pub use roster::{Assignment, OFFER_TTL, Share};
+pub use roster::{Assignment, OFFER_TTL, QueryShare};
 pub use status::REASON_BYTES_MAX;
 pub(crate) use status::pause_if_refused;

@@ -135,11 +135,12 @@ impl Roster {
     fn assign_one(&mut self, epoch: u64) -> Option<()> {
         let count = |node| self.queries.iter().filter(|query| query.node == node).count();
         let counts = self.offers.keys().map(|&node| (count(node), node));
-        let ((fewest, idlest), (most, busiest)) = (counts.clone().min()?, counts.max()?);
+        let ((min_count, least_loaded), (max_count, most_loaded)) =
+            (counts.clone().min()?, counts.max()?);
         let of =
             |node| self.queries.iter().position(|query| query.node == node && query.needs_owner());
-        let at = of(0).or_else(|| of(busiest).filter(|_| most > fewest + 1))?;
-        (self.queries[at].node, self.queries[at].epoch) = (idlest, epoch);
+        let at = of(0).or_else(|| of(most_loaded).filter(|_| max_count > min_count + 1))?;
+        (self.queries[at].node, self.queries[at].epoch) = (least_loaded, epoch);
         Some(())
     }
 }
@@ -190,7 +191,7 @@ pub(crate) fn disown(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
 
 /// What one node has to do for persistent queries.
 #[derive(Clone, Debug, Default)]
-pub struct Share {
+pub struct QueryShare {
     /// Whether any query needs an owner, so that the node has to renew its session.
     pub is_needed: bool,
     /// How many queries of the cluster are paused.
@@ -208,19 +209,19 @@ impl View {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn query_share(&self, node: NodeId, session: SessionId) -> Result<Share, StoreError> {
+    pub fn query_share(&self, node: NodeId, session: SessionId) -> Result<QueryShare, StoreError> {
         let (node_id, session_id) = (node.value(), session.value());
         let mut roster = Roster::load(self.reader().as_ref())?;
         let paused = roster.queries.iter().filter(|query| query.paused).count();
         if !roster.queries.iter().any(Assignment::needs_owner) {
-            return Ok(Share { paused, ..Share::default() });
+            return Ok(QueryShare { paused, ..QueryShare::default() });
         }
         let expired = roster.remove_expired(self.reader().as_ref())?;
         let offered = roster.offers.get(&node_id) == Some(&session_id);
         roster.queries.retain(|query| offered && query.node == node_id);
         let assign =
             (expired || !offered).then_some(AssignQueries { node_id, session_id, leaves: false });
-        Ok(Share { is_needed: true, paused, assign, queries: roster.queries })
+        Ok(QueryShare { is_needed: true, paused, assign, queries: roster.queries })
     }
 }
 

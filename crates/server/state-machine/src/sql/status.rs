@@ -7,8 +7,8 @@ use super::{
     roster::{self, Assignment, Roster},
 };
 use crate::core::{
-    Command, Disk, Error, Names, Policy, Precheck, QuotaCheck, Rate, Record, Require, Requirement,
-    Retry, View, Wanted, WriteBuffer, done,
+    Command, Disk, Error, Names, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+    RequiredAccess, Requirement, Retry, View, WriteBuffer, done,
     limits::{STREAM_BYTES_MAX, check_size, check_text},
     rows::page::page_size,
     tenant::rows::UserRow,
@@ -83,7 +83,7 @@ fn pause(
     reason.clone_into(&mut row.reason);
     buffer.save(query_key(id), &row);
     for query in roster.queries.iter_mut().filter(|query| query.id == id) {
-        (query.paused, query.draining) = (true, drains && row.owes_output());
+        (query.paused, query.draining) = (true, drains && row.has_pending_output());
         query.disown();
     }
     roster.save(buffer)
@@ -205,7 +205,7 @@ impl View {
             let exact = query.streams.inputs.iter().map(Names::exact);
             let mut inputs = exact.chain(query.streams.input_prefixes.iter().map(Names::prefix));
             let denial = inputs.find_map(|names| {
-                viewer?.require(&Wanted::new(Access::Read, Kind::Stream, names)).err()
+                viewer?.require(&RequiredAccess::new(Access::Read, Kind::Stream, names)).err()
             });
             // These two fields may quote events.
             if let Some(denial) = denial {
@@ -222,7 +222,7 @@ impl View {
                 _ => QueryState::Running,
             };
             let mut progress = row.progress.clone();
-            progress.caught_up &= state == QueryState::Running && !row.owes_output();
+            progress.caught_up &= state == QueryState::Running && !row.has_pending_output();
             page.queries.push(QueryStatus {
                 name: query.name,
                 state: state.into(),

@@ -18,7 +18,7 @@ use crate::{
     dedup,
     event::{
         span::spans,
-        stream::{StreamRow, owing_key},
+        stream::{StreamRow, unswept_key},
     },
     group, kafka, lock, transaction,
 };
@@ -106,8 +106,8 @@ impl Recount<'_> {
             counted_position: _,
             counting: _,
             auth_id: _,
-            request_turn: _,
-            aged_window: _,
+            request_tick: _,
+            last_expired_window: _,
         } = *counters;
         let current = |keyspace: Keyspace| Key::of(Table::Current).u8(keyspace.byte());
         self.equal_rows("keys", keys, current(Keyspace::User))?;
@@ -145,8 +145,12 @@ impl Recount<'_> {
             }
             self.equal(&format!("the events of {name:?}"), row.events_stored, events)?;
             self.equal(&format!("the bytes of {name:?}"), row.bytes_stored, bytes)?;
-            let is_listed = self.reader.get(&owing_key(&name))?.is_some();
-            self.equal(&format!("the sweeps of {name:?}"), row.owes().into(), is_listed.into())?;
+            let is_listed = self.reader.get(&unswept_key(&name))?.is_some();
+            self.equal(
+                &format!("the sweeps of {name:?}"),
+                row.has_unswept_rows().into(),
+                is_listed.into(),
+            )?;
         }
         self.equal_rows("the blocks of all streams", blocks, Key::of(Table::Event))
     }

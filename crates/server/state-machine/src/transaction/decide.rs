@@ -7,8 +7,8 @@
 use crate::{
     core::{
         CHECKED, Command, Disk, Error, Names, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record,
-        Require, Requirement, Requires, Retry, Wanted, WriteBuffer,
-        audit::shown,
+        Require, RequiredAccess, Requirement, Requires, Retry, WriteBuffer,
+        audit::key_text,
         done, invalid,
         limits::{check_size, too_many},
         tenant::resolve::rights_of,
@@ -31,7 +31,7 @@ use quorate_store::StoreError;
 use quorate_types::{TransactionId, plant};
 
 use super::{
-    id_state::{Standing, not_found},
+    id_state::{IdState, not_found},
     retention,
     rows::{
         BRANCHES_MAX, DecisionRow, check_name, check_resource, decision_key, encode_branch,
@@ -107,15 +107,15 @@ impl Command for CommitRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let id = parse_id(&self.transaction_id).expect(CHECKED);
-        let mut standing = Standing::of_assigned(buffer, id, buffer.entry_number())?;
-        if standing.is_foreign(buffer.rights.as_deref()) {
+        let mut id_state = IdState::of_assigned(buffer, id, buffer.entry_number())?;
+        if id_state.is_foreign(buffer.rights.as_deref()) {
             return Err(not_found(id).into());
         }
-        let user = match &standing {
-            Standing::Undecided(session) => Some(session.user),
+        let user = match &id_state {
+            IdState::Undecided(session) => Some(session.user),
             _ => None,
         };
-        plant!(CommitWithoutSession if matches!(standing, Standing::SessionEnded) => let user = Some(buffer.requester().user));
+        plant!(CommitWithoutSession if matches!(id_state, IdState::SessionEnded) => let user = Some(buffer.requester().user));
         if let Some(user) = user {
             let row = match commit(buffer, id, self) {
                 Err(Error::Refused(refusal)) if refusal.reason() != Reason::TooLarge => {
@@ -127,9 +127,9 @@ impl Command for CommitRequest {
                 plant!(FailedConditionRefused => return Err(refusal(Reason::WrongExpectedVersion, row.reason).into()));
                 buffer.rollback();
             }
-            standing = store(buffer, id, DecisionRow { user, ..row });
+            id_state = store(buffer, id, DecisionRow { user, ..row });
         }
-        done(CommitResponse { transaction: Some(standing.describe(id, &buffer.head, None)) })
+        done(CommitResponse { transaction: Some(id_state.describe(id, &buffer.head, None)) })
     }
 }
 
@@ -206,27 +206,27 @@ impl Command for AbortRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         if is_intervention(buffer, self)? {
-            let reason = shown(self.reason.as_bytes());
+            let reason = key_text(self.reason.as_bytes());
             buffer.intervention =
                 Some(Record::new("AbortTransaction", &self.transaction_id, reason));
         }
         let id = parse_id(&self.transaction_id).expect(CHECKED);
-        let mut standing = Standing::of_assigned(buffer, id, buffer.entry_number())?;
-        if standing.is_foreign(buffer.rights.as_deref())
-            && !may_use(buffer, &standing, &self.resource)?
+        let mut id_state = IdState::of_assigned(buffer, id, buffer.entry_number())?;
+        if id_state.is_foreign(buffer.rights.as_deref())
+            && !may_use(buffer, &id_state, &self.resource)?
         {
             return Err(not_found(id).into());
         }
-        if let Standing::Undecided(session) = &standing {
+        if let IdState::Undecided(session) = &id_state {
             let reason = if self.reason.is_empty() {
                 "an abort was requested"
             } else {
                 self.reason.as_str()
             };
             let row = DecisionRow { user: session.user, ..aborted("REQUESTED", reason) };
-            standing = store(buffer, id, row);
+            id_state = store(buffer, id, row);
         }
-        let transaction = standing.describe(id, &buffer.head, buffer.rights.as_deref());
+        let transaction = id_state.describe(id, &buffer.head, buffer.rights.as_deref());
         done(AbortResponse { transaction: Some(transaction) })
     }
 }
@@ -235,19 +235,19 @@ impl Command for AbortRequest {
 /// one has prepared, so the grants of its user decide.
 fn may_use(
     buffer: &WriteBuffer<'_>,
-    standing: &Standing,
+    id_state: &IdState,
     resource: &str,
 ) -> Result<bool, StoreError> {
     if resource.is_empty() {
         return Ok(false);
     }
-    if let Standing::Decided(row) = standing
+    if let IdState::Decided(row) = id_state
         && row.branches.iter().flat_map(|branch| &branch.resource).any(|it| it.name == resource)
     {
         return Ok(true);
     }
-    let user = Actor { user_id: standing.user().unwrap_or_default(), credential_id: 0 };
-    let wanted = Wanted::new(Access::Write, Kind::Resource, Names::exact(resource));
+    let user = Actor { user_id: id_state.user().unwrap_or_default(), credential_id: 0 };
+    let wanted = RequiredAccess::new(Access::Write, Kind::Resource, Names::exact(resource));
     Ok(rights_of(buffer, &buffer.head, user)?.allows(&wanted))
 }
 
@@ -256,8 +256,8 @@ fn is_intervention(buffer: &WriteBuffer<'_>, request: &AbortRequest) -> Result<b
     let Some(rights) = buffer.rights.as_ref().filter(|_| buffer.head.auth.version != 0) else {
         return Ok(false);
     };
-    let standing = Standing::of(buffer, parse_id(&request.transaction_id).expect(CHECKED))?;
-    Ok(matches!(standing, Standing::Undecided(session) if session.user != rights.actor().user_id))
+    let id_state = IdState::of(buffer, parse_id(&request.transaction_id).expect(CHECKED))?;
+    Ok(matches!(id_state, IdState::Undecided(session) if session.user != rights.actor().user_id))
 }
 
 /// Replaces the name of a stream in the reason of a stored abort, which may quote a refused append.
@@ -281,7 +281,7 @@ fn aborted(cause: &str, reason: &str) -> DecisionRow {
     }
 }
 
-fn store(buffer: &mut WriteBuffer<'_>, id: TransactionId, mut row: DecisionRow) -> Standing {
+fn store(buffer: &mut WriteBuffer<'_>, id: TransactionId, mut row: DecisionRow) -> IdState {
     row.time_ms = buffer.now.as_millis();
     buffer.save(decision_key(id), &row);
     buffer.counters.decisions.commits += u64::from(row.is_committed());
@@ -289,5 +289,5 @@ fn store(buffer: &mut WriteBuffer<'_>, id: TransactionId, mut row: DecisionRow) 
     if row.is_finished() {
         retention::finished(buffer, id, &row);
     }
-    Standing::Decided(row)
+    IdState::Decided(row)
 }

@@ -23,7 +23,7 @@ use quorate_types::{LogTime, TransactionId, plant};
 use super::rows::{DecisionRow, HistoryRow, decision_key, history_key};
 
 /// The state of a transaction id. The first variant that applies is chosen.
-pub(super) enum Standing {
+pub(super) enum IdState {
     /// The transaction's decision is stored.
     Decided(DecisionRow),
     /// Another cluster may have decided the transaction, such as the one whose backup this state is
@@ -39,7 +39,7 @@ pub(super) enum Standing {
     Undecided(SessionRow),
 }
 
-impl Standing {
+impl IdState {
     pub(super) fn of(reader: &dyn Reader, id: TransactionId) -> Result<Self, StoreError> {
         if let Some(row) = load(reader, &decision_key(id))? {
             return Ok(Self::Decided(row));
@@ -73,7 +73,7 @@ impl Standing {
     ) -> Result<Self, Error> {
         match Self::of(reader, id)? {
             Self::SessionEnded if id.session.value() > entry_number => Err(not_found(id).into()),
-            standing => Ok(standing),
+            id_state => Ok(id_state),
         }
     }
 
@@ -109,7 +109,7 @@ impl Standing {
         head: &Head,
         caller: Option<&Rights>,
     ) -> Transaction {
-        let stranger = caller.filter(|_| self.is_foreign(caller));
+        let is_other_user = caller.filter(|_| self.is_foreign(caller));
         let mut it = Transaction {
             transaction_id: id.to_string(),
             state: self.state().into(),
@@ -117,16 +117,19 @@ impl Standing {
         };
         let (cause, reason) = match self {
             Self::Decided(mut row) => {
-                if let Some(stranger) = stranger {
+                if let Some(is_other_user) = is_other_user {
                     row.branches.retain(|branch| {
-                        branch.resource.iter().any(|of| stranger.may_read(Kind::Resource, &of.name))
+                        branch
+                            .resource
+                            .iter()
+                            .any(|of| is_other_user.may_read(Kind::Resource, &of.name))
                     });
                 } else {
                     (it.reason, it.revision) = (row.reason, row.revision);
                     (it.first_position, it.last_position) = (row.first_position, row.last_position);
                 }
                 (it.cause, it.branches) = (row.cause, row.branches);
-                it.decide_time = Some(shown(head, row.time_ms).to_timestamp());
+                it.decide_time = Some(to_time_of_day(head, row.time_ms).to_timestamp());
                 return it;
             }
             Self::OtherCluster => ("", "its id is of another cluster, as after a restore"),
@@ -144,7 +147,7 @@ impl Standing {
 }
 
 /// The time of day of a time in a row.
-pub(super) fn shown(head: &Head, time_ms: u64) -> LogTime {
+pub(super) fn to_time_of_day(head: &Head, time_ms: u64) -> LogTime {
     LogTime::from_millis(time_ms).before(head.time_offset)
 }
 

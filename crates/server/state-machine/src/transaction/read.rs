@@ -26,7 +26,7 @@ use quorate_store::StoreError;
 use quorate_types::{KeyRange, LogTime, plant};
 
 use super::{
-    id_state::{Standing, not_found, shown},
+    id_state::{IdState, not_found, to_time_of_day},
     rows::{
         BATCH_MAX, BranchKey, ReportRow, ResourceRow, check_name, check_resource, decode_branch,
         encode_branch, parse_branches, parse_id, registered, report_key, resource_key,
@@ -80,15 +80,14 @@ impl View {
         let mut response = ResolveResponse::default();
         for (id, number) in branches {
             // The id identifies the database, even if it has been registered under another name since.
-            let is_it = |branch: &Branch| {
+            let is_same_database = |branch: &Branch| {
                 branch.number == number
                     && branch.resource.iter().any(|it| it.resource_id == resource.id)
             };
-            let standing = Standing::of(reader, id)?;
-            let is_listed =
-                matches!(&standing, Standing::Decided(row) if row.branches.iter().any(is_it));
+            let id_state = IdState::of(reader, id)?;
+            let is_listed = matches!(&id_state, IdState::Decided(row) if row.branches.iter().any(is_same_database));
             plant!(UnlistedBranchCommitted => let is_listed = true);
-            response.push_verdicts(match standing.state() {
+            response.push_verdicts(match id_state.state() {
                 State::Committed if is_listed => Verdict::Commit,
                 State::Committed | State::Aborted => Verdict::Rollback,
                 State::Undecided => Verdict::Wait,
@@ -109,14 +108,14 @@ impl View {
         let (reader, id) = (self.reader().as_ref(), parse_id(&request.transaction_id)?);
         let (head, counters) = head::load(reader)?;
         let entry_number = counters.id_base.saturating_add(head.index.value());
-        let standing = Standing::of_assigned(reader, id, entry_number)?;
-        let is_foreign = standing.is_foreign(self.viewer());
-        let owner = match standing {
-            Standing::OtherCluster => None,
+        let id_state = IdState::of_assigned(reader, id, entry_number)?;
+        let is_foreign = id_state.is_foreign(self.viewer());
+        let owner = match id_state {
+            IdState::OtherCluster => None,
             _ if is_foreign => None,
             _ => load::<SessionRow>(reader, &session::key(id.session))?,
         };
-        let transaction = standing.describe(id, &head, self.viewer());
+        let transaction = id_state.describe(id, &head, self.viewer());
         if is_foreign && transaction.branches.is_empty() {
             return Err(not_found(id).into());
         }
@@ -159,13 +158,13 @@ impl View {
                 let state = if unfinished {
                     State::Committed
                 } else {
-                    Standing::of(self.reader().as_ref(), id)?.state()
+                    IdState::of(self.reader().as_ref(), id)?.state()
                 };
                 response.branches.push(BranchInDoubt {
                     resource: name.clone(),
                     branch: Some(BranchId { transaction_id: id.to_string(), number }),
                     state: state.into(),
-                    since_time: Some(shown(&head, since_ms).to_timestamp()),
+                    since_time: Some(to_time_of_day(&head, since_ms).to_timestamp()),
                     unfinished,
                 });
                 if response.branches.len() == size {
@@ -188,7 +187,7 @@ impl View {
         let mut range = resource_key(&request.prefix).prefix();
         range.start = page_start(range.start, &resource_key(&request.page_token));
         let (head, size) = (self.head()?, page_size(request.page_size));
-        let time = |time_ms| shown(&head, time_ms).to_timestamp();
+        let time = |time_ms| to_time_of_day(&head, time_ms).to_timestamp();
         let read_time = Some(head.time_of_day().to_timestamp());
         let mut response = ListResourcesResponse { read_time, ..ListResourcesResponse::default() };
         let (mut read, mut last) = (0, String::new());
@@ -224,7 +223,7 @@ impl View {
         let (commits, aborts) = (counters.decisions.commits, counters.decisions.aborts);
         let mut counts = TransactionCounts { commits, aborts, ..TransactionCounts::default() };
         let earlier = |known: Option<LogTime>, time_ms: Option<u64>| {
-            known.into_iter().chain(time_ms.map(|time_ms| shown(&head, time_ms))).min()
+            known.into_iter().chain(time_ms.map(|time_ms| to_time_of_day(&head, time_ms))).min()
         };
         for resource in self.resources(resource_key("").prefix()) {
             let (name, row) = resource?;

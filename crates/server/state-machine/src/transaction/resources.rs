@@ -10,8 +10,8 @@ use bytes::Bytes;
 use crate::{
     core::{
         CHECKED, Command, Disk, Error, Fields, Names, Policy, Precheck, QuotaCheck, Rate, Record,
-        Require, Requirement, Retry, Wanted, WriteBuffer, done, limits::too_many, miscounted,
-        tenant::usage::check_share, text,
+        Require, RequiredAccess, Requirement, Retry, WriteBuffer, done, limits::too_many,
+        miscounted, tenant::usage::check_share, text,
     },
     transaction::rows::resource_requirement,
 };
@@ -58,8 +58,8 @@ impl Command for RegisterResourceRequest {
         require(resource_requirement(Access::Admin, self.resource.as_ref()));
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
-        match (&self.resource, answer) {
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        match (&self.resource, response) {
             (Some(resource), Answer::RegisterResource(new)) if new.created => {
                 vec![Record::new("RegisterResource", &resource.name, &resource.resource_id)]
             }
@@ -110,9 +110,9 @@ impl Command for DeleteResourceRequest {
         require(Requirement::admin(Kind::Resource, &self.name));
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
         let count =
-            if let Answer::DeleteResource(done) = answer { done.abandoned_count } else { 0 };
+            if let Answer::DeleteResource(done) = response { done.abandoned_count } else { 0 };
         vec![Record::new("DeleteResource", &self.name, format_args!("{count} branches abandoned"))]
     }
 
@@ -191,7 +191,8 @@ impl Command for FinishRequest {
         for it in &self.resources {
             let resource = it.resource.as_ref().expect(CHECKED);
             let mut row = registered(buffer, resource)?;
-            let all = Wanted::new(Access::Admin, Kind::Resource, Names::exact(&resource.name));
+            let all =
+                RequiredAccess::new(Access::Admin, Kind::Resource, Names::exact(&resource.name));
             let caller =
                 buffer.rights.as_deref().filter(|it| it.is_restricted() && !it.allows(&all));
             let user = caller.map(|it| it.actor().user_id);

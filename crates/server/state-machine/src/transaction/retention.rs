@@ -61,8 +61,8 @@ pub(super) fn finished(buffer: &mut WriteBuffer<'_>, id: TransactionId, decision
     };
     buffer.save(finished_key(buffer.counters.decisions.next), &row);
     buffer.counters.decisions.next += 1;
-    if !buffer.counters.decisions.is_timed {
-        buffer.counters.decisions.is_timed = true;
+    if !buffer.counters.decisions.has_timer {
+        buffer.counters.decisions.has_timer = true;
         buffer.set_timer(
             buffer.now.after(buffer.config.decision_window),
             TimerKind::DecisionAge,
@@ -83,12 +83,15 @@ pub(crate) fn drop_excess(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError
 }
 
 /// Handles the timer: drops the decisions that were kept long enough.
-pub(crate) fn drop_old(buffer: &mut WriteBuffer<'_>, deadline: LogTime) -> Result<(), StoreError> {
+pub(crate) fn expire_decisions(
+    buffer: &mut WriteBuffer<'_>,
+    deadline: LogTime,
+) -> Result<(), StoreError> {
     buffer.clear_timer(deadline, TimerKind::DecisionAge, &[]);
     let mut next = buffer.now.after(WORK_INTERVAL);
     for _ in 0..DROPPED_PER_TIMER {
         if buffer.counters.decisions.first == buffer.counters.decisions.next {
-            buffer.counters.decisions.is_timed = false;
+            buffer.counters.decisions.has_timer = false;
             return Ok(());
         }
         let row = oldest(buffer)?;
@@ -158,7 +161,7 @@ fn add(ranges: &mut Vec<Numbers>, number: u64) {
 
 /// Handles the timer of a session's row: deletes it if the session had ended at the previous check, and
 /// the row has not changed since. So the end of a session needs no lookup here.
-pub(crate) fn age_history(
+pub(crate) fn expire_history(
     buffer: &mut WriteBuffer<'_>,
     key: &[u8],
     deadline: LogTime,

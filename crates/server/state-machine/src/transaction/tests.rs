@@ -438,7 +438,7 @@ fn only_its_user_and_the_administrators_of_its_resources_act_on_a_transaction() 
     for (user, is_visible) in
         [("app", true), ("resolver", true), ("colleague", false), ("stranger", false)]
     {
-        let view = w.h.view().seen_by(Arc::new(w.h.view().rights_of_user(user).unwrap()));
+        let view = w.h.view().for_viewer(Arc::new(w.h.view().rights_of_user(user).unwrap()));
         let request = DescribeRequest { transaction_id: w.id(1), stale: false };
         assert_eq!(view.transaction_description(&request).decided().is_ok(), is_visible, "{user}");
     }

@@ -152,18 +152,18 @@ pub struct Loaded {
 /// If the file cannot be read, any byte is damaged, the format is unknown, or the store fails.
 pub fn load(path: &Path, store: &dyn Store) -> Result<Loaded, BackupError> {
     let file = File::open(path).map_err(|error| io("read", path, error))?;
-    let of_format = |error: FormatError| named(path, error);
+    let format_error = |error: FormatError| named(path, error);
     let (mut reader, header) =
-        BackupReader::open(BufReader::with_capacity(BUFFER_BYTES, file)).map_err(of_format)?;
-    let of_snapshot = |error: SnapshotError, offset: u64| match error {
+        BackupReader::open(BufReader::with_capacity(BUFFER_BYTES, file)).map_err(format_error)?;
+    let snapshot_error = |error: SnapshotError, offset: u64| match error {
         SnapshotError::Store(error) => BackupError::Store(error),
         error => BackupError::Damaged { path: path.into(), offset, what: error.to_string() },
     };
     let mut loader = SnapshotLoader::new(store);
-    while let Some(chunk) = reader.chunk().map_err(of_format)? {
-        loader.feed(&chunk).map_err(|error| of_snapshot(error, reader.offset()))?;
+    while let Some(chunk) = reader.chunk().map_err(format_error)? {
+        loader.feed(&chunk).map_err(|error| snapshot_error(error, reader.offset()))?;
     }
-    let head = loader.finish().map_err(|error| of_snapshot(error, reader.offset()))?;
+    let head = loader.finish().map_err(|error| snapshot_error(error, reader.offset()))?;
     let reported = (header.applied_index, header.term, header.revision, header.position);
     let held =
         (head.index.value(), head.term.value(), head.kv_revision().value(), head.position.value());
@@ -188,13 +188,14 @@ pub fn verify(path: &Path) -> Result<SnapshotSummary, BackupError> {
     drop(rows);
     let loaded = load(path, store.as_ref())?;
     let census = View::new(store.snapshot()).census()?;
-    let unfit = |error: StoreError| BackupError::Damaged {
+    let restore_error = |error: StoreError| BackupError::Damaged {
         path: path.into(),
         offset: 0,
         what: format!("no cluster can be founded from its state: {error}"),
     };
-    quorate_state_machine::restore(store.as_ref(), &loaded.digest.to_string()).map_err(unfit)?;
-    Machine::open(store, MachineConfig::default()).map_err(unfit)?;
+    quorate_state_machine::restore(store.as_ref(), &loaded.digest.to_string())
+        .map_err(restore_error)?;
+    Machine::open(store, MachineConfig::default()).map_err(restore_error)?;
     Ok(SnapshotSummary {
         header: Some(loaded.header),
         digest: loaded.digest.to_string(),

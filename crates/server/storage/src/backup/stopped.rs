@@ -14,7 +14,7 @@ use std::{
 use crate::{
     DataDir, Error,
     backup::{BackupError, Partial},
-    chunk_file::checked_delta,
+    chunk_file::open_verified_delta,
     data_dir::{DELTA_FILE, LOCK_FILE, STATE_DIRECTORY, STATE_FILE, WAL_DIRECTORY},
     wal::ReadOnlyLog,
 };
@@ -202,7 +202,7 @@ fn copy_state(directory: &Path, beside: &Path) -> Result<Engine, StoppedError> {
     let store = Engine::with_handles(shown, handles, EngineOptions::default())?;
     let delta = directory.join(DELTA_FILE);
     if delta.exists() {
-        checked_delta(&store, &delta)?.merge(&store, || {})?;
+        open_verified_delta(&store, &delta)?.merge(&store, || {})?;
     }
     Ok(store)
 }

@@ -69,7 +69,7 @@ pub struct Wal {
     /// The index of the last entry in the buffer; 0 if it has none.
     buffered: LogIndex,
     /// The first index of each append in the buffer.
-    firsts: Vec<LogIndex>,
+    first_indexes: Vec<LogIndex>,
     durable: SegmentOffset,
     /// Up to where the last batch on disk proves the log to be durable.
     proven: SegmentOffset,
@@ -112,7 +112,7 @@ impl Wal {
         };
         let mut wal = Self {
             reader: LogReader::new(Arc::clone(&files), recovered.extents),
-            firsts: Vec::new(),
+            first_indexes: Vec::new(),
             files,
             options,
             synced: live.state,
@@ -184,15 +184,15 @@ impl Wal {
         }
         self.live.append(hard, append.truncate_from, reset_to, &append.entries);
         format::put_append(&mut self.buffer, hard, append.truncate_from, reset_to, &append.entries);
-        let void_from = reset_to.map(|_| LogIndex::ZERO).or(append.truncate_from);
-        if let Some(from) = void_from {
-            self.full.iter_mut().for_each(|segment| segment.note_truncation(from));
-            self.tail.segment.note_truncation(from);
+        let invalid_from = reset_to.map(|_| LogIndex::ZERO).or(append.truncate_from);
+        if let Some(from) = invalid_from {
+            self.full.iter_mut().for_each(|segment| segment.record_truncation(from));
+            self.tail.segment.record_truncation(from);
             self.buffered = self.buffered.min(from.previous());
         }
         if let Some(entry) = append.entries.last() {
             self.buffered = entry.index;
-            self.firsts.push(append.entries[0].index);
+            self.first_indexes.push(append.entries[0].index);
         }
         Ok(())
     }
@@ -336,7 +336,7 @@ impl Wal {
         self.durable = SegmentOffset { offset: tail.offset, ..place };
         tail.segment.note(std::mem::take(&mut self.buffered));
         let span = Span { id, start: place.offset, end: tail.offset };
-        for first in self.firsts.drain(..) {
+        for first in self.first_indexes.drain(..) {
             self.reader.extents().note(first, span);
         }
         self.synced = self.live.state;
@@ -350,7 +350,7 @@ impl Wal {
     fn open_next_segment(&mut self, bytes: u64, segment_bytes: u64) -> Result<(), Error> {
         let end = SegmentOffset { sequence: self.tail.segment.sequence, offset: self.tail.offset };
         assert_eq!(self.durable, end, "a segment is durable before the next one begins");
-        let opening = Opening {
+        let opening = SegmentStart {
             id: SegmentId { sequence: self.tail.segment.sequence + 1, salt: self.tail.salt },
             previous_end: self.tail.offset,
             chain: self.tail.chain,
@@ -402,8 +402,8 @@ impl Wal {
             let (name, spare) = (segment_name(oldest.sequence), spare_name(oldest.sequence));
             let standard = oldest.bytes == self.options.segment_bytes.next_multiple_of(SECTOR);
             let known = self.spares.iter().any(|kept| kept.name == spare);
-            let is_fit = standard && !known && !self.is_wiped(oldest);
-            let keep = is_fit && self.spares.len() < self.options.spare_segments_max;
+            let is_recyclable = standard && !known && !self.is_wiped(oldest);
+            let keep = is_recyclable && self.spares.len() < self.options.spare_segments_max;
             let freed =
                 if keep { self.files.rename(&name, &spare) } else { self.files.remove(&name) };
             // The segment was to be discarded anyway.
@@ -435,7 +435,7 @@ fn first_segment(files: &dyn Files, options: WalOptions) -> Result<Tail, Error> 
     let bytes = options.segment_bytes.next_multiple_of(SECTOR).max(4 * SECTOR);
     let file = create(files, &segment_name(1), bytes)?;
     let id = SegmentId { sequence: 1, salt: options.salt };
-    let opening = Opening { id, previous_end: 0, chain: 0, durable: SegmentOffset::default() };
+    let opening = SegmentStart { id, previous_end: 0, chain: 0, durable: SegmentOffset::default() };
     let mut tail = opening.write(files, file, bytes, vec![0; BATCH_HEADER])?;
     tail.file
         .sync_data()
@@ -444,14 +444,14 @@ fn first_segment(files: &dyn Files, options: WalOptions) -> Result<Tail, Error> 
 }
 
 /// The first batch of a new segment.
-struct Opening {
+struct SegmentStart {
     id: SegmentId,
     previous_end: u64,
     chain: u32,
     durable: SegmentOffset,
 }
 
-impl Opening {
+impl SegmentStart {
     /// Writes the header and the first batch, without a sync.
     fn write(
         &self,

@@ -52,7 +52,7 @@ pub(super) fn inspect(files: &dyn Files) -> Result<(Recovered, bool), Error> {
 }
 
 /// Reads the valid part of the log, and checks that nothing is missing.
-fn scan(files: &dyn Files, begun: bool, loaded: Loaded) -> Result<(Reader<'_>, End), Error> {
+fn scan(files: &dyn Files, begun: bool, loaded: Loaded) -> Result<(Reader<'_>, LogEnd), Error> {
     let names = files.list().map_err(|error| Error::io("list", files.path_of(""), error))?;
     let sequences = sequences(&names);
     if begun && sequences.is_empty() {
@@ -88,7 +88,7 @@ fn scan(files: &dyn Files, begun: bool, loaded: Loaded) -> Result<(Reader<'_>, E
         let what = format!("entries {first} to {last} of the log {}", files.path_of(""));
         return Err(Error::Missing { what });
     }
-    Ok((reader, End { last: end, unfinished: left.to_vec() }))
+    Ok((reader, LogEnd { last: end, unfinished: left.to_vec() }))
 }
 
 fn missing_segment(files: &dyn Files, sequence: u64) -> Error {
@@ -104,13 +104,13 @@ fn sequences(names: &[String]) -> Vec<u64> {
 }
 
 /// A segment whose header and first batch are valid.
-struct Opened {
+struct OpenedSegment {
     header: SegmentHeader,
     bytes: Vec<u8>,
 }
 
 /// Up to where a segment is valid.
-struct Reached {
+struct ValidPrefix {
     segment: Segment,
     /// The offset of the next batch, whether or not it exists.
     offset: u64,
@@ -121,9 +121,9 @@ struct Reached {
 }
 
 /// Where the valid part of the log ends.
-struct End {
+struct LogEnd {
     /// The log's last segment; `None` if there is no log yet.
-    last: Option<(Opened, Reached)>,
+    last: Option<(OpenedSegment, ValidPrefix)>,
     /// The sequence numbers of the segments after the last one.
     unfinished: Vec<u64>,
 }
@@ -151,11 +151,11 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     /// Opens the oldest segment. An unfinished first segment is not a log.
-    fn first(&self, sequence: u64, later: &[u64]) -> Result<Option<Opened>, Error> {
+    fn first(&self, sequence: u64, later: &[u64]) -> Result<Option<OpenedSegment>, Error> {
         let bytes = self.load(sequence)?;
         match self.header(sequence, &bytes)? {
             Some(header) if opening(&header, &bytes).is_some() => {
-                Ok(Some(Opened { header, bytes }))
+                Ok(Some(OpenedSegment { header, bytes }))
             }
             _ if self.begun
                 || sequence > 1
@@ -170,10 +170,10 @@ impl Reader<'_> {
     /// Opens the segment after `opened`, if the log continued there.
     fn next(
         &self,
-        opened: &Opened,
-        reached: &Reached,
+        opened: &OpenedSegment,
+        reached: &ValidPrefix,
         later: &[u64],
-    ) -> Result<Option<Opened>, Error> {
+    ) -> Result<Option<OpenedSegment>, Error> {
         let id = opened.header.id;
         let place = SegmentOffset { sequence: id.sequence, offset: reached.offset };
         let broken = reached.damage.as_ref().map_or(reached.offset, |damage| damage.offset);
@@ -188,7 +188,7 @@ impl Reader<'_> {
                     return Err(corrupt());
                 }
                 if opening(&header, &bytes).is_some() {
-                    return Ok(Some(Opened { header, bytes }));
+                    return Ok(Some(OpenedSegment { header, bytes }));
                 }
             }
             let proven = self.proven(&bytes, sequence, Some(id.salt), rest)?;
@@ -200,7 +200,7 @@ impl Reader<'_> {
                 return Err(corrupt());
             }
         }
-        if evidence(&opened.bytes, id, place.offset) > place {
+        if proven_position(&opened.bytes, id, place.offset) > place {
             return Err(corrupt());
         }
         plant!(LostSegmentAccepted => return Ok(None));
@@ -228,8 +228,8 @@ impl Reader<'_> {
             .or_else(|| BatchHeader::salt_of_first(bytes, sequence))
             .or(salt);
         let known = |sequence, salt: Option<u32>| salt.map(|salt| SegmentId { sequence, salt });
-        let mut proven =
-            known(sequence, salt).map_or(SegmentOffset::default(), |id| evidence(bytes, id, 0));
+        let mut proven = known(sequence, salt)
+            .map_or(SegmentOffset::default(), |id| proven_position(bytes, id, 0));
         for &sequence in later {
             let bytes = self.load(sequence)?;
             let header = self.header(sequence, &bytes)?;
@@ -240,20 +240,20 @@ impl Reader<'_> {
                 salt = BatchHeader::salt_of_first(&bytes, sequence).or(salt);
             }
             if let Some(id) = known(sequence, salt) {
-                proven = proven.max(evidence(&bytes, id, 0));
+                proven = proven.max(proven_position(&bytes, id, 0));
             }
         }
         Ok(proven)
     }
 
     /// Replays all batches of a segment.
-    fn segment(&mut self, opened: &Opened) -> Result<Reached, Error> {
-        let Opened { header, bytes } = opened;
+    fn segment(&mut self, opened: &OpenedSegment) -> Result<ValidPrefix, Error> {
+        let OpenedSegment { header, bytes } = opened;
         let sequence = header.id.sequence;
         let segment = Segment { sequence, bytes: bytes.len() as u64, last: LogIndex::ZERO };
         let proven = SegmentOffset::default();
         let (offset, chain) = (SECTOR, header.chain);
-        let mut reached = Reached { segment, offset, chain, proven, damage: None };
+        let mut reached = ValidPrefix { segment, offset, chain, proven, damage: None };
         loop {
             match batch(bytes, header.id, reached.offset, reached.chain) {
                 None => return Ok(reached),
@@ -287,10 +287,10 @@ impl Reader<'_> {
     ) -> Result<(), &'static str> {
         match Record::decode(record).ok_or("the record is whole but unknown")? {
             Record::Append { hard, leader_term, truncate_from, reset_to, entries } => {
-                let void_from = reset_to.map(|_| LogIndex::ZERO).or(truncate_from);
-                if let Some(from) = void_from {
+                let invalid_from = reset_to.map(|_| LogIndex::ZERO).or(truncate_from);
+                if let Some(from) = invalid_from {
                     let full = self.out.full.iter_mut();
-                    full.chain([&mut *segment]).for_each(|s| s.note_truncation(from));
+                    full.chain([&mut *segment]).for_each(|s| s.record_truncation(from));
                 }
                 if let Some(entry) = entries.last() {
                     segment.note(entry.index);
@@ -319,7 +319,7 @@ impl Reader<'_> {
     }
 
     /// Cuts a torn tail, and opens the last segment.
-    fn finish(mut self, End { last: end, unfinished }: End) -> Result<Recovered, Error> {
+    fn finish(mut self, LogEnd { last: end, unfinished }: LogEnd) -> Result<Recovered, Error> {
         if end.is_none() {
             // An unfinished first segment; nothing in it was ever acknowledged.
             self.remove(&[1])?;
@@ -353,7 +353,7 @@ impl Reader<'_> {
     /// Writes data again that is valid but not proven durable, overwrites the torn batch with
     /// zeroes, and syncs. After a killed process such data may still be in flight; after a failed
     /// sync it may be only in memory but marked as written.
-    fn tail(&self, opened: &Opened, reached: Reached) -> Result<Tail, Error> {
+    fn tail(&self, opened: &OpenedSegment, reached: ValidPrefix) -> Result<Tail, Error> {
         let id = opened.header.id;
         let sequence = id.sequence;
         let path = self.files.path_of(&segment_name(sequence));
@@ -374,7 +374,7 @@ impl Reader<'_> {
             Ok(file)
         };
         let file = open().map_err(|error| Error::io("cut the torn tail of", path, error))?;
-        let Reached { segment, offset, chain, .. } = reached;
+        let ValidPrefix { segment, offset, chain, .. } = reached;
         Ok(Tail { segment, salt: id.salt, file, offset, chain })
     }
 
@@ -457,7 +457,7 @@ fn batch(bytes: &[u8], id: SegmentId, offset: u64, chain: u32) -> Option<Result<
 }
 
 /// The last position that the batches from an offset to the end of a segment prove to be durable.
-fn evidence(bytes: &[u8], id: SegmentId, from: u64) -> SegmentOffset {
+fn proven_position(bytes: &[u8], id: SegmentId, from: u64) -> SegmentOffset {
     let offsets = (from..bytes.len() as u64).step_by(SECTOR as usize);
     let headers = offsets.filter_map(|at| BatchHeader::decode(bytes, id, at));
     headers.map(|header| header.durable).max().unwrap_or_default()

@@ -58,7 +58,7 @@ impl Segment {
     }
 
     /// Records that the entries from `from` on are void.
-    pub(super) fn note_truncation(&mut self, from: LogIndex) {
+    pub(super) fn record_truncation(&mut self, from: LogIndex) {
         self.last = self.last.min(from.previous());
     }
 }

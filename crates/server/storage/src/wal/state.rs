@@ -115,7 +115,7 @@ pub(super) struct LiveLog {
 impl LiveLog {
     pub(super) fn recovered(log: &Replay) -> Self {
         let mut live = Self { state: log.state, terms: log.unloaded.clone() };
-        log.entries.iter().for_each(|entry| live.note_term(entry));
+        log.entries.iter().for_each(|entry| live.record_term(entry));
         live.purge(log.state.start);
         live
     }
@@ -152,7 +152,7 @@ impl LiveLog {
                 self.terms.pop_back();
             }
         }
-        entries.iter().for_each(|entry| self.note_term(entry));
+        entries.iter().for_each(|entry| self.record_term(entry));
         let is_inside = self.terms.back().is_none_or(|&(first, _)| first <= self.state.last);
         assert!(is_inside, "no term begins after the end of the log");
     }
@@ -165,7 +165,7 @@ impl LiveLog {
         }
     }
 
-    fn note_term(&mut self, entry: &Entry) {
+    fn record_term(&mut self, entry: &Entry) {
         if self.terms.back().is_none_or(|&(_, term)| term != entry.term) {
             self.terms.push_back((entry.index, entry.term));
         }

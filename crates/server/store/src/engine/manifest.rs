@@ -63,7 +63,7 @@ struct Part {
 #[derive(Clone, PartialEq, Message)]
 struct SegmentRecord {
     #[prost(message, required, tag = "1")]
-    about: Description,
+    meta: Description,
     #[prost(message, repeated, tag = "2")]
     pieces: Vec<Piece>,
 }
@@ -111,7 +111,7 @@ fn offsets(segments: &[Arc<Segment>]) -> Vec<u64> {
 
 fn part(segments: &[Arc<Segment>]) -> Part {
     let record = |it: &Arc<Segment>| SegmentRecord {
-        about: it.about.clone(),
+        meta: it.meta.clone(),
         pieces: it.extent.pieces.clone(),
     };
     Part { segments: segments.iter().map(record).collect() }
@@ -153,7 +153,7 @@ impl Checkpoint {
     fn read(context: &Arc<Context>, sequence: u64, root: Pointer, len: u64) -> Result<Self> {
         let space = &context.space;
         let claim =
-            |it: SegmentRecord| Ok(Segment::new(context, it.about, space.claim(it.pieces, len)?));
+            |it: SegmentRecord| Ok(Segment::new(context, it.meta, space.claim(it.pieces, len)?));
         let claim = |part: Part| part.segments.into_iter().map(claim).collect::<Result<Vec<_>>>();
         let (root, Root { runs }) = Stored::read(space, root, len)?;
         let (mut tables, mut parts) = (Tables::new(), BTreeMap::new());
@@ -183,7 +183,7 @@ impl Checkpoint {
     pub(super) fn advance(&mut self, context: &Context, tables: Arc<Tables>) -> Result<()> {
         let (space, mut root, mut parts) = (&context.space, Root::default(), BTreeMap::new());
         // Where a part ends depends on the content, so a change does not move later parts.
-        let ends = |it: &Arc<Segment>| it.about.checksum.is_multiple_of(context.options.part);
+        let ends = |it: &Arc<Segment>| it.meta.checksum.is_multiple_of(context.options.part);
         for (id, table) in &*tables {
             for run in &table.runs {
                 let mut slices = run.segments.split_inclusive(ends);

@@ -28,7 +28,7 @@ const INDEX_GARBAGE_BYTES: u64 = 32;
 const SKIP_BYTES: u64 = 32;
 
 fn weight(segments: &[Arc<Segment>]) -> u64 {
-    segments.iter().map(|segment| segment.about.bytes + segment.about.hidden_bytes).sum()
+    segments.iter().map(|segment| segment.meta.bytes + segment.meta.hidden_bytes).sum()
 }
 
 fn rows_of(segment: &Arc<Segment>) -> Result<Cursor> {
@@ -74,18 +74,18 @@ impl Table {
         if self.runs.is_empty() {
             self.runs.push(Run::default());
         }
-        let ours = |change: &Change<'_>| table_of(change.0) == id;
-        let top = self.runs.iter().filter_map(|run| Some(&*run.segments.last()?.about.last)).max();
+        let in_table = |change: &Change<'_>| table_of(change.0) == id;
+        let top = self.runs.iter().filter_map(|run| Some(&*run.segments.last()?.meta.last)).max();
         let mut writer = Writer::new(context, Some(&self.runs[0].segments));
         while let Some(change) = changes.change().filter(|change| Some(change.0) <= top) {
             writer.push(change)?;
             changes.advance();
         }
         let segments = writer.finish()?;
-        if changes.change().as_ref().is_some_and(ours) {
+        if changes.change().as_ref().is_some_and(in_table) {
             let mut writer = Writer::new(context, None);
             keep(&self.runs[0].segments, &mut writer, true)?;
-            while let Some(change) = changes.change().filter(ours) {
+            while let Some(change) = changes.change().filter(in_table) {
                 writer.push(change)?;
                 changes.advance();
             }
@@ -103,8 +103,7 @@ impl Table {
     /// Runs of the index with long keys are merged earlier, because their garbage takes memory.
     fn ratio(&self) -> u64 {
         let index = self.segments().take_while(|segment| segment.is_index());
-        let (bytes, rows) =
-            index.fold((0, 1), |(b, r), it| (b + it.about.bytes, r + it.about.rows));
+        let (bytes, rows) = index.fold((0, 1), |(b, r), it| (b + it.meta.bytes, r + it.meta.rows));
         (bytes / rows / INDEX_GARBAGE_BYTES).max(RATIO)
     }
 
@@ -120,9 +119,8 @@ impl Table {
         }
         let (upper, lower) = (&self.runs[upper].segments, &self.runs[upper - 1].segments);
         let (Some(first), Some(last)) = (upper.first(), upper.last()) else { return true };
-        let lower = &lower[ending_below(lower, &first.about.first)..];
-        let overlap =
-            weight(&lower[..lower.partition_point(|it| it.about.first <= last.about.last)]);
+        let lower = &lower[ending_below(lower, &first.meta.first)..];
+        let overlap = weight(&lower[..lower.partition_point(|it| it.meta.first <= last.meta.last)]);
         let (ratio, cheap) = match thorough {
             true => (RATIO_THOROUGH.max(self.ratio()), 64 * context.options.segment),
             false => (self.ratio(), context.options.small()),
@@ -132,11 +130,11 @@ impl Table {
             return true;
         }
         // The time that scans have lost pays for one merge.
-        let pays = overlap <= wasted;
-        if pays {
+        let is_worthwhile = overlap <= wasted;
+        if is_worthwhile {
             self.skipped.fetch_sub(overlap / SKIP_BYTES, Relaxed);
         }
-        pays
+        is_worthwhile
     }
 
     /// Merges about `budget` bytes of a run and the one before it. Returns the bytes merged, and
@@ -183,13 +181,12 @@ fn overlay(
     while work < budget
         && let Some(change) = newer.change()
     {
-        if older.first().is_some_and(|segment| *segment.about.last < *change.0) {
+        if older.first().is_some_and(|segment| *segment.meta.last < *change.0) {
             let (below, rest) = older.split_at(ending_below(older, change.0));
             keep(below, &mut writer, true)?;
             older = rest;
         }
-        let Some(segment) = older.first().filter(|segment| *segment.about.first <= *change.0)
-        else {
+        let Some(segment) = older.first().filter(|segment| *segment.meta.first <= *change.0) else {
             work += size(change);
             writer.push(change)?;
             newer.advance()?;
@@ -210,7 +207,7 @@ fn overlay(
             }
         }
         copy(rows, &mut writer)?;
-        work += segment.about.bytes;
+        work += segment.meta.bytes;
         older = &older[1..];
     }
     keep(older, &mut writer, false)?;

@@ -46,7 +46,7 @@ pub(super) struct Run {
 
 /// How many segments end below a key.
 pub(super) fn ending_below(segments: &[Arc<Segment>], key: &[u8]) -> usize {
-    segments.partition_point(|segment| *segment.about.last < *key)
+    segments.partition_point(|segment| *segment.meta.last < *key)
 }
 
 impl Table {
@@ -58,7 +58,7 @@ impl Table {
     pub(super) fn covering(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Segment>> {
         let runs = self.runs.iter().rev();
         runs.filter_map(|run| run.segments.get(ending_below(&run.segments, key)))
-            .filter(|segment| *segment.about.first <= *key)
+            .filter(|segment| *segment.meta.first <= *key)
     }
 }
 
@@ -67,7 +67,7 @@ pub(super) struct Cursor {
     segments: Segments,
     back: bool,
     /// How many more segments are read block by block; later ones are read whole.
-    cautious: u8,
+    blockwise_segments: u8,
     /// `None` after the last row.
     loaded: Option<Arc<Loaded>>,
     segment: usize,
@@ -86,17 +86,17 @@ impl Cursor {
         back: bool,
         long: bool,
     ) -> Result<Self> {
-        let begins_inside = |it: &Arc<Segment>| end.is_none_or(|end| *it.about.first < *end);
+        let begins_inside = |it: &Arc<Segment>| end.is_none_or(|end| *it.meta.first < *end);
         let (segment, key) = match back {
             true => (segments.partition_point(begins_inside).wrapping_sub(1), end),
             false => (ending_below(&segments, start), Some(start)),
         };
         let found =
-            segments.get(segment).is_some_and(|it| begins_inside(it) && *it.about.last >= *start);
+            segments.get(segment).is_some_and(|it| begins_inside(it) && *it.meta.last >= *start);
         let (loaded, block, index, bytes, row) = Default::default();
-        let cautious = if long { 0 } else { 2 };
+        let blockwise_segments = if long { 0 } else { 2 };
         let mut cursor =
-            Self { segments, back, cautious, loaded, segment, block, index, bytes, row };
+            Self { segments, back, blockwise_segments, loaded, segment, block, index, bytes, row };
         if found {
             cursor.enter_segment(key)?;
         }
@@ -144,8 +144,9 @@ impl Cursor {
     fn enter_segment(&mut self, key: Option<&[u8]>) -> Result<()> {
         self.loaded = None;
         let Some(segment) = self.segments.get(self.segment) else { return Ok(()) };
-        let loaded = if self.cautious > 0 { segment.load()? } else { segment.load_once()? };
-        self.cautious = self.cautious.saturating_sub(1);
+        let loaded =
+            if self.blockwise_segments > 0 { segment.load()? } else { segment.load_once()? };
+        self.blockwise_segments = self.blockwise_segments.saturating_sub(1);
         let edge = if self.back { loaded.summary.ends.len() - 1 } else { 0 };
         let block = key.map_or(edge, |key| loaded.summary.block_for(key));
         self.loaded = Some(loaded);

@@ -120,7 +120,7 @@ struct Resident {
 }
 
 pub(super) struct Segment {
-    pub(super) about: Description,
+    pub(super) meta: Description,
     pub(super) extent: Extent,
     context: Arc<Context>,
     resident: OnceLock<Resident>,
@@ -138,22 +138,22 @@ pub(super) fn detach(block: &Bytes, part: &[u8]) -> Bytes {
 }
 
 impl Segment {
-    pub(super) fn new(context: &Arc<Context>, about: Description, extent: Extent) -> Arc<Self> {
+    pub(super) fn new(context: &Arc<Context>, meta: Description, extent: Extent) -> Arc<Self> {
         let (resident, cached, uses) = Default::default();
-        Arc::new(Self { about, extent, context: Arc::clone(context), resident, cached, uses })
+        Arc::new(Self { meta, extent, context: Arc::clone(context), resident, cached, uses })
     }
 
     pub(super) fn is_small(&self) -> bool {
-        self.about.bytes < self.context.options.small() as u64
+        self.meta.bytes < self.context.options.small() as u64
     }
 
     pub(super) fn is_index(&self) -> bool {
-        self.about.first.first() == Some(&INDEX_TABLE)
+        self.meta.first.first() == Some(&INDEX_TABLE)
     }
 
     /// The segment's memory as a part of the index, in bytes.
     pub(super) fn resident_bytes(&self) -> u64 {
-        self.extent.len() as u64 + self.about.rows * Slots::ROW_BYTES
+        self.extent.len() as u64 + self.meta.rows * Slots::ROW_BYTES
     }
 
     /// Keeps the segment in memory. `rows` has the hash and offset of each row.
@@ -175,8 +175,8 @@ impl Segment {
 
     /// Reads the summary, and with `whole` all blocks, from the file.
     pub(super) fn read(&self, whole: bool) -> Result<Loaded> {
-        let end = self.about.bytes as usize;
-        let summary: Summary = self.extent.decode(end, self.about.checksum)?;
+        let end = self.meta.bytes as usize;
+        let summary: Summary = self.extent.decode(end, self.meta.checksum)?;
         let whole = whole.then(|| self.extent.read(0..end)).transpose()?.map(Bytes::from);
         if let Some(blocks) = &whole {
             for (index, checksum) in summary.checksums.iter().enumerate() {
@@ -206,7 +206,7 @@ impl Segment {
         let loaded = Arc::new(self.read(self.is_small())?);
         *lock(&self.cached) = Some(Arc::clone(&loaded));
         let Context { space, options, cache } = &*self.context;
-        let on_disk = if self.is_small() { 0 } else { self.about.bytes };
+        let on_disk = if self.is_small() { 0 } else { self.meta.bytes };
         let bytes = (self.extent.len() + 2 * options.block) as u64 - on_disk;
         let capacity = (space.end() / CACHE_DIVISOR).clamp(options.cache, CACHE_BYTES_MAX);
         let mut cache = lock(cache);
@@ -270,15 +270,15 @@ impl Segment {
     }
 
     /// Whether the segment may have a key, as far as is known without reading.
-    pub(super) fn may_have(&self, hash: u64) -> bool {
+    pub(super) fn may_contain(&self, hash: u64) -> bool {
         self.present().is_none_or(|loaded| filter::passes(&loaded.summary.filter, hash))
     }
 
     /// The estimated size of the row with a key, in bytes. A large row has a block of its own, so its
     /// size is known.
     pub(super) fn row_bytes(self: &Arc<Self>, key: &[u8]) -> Result<u64> {
-        let mean = self.about.bytes / self.about.rows;
-        if self.about.largest <= 2 * mean {
+        let mean = self.meta.bytes / self.meta.rows;
+        if self.meta.largest <= 2 * mean {
             return Ok(mean);
         }
         let summary = &self.load()?.summary;

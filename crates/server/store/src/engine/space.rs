@@ -113,9 +113,9 @@ impl Space {
 
     fn allocate(&self, mut left: u64) -> Vec<Piece> {
         let (mut free, mut pieces, mut from) = (lock(&self.free), Vec::new(), 0);
-        let least = self.piece_min.max(left / PIECES_MAX);
+        let min_len = self.piece_min.max(left / PIECES_MAX);
         while left > 0 {
-            let hole = free.holes.range(from..).find(|(_, len)| **len >= left.min(least));
+            let hole = free.holes.range(from..).find(|(_, len)| **len >= left.min(min_len));
             let (offset, len) = hole.map_or((free.end, left), |(at, len)| (*at, left.min(*len)));
             let piece = Piece { offset, len };
             assert!(free.take(piece), "the pages are free");
@@ -186,7 +186,7 @@ impl Space {
 
     /// Makes [`Space::wipe`] wait until all of the current extents are free, except for those that
     /// are `kept`.
-    pub(super) fn await_others<'a>(&self, kept: impl Iterator<Item = &'a Extent>) {
+    pub(super) fn await_release_except<'a>(&self, kept: impl Iterator<Item = &'a Extent>) {
         let kept: BTreeSet<u64> = kept.flat_map(|it| &it.pieces).map(|it| it.offset).collect();
         let mut free = lock(&self.free);
         free.awaited = free.taken.difference(&kept).copied().collect();
@@ -245,7 +245,7 @@ impl Free {
         true
     }
 
-    fn give_back(&mut self, piece: Piece) {
+    fn free_piece(&mut self, piece: Piece) {
         let (mut start, mut end) = (piece.offset, piece.offset + piece.len.next_multiple_of(PAGE));
         self.taken.remove(&start);
         self.awaited.remove(&start);
@@ -310,6 +310,6 @@ impl Extent {
 impl Drop for Extent {
     fn drop(&mut self) {
         let mut free = lock(&self.space.free);
-        self.pieces.iter().for_each(|piece| free.give_back(*piece));
+        self.pieces.iter().for_each(|piece| free.free_piece(*piece));
     }
 }

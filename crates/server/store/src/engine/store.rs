@@ -171,7 +171,7 @@ impl Engine {
         let index = tables.get(&INDEX_TABLE).into_iter().flat_map(|table| table.segments());
         self.index_bytes.store(index.map(|segment| segment.resident_bytes()).sum(), Relaxed);
         let segments = tables.values().flat_map(|table| table.segments());
-        let bytes = segments.map(|it| it.about.bytes + it.about.rows * SNAPSHOT_ROW_BYTES);
+        let bytes = segments.map(|it| it.meta.bytes + it.meta.rows * SNAPSHOT_ROW_BYTES);
         self.state_bytes.store(bytes.sum(), Relaxed);
         let mut live = lock(&self.live);
         let view = View {
@@ -194,7 +194,7 @@ impl Engine {
             added += size(value.bytes());
             view.active.insert(key, value, |old| (replaces, freed) = (true, freed + size(old)));
             // A row that never left the buffer needs no deletion. So scans of queues pass none.
-            if deletes && replaces && !view.may_have_below(key) {
+            if deletes && replaces && !view.may_contain_below(key) {
                 view.active.forget(key);
                 freed += size(None);
             }
@@ -260,11 +260,12 @@ impl Engine {
             checkpoint.advance(context, tables)?;
             self.reserve_space(thorough)
         };
-        let (least, most) = (MERGE_SEGMENTS.0 * segment, MERGE_SEGMENTS.1 * segment);
+        let (min_bytes, max_bytes) = (MERGE_SEGMENTS.0 * segment, MERGE_SEGMENTS.1 * segment);
         let (step, mut unsaved) = (CHECKPOINT_SEGMENTS * segment, 0);
         for (id, credit) in credits {
             for upper in (1..tables[&id].runs.len()).rev() {
-                let mut left = if thorough { most } else { credit.clamp(least, most) };
+                let mut left =
+                    if thorough { max_bytes } else { credit.clamp(min_bytes, max_bytes) };
                 while left > 0 && tables[&id].is_due(context, upper, thorough) {
                     let mut space = self.space_for_merges(&tables)?;
                     if unsaved >= step || (unsaved > 0 && space < segment) {
@@ -295,7 +296,7 @@ impl Engine {
         let mut runs = checkpoint.tables.values().flat_map(|table| &table.runs);
         let from = match purge {
             Purge::Merging if !runs.any(|run| run.is_stale) => {
-                self.context.space.await_others(checkpoint.extents());
+                self.context.space.await_release_except(checkpoint.extents());
                 DATA_START
             }
             Purge::Wiping(from) => from,

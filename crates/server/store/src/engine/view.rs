@@ -26,12 +26,12 @@ pub(super) struct View {
 
 impl View {
     /// Whether the layers below the active one may have a key. It does not read the file.
-    pub(super) fn may_have_below(&self, key: &[u8]) -> bool {
+    pub(super) fn may_contain_below(&self, key: &[u8]) -> bool {
         if let Some(change) = self.frozen.as_ref().and_then(|frozen| frozen.get(key)) {
             return change.is_some();
         }
         let table = self.tables.get(&table_of(key));
-        table.is_some_and(|table| table.covering(key).any(|it| it.may_have(filter::hash(key))))
+        table.is_some_and(|table| table.covering(key).any(|it| it.may_contain(filter::hash(key))))
     }
 
     /// A scan that owns what it reads.

@@ -22,7 +22,7 @@ pub(super) struct Writer<'a> {
     /// What is left of the table's oldest run. `None` if this is that run, which has no deletions.
     base: Option<&'a [Arc<Segment>]>,
     segments: Vec<Arc<Segment>>,
-    about: Description,
+    meta: Description,
     summary: Summary,
     bytes: Vec<u8>,
     /// The hash and offset of each row of the open segment.
@@ -33,8 +33,8 @@ pub(super) struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     pub(super) fn new(context: &'a Arc<Context>, base: Option<&'a [Arc<Segment>]>) -> Self {
-        let (segments, about, summary, bytes, rows, block_start, offsets) = Default::default();
-        Self { context, base, segments, about, summary, bytes, rows, block_start, offsets }
+        let (segments, meta, summary, bytes, rows, block_start, offsets) = Default::default();
+        Self { context, base, segments, meta, summary, bytes, rows, block_start, offsets }
     }
 
     /// Whether there are rows that are in no segment yet.
@@ -60,9 +60,9 @@ impl<'a> Writer<'a> {
             }
         }
         if value.is_none() {
-            self.about.hidden_bytes += self.hidden_by(key)?;
+            self.meta.hidden_bytes += self.hidden_by(key)?;
         }
-        self.about.largest = self.about.largest.max(len as u64);
+        self.meta.largest = self.meta.largest.max(len as u64);
         self.rows.push((filter::hash(key), self.bytes.len() as u32));
         assert!(self.bytes.len() - self.block_start <= block::OFFSET_MAX, "an offset has 16 bits");
         self.offsets.push((self.bytes.len() - self.block_start) as u16);
@@ -73,10 +73,10 @@ impl<'a> Writer<'a> {
     /// The estimated bytes that a deletion will free.
     fn hidden_by(&mut self, key: &[u8]) -> Result<u64> {
         let Some(base) = &mut self.base else { return Ok(0) };
-        while base.first().is_some_and(|segment| *segment.about.last < *key) {
+        while base.first().is_some_and(|segment| *segment.meta.last < *key) {
             *base = &base[1..];
         }
-        let covering = base.first().filter(|segment| *segment.about.first <= *key);
+        let covering = base.first().filter(|segment| *segment.meta.first <= *key);
         covering.map_or(Ok(0), |segment| segment.row_bytes(key))
     }
 
@@ -118,15 +118,15 @@ impl<'a> Writer<'a> {
             Summary { filter: filter::filter(&self.rows), ..mem::take(&mut self.summary) };
         summary.encode(&mut self.bytes).expect("a vector takes everything");
         let key = |offset| Row::at(&self.bytes, offset).of(&self.bytes).0.to_vec();
-        let about = Description {
+        let meta = Description {
             first: key(0),
             last: key(last as usize),
             rows: self.rows.len() as u64,
             bytes: end as u64,
             checksum: xxh3_64(&self.bytes[end..]),
-            ..mem::take(&mut self.about)
+            ..mem::take(&mut self.meta)
         };
-        let segment = Segment::new(self.context, about, self.context.space.write(&mut self.bytes)?);
+        let segment = Segment::new(self.context, meta, self.context.space.write(&mut self.bytes)?);
         if segment.is_index() {
             assert!(last < (1 << 24) - 1, "an offset in the index has 24 bits");
             segment.keep(summary, Bytes::copy_from_slice(&self.bytes[..end]), &self.rows);

@@ -180,7 +180,7 @@ impl Disk {
     }
 
     /// The scheduled fault of these kinds that is due now.
-    fn strikes(&mut self, kinds: &[Fault]) -> Option<Fault> {
+    fn due_fault(&mut self, kinds: &[Fault]) -> Option<Fault> {
         match &mut self.fault {
             Some((fault, after)) if kinds.contains(fault) => {
                 if *after == 0 {
@@ -275,7 +275,7 @@ fn not_found(name: &str) -> io::Error {
 impl Files for MemoryFiles {
     fn create(&self, name: &str, len: u64) -> io::Result<Box<dyn File>> {
         let mut disk = self.lock();
-        if disk.strikes(&[Fault::Write, Fault::Full]).is_some() {
+        if disk.due_fault(&[Fault::Write, Fault::Full]).is_some() {
             return Err(full());
         }
         if disk.names.contains_key(name) {
@@ -322,7 +322,7 @@ impl Files for MemoryFiles {
     fn sync_dir(&self) -> io::Result<()> {
         let mut disk = self.lock();
         disk.syncs += 1;
-        if disk.strikes(&[Fault::SyncDirectory]).is_some() {
+        if disk.due_fault(&[Fault::SyncDirectory]).is_some() {
             return Err(broken());
         }
         disk.changes.clear();
@@ -368,7 +368,7 @@ impl File for MemoryFile {
 
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let offset = usize::try_from(offset).expect("files in memory are small");
-        let fault = self.with(|disk| Ok(disk.strikes(&[Fault::Write, Fault::Full])))?;
+        let fault = self.with(|disk| Ok(disk.due_fault(&[Fault::Write, Fault::Full])))?;
         self.with_data(|data| match fault {
             None => {
                 data.write(bytes, offset);
@@ -385,7 +385,7 @@ impl File for MemoryFile {
     fn sync_data(&mut self) -> io::Result<()> {
         let fault = self.with(|disk| {
             disk.syncs += 1;
-            Ok(disk.strikes(&[Fault::Sync, Fault::Torn]))
+            Ok(disk.due_fault(&[Fault::Sync, Fault::Torn]))
         })?;
         self.with_data(|data| {
             if let Some(fault) = fault {

@@ -19,7 +19,7 @@ use quorate_proto::{
 };
 use quorate_raft::{Entry, Payload};
 use quorate_state_machine::{
-    Applied, ChangeFilter, ChangePlace, Head, Keyspace, Machine, MachineConfig, SessionEffect,
+    Applied, ChangeFilter, ChangePosition, Head, Keyspace, Machine, MachineConfig, SessionEffect,
     View, catch_refusal, policy,
 };
 use quorate_store::MemoryStore;
@@ -343,7 +343,7 @@ impl Leases {
         })?;
 
         let filter = ChangeFilter { keyspace: Keyspace::User, range, with_prev: true };
-        let after = ChangePlace::after(Revision::new(oldest - 1));
+        let after = ChangePosition::after(Revision::new(oldest - 1));
         let list = catch_refusal(view.changes(&filter, after, HISTORY_BYTES)).expect(READABLE);
         let revision = |event: &KvEvent| changed(event).mod_revision;
         let kept = self.model.history.iter().skip_while(|it| revision(it) < oldest);

@@ -12,8 +12,8 @@ use quorate_proto::{
     event::v1::ListStreamsRequest,
 };
 use quorate_state_machine::{
-    ChangeFilter, Keyspace, Names, Object, Requirement, Requires as _, Use, View, Wanted,
-    catch_refusal, cluster_names,
+    ChangeFilter, Keyspace, Names, Object, RequiredAccess, Requirement, Requires as _, RowAccess,
+    View, catch_refusal, cluster_names,
 };
 use quorate_types::{KeyRange, Revision, SessionId};
 
@@ -28,7 +28,11 @@ fn bound(view: &View, session: u64) -> Option<Vec<(Kind, Vec<u8>)>> {
 }
 
 /// The first use that the requirements of a command do not cover, in the state before it.
-pub(super) fn uncovered(op: &Op, used: Vec<(Object, Use)>, view: &View) -> Option<(Object, Use)> {
+pub(super) fn uncovered(
+    op: &Op,
+    used: Vec<(Object, RowAccess)>,
+    view: &View,
+) -> Option<(Object, RowAccess)> {
     let (mut wanted, mut sessions, mut is_managed) = (Vec::new(), Vec::new(), false);
     op.requires(&mut |requirement| match requirement {
         Requirement::Grant(it) => wanted.push(it),
@@ -45,41 +49,42 @@ pub(super) fn uncovered(op: &Op, used: Vec<(Object, Use)>, view: &View) -> Optio
         // The trace has no caller, so its lease may be any user's.
         sessions.extend(view.lease(it.lease_id).expect(READABLE).map(|it| it.session.value()));
         for (kind, name) in sessions.iter().filter_map(|&id| bound(view, id)).flatten() {
-            wanted.push(Wanted::new(Access::Admin, kind, Names::Exact(name.into())));
+            wanted.push(RequiredAccess::new(Access::Admin, kind, Names::Exact(name.into())));
         }
     }
     let compaction = Names::exact(cluster_names::COMPACTION);
-    let is_global = |it: &Wanted<'_>| {
-        *it == Wanted::ADMINISTRATOR || it.kind == Kind::Cluster && it.names == compaction
+    let is_global = |it: &RequiredAccess<'_>| {
+        *it == RequiredAccess::ADMINISTRATOR || it.kind == Kind::Cluster && it.names == compaction
     };
     if wanted.iter().any(is_global) || matches!(op, Op::InitAuth(_) | Op::RecoverAdmin(_)) {
         return None;
     }
     let covers = |kind, name: &[u8], how| {
         wanted.iter().filter(|it| it.kind == kind && it.names.contains(name)).any(|it| match how {
-            Use::Get | Use::Scan => true,
-            Use::Value => it.access != Access::Write,
-            Use::Write => it.access != Access::Read,
+            RowAccess::Get | RowAccess::Scan => true,
+            RowAccess::Value => it.access != Access::Write,
+            RowAccess::Write => it.access != Access::Read,
         })
     };
     // Filters and groups pass over other streams. The shadow checks the events that they deliver.
-    let filters =
-        |it: &Wanted<'_>| it.kind == Kind::Group || it.kind == Kind::Stream && !it.names.is_exact();
+    let filters = |it: &RequiredAccess<'_>| {
+        it.kind == Kind::Group || it.kind == Kind::Stream && !it.names.is_exact()
+    };
     // A removal of events is counted in the groups that read them.
-    let removes = |it: &Wanted<'_>| it.kind == Kind::Stream && it.access != Access::Read;
-    let is_covered = |(object, how): &(Object, Use)| match object {
+    let removes = |it: &RequiredAccess<'_>| it.kind == Kind::Stream && it.access != Access::Read;
+    let is_covered = |(object, how): &(Object, RowAccess)| match object {
         Object::Named(kind, name) if covers(*kind, name, *how) => true,
-        Object::Named(Kind::Stream, _) => *how != Use::Write && wanted.iter().any(filters),
+        Object::Named(Kind::Stream, _) => *how != RowAccess::Write && wanted.iter().any(filters),
         Object::Named(Kind::Group, _) => wanted.iter().any(removes),
         Object::Named(..) => false,
         // A lock or an instance changes the sessions of its holders and waiters.
         Object::Session(id) => {
             let is_changed = |(kind, name): &(Kind, Vec<u8>)| {
-                *kind != Kind::Key && covers(*kind, name, Use::Write)
+                *kind != Kind::Key && covers(*kind, name, RowAccess::Write)
             };
             sessions.contains(id) || bound(view, *id).is_none_or(|all| all.iter().any(is_changed))
         }
-        Object::Cluster => is_managed || *how != Use::Write,
+        Object::Cluster => is_managed || *how != RowAccess::Write,
     };
     used.into_iter().find(|used| !is_covered(used))
 }

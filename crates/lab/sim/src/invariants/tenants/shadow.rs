@@ -27,7 +27,7 @@ use quorate_proto::{
 };
 use quorate_raft::{Entry, Payload};
 use quorate_state_machine::{
-    Applied, Head, Machine, MachineConfig, SessionEffect, Verdict, View, policy, validate,
+    Applied, Authorization, Head, Machine, MachineConfig, SessionEffect, View, policy, validate,
 };
 use quorate_store::{Batch, MemoryStore, Reader, Rows, Store, StoreError};
 use quorate_types::{Duration, LogIndex, LogTime};
@@ -479,7 +479,10 @@ impl Tenants {
             let found = view.rights_of_token(&issued.hash).map(|rights| {
                 let serves = |key: &'static str| {
                     let read = RangeRequest { key: key.into(), ..RangeRequest::default() };
-                    !matches!(view.judge(&rights, &read, head.time), Ok(Verdict::Denied(_)))
+                    !matches!(
+                        view.authorize(&rights, &read, head.time),
+                        Ok(Authorization::Denied(_))
+                    )
                 };
                 (rights.actor(), ["a/x", "b/x"].map(serves))
             });

@@ -13,7 +13,7 @@ use crate::{
     },
     world::actors::owners::{Analyst, Running},
 };
-use quorate_persistent_query::{Batch, Definitions, EntrySize, Owner, Step};
+use quorate_persistent_query::{Batch, Definitions, EntrySize, Owner, OwnerStep};
 use quorate_proto::{
     command::v1::command::Op,
     event::v1::{AppendRequest, Event},
@@ -189,9 +189,9 @@ fn next_proposal(owner: &mut Owner, now: Instant, view: &View, rng: &mut Rng) ->
     let mut caught_up = false;
     loop {
         match owner.step(now, view).expect(READABLE) {
-            Step::Continue => {}
-            Step::Propose(op) => return Some(op),
-            Step::Read { after, .. } if !caught_up => {
+            OwnerStep::Continue => {}
+            OwnerStep::Propose(op) => return Some(op),
+            OwnerStep::Read { after, .. } if !caught_up => {
                 let page = view.merged_page(&[SALES], &[], after, 1 + rng.below(1_000) as usize);
                 let page = page.expect(READABLE).expect("it is one stream");
                 caught_up = !page.more;
@@ -199,7 +199,7 @@ fn next_proposal(owner: &mut Owner, now: Instant, view: &View, rng: &mut Rng) ->
                 let events = page.events.into();
                 owner.deliver(Batch { events, position, caught_up, ..Batch::default() });
             }
-            Step::Read { .. } | Step::Stop => return None,
+            OwnerStep::Read { .. } | OwnerStep::Stop => return None,
         }
     }
 }

@@ -17,7 +17,7 @@ use quorate_raft::Entry;
 use quorate_replica::calls::{CallKind, Reply};
 use quorate_shard::Assignment;
 use quorate_state_machine::{
-    ChangeFilter, ChangePlace, Keyspace, View, catch_refusal, shard_event, shard_rows,
+    ChangeFilter, ChangePosition, Keyspace, View, catch_refusal, shard_event, shard_rows,
 };
 use quorate_store::Store as _;
 use quorate_types::{Duration, Rng, SessionId};
@@ -120,7 +120,7 @@ impl World {
         let process = self.nodes[node].process.as_deref();
         let Some(process) = process.filter(|it| it.machine.head().revision > seen) else { return };
         let view = View::new(process.store.snapshot());
-        match catch_refusal(view.changes(&filter(), ChangePlace::after(seen), usize::MAX))
+        match catch_refusal(view.changes(&filter(), ChangePosition::after(seen), usize::MAX))
             .expect(READABLE)
         {
             Ok(list) => {

@@ -24,7 +24,7 @@ use quorate_raft::{
 use quorate_state_machine::{
     COMMAND_VERSION, DeltaWriter, Machine, MachineConfig, SnapshotWriter, View,
 };
-use quorate_storage::{Bootstrap, DIES_AT, DataDir, WalOptions};
+use quorate_storage::{Bootstrap, DataDir, KILL_AT, WalOptions};
 use quorate_store::MemoryStore;
 use quorate_store::{Batch, Store};
 use quorate_types::{Duration, LogIndex, LogTime, NodeId, Term};
@@ -204,7 +204,7 @@ async fn dies_at_a_step() {
         .find(|known| format!("{known:?}") == step)
         .expect("it is one");
     let dir = env::var(DIR).expect("the parent says in which directory");
-    DIES_AT.set(step).expect("it is set once");
+    KILL_AT.set(step).expect("it is set once");
     let node = start(Path::new(&dir));
     let taken = node.handle().mailbox().snapshot_received(offer(Path::new(&dir))).await;
     taken.expect("it is installed");

@@ -18,7 +18,7 @@ use quorate_proto::{
     session::v1::{CloseSessionRequest, OpenSessionRequest},
 };
 use quorate_state_machine::{
-    ChangeFilter, ChangeKind, ChangeList, ChangePlace, Keyspace, View, testing::Decided as _,
+    ChangeFilter, ChangeKind, ChangeList, ChangePosition, Keyspace, View, testing::Decided as _,
 };
 use quorate_types::{Duration, KeyRange, LogIndex, NodeId, Revision, SessionId};
 
@@ -394,7 +394,7 @@ impl Watch {
         }
         let view = View::new(world.nodes[&on].machine.store().snapshot());
         let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
-        let after = ChangePlace::after(next.previous());
+        let after = ChangePosition::after(next.previous());
         match view.changes(&all, after, usize::MAX).decided() {
             Ok(ChangeList { changes, place, .. }) => {
                 for change in changes {

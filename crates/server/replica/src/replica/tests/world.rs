@@ -516,7 +516,7 @@ impl Node {
         for (origin, outcome) in applied.outcomes.into_iter().filter(|(origin, _)| ours(origin)) {
             report.completed.push(origin.sequence);
             if self.gone.contains(&origin.sequence) {
-                let cancellation = quorate_state_machine::take_back(&outcome, origin);
+                let cancellation = quorate_state_machine::revocation(&outcome, origin);
                 report.undelivered.extend(cancellation.map(|op| (origin.sequence, op)));
                 continue;
             }

@@ -13,7 +13,7 @@ use quorate_proto::{
     kv::v1::{CompactRequest, RequestOp, TxnRequest, request_op::Request},
 };
 use quorate_state_machine::{
-    ChangePlace, Keyspace,
+    ChangePosition, Keyspace,
     testing::{Decided as _, Harness, put},
 };
 use quorate_types::{KeyRange, LogIndex, Position, Revision};
@@ -108,7 +108,7 @@ fn changes_come_out_of_history_then_live_then_not_at_all() {
     assert_eq!(revisions(&world, &mut core), None);
     world.put("b");
     assert_eq!(revisions(&world, &mut core), None, "of no interest");
-    assert_eq!(core.place(), ChangePlace::after(Revision::new(4)), "and passed over");
+    assert_eq!(core.place(), ChangePosition::after(Revision::new(4)), "and passed over");
     world.put("a1");
     world.put("a3");
     assert_eq!(revisions(&world, &mut core), Some((vec![5, 6], false, false)));

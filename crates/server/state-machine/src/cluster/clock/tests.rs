@@ -35,7 +35,7 @@ fn clocks(shown_ms: [u64; 3]) -> impl Fn(NodeId) -> LogTime {
 }
 
 #[test]
-fn events_recorded_in_the_future_grow_old_after_a_repair() {
+fn events_recorded_in_the_future_expire_by_age_after_a_repair() {
     let mut h = members();
     let limits = Some(StreamLimits {
         max_age: Some(to_wire(Duration::from_secs(60))),

@@ -89,7 +89,7 @@ impl<'a> Names<'a> {
 
 /// The kind and name by which a name or prefix is authorized: the lock of an election has the name
 /// of the election, and that of a shard counts as its set.
-pub(crate) fn judged(kind: Kind, name: &[u8]) -> (Kind, &[u8]) {
+pub(crate) fn normalize(kind: Kind, name: &[u8]) -> (Kind, &[u8]) {
     if kind != Kind::Lock {
         return (kind, name);
     }
@@ -105,7 +105,7 @@ pub(crate) fn judged(kind: Kind, name: &[u8]) -> (Kind, &[u8]) {
 /// The namespace that a name is in if it exists: what precedes the first slash.
 #[must_use]
 pub fn namespace_of(kind: Kind, name: &[u8]) -> Option<&[u8]> {
-    let (_, name) = judged(kind, name);
+    let (_, name) = normalize(kind, name);
     let slash = name.iter().take(NAMESPACE_BYTES_MAX + 1).position(|&byte| byte == b'/')?;
     Some(&name[..slash])
 }
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lock_of_an_election_is_judged_by_the_name_of_the_election() {
+    fn the_lock_of_an_election_is_authorized_by_the_name_of_the_election() {
         let shop = set(Kind::Lock, true, b"shop/");
         assert!(shop.covers(&Names::exact("election/shop/x")));
         assert!(shop.covers(&Names::prefix("election/shop/")));

@@ -20,7 +20,7 @@ pub mod cluster {
 
 /// One access to some names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted<'a> {
+pub struct RequiredAccess<'a> {
     /// The access.
     pub access: Access,
     /// The kind of the names.
@@ -29,7 +29,7 @@ pub struct Wanted<'a> {
     pub names: Names<'a>,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> RequiredAccess<'a> {
     /// What only an administrator has.
     pub const ADMINISTRATOR: Self =
         Self::new(Access::Admin, Kind::Cluster, Names::Prefix(Cow::Borrowed(&[])));
@@ -48,8 +48,8 @@ impl<'a> Wanted<'a> {
 
     /// A copy that borrows nothing.
     #[must_use]
-    pub fn into_owned(self) -> Wanted<'static> {
-        Wanted::new(self.access, self.kind, self.names.into_owned())
+    pub fn into_owned(self) -> RequiredAccess<'static> {
+        RequiredAccess::new(self.access, self.kind, self.names.into_owned())
     }
 }
 
@@ -57,7 +57,7 @@ impl<'a> Wanted<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Requirement<'a> {
     /// Grants that cover an access.
-    Grant(Wanted<'a>),
+    Grant(RequiredAccess<'a>),
     /// Some grant to write or to administer.
     AnyWrite,
     /// The session is the caller's. The command itself checks this, since it must treat another
@@ -100,7 +100,7 @@ pub enum Requirement<'a> {
 }
 
 impl<'a> Requirement<'a> {
-    pub(crate) const ADMINISTRATOR: Self = Self::Grant(Wanted::ADMINISTRATOR);
+    pub(crate) const ADMINISTRATOR: Self = Self::Grant(RequiredAccess::ADMINISTRATOR);
 
     /// `read` on one name.
     pub(crate) fn read(kind: Kind, name: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
@@ -118,7 +118,7 @@ impl<'a> Requirement<'a> {
     }
 
     pub(crate) const fn over(access: Access, kind: Kind, names: Names<'a>) -> Self {
-        Self::Grant(Wanted::new(access, kind, names))
+        Self::Grant(RequiredAccess::new(access, kind, names))
     }
 }
 
@@ -131,7 +131,7 @@ pub trait Requires {
     fn requires<'a>(&'a self, require: Require<'_, 'a>);
 }
 
-impl Requires for Wanted<'_> {
+impl Requires for RequiredAccess<'_> {
     fn requires<'a>(&'a self, require: Require<'_, 'a>) {
         require(Requirement::Grant(self.clone()));
     }

@@ -2,8 +2,8 @@
 //! from the state.
 
 use crate::core::access::{
-    names::{NameSet, Names, judged},
-    requirement::Wanted,
+    names::{NameSet, Names, normalize},
+    requirement::RequiredAccess,
 };
 use quorate_proto::{
     auth::v1::{Access, Grant, Kind, Mode},
@@ -30,7 +30,7 @@ pub struct AuthHead {
 
 /// Whether a caller is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum AuthStatus {
     /// The caller has no credential.
     #[default]
     Anonymous,
@@ -44,7 +44,7 @@ pub(crate) enum Standing {
 
 /// The namespace whose quotas a user's sessions, request ids and streams count against.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Home {
+pub struct HomeNamespace {
     /// The namespace's name.
     pub name: String,
     /// The namespace's number among the existing namespaces, from 1.
@@ -56,12 +56,12 @@ pub struct Home {
 pub struct Rights {
     pub(crate) head: AuthHead,
     pub(crate) actor: Actor,
-    pub(crate) standing: Standing,
+    pub(crate) status: AuthStatus,
     pub(crate) user: String,
     pub(crate) expires: Option<LogTime>,
     /// How far log time is ahead of the time of day.
     pub(crate) time_offset: Duration,
-    pub(crate) home: Option<Home>,
+    pub(crate) home: Option<HomeNamespace>,
     /// For each kind, what may be read, written and administered.
     sets: [[NameSet; 3]; Kind::ALL.len()],
     is_administrator: bool,
@@ -76,7 +76,7 @@ impl Rights {
                 *set = NameSet::of(kind, grants.iter().filter(gives));
             }
         }
-        self.is_administrator = self.allows(&Wanted::ADMINISTRATOR);
+        self.is_administrator = self.allows(&RequiredAccess::ADMINISTRATOR);
     }
 
     /// The permissions that these rights were read from.
@@ -100,13 +100,13 @@ impl Rights {
     /// Whether the credential belongs to a user. The credential may have expired.
     #[must_use]
     pub fn is_known(&self) -> bool {
-        self.standing == Standing::Known
+        self.status == AuthStatus::Known
     }
 
     /// The user's namespace: that of its name, or else the first in which it has a grant. An
     /// administrator has none.
     #[must_use]
-    pub const fn home(&self) -> Option<&Home> {
+    pub const fn home(&self) -> Option<&HomeNamespace> {
         self.home.as_ref()
     }
 
@@ -137,11 +137,11 @@ impl Rights {
 
     /// Whether the grants cover an access, whatever the mode is.
     #[must_use]
-    pub fn allows(&self, wanted: &Wanted<'_>) -> bool {
-        let Wanted { access, kind, names } = wanted;
+    pub fn allows(&self, wanted: &RequiredAccess<'_>) -> bool {
+        let RequiredAccess { access, kind, names } = wanted;
         let covers =
             |kind, names: &Names<'_>| self.set(*access, kind).is_some_and(|set| set.covers(names));
-        match judged(*kind, names.first()) {
+        match normalize(*kind, names.first()) {
             _ if self.is_administrator => true,
             // A grant on all locks includes those of shards.
             (Kind::Shards, set) if *kind == Kind::Lock => {
@@ -155,7 +155,8 @@ impl Rights {
     /// Whether a name may be shown to this caller in the current mode.
     #[must_use]
     pub fn may_read(&self, kind: Kind, name: impl AsRef<[u8]>) -> bool {
-        !self.is_restricted() || self.allows(&Wanted::new(Access::Read, kind, Names::exact(&name)))
+        !self.is_restricted()
+            || self.allows(&RequiredAccess::new(Access::Read, kind, Names::exact(&name)))
     }
 
     /// Whether something of this user is the caller's to use, whatever the mode is.
@@ -182,27 +183,27 @@ impl Rights {
     /// # Errors
     /// `UNAUTHENTICATED`.
     pub fn authenticate(&self, now: LogTime) -> Result<(), Refusal> {
-        let message = match (&self.standing, self.expires) {
-            (Standing::Known, Some(expires)) if expires <= now => format!(
+        let message = match (&self.status, self.expires) {
+            (AuthStatus::Known, Some(expires)) if expires <= now => format!(
                 "the token of user {:?} expired at {}: ask an administrator for a new one",
                 self.user,
                 expires.before(self.time_offset).to_timestamp()
             ),
-            (Standing::Known, _) => return Ok(()),
-            (Standing::Anonymous, _) => {
+            (AuthStatus::Known, _) => return Ok(()),
+            (AuthStatus::Anonymous, _) => {
                 "the call has no credential: send a token, or a client certificate".to_owned()
             }
-            (Standing::Unknown, _) => {
+            (AuthStatus::Unknown, _) => {
                 "the credential is unknown or was revoked: ask an administrator for a token"
                     .to_owned()
             }
-            (Standing::Unbound(name), _) => format!(
+            (AuthStatus::Unbound(name), _) => format!(
                 "no URI or DNS name of the client certificate {name:?} is bound to a user: bind \
                  one, or send a token"
             ),
         };
         let refused = refusal(Reason::Unauthenticated, message);
-        let has_no_token = matches!(self.standing, Standing::Anonymous | Standing::Unbound(_));
+        let has_no_token = matches!(self.status, AuthStatus::Anonymous | AuthStatus::Unbound(_));
         Err(if has_no_token { refused.with("token", "absent") } else { refused })
     }
 
@@ -210,16 +211,16 @@ impl Rights {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`, with the user and the missing grant.
-    pub fn require(&self, wanted: &Wanted<'_>) -> Result<(), Refusal> {
+    pub fn require(&self, wanted: &RequiredAccess<'_>) -> Result<(), Refusal> {
         if self.allows(wanted) { Ok(()) } else { Err(self.denial(wanted)) }
     }
 
     /// The denial of an access. The message depends only on the user and the request.
     #[must_use]
-    pub fn denial(&self, wanted: &Wanted<'_>) -> Refusal {
-        let Wanted { access, kind, names } = wanted;
+    pub fn denial(&self, wanted: &RequiredAccess<'_>) -> Refusal {
+        let RequiredAccess { access, kind, names } = wanted;
         let (kind, name) = match names {
-            Names::Exact(name) | Names::Prefix(name) => judged(*kind, name),
+            Names::Exact(name) | Names::Prefix(name) => normalize(*kind, name),
             // The longest prefix that all keys of the range have.
             Names::Range(range) => {
                 let end = range.end.as_deref().unwrap_or_default();

@@ -39,7 +39,8 @@ fn commands_fields_values_and_limits_each_have_their_level() {
                  10 limit kv.v1.PutRequest 2 size 3\n\
                  11 limit event.v1.AppendRequest 2 count 2\n";
     let features = Features::parse(format!("{LIST}{later}").leak());
-    let needs = |data: &[u8]| features.need(data).map(|need| (need.level, need.feature)).unwrap();
+    let needs =
+        |data: &[u8]| features.required_level(data).map(|need| (need.level, need.feature)).unwrap();
     let append = |count| {
         let events = vec![Event::default(); count];
         encode(Op::Append(AppendRequest { events, ..Default::default() }))
@@ -52,7 +53,7 @@ fn commands_fields_values_and_limits_each_have_their_level() {
     assert_eq!(needs(&encode(put("k", "1234"))), (10, "value"));
     assert_eq!(needs(&append(3)), (11, "events"));
     assert_eq!([needs(&encode(put("k", "123"))).0, needs(&append(2)).0], [FIRST_LEVEL; 2]);
-    assert_eq!(need(&set_state).unwrap_err(), "value 99 of discovery.v1.InstanceState");
+    assert_eq!(required_level(&set_state).unwrap_err(), "value 99 of discovery.v1.InstanceState");
 }
 
 #[test]

@@ -151,8 +151,8 @@ fn the_rows_of_compaction_erasure_and_kafka_are_the_golden_ones() {
         Op::DeleteStream(DeleteStreamRequest { stream: "e".into(), ..Default::default() }),
         Op::EraseStream(EraseStreamRequest { stream: "e".into(), ..Default::default() }),
     ] {
-        let answer = h.outcome(op).result;
-        assert!(!matches!(answer, Some(Answer::Refusal(_))), "{answer:?}");
+        let response = h.outcome(op).result;
+        assert!(!matches!(response, Some(Answer::Refusal(_))), "{response:?}");
     }
     for _ in 0..20 {
         h.now_ms += 100;

@@ -158,7 +158,7 @@ pub(crate) struct Decisions {
     pub(crate) next: u64,
     /// Whether the timer for the oldest is set.
     #[prost(bool, tag = "3")]
-    pub(crate) is_timed: bool,
+    pub(crate) has_timer: bool,
     /// How many commits were ever stored.
     #[prost(uint64, tag = "4")]
     pub(crate) commits: u64,
@@ -229,9 +229,9 @@ pub(crate) struct Counters {
     pub(crate) request_windows: u64,
     /// How many requests were remembered while there were any, which selects the next window to
     /// expire.
-    pub(crate) request_turn: u64,
+    pub(crate) request_tick: u64,
     /// The window whose old requests were expired last.
-    pub(crate) aged_window: u64,
+    pub(crate) last_expired_window: u64,
     /// The numbers of keys, sessions and locks.
     pub(crate) counts: Counts,
     /// The decisions of transactions.
@@ -332,9 +332,9 @@ struct HeadRow {
     #[prost(uint64, tag = "58")]
     request_windows: u64,
     #[prost(uint64, tag = "59")]
-    request_turn: u64,
+    request_tick: u64,
     #[prost(uint64, tag = "60")]
-    aged_window: u64,
+    last_expired_window: u64,
     #[prost(message, required, tag = "80")]
     counts: Counts,
     #[prost(message, optional, tag = "81")]
@@ -441,8 +441,8 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         counting_namespaces: row.counting_namespaces,
         namespace_requests: row.namespace_requests,
         request_windows: row.request_windows,
-        request_turn: row.request_turn,
-        aged_window: row.aged_window,
+        request_tick: row.request_tick,
+        last_expired_window: row.last_expired_window,
         counts: row.counts,
         decisions: row.decisions.unwrap_or_default(),
     };
@@ -499,8 +499,8 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         counting_namespaces: counters.counting_namespaces,
         namespace_requests: counters.namespace_requests,
         request_windows: counters.request_windows,
-        request_turn: counters.request_turn,
-        aged_window: counters.aged_window,
+        request_tick: counters.request_tick,
+        last_expired_window: counters.last_expired_window,
         counts: counters.counts,
         decisions: Some(counters.decisions).filter(|it| *it != Decisions::default()),
         time_offset_ms: duration::millis(head.time_offset),
@@ -560,10 +560,10 @@ mod tests {
             counting_namespaces: 24,
             namespace_requests: 25,
             request_windows: 26,
-            request_turn: 27,
-            aged_window: 28,
+            request_tick: 27,
+            last_expired_window: 28,
             counts: Counts { keys: 29, sessions: 30, locks: 31 },
-            decisions: Decisions { first: 32, next: 33, is_timed: true, commits: 34, aborts: 35 },
+            decisions: Decisions { first: 32, next: 33, has_timer: true, commits: 34, aborts: 35 },
         };
         assert_eq!(decode(&encode(&head, &counters)).unwrap(), (head, counters));
         let error = decode(&HeadRow { format: 99, ..HeadRow::default() }.encode_to_vec());

@@ -1,8 +1,8 @@
 //! Reads changes and rows in pieces of bounded size.
 //!
 //! A piece ends between two revisions if possible. A revision that is larger than a piece is split;
-//! a [`ChangePlace`] then counts the changes that were read, so a reader continues with the next
-//! one, from the store or from the live feed. Both divide history with [`ChangeGatherer`].
+//! a [`ChangePosition`] then counts the changes that were read, so a reader continues with the next
+//! one, from the store or from the live feed. Both divide history with [`ChangeCollector`].
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -24,14 +24,14 @@ const CHANGE_BYTES: usize = 128;
 
 /// The position of a reader of changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ChangePlace {
+pub struct ChangePosition {
     /// Every change up to and including this revision was read.
     pub revision: Revision,
     /// How many changes of the next revision were read, in all parts; 0 between two revisions.
     pub changes: u32,
 }
 
-impl ChangePlace {
+impl ChangePosition {
     /// The position after a whole revision.
     #[must_use]
     pub const fn after(revision: Revision) -> Self {
@@ -95,14 +95,14 @@ pub struct ChangeList {
     /// The changes. If a revision is split, the list holds only changes of it.
     pub changes: Vec<Change>,
     /// Everything up to this position was read.
-    pub place: ChangePlace,
+    pub place: ChangePosition,
     /// Whether there are more changes than fit.
     pub more: bool,
 }
 
 /// Collects changes until a list is full, and decides where it ends.
 #[derive(Debug)]
-pub struct ChangeGatherer {
+pub struct ChangeCollector {
     bytes_max: usize,
     changes: Vec<Change>,
     /// The size of `changes` in bytes.
@@ -114,7 +114,7 @@ pub struct ChangeGatherer {
     start: usize,
 }
 
-impl ChangeGatherer {
+impl ChangeCollector {
     /// A list of at most this many bytes, or of one change if that is larger.
     #[must_use]
     pub const fn new(bytes_max: usize) -> Self {
@@ -152,13 +152,17 @@ impl ChangeGatherer {
         if self.start > 0 {
             self.changes.truncate(self.start);
         }
-        ChangeList { changes: self.changes, place: ChangePlace::before(revision, sub), more: true }
+        ChangeList {
+            changes: self.changes,
+            place: ChangePosition::before(revision, sub),
+            more: true,
+        }
     }
 
     /// The list if everything from `after` to the end of a revision was read.
     #[must_use]
-    pub fn finish(self, after: ChangePlace, through: Revision) -> ChangeList {
-        let place = after.max(ChangePlace::after(through));
+    pub fn finish(self, after: ChangePosition, through: Revision) -> ChangeList {
+        let place = after.max(ChangePosition::after(through));
         ChangeList { changes: self.changes, place, more: false }
     }
 
@@ -181,7 +185,7 @@ pub(crate) fn changes(
     reader: &dyn Reader,
     head: &Head,
     filter: &ChangeFilter,
-    after: ChangePlace,
+    after: ChangePosition,
     bytes_max: usize,
 ) -> Result<ChangeList, Error> {
     let from = after.revision.next();
@@ -192,7 +196,7 @@ pub(crate) fn changes(
         return Err(compacted(head, filter.keyspace, from).into());
     }
     let newest = head.revision_of(filter.keyspace);
-    let mut gatherer = ChangeGatherer::new(bytes_max);
+    let mut gatherer = ChangeCollector::new(bytes_max);
     for row in keyspace::changes(reader, filter.keyspace, (from, after.changes), newest) {
         let row = row?;
         let ChangeRow { id, keyspace, kind, replaced, .. } = row;

@@ -9,8 +9,8 @@ use bytes::Bytes;
 const PAGE_SIZE_MAX: u32 = 1_000;
 
 /// The number of rows in a page.
-pub(crate) fn page_size(asked: u32) -> usize {
-    let size = if asked == 0 { PAGE_SIZE_MAX } else { asked.min(PAGE_SIZE_MAX) };
+pub(crate) fn page_size(requested: u32) -> usize {
+    let size = if requested == 0 { PAGE_SIZE_MAX } else { requested.min(PAGE_SIZE_MAX) };
     usize::try_from(size).expect("a page fits into memory")
 }
 

@@ -103,7 +103,7 @@ pub(crate) trait Collector {
     fn budget(&mut self) -> &mut Budget;
 
     /// Takes a key. Breaks if no more are needed.
-    fn add(&mut self, reader: &dyn Reader, found: Found) -> Result<ControlFlow<()>, StoreError>;
+    fn add(&mut self, reader: &dyn Reader, found: FoundKey) -> Result<ControlFlow<()>, StoreError>;
 
     /// Whether to end before this key, after much history was read.
     fn ends_before(&mut self, key: &Bytes) -> bool;
@@ -124,12 +124,12 @@ pub(crate) fn scan(
     if range.is_empty() {
     } else if request.range_end.is_empty() && at == newest {
         if let Some(current) = keyspace::current(reader, Keyspace::User, &request.key)? {
-            let _ = page.add(reader, Found::Newest(request.key.clone(), current))?;
+            let _ = page.add(reader, FoundKey::Newest(request.key.clone(), current))?;
         }
     } else if at == newest {
         for row in keyspace::currents(reader, Keyspace::User, &range) {
             let (key, current) = row?;
-            if page.add(reader, Found::Newest(key, current))?.is_break() {
+            if page.add(reader, FoundKey::Newest(key, current))?.is_break() {
                 break;
             }
         }
@@ -166,12 +166,15 @@ fn add_keys_at(
         let current = existing.take_if(|(of, _)| *of == key).map(|(_, current)| current);
         let is_marked = marked.as_ref() == Some(&key);
         let found = match current {
-            Some(current) if current.id.revision <= at => Some(Found::Newest(key.clone(), current)),
+            Some(current) if current.id.revision <= at => {
+                Some(FoundKey::Newest(key.clone(), current))
+            }
             _ => {
                 let waypoint = if is_marked { waypoint_after(reader, &key, at)? } else { None };
                 let newest = current.filter(|row| row.create_revision <= at.value());
                 let from = waypoint.or_else(|| newest.map(|row| row.id)).unwrap_or_default();
-                walk_back(reader, from, at, page.budget())?.map(|id| Found::Past(key.clone(), id))
+                walk_back(reader, from, at, page.budget())?
+                    .map(|id| FoundKey::Past(key.clone(), id))
             }
         };
         let continues = match found {
@@ -227,14 +230,14 @@ fn walk_back(
 }
 
 /// A key in a range before its version is read.
-pub(crate) enum Found {
+pub(crate) enum FoundKey {
     /// The key, and what is known of its newest version.
     Newest(Bytes, Current),
     /// The key, and the position of the version.
     Past(Bytes, ChangeId),
 }
 
-impl Found {
+impl FoundKey {
     pub(crate) fn key(&self) -> &Bytes {
         let (Self::Newest(key, _) | Self::Past(key, _)) = self;
         key
@@ -306,7 +309,7 @@ impl Collector for Page<'_> {
     }
 
     /// Adds a key, or records it as the first omitted one.
-    fn add(&mut self, reader: &dyn Reader, found: Found) -> Result<ControlFlow<()>, StoreError> {
+    fn add(&mut self, reader: &dyn Reader, found: FoundKey) -> Result<ControlFlow<()>, StoreError> {
         if !self.budget.spend(1, 0) {
             return Ok(ControlFlow::Break(()));
         }

@@ -20,7 +20,7 @@ use crate::core::{
     error::{Error, catch_refusal},
     rows::{
         head::{self, Head},
-        history::{self, ChangeFilter, ChangeList, ChangePlace, RowList},
+        history::{self, ChangeFilter, ChangeList, ChangePosition, RowList},
         keyspace::{self, Current},
         read,
         tables::{Key, Table},
@@ -71,7 +71,7 @@ impl View {
     /// This view for a caller: its lists scan only the names that the caller may read. Other reads
     /// must be [authorized](View::authorize).
     #[must_use]
-    pub fn seen_by(self, viewer: Arc<Rights>) -> Self {
+    pub fn for_viewer(self, viewer: Arc<Rights>) -> Self {
         Self { viewer: Some(viewer), ..self }
     }
 
@@ -180,7 +180,7 @@ impl View {
     pub fn changes(
         &self,
         filter: &ChangeFilter,
-        after: ChangePlace,
+        after: ChangePosition,
         bytes_max: usize,
     ) -> Result<ChangeList, Error> {
         history::changes(self.reader.as_ref(), &self.head()?, filter, after, bytes_max)

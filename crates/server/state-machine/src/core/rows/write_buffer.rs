@@ -18,7 +18,7 @@ use self::{overlay::Overlay, touched::Touched};
 use crate::core::{
     access::rights::{AuthHead, Rights},
     audit::Record,
-    budget::{Allowance, Budget},
+    budget::{Budget, ReleaseBudget},
     effect::{End, Keyspace},
     request_id::{RequestKey, Requester, Requests},
     rows::{
@@ -67,7 +67,7 @@ pub(crate) struct WriteBuffer<'a> {
     /// The remaining budget of the unit of work.
     pub(crate) budget: Budget,
     /// The entry's remaining budget for releasing what ended sessions held.
-    pub(crate) allowance: Allowance,
+    pub(crate) release_budget: ReleaseBudget,
     /// The work that the entry has spent on removed events: for consumer groups and for prefixes.
     pub(crate) removal_work: u64,
     /// Whether the timer for pending work created the entry, or it is treated that way.
@@ -152,7 +152,7 @@ impl<'a> WriteBuffer<'a> {
         Self {
             requests,
             budget: Budget::new(config.limits),
-            allowance: Allowance::default(),
+            release_budget: ReleaseBudget::default(),
             removal_work: 0,
             timed: false,
             weight: 0,
@@ -193,7 +193,7 @@ impl<'a> WriteBuffer<'a> {
         self.now = entry.time.max(self.now);
         (self.index, self.term) = (entry.index, entry.term);
         (self.head.index, self.head.term, self.head.time) = (entry.index, entry.term, self.now);
-        self.allowance = Allowance::new(self.config.limits.released);
+        self.release_budget = ReleaseBudget::new(self.config.limits.released);
         self.removal_work = 0;
         self.timed = false;
         self.changes_before = self.applied.changes.len();
@@ -357,22 +357,22 @@ impl WriteBuffer<'_> {
     }
 
     /// Reads as many rows of a range as the entry may still release. Returns whether none are left.
-    pub(crate) fn scan_allowed<T>(
+    pub(crate) fn scan_within_budget<T>(
         &mut self,
         start: &[u8],
         end: Option<&[u8]>,
         read: impl Fn(Bytes, Bytes) -> Result<T, StoreError>,
     ) -> Result<(Vec<T>, bool), StoreError> {
-        let (mut rows, mut allowance, mut all) = (Vec::new(), self.allowance, true);
+        let (mut rows, mut release_budget, mut all) = (Vec::new(), self.release_budget, true);
         for row in self.scan(start, end) {
             let (key, value) = row?;
-            all = allowance.take(key.len());
+            all = release_budget.take(key.len());
             if !all {
                 break;
             }
             rows.push(read(key, value)?);
         }
-        self.allowance = allowance;
+        self.release_budget = release_budget;
         Ok((rows, all))
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use crate::core::{
     access::{
         names::namespace_of,
-        rights::{Home, Rights, Standing},
+        rights::{AuthStatus, HomeNamespace, Rights},
     },
     rows::{
         head::Head,
@@ -33,7 +33,7 @@ pub(crate) fn rights_of(
     if actor.user_id == 0 {
         return Ok(rights);
     }
-    rights.standing = Standing::Unknown;
+    rights.status = AuthStatus::Unknown;
     let Some(user) = UserRow::load(reader, actor.user_id)? else { return Ok(rights) };
     if actor.credential_id != 0 {
         let credential = user.credentials.iter().find(|it| it.id == actor.credential_id);
@@ -48,16 +48,20 @@ pub(crate) fn rights_of(
     if !rights.is_administrator() {
         rights.home = home(reader, &user.name, &grants)?;
     }
-    (rights.standing, rights.user) = (Standing::Known, user.name);
+    (rights.status, rights.user) = (AuthStatus::Known, user.name);
     Ok(rights)
 }
 
-fn home(reader: &dyn Reader, user: &str, grants: &[Grant]) -> Result<Option<Home>, StoreError> {
+fn home(
+    reader: &dyn Reader,
+    user: &str,
+    grants: &[Grant],
+) -> Result<Option<HomeNamespace>, StoreError> {
     let granted: BTreeSet<_> =
         grants.iter().filter_map(|grant| namespace_of(grant.kind(), &grant.name)).collect();
     for name in namespace_of(Kind::Cluster, user.as_bytes()).into_iter().chain(granted) {
         if let Some(row) = NamespaceRow::load(reader, name)? {
-            return Ok(Some(Home { name: text(name)?, number: row.number }));
+            return Ok(Some(HomeNamespace { name: text(name)?, number: row.number }));
         }
     }
     Ok(None)
@@ -77,7 +81,7 @@ impl View {
     /// # Errors
     /// If the store cannot be read.
     pub fn rights_of_token(&self, sha256: &[u8]) -> Result<Rights, StoreError> {
-        self.rights_or(load(self.reader().as_ref(), &token_key(sha256))?, Standing::Unknown)
+        self.rights_or(load(self.reader().as_ref(), &token_key(sha256))?, AuthStatus::Unknown)
     }
 
     /// The rights of the first of a certificate's names that is bound to a user.
@@ -88,7 +92,7 @@ impl View {
         let find = |name: &String| load(self.reader().as_ref(), &identity_key(name)).transpose();
         let actor = identities.iter().find_map(find).transpose()?;
         let name = identities.first().cloned().unwrap_or_default();
-        self.rights_or(actor, Standing::Unbound(name))
+        self.rights_or(actor, AuthStatus::Unbound(name))
     }
 
     /// The rights of a user as which a node acts, without a credential.
@@ -97,7 +101,10 @@ impl View {
     /// If the store cannot be read.
     pub fn rights_of_user(&self, name: &str) -> Result<Rights, StoreError> {
         let user = UserRow::named(self.reader().as_ref(), name)?;
-        self.rights_or(user.map(|it| Actor { user_id: it.id, credential_id: 0 }), Standing::Unknown)
+        self.rights_or(
+            user.map(|it| Actor { user_id: it.id, credential_id: 0 }),
+            AuthStatus::Unknown,
+        )
     }
 
     /// What is stored of the tokens of a user, even of expired ones. Only for a login; never show it.
@@ -109,10 +116,10 @@ impl View {
         Ok(user.credentials.into_iter().filter_map(|it| it.secret).collect())
     }
 
-    fn rights_or(&self, actor: Option<Actor>, otherwise: Standing) -> Result<Rights, StoreError> {
+    fn rights_or(&self, actor: Option<Actor>, otherwise: AuthStatus) -> Result<Rights, StoreError> {
         let mut rights = self.rights_of(actor.unwrap_or_default())?;
         if actor.is_none() {
-            rights.standing = otherwise;
+            rights.status = otherwise;
         }
         Ok(rights)
     }

@@ -156,8 +156,8 @@ fn a_request_id_is_refused_for_an_append_that_differs_in_any_part() {
     let mut h = Harness::new();
     let request_id = uuid::Uuid::from_u128(9).to_string();
     let first = AppendRequest { request_id, ..request("s", &[1, 2]) };
-    let answer = append(&mut h, first.clone());
-    assert_eq!(append(&mut h, first.clone()), answer);
+    let response = append(&mut h, first.clone());
+    assert_eq!(append(&mut h, first.clone()), response);
     let with = |ids| AppendRequest { events: request("s", ids).events, ..first.clone() };
     let elsewhere = AppendRequest { stream: "t".into(), ..first.clone() };
     for other in [with(&[1]), with(&[2, 1]), with(&[3, 2]), elsewhere, expecting(2, first.clone())]

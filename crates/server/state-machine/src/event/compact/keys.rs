@@ -59,7 +59,7 @@ impl Mark {
     ) -> Box<dyn Iterator<Item = Result<(u64, LogTime), StoreError>> + 'a> {
         let is_lag = self == Self::Superseded;
         plant!(TombstoneRemovedEarly => let is_lag = true);
-        let delay = if is_lag { limits.compaction_lag() } else { limits.tombstone_life() };
+        let delay = if is_lag { limits.compaction_lag() } else { limits.tombstone_retention() };
         let rows = buffer.scan(&self.key(row, versions.start), Some(&self.key(row, versions.end)));
         Box::new(rows.map(move |stored| {
             let (key, time) = stored?;
@@ -141,10 +141,10 @@ pub(in crate::event) fn arm(
     row: &mut StreamRow,
     limits: LimitsRow,
 ) -> Result<(), StoreError> {
-    let soon = buffer.now.after(limits.compaction_lag().max(ROUND_INTERVAL_MIN));
+    let earliest = buffer.now.after(limits.compaction_lag().max(ROUND_INTERVAL_MIN));
     if !limits.compact || row.trimmed == row.version {
         set_timer(buffer, name, row, None);
-    } else if !(1..=soon.as_millis()).contains(&row.compaction_due_ms) {
+    } else if !(1..=earliest.as_millis()).contains(&row.compaction_due_ms) {
         schedule(buffer, name, row, limits, ROUND_INTERVAL_MIN)?;
     }
     Ok(())

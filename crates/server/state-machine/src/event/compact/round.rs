@@ -8,7 +8,7 @@ use crate::{
         removals, retention,
         span::span_at,
         stream::{StreamRow, load_stream},
-        sweep::{RemovalReport, is_spent, next_turn, spend},
+        sweep::{RemovalReport, is_spent, resume_time, spend},
         write::{Edit, rewrite},
     },
 };
@@ -33,7 +33,7 @@ pub(crate) fn step(
         return Ok(());
     }
     // The pass of a changed prefix rule may not have reached this stream yet.
-    let (limits, next) = (LimitsRow::of(buffer, name, &row)?, next_turn(buffer));
+    let (limits, next) = (LimitsRow::of(buffer, name, &row)?, resume_time(buffer));
     if limits.compact && advance(buffer, name, &mut row, limits)? {
         let pause = (limits.compaction_lag() / ROUNDS_PER_LAG).max(ROUND_INTERVAL_MIN);
         keys::schedule(buffer, name, &mut row, limits, pause)?;

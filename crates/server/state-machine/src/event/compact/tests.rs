@@ -19,7 +19,7 @@ use quorate_raft::Payload;
 use quorate_types::Rng;
 
 const LAG_MS: u64 = 2_000;
-const LIFE_MS: u64 = 5_000;
+const TOMBSTONE_MS: u64 = 5_000;
 
 fn seconds(seconds: i64) -> Option<prost_types::Duration> {
     Some(prost_types::Duration { seconds, nanos: 0 })
@@ -51,9 +51,9 @@ fn append(stream: &str, events: Vec<Event>) -> Op {
 
 #[track_caller]
 fn ok(h: &mut Harness, op: Op) -> Answer {
-    let answer = h.outcome(op).result.expect("an outcome has a result");
-    assert!(!matches!(answer, Answer::Refusal(_)), "{answer:?}");
-    answer
+    let response = h.outcome(op).result.expect("an outcome has a result");
+    assert!(!matches!(response, Answer::Refusal(_)), "{response:?}");
+    response
 }
 
 /// Applies the entry of the next timer. Returns whether there was one.
@@ -133,7 +133,7 @@ impl Model {
             let later = &self.events[*version as usize..];
             let superseded =
                 later.iter().any(|(it, time)| it.key == event.key && time + LAG_MS <= now);
-            let expired = event.data.is_none() && time + LIFE_MS <= now && !later.is_empty();
+            let expired = event.data.is_none() && time + TOMBSTONE_MS <= now && !later.is_empty();
             event.key.is_none() || !(superseded || expired)
         };
         (self.trimmed + 1..=self.events.len() as u64).filter(is_needed).collect()

@@ -304,7 +304,7 @@ fn limits_are_set_one_by_one_and_taken_away_with_zero() {
 }
 
 #[test]
-fn an_idle_streams_events_grow_old() {
+fn an_idle_streams_events_expire_by_age() {
     let mut h = Harness::new();
     h.outcome(limit("a", age(60_000)));
     for _ in 0..3 {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use crate::{
-    Change, ChangeFilter, ChangeKind, ChangePlace, Keyspace, Machine, MachineConfig, View,
+    Change, ChangeFilter, ChangeKind, ChangePosition, Keyspace, Machine, MachineConfig, View,
     core::Table,
     restore,
     testing::{Decided as _, Harness, MapStore, delete, put, range},
@@ -183,7 +183,7 @@ impl Model {
             ChangeFilter { keyspace: PARTS[at], range: KeyRange::prefix(b""), with_prev: true };
         // A watch of keys may start at the compact revision.
         let start = self.compacted[at].saturating_sub(u64::from(at == 0));
-        let mut place = ChangePlace::after(Revision::new(start));
+        let mut place = ChangePosition::after(Revision::new(start));
         let mut found = Vec::new();
         while place.revision.value() < self.newest[at] {
             let list = view.changes(&filter, place, piece_bytes).unwrap();

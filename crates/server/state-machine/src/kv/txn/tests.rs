@@ -292,8 +292,8 @@ fn a_transaction_that_only_reads_is_answered_by_a_view_as_by_the_log() {
         ..TxnRequest::default()
     };
     assert!(only_reads(&request));
-    let answer = harness.view().txn(&request).unwrap();
-    assert_eq!(answer, run(&mut harness, request.clone()));
+    let response = harness.view().txn(&request).unwrap();
+    assert_eq!(response, run(&mut harness, request.clone()));
     let all = RangeRequest { count_only: true, ..range("0", "\0", 0) };
     let much = TxnRequest { success: vec![reads(all); 128], ..TxnRequest::default() };
     assert_eq!(harness.view().txn(&much).decided().unwrap_err().reason(), Reason::TooLarge);

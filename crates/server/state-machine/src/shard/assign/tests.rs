@@ -2,23 +2,23 @@
 
 use proptest::prelude::*;
 
-use super::{Candidate, Place, Plan, Role, Slot, assign};
+use super::{Candidate, Placement, Plan, Role, Slot, assign};
 
 fn active(weight: u32) -> Candidate<'static> {
     Candidate { role: Role::Active, is_in_grace: false, had_share: true, weight, zone: "" }
 }
 
 fn owned(owner: usize) -> Slot {
-    Slot { place: Place::Owned { owner, is_replaced: false }, pin: None }
+    Slot { place: Placement::Owned { owner, is_replaced: false }, pin: None }
 }
 
 fn unowned(next: Option<usize>) -> Slot {
-    Slot { place: Place::Unowned { next, is_delayed: false }, pin: None }
+    Slot { place: Placement::Unowned { next, is_delayed: false }, pin: None }
 }
 
 /// Executes plans until one is empty, and completes one move in each round. Returns the moves.
 fn settle(members: &[Candidate<'_>], slots: &mut [Slot], moves_max: usize) -> usize {
-    let is_moving = |slot: &Slot| matches!(slot.place, Place::Moving { .. });
+    let is_moving = |slot: &Slot| matches!(slot.place, Placement::Moving { .. });
     let mut moved = 0;
     loop {
         let Plan { grants, moves } = assign(members, slots, moves_max);
@@ -28,11 +28,11 @@ fn settle(members: &[Candidate<'_>], slots: &mut [Slot], moves_max: usize) -> us
             slots[shard].place = owned(member).place;
         }
         for (shard, next) in moves {
-            slots[shard].place = Place::Moving { next };
+            slots[shard].place = Placement::Moving { next };
         }
         assert!(slots.iter().filter(|slot| is_moving(slot)).count() <= moves_max);
         let Some(slot) = slots.iter_mut().find(|slot| is_moving(slot)) else { return moved };
-        if let Place::Moving { next } = slot.place {
+        if let Placement::Moving { next } = slot.place {
             slot.place = owned(next).place;
         }
     }

@@ -1,7 +1,7 @@
 //! What the commands refuse, what a deletion leaves, and who may do what.
 
 use super::*;
-use crate::{Keyspace, Names, Wanted, core::Table, shard_event};
+use crate::{Keyspace, Names, RequiredAccess, core::Table, shard_event};
 use quorate_proto::{
     auth::v1::{self as auth, Access, Kind},
     lock::v1::{AcquireRequest, ListRequest as ListLocks},
@@ -140,12 +140,12 @@ fn a_grant_covers_the_locks_of_its_sets_and_of_no_other() {
     ] {
         f.act_with(user, vec![grant]);
         let rights = std::sync::Arc::new(f.h.view().rights_of_user(user).unwrap());
-        let view = f.h.view().seen_by(rights.clone());
+        let view = f.h.view().for_viewer(rights.clone());
         let listed = view.locks(&ListLocks::default()).unwrap().locks;
         let locks = [shard_lock("shop", 1), shard_lock(NAME, 1)];
         assert_eq!(locks.each_ref().map(|name| rights.may_read(Kind::Lock, name)), expected);
         assert_eq!(locks.map(|name| listed.iter().any(|lock| lock.name == name)), expected);
-        let both = Wanted::new(read, Kind::Lock, Names::prefix("shard/shop/"));
+        let both = RequiredAccess::new(read, Kind::Lock, Names::prefix("shard/shop/"));
         assert_eq!(rights.allows(&both), expected == [true, true], "{user}");
     }
 }
@@ -167,7 +167,7 @@ fn a_join_needs_write_on_the_service_and_a_report_its_own_session() {
     f.h.actor = None;
     assert_eq!(f.settle(), "b a");
     let session = quorate_types::SessionId::new(f.sessions["b"]);
-    assert_eq!(f.h.view().seen_by(rights).may_renew(session).unwrap(), Some(true));
+    assert_eq!(f.h.view().for_viewer(rights).may_renew(session).unwrap(), Some(true));
 }
 
 #[test]

@@ -68,9 +68,9 @@ impl Fleet {
 
     #[track_caller]
     fn ok(&mut self, op: Op) -> Answer {
-        let answer = self.h.outcome(op).result.expect("it has a result");
-        assert!(!matches!(answer, Answer::Refusal(_)), "{answer:?}");
-        answer
+        let response = self.h.outcome(op).result.expect("it has a result");
+        assert!(!matches!(response, Answer::Refusal(_)), "{response:?}");
+        response
     }
 
     #[track_caller]

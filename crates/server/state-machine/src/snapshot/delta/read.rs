@@ -142,7 +142,7 @@ impl Delta {
     /// A state with the changes.
     #[must_use]
     pub fn over(&self, state: Arc<dyn Reader>) -> Arc<dyn Reader> {
-        Arc::new(Changed { delta: self.clone(), state })
+        Arc::new(OverlaidState { delta: self.clone(), state })
     }
 
     /// Writes the changes to a store, durably, and calls `persisted` after each part. Until the end
@@ -203,12 +203,12 @@ fn read_block(chunks: &dyn Chunks, numbers: Range<usize>) -> Result<Vec<RowChang
 }
 
 /// Changes over a state.
-struct Changed {
+struct OverlaidState {
     delta: Delta,
     state: Arc<dyn Reader>,
 }
 
-impl Reader for Changed {
+impl Reader for OverlaidState {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self.delta.changes(key, Some(&[key, &[0]].concat())).next() {
             // The value is copied, so that it does not keep its whole block in memory.

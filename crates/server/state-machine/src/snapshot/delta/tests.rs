@@ -66,7 +66,7 @@ fn states(rng: &mut Rng) -> [MapStore; 2] {
             harness.put(&format!("key/{}", rng.below(30)), "value");
             let command = fuzz::message("quorate.command.v1.Command", rng);
             let command = Command { version: 1, ..Command::decode(command.as_slice()).unwrap() };
-            // The machine's own fuzzer judges the outcome.
+            // The machine's own fuzzer checks the outcome.
             let payload = quorate_raft::Payload::Command(command.encode_to_vec().into());
             if let Err(error) = harness.try_apply(payload) {
                 assert!(!matches!(error, crate::ApplyError::Failed(_)), "{error:?}");

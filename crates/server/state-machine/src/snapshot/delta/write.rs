@@ -48,7 +48,7 @@ pub struct DeltaWriter {
     /// The rest of the page; it has no end after the receiver's last row.
     page: Range,
     /// The receiver's single rows in the parts of the page that differ.
-    theirs: VecDeque<Bucket>,
+    receiver_rows: VecDeque<Bucket>,
     state_hash: Xxh3,
     block: Block,
     block_bytes: usize,
@@ -72,7 +72,7 @@ impl DeltaWriter {
             request: SummarizeStateRequest { seed, ..Default::default() },
             base: None,
             page: Range::default(),
-            theirs: VecDeque::new(),
+            receiver_rows: VecDeque::new(),
             state_hash: Xxh3::new(),
             block: Block::default(),
             block_bytes: 0,
@@ -122,7 +122,7 @@ impl DeltaWriter {
         }
         let buckets = buckets.ok_or(SnapshotError::Delta("the receiver's summary is malformed"))?;
         if self.request.bucket_rows == 1 {
-            self.theirs = buckets.into();
+            self.receiver_rows = buckets.into();
             return Ok(());
         }
         if self.request.bucket_rows == BUCKET_ROWS_MAX {
@@ -164,7 +164,7 @@ impl DeltaWriter {
     }
 
     fn next_page(&mut self) {
-        assert!(self.theirs.is_empty(), "each of the receiver's rows was compared");
+        assert!(self.receiver_rows.is_empty(), "each of the receiver's rows was compared");
         self.page.after = mem::take(&mut self.page.through);
         self.request.ranges = vec![self.page.clone()];
         self.request.bucket_rows = BUCKET_ROWS_MAX;
@@ -177,12 +177,14 @@ impl DeltaWriter {
         for row in rows_in(reader.as_ref(), &self.page.after, &self.page.through) {
             let (key, value) = row?;
             update(&mut self.state_hash, &key, &value);
-            while let Some(deleted) = self.take_theirs(|last| *last < key) {
+            while let Some(deleted) = self.take_receiver_row(|last| *last < key) {
                 self.push(deleted.last, None);
             }
-            let is_lacking = match self.take_theirs(|last| *last == key) {
-                Some(theirs) => theirs.hash != summary::hash_row(self.request.seed, &key, &value),
-                None => is_last || self.theirs.front().is_some_and(|next| next.after < key),
+            let is_lacking = match self.take_receiver_row(|last| *last == key) {
+                Some(receiver_rows) => {
+                    receiver_rows.hash != summary::hash_row(self.request.seed, &key, &value)
+                }
+                None => is_last || self.receiver_rows.front().is_some_and(|next| next.after < key),
             };
             if is_lacking {
                 self.push(key.clone(), Some(value));
@@ -192,7 +194,7 @@ impl DeltaWriter {
                 return Ok(());
             }
         }
-        while let Some(deleted) = self.theirs.pop_front() {
+        while let Some(deleted) = self.receiver_rows.pop_front() {
             self.push(deleted.last, None);
         }
         if is_last {
@@ -204,9 +206,9 @@ impl DeltaWriter {
         Ok(())
     }
 
-    fn take_theirs(&mut self, fits: impl Fn(&Bytes) -> bool) -> Option<Bucket> {
-        self.theirs.front().filter(|row| fits(&row.last))?;
-        self.theirs.pop_front()
+    fn take_receiver_row(&mut self, fits: impl Fn(&Bytes) -> bool) -> Option<Bucket> {
+        self.receiver_rows.front().filter(|row| fits(&row.last))?;
+        self.receiver_rows.pop_front()
     }
 
     fn push(&mut self, key: Bytes, value: Option<Bytes>) {

@@ -187,8 +187,11 @@ fn a_derived_id_is_recognized_when_it_comes_back() {
     let read = h.view().events("a", 255, 3, usize::MAX).unwrap();
     let again: Vec<Event> =
         read.into_iter().map(|it| Event { id: it.id, ..event.clone() }).collect();
-    let answer = append(&mut h, "a", again.clone());
-    assert_eq!((answer.duplicate, answer.first_version, answer.last_position), (true, 255, 257));
+    let response = append(&mut h, "a", again.clone());
+    assert_eq!(
+        (response.duplicate, response.first_version, response.last_position),
+        (true, 255, 257)
+    );
     let foreign = Uuid::try_parse(&again[0].id).unwrap().as_u128() ^ 1;
     assert!(!h.view().has_event("a", Uuid::from_u128(foreign)).unwrap(), "of another cluster");
     assert!(!append(&mut h, "b", again).duplicate, "ids belong to a stream");

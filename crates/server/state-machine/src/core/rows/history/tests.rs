@@ -30,7 +30,7 @@ fn harness() -> Harness {
     harness
 }
 
-fn read(view: &View, filter: &ChangeFilter, after: ChangePlace, bytes_max: usize) -> ChangeList {
+fn read(view: &View, filter: &ChangeFilter, after: ChangePosition, bytes_max: usize) -> ChangeList {
     view.changes(filter, after, bytes_max).expect("no refusal")
 }
 
@@ -43,7 +43,7 @@ fn keys(list: &ChangeList) -> Vec<(u64, &str)> {
 fn a_revision_is_split_only_if_it_does_not_fit_by_itself() {
     let view = harness().view();
     let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b"a"));
-    let at = |revision, changes| ChangePlace { revision: Revision::new(revision), changes };
+    let at = |revision, changes| ChangePosition { revision: Revision::new(revision), changes };
     // A change of 300 bytes counts for some 450.
     let first = read(&view, &all, at(1, 0), 1_000);
     assert_eq!((keys(&first), first.place, first.more), (vec![(2, "a2")], at(3, 0), true));
@@ -63,12 +63,12 @@ fn a_revision_is_split_only_if_it_does_not_fit_by_itself() {
 fn lists_of_any_size_hold_every_change_once() {
     let view = harness().view();
     let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b"a"));
-    let whole = read(&view, &all, ChangePlace::default(), usize::MAX).changes;
+    let whole = read(&view, &all, ChangePosition::default(), usize::MAX).changes;
     assert_eq!(whole.len(), 8);
     for with_prev in [false, true] {
         for bytes_max in (0..4_000).step_by(70) {
             let filter = ChangeFilter { with_prev, ..all.clone() };
-            let (mut place, mut found) = (ChangePlace::default(), Vec::new());
+            let (mut place, mut found) = (ChangePosition::default(), Vec::new());
             loop {
                 let list = read(&view, &filter, place, bytes_max);
                 assert!(list.place > place || !list.more, "each list leads on");
@@ -107,7 +107,7 @@ fn the_versions_before_are_loaded_only_on_request_and_only_of_what_is_wanted() {
     };
     harness.store.commit(Batch { rows: vec![row(1), row(3)] }).expect("it is a map");
     let view = harness.view();
-    let after = ChangePlace::after(Revision::new(3));
+    let after = ChangePosition::after(Revision::new(3));
     let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
     let plain = read(&view, &all, after, 10_000);
     assert!(plain.changes.len() == 3 && plain.changes.iter().all(|change| change.prev.is_none()));
@@ -127,7 +127,7 @@ fn a_list_is_bounded_by_its_bytes_whatever_a_revision_replaced() {
     let view = harness.view();
     let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b"k"));
     let filter = ChangeFilter { with_prev: true, ..all };
-    let (mut place, mut found) = (ChangePlace::after(Revision::new(100)), 0);
+    let (mut place, mut found) = (ChangePosition::after(Revision::new(100)), 0);
     while found < 100 {
         let list = read(&view, &filter, place, 50_000);
         let bytes = |change: &Change| change.prev.as_ref().map_or(0, |prev| prev.value.len());
@@ -137,5 +137,5 @@ fn a_list_is_bounded_by_its_bytes_whatever_a_revision_replaced() {
         found += list.changes.len();
         place = list.place;
     }
-    assert_eq!((found, place), (100, ChangePlace::after(Revision::new(101))));
+    assert_eq!((found, place), (100, ChangePosition::after(Revision::new(101))));
 }

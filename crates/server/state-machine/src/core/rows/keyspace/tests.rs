@@ -4,7 +4,7 @@ use prost::Message as _;
 
 use super::{Current, current_key};
 use crate::{
-    COMMAND_VERSION, ChangeFilter, ChangeKind, ChangeList, ChangePlace, Keyspace, View,
+    COMMAND_VERSION, ChangeFilter, ChangeKind, ChangeList, ChangePosition, Keyspace, View,
     testing::{self, Decided as _, Harness, delete, put, range},
 };
 use quorate_proto::{
@@ -156,8 +156,8 @@ fn changes_come_in_order_with_the_versions_before_them() {
     let (_, revisions, covered) = all(5, 1);
     assert_eq!((revisions, covered), (vec![], 4));
     let locks = ChangeFilter::new(Keyspace::Locks, KeyRange::prefix(b""));
-    let list = view.changes(&locks, ChangePlace::default(), 1).unwrap();
-    assert_eq!((list.changes, list.place), (vec![], ChangePlace::default()));
+    let list = view.changes(&locks, ChangePosition::default(), 1).unwrap();
+    assert_eq!((list.changes, list.place), (vec![], ChangePosition::default()));
 }
 
 #[test]

@@ -151,7 +151,7 @@ fn a_row_is_listed_under_the_session_that_it_is_bound_to_now() {
 }
 
 #[test]
-fn timers_fall_due_in_the_order_of_their_deadlines() {
+fn timers_fire_in_the_order_of_their_deadlines() {
     let store = MapStore::default();
     let config = MachineConfig::default();
     let mut buffer = WriteBuffer::new(
