@@ -3,10 +3,7 @@
 //! A command is internal. It contains a public request, and may have further fields: what this node
 //! has determined about the request, or options that only another protocol offers (decision 2).
 
-use crate::{
-    areas::discovery::refuse_nodes, auth::guard::required_accesses, call::Call, node::Api,
-    operation::Kind,
-};
+use crate::{auth::guard::required_accesses, call::Call, node::Api, operation::Kind};
 use quorate_proto::{
     Unary,
     command::v1::{Reason, Refusal, command::Op, outcome},
@@ -64,11 +61,7 @@ impl Api {
     /// unknown.
     pub async fn execute(&self, op: Op, call: Call) -> Result<outcome::Result, Refusal> {
         let precheck = policy(&op).precheck;
-        if let Precheck::Instance { service } = precheck {
-            refuse_nodes(service)?;
-        } else if let Precheck::Registration(request) = precheck {
-            refuse_nodes(&request.service)?;
-        }
+        self.check_instance(precheck)?;
         validate(&op)?;
         // The rare cases are boxed, so that the future of a put stays small.
         if matches!(&op, Op::Txn(txn) if only_reads(txn)) {

@@ -23,7 +23,7 @@ use quorate_replica::{
     streaming::{Changes, Update, Updates, follow_rows},
 };
 use quorate_state_machine::{
-    ChangeKind, Keyspace, View, check_registration, decode_instance, validate_resolve,
+    ChangeKind, Keyspace, Precheck, View, check_registration, decode_instance, validate_resolve,
 };
 use quorate_types::{KeyRange, SessionId};
 
@@ -33,6 +33,17 @@ const SEPARATOR: char = '\0';
 const PAGE_TOKEN_BYTES_MAX: usize = 513;
 
 impl Api {
+    /// Checks a command that changes an instance, and admits any other.
+    pub(crate) fn check_instance(&self, precheck: Precheck<'_>) -> Result<(), Refusal> {
+        match precheck {
+            Precheck::Instance { service } => refuse_nodes(service),
+            Precheck::Registration(request) => refuse_nodes(&request.service),
+            Precheck::None
+            | Precheck::NewKeys(_)
+            | Precheck::Document
+            | Precheck::Majority { .. } => Ok(()),
+        }
+    }
     /// Checks that nodes may send the probe of a valid registration.
     pub(crate) fn check_probe(&self, request: &RegisterRequest) -> Result<(), Refusal> {
         let check = |probe| self.probes.check(&request.address, probe).map_err(invalid);
@@ -127,7 +138,7 @@ impl Watch for WatchRequest {
 
 /// Only a node itself may change its instance of the service `quorate`, because clients send calls
 /// to these addresses and nodes connect to them.
-pub(crate) fn refuse_nodes(service: &str) -> Result<(), Refusal> {
+fn refuse_nodes(service: &str) -> Result<(), Refusal> {
     if service != NODE_SERVICE {
         return Ok(());
     }

@@ -5,7 +5,7 @@ mod auth;
 mod backup;
 pub(crate) mod cluster;
 pub(crate) mod config;
-pub(crate) mod discovery;
+mod discovery;
 mod election;
 mod event;
 mod group;
