@@ -392,7 +392,7 @@ fn number_key(number: u64) -> Key {
 /// Compares the counters of remembered requests with their rows.
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(
-    recount: &crate::testing::Recount<'_>,
+    recount: &crate::core::rows::recount::Recount<'_>,
     counters: &crate::core::rows::head::Counters,
 ) -> Result<(), StoreError> {
     let bytes_of = |rows: Vec<(Bytes, Bytes)>| -> Result<u64, StoreError> {

@@ -34,7 +34,6 @@ pub use crate::core::access::requirement::{
 };
 pub use crate::core::access::rights::{AuthHead, HomeNamespace, Rights};
 pub use crate::core::command::{COMMAND_VERSION, cancellation, may_wait, policy, validate};
-pub use crate::core::effect::{Change, ChangeKind, Keyspace, SessionEffect};
 pub use crate::core::error::{Error, catch_refusal, session_not_found};
 pub use crate::core::level::{
     FEATURE_LEVEL, FIRST_LEVEL, LEVEL_DRAFT, RequiredLevel, TEST_LEVEL, draft_of, required_level,
@@ -44,6 +43,7 @@ pub use crate::core::policy::{Disk, Mention, Policy, Precheck, PutKeys, QuotaChe
 pub use crate::core::request_id::RequestId;
 pub use crate::core::rows::applied::Applied;
 pub use crate::core::rows::block::{Block, StoredEvent};
+pub use crate::core::rows::effect::{Change, ChangeKind, Keyspace, SessionEffect};
 pub use crate::core::rows::head::{Counts, Head, KvHead};
 pub use crate::core::rows::history::{
     ChangeCollector, ChangeFilter, ChangeList, ChangePosition, RowList,

@@ -3,8 +3,6 @@
 mod erased;
 mod recount;
 
-pub(crate) use recount::Recount;
-
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},

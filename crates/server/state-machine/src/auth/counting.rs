@@ -134,7 +134,7 @@ fn add(usage: &mut Usage, size: Size, key: &[u8], value: Bytes) -> Result<(), St
 
 /// Compares the usage of each namespace with what a new one would count.
 #[cfg(any(test, feature = "simulated"))]
-pub(crate) fn recount(recount: &crate::testing::Recount<'_>) -> Result<(), StoreError> {
+pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     let sessions = recount.rows(Key::of(Table::Session))?.into_iter().map(|(_, row)| decode(row));
     let sessions = sessions.collect::<Result<Vec<crate::session::SessionRow>, _>>()?;
     for (key, row) in recount.rows(namespace_key(b""))? {

@@ -8,7 +8,6 @@ pub(crate) mod audit;
 pub(crate) mod budget;
 pub(crate) mod command;
 pub(crate) mod duration;
-pub(crate) mod effect;
 pub(crate) mod error;
 pub(crate) mod level;
 pub(crate) mod limits;
@@ -27,9 +26,9 @@ pub(crate) use access::{
 };
 pub(crate) use audit::Record;
 pub(crate) use command::{CHECKED, Command, done};
-pub(crate) use effect::{End, Keyspace};
 pub(crate) use error::{Error, catch_refusal, invalid};
 pub(crate) use policy::{Disk, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry};
+pub(crate) use rows::effect::{End, Keyspace};
 pub(crate) use rows::{
     tables::{Fields, Key, Table, miscounted},
     view::View,

@@ -12,7 +12,7 @@ use crate::{
         span::span_at,
         stream::{
             StreamRow, check_stream, check_writable, erasure_running, load_stream,
-            removal_requirement, stream_key,
+            removal_requirement, save_stream, stream_key,
         },
         sweep::resume_time,
         write::{Edit, rewrite},
@@ -73,7 +73,7 @@ impl Command for RedactEventRequest {
                         if it.version == version { Edit::Redact } else { Edit::Keep }
                     };
                     rewrite(buffer, &mut row, &span, &block, edit)?;
-                    retention::save(buffer, name, &row)?;
+                    save_stream(buffer, name, &row)?;
                     crate::event::removals::record_level_1_position(buffer)?;
                     notices::note(buffer, name, version, true);
                 }
@@ -152,7 +152,7 @@ impl Command for EraseStreamRequest {
             LimitsRow::default().assign(&mut stream);
             buffer.put_copy(erased_key(&stream_hash), &id.to_be_bytes());
         }
-        retention::save(buffer, name, &stream)?;
+        save_stream(buffer, name, &stream)?;
         let summary = Erasure {
             erasure_id: id,
             stream_hash,

@@ -15,9 +15,9 @@ use crate::{
     core::{Fields, Key, Table, TimerKind, WriteBuffer, miscounted, rows::block::StoredEvent},
     dedup,
     event::{
-        notices, prefixes, retention,
+        notices, prefixes,
         span::{Span, spans},
-        stream::{StreamRow, load_stream, stream_key},
+        stream::{StreamRow, load_stream, save_stream, stream_key},
         sweep::{is_spent, resume_time, spend, spend_all},
         write::{Edit, rewrite},
     },
@@ -152,7 +152,7 @@ fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool
         }
     }
     if audit != before {
-        retention::save(buffer, AUDIT_STREAM, &audit)?;
+        save_stream(buffer, AUDIT_STREAM, &audit)?;
     }
     Ok(is_complete)
 }
@@ -168,7 +168,7 @@ fn finish(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<(), Stor
     } else {
         stream = StreamRow { erasure: 0, ..load_stream(buffer, &name)? };
     }
-    retention::save(buffer, &name, &stream)?;
+    save_stream(buffer, &name, &stream)?;
     if stream == StreamRow::default() {
         buffer.delete(stream_key(&name));
     }

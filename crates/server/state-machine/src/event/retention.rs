@@ -18,15 +18,14 @@ use crate::{
         removals,
         span::{Span, last_version_where, span_at, spans, version_until},
         stream::{
-            StreamBounds, StreamRow, check_stream, check_writable, first_unswept,
-            removal_requirement, stream_key, unswept_key,
+            StreamBounds, StreamRow, account, check_stream, check_writable, first_unswept,
+            removal_requirement, save_stream, stream_key, unswept_key,
         },
         sweep::{RemovalReport, is_spent},
         write::{Edit, rewrite},
     },
 };
 use quorate_proto::{
-    auth::v1::Kind,
     command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     event::v1::{
         DeleteStreamRequest, DeleteStreamResponse, DescribeStreamRequest, DescribeStreamResponse,
@@ -480,29 +479,8 @@ fn sweep_stream(
         (true, false) => buffer.delete(unswept_key(name)),
         _ => {}
     }
-    save(buffer, name, row)?;
+    save_stream(buffer, name, row)?;
     Ok(count)
-}
-
-/// Stores a stream's row, and reports its size to the quotas.
-pub(crate) fn save(
-    buffer: &mut WriteBuffer<'_>,
-    name: &str,
-    row: &StreamRow,
-) -> Result<(), StoreError> {
-    account(buffer, name, row)?;
-    buffer.save(stream_key(name), row);
-    Ok(())
-}
-
-/// Reports to the quotas that a stream's row is about to be replaced.
-fn account(buffer: &mut WriteBuffer<'_>, name: &str, row: &StreamRow) -> Result<(), StoreError> {
-    if buffer.counters.namespaces == 0 {
-        return Ok(());
-    }
-    let (key, name) = (stream_key(name), name.as_bytes());
-    let before = buffer.load::<StreamRow>(&key)?.map(|row| row.usage(name));
-    buffer.account((Kind::Stream, name), &key, before, Some(row.usage(name)))
 }
 
 impl View {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::core::{
-    Fields, Key, Requirement, Table, invalid,
+    Fields, Key, Requirement, Table, WriteBuffer, invalid,
     limits::{STREAM_BYTES_MAX, check_text},
     rows::{
         block::{Block, StoredEvent},
@@ -359,4 +359,29 @@ pub(crate) fn removal_requirement(stream: &str) -> Requirement<'_> {
     } else {
         Requirement::admin(Kind::Stream, stream)
     }
+}
+
+/// Stores a stream's row, and reports its size to the quotas.
+pub(crate) fn save_stream(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    row: &StreamRow,
+) -> Result<(), StoreError> {
+    account(buffer, name, row)?;
+    buffer.save(stream_key(name), row);
+    Ok(())
+}
+
+/// Reports to the quotas that a stream's row is about to be replaced.
+pub(super) fn account(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    row: &StreamRow,
+) -> Result<(), StoreError> {
+    if buffer.counters.namespaces == 0 {
+        return Ok(());
+    }
+    let (key, name) = (stream_key(name), name.as_bytes());
+    let before = buffer.load::<StreamRow>(&key)?.map(|row| row.usage(name));
+    buffer.account((Kind::Stream, name), &key, before, Some(row.usage(name)))
 }

@@ -4,7 +4,7 @@ use super::{
     backlog::BacklogScan,
     rows::{EntryRow, GroupRow, List, State, group_key},
 };
-use crate::{core::decode, testing::Recount};
+use crate::core::{decode, rows::recount::Recount};
 use quorate_store::StoreError;
 use quorate_types::Position;
 

@@ -347,7 +347,7 @@ pub(crate) fn expire_producers(
 
 /// Compares the number of producers with their rows.
 #[cfg(any(test, feature = "simulated"))]
-pub(crate) fn recount(recount: &crate::testing::Recount<'_>) -> Result<(), StoreError> {
+pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     let totals = crate::core::rows::write_buffer::load::<Totals>(recount.reader, &totals_key())?;
     let count = totals.unwrap_or_default().count;
     recount.equal_rows("producers", count, Key::of(Table::KafkaProducer))?;

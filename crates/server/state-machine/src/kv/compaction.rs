@@ -12,8 +12,8 @@ use crate::core::{
     Requirement, Retry, WriteBuffer,
     access::requirement::cluster as cluster_names,
     done,
-    effect::ChangeKind,
     rows::{
+        effect::ChangeKind,
         head::{HISTORIES, Swept},
         keyspace::{self, ChangeId},
         read::{check_revision, compacted},

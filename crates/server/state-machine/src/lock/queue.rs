@@ -322,7 +322,7 @@ fn number(key: &[u8]) -> Result<u64, StoreError> {
 
 /// Compares the length of each queue with its rows.
 #[cfg(any(test, feature = "simulated"))]
-pub(crate) fn recount(recount: &crate::testing::Recount<'_>) -> Result<(), StoreError> {
+pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     let mut waiters = 0;
     for (key, row) in recount.rows(queue_key(""))? {
         let (name, queue) = (write_buffer::text(&key[1..])?, write_buffer::decode::<Queue>(row)?);

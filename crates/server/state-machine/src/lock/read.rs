@@ -7,8 +7,12 @@ use super::{
 };
 use crate::core::{
     Error, Fields, Keyspace, View, duration,
-    effect::{Change, ChangeKind},
-    rows::{keyspace, page::page_size, write_buffer},
+    rows::{
+        effect::{Change, ChangeKind},
+        keyspace,
+        page::page_size,
+        write_buffer,
+    },
 };
 use quorate_proto::{
     auth::v1 as auth,

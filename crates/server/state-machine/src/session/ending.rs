@@ -22,11 +22,11 @@ use crate::{
         access::requirement::require_session,
         budget::ReleaseBudget,
         done,
-        effect::SessionEffect,
         error::session_not_found,
         invalid, miscounted,
         request_id::check_is_uuid,
         rows::{
+            effect::SessionEffect,
             keyspace::{self, LeaseSize},
             page::page_start,
             write_buffer,

@@ -11,13 +11,13 @@ use crate::{
     core::{
         CHECKED, Command, Disk, Error, Fields, Key, Keyspace, Policy, Precheck, QuotaCheck, Rate,
         Record, Require, Requirement, Retry, Rights, Table, View, WriteBuffer, done, duration,
-        effect::SessionEffect,
         error::{grant_ended, session_not_found},
         invalid,
         limits::check_owner,
         miscounted,
         request_id::check_is_uuid,
         rows::{
+            effect::SessionEffect,
             page::{page_size, page_start},
             tables::last_number,
             view::SessionInfo,

@@ -4,10 +4,11 @@ use prost::Message as _;
 
 use super::rows::{self, Control, MemberRow, Part, ShardRow};
 use crate::core::{
-    Error, Fields, View, decode,
-    effect::{Change, ChangeKind},
-    miscounted,
-    rows::page::{page_size, page_start},
+    Error, Fields, View, decode, miscounted,
+    rows::{
+        effect::{Change, ChangeKind},
+        page::{page_size, page_start},
+    },
     text,
 };
 use quorate_proto::{

@@ -2,8 +2,6 @@
 //!
 //! The work grows with the state, so only tests call it. An area counts its own private rows.
 
-use bytes::Bytes;
-
 use crate::{
     Keyspace, View,
     auth::counting,
@@ -12,6 +10,7 @@ use crate::{
         rows::{
             head::{self, Counters, Counts},
             keyspace::LeaseSize,
+            recount::Recount,
         },
         text,
     },
@@ -22,12 +21,7 @@ use crate::{
     },
     group, kafka, lock, transaction,
 };
-use quorate_store::{Reader, StoreError};
-
-/// A comparison in progress. A difference is an error.
-pub(crate) struct Recount<'a> {
-    pub(crate) reader: &'a dyn Reader,
-}
+use quorate_store::StoreError;
 
 impl View {
     /// Counts the rows again.
@@ -50,26 +44,6 @@ impl View {
 }
 
 impl Recount<'_> {
-    pub(crate) fn rows(&self, prefix: Key) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let range = prefix.prefix();
-        self.reader.scan(&range.start, range.end.as_deref()).collect()
-    }
-
-    pub(crate) fn equal(&self, what: &str, stored: u64, counted: u64) -> Result<(), StoreError> {
-        let differs = format!("the counter of {what} is {stored}, but the rows count {counted}");
-        if stored == counted { Ok(()) } else { Err(StoreError::Corrupt(differs)) }
-    }
-
-    /// Compares a counter with the number of the rows with a prefix.
-    pub(crate) fn equal_rows(
-        &self,
-        what: &str,
-        stored: u64,
-        prefix: Key,
-    ) -> Result<(), StoreError> {
-        self.equal(what, stored, self.rows(prefix)?.len() as u64)
-    }
-
     fn counters(&self, counters: &Counters) -> Result<(), StoreError> {
         // Without `..`, so that a new counter has to be listed.
         let Counters {

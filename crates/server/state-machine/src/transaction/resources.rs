@@ -285,7 +285,7 @@ impl Command for ReportRequest {
 
 /// Compares the number of each resource's unfinished branches with their rows.
 #[cfg(any(test, feature = "simulated"))]
-pub(crate) fn recount(recount: &crate::testing::Recount<'_>) -> Result<(), StoreError> {
+pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     use crate::core::rows::write_buffer::{decode, text};
 
     for (key, row) in recount.rows(resource_key(""))? {

@@ -1,8 +1,9 @@
 //! The result of a run of entries: the new head, and the effects that the node forwards.
 
-use crate::core::{
+use crate::core::rows::{
+    block::Block,
     effect::{Change, SessionEffect},
-    rows::{block::Block, head::Head},
+    head::Head,
 };
 use quorate_proto::command::v1::{Origin, Outcome};
 use quorate_types::{LogTime, SessionId};

@@ -9,9 +9,11 @@ use prost::Message as _;
 use crate::core::{
     access::rights::AuthHead,
     duration,
-    effect::Keyspace,
     level::{FEATURE_LEVEL, TEST_LEVEL, draft_of, too_old},
-    rows::tables::{Key, Table},
+    rows::{
+        effect::Keyspace,
+        tables::{Key, Table},
+    },
 };
 use quorate_proto::auth::v1::Mode;
 use quorate_raft::Membership;

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::core::{
-    effect::{Change, ChangeKind, Keyspace},
     error::Error,
     rows::{
+        effect::{Change, ChangeKind, Keyspace},
         head::Head,
         keyspace::{self, ChangeRow, Current},
         read::compacted,

@@ -9,12 +9,10 @@
 use bytes::{Buf as _, Bytes};
 use prost::Message as _;
 
-use crate::core::{
+use crate::core::rows::{
     effect::{Change, ChangeKind, Keyspace},
-    rows::{
-        tables::{Declaration, Fields, Key, Owner, Quota, Size, Table, miscounted},
-        write_buffer::{WriteBuffer, decode},
-    },
+    tables::{Declaration, Fields, Key, Owner, Quota, Size, Table, miscounted},
+    write_buffer::{WriteBuffer, decode},
 };
 use quorate_proto::kv::v1::KeyValue;
 use quorate_store::{Reader, StoreError};

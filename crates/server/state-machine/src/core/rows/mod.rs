@@ -2,6 +2,7 @@
 
 pub(crate) mod applied;
 pub(crate) mod block;
+pub(crate) mod effect;
 #[cfg(test)]
 mod format_tests;
 pub(crate) mod head;
@@ -9,6 +10,8 @@ pub(crate) mod history;
 pub(crate) mod keyspace;
 pub(crate) mod page;
 pub(crate) mod read;
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) mod recount;
 pub(crate) mod tables;
 pub(crate) mod view;
 pub(crate) mod write_buffer;

@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use crate::core::{
     budget::Budget,
-    effect::Keyspace,
     error::{Error, invalid},
     limits::check_range,
     rows::{
+        effect::Keyspace,
         head::Head,
         keyspace::{self, ChangeId, ChangeRow, Current},
         tables::{Fields, Key, Table},

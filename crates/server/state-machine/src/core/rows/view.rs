@@ -16,9 +16,9 @@ use crate::core::{
         rights::{AuthHead, Rights},
     },
     budget::Budget,
-    effect::{Change, Keyspace},
     error::{Error, catch_refusal},
     rows::{
+        effect::{Change, Keyspace},
         head::{self, Head},
         history::{self, ChangeFilter, ChangeList, ChangePosition, RowList},
         keyspace::{self, Current},

@@ -19,11 +19,11 @@ use crate::core::{
     access::rights::{AuthHead, Rights},
     audit::Record,
     budget::{Budget, ReleaseBudget},
-    effect::{End, Keyspace},
     request_id::{RequestKey, Requester, Requests},
     rows::{
         applied::Applied,
         block::StoredEvent,
+        effect::{End, Keyspace},
         head::{self, Counters, Head, KvHead},
         tables::{Fields, Key},
     },

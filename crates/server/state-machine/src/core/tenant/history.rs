@@ -5,8 +5,7 @@
 //! that, a timer compacts what is there then; at the limit, overwriting is refused until it has.
 
 use crate::core::{
-    effect::Keyspace,
-    rows::{tables::Fields, write_buffer::WriteBuffer},
+    rows::{effect::Keyspace, tables::Fields, write_buffer::WriteBuffer},
     tenant::rows::{History, NamespaceRow, namespace_key},
     timers::TimerKind,
 };

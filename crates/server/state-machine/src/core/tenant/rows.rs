@@ -2,12 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::core::{
+use crate::core::rows::{
     effect::Keyspace,
-    rows::{
-        tables::{Fields, Key, Table},
-        write_buffer::load,
-    },
+    tables::{Fields, Key, Table},
+    write_buffer::load,
 };
 use quorate_proto::auth::v1::{Namespace, Quotas, Role, Secret, Token, Usage, User};
 use quorate_store::{Reader, StoreError};

@@ -5,9 +5,9 @@ use crate::{
     core::{TimerKind, WriteBuffer, miscounted, rows::block::StoredEvent},
     event::{
         limits::LimitsRow,
-        removals, retention,
+        removals,
         span::span_at,
-        stream::{StreamRow, load_stream},
+        stream::{StreamRow, load_stream, save_stream},
         sweep::{RemovalReport, is_spent, resume_time, spend},
         write::{Edit, rewrite},
     },
@@ -40,7 +40,7 @@ pub(crate) fn step(
     } else {
         keys::set_timer(buffer, name, &mut row, limits.compact.then_some(next));
     }
-    retention::save(buffer, name, &row)
+    save_stream(buffer, name, &row)
 }
 
 /// Continues the round. Returns whether no due work is left.

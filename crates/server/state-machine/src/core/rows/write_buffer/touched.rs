@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::core::effect::Keyspace;
+use crate::core::rows::effect::Keyspace;
 
 /// The rows that changed in one revision. Usually there is only one, which needs no tree.
 #[derive(Debug, Default)]
