@@ -113,11 +113,23 @@ fn lines(list: &str) -> impl Iterator<Item = (u32, &str)> {
     lines.filter_map(|(level, fact)| Some((level.parse().ok()?, fact)))
 }
 
-/// The facts up to a level, without the files of constants, which may move.
+/// Whether a constant of release 0.1 is one no longer. The numbers of timers became an enum, which the
+/// recorded logs freeze like that of the tables, and the other line was never a value.
+fn is_former_constant(fact: &str) -> bool {
+    let is_timer = fact.contains("/apply/timers.rs ") && fact.ends_with(char::is_numeric);
+    is_timer || fact.contains("/auth/trace.rs _ ")
+}
+
+/// The facts up to a level. A constant's file and the names of the types in its value may change.
 fn released(list: &str, up_to: u32) -> Vec<String> {
-    let lines = lines(list).filter(|(level, _)| (1..=up_to).contains(level));
+    let lines = lines(list);
+    let lines =
+        lines.filter(|(level, fact)| (1..=up_to).contains(level) && !is_former_constant(fact));
     let place_free = |(level, fact): (u32, &str)| {
-        format!("{level} {}", fact.rsplit(".rs ").next().unwrap_or(fact))
+        let is_type = |word: &&str| word.starts_with(char::is_uppercase) && word.ends_with(':');
+        let words =
+            fact.rsplit(".rs ").next().unwrap_or(fact).split_inclusive([' ', '(', '[', ':']);
+        format!("{level} {}", words.filter(|word| !is_type(word)).collect::<String>())
     };
     let mut facts: Vec<_> = lines.map(place_free).collect();
     facts.sort();
