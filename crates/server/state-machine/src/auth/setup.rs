@@ -113,7 +113,7 @@ impl Command for InitRequest {
 
 impl Command for RecoverAdmin {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

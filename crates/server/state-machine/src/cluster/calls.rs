@@ -14,7 +14,7 @@ use quorate_proto::{
 /// The only effect of this command is its audit event.
 impl Command for RecordCall {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

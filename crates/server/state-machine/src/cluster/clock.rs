@@ -72,7 +72,7 @@ pub fn repair(
 /// Sets the offset, unless another repair was applied first.
 impl Command for SetTimeOffset {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -108,7 +108,7 @@ impl Command for SetTimeOffset {
 /// Does nothing itself. Its entry carries the time at which timers are due.
 impl Command for AdvanceTime {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

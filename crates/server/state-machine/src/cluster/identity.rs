@@ -54,7 +54,7 @@ pub(crate) fn disown(buffer: &mut WriteBuffer<'_>, restored_from: &str) -> Resul
 /// Founds the cluster. The first command wins; repeating it changes nothing.
 impl Command for FoundCluster {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -98,7 +98,7 @@ impl Command for FoundCluster {
 /// Raises the feature level. A node that does not support it has already stopped.
 impl Command for RaiseStateFormat {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -122,7 +122,7 @@ impl Command for RaiseStateFormat {
 /// Changes a row, so that the state of a node that skips it differs.
 impl Command for TestCommand {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -146,7 +146,7 @@ impl Command for TestCommand {
 /// Registers a member's disk once; afterwards only its addresses may change.
 impl Command for RegisterMember {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

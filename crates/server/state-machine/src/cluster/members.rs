@@ -426,7 +426,7 @@ impl Command for SetPriorityRequest {
 
 impl Command for JoinRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -472,7 +472,7 @@ impl Command for JoinRequest {
 
 impl Command for RetireMembers {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

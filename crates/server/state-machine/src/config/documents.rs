@@ -47,7 +47,7 @@ const SCHEMA_BYTES_MAX: usize = 64 << 10;
 
 impl Command for PublishConfig {
     fn policy(&self) -> Policy<'_> {
-        let Some(request) = &self.request else { return Policy::HOUSEKEEPING };
+        let Some(request) = &self.request else { return Policy::housekeeping() };
         Policy {
             subject: request.name.as_bytes(),
             retry: Retry::ByClient(&request.request_id),
@@ -119,7 +119,7 @@ impl Command for PublishConfig {
 
 impl Command for RollbackConfig {
     fn policy(&self) -> Policy<'_> {
-        let Some(request) = &self.request else { return Policy::HOUSEKEEPING };
+        let Some(request) = &self.request else { return Policy::housekeeping() };
         Policy {
             subject: request.name.as_bytes(),
             retry: Retry::ByClient(&request.request_id),

@@ -32,15 +32,17 @@ pub struct Policy<'a> {
 
 impl<'a> Policy<'a> {
     /// That of the cluster's own upkeep, which no limit may stop.
-    pub(crate) const HOUSEKEEPING: Self = Self {
-        subject: &[],
-        retry: Retry::WithoutId,
-        disk: Disk::Unrestricted,
-        rate: Rate::Free,
-        quota: QuotaCheck::Exempt,
-        precheck: Precheck::None,
-        streams: &[],
-    };
+    pub(crate) const fn housekeeping() -> Self {
+        Self {
+            subject: &[],
+            retry: Retry::WithoutId,
+            disk: Disk::Unrestricted,
+            rate: Rate::Free,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
 
     /// The request id; empty if the command has none.
     #[must_use]

@@ -29,7 +29,7 @@ fn members(roster: &Roster) -> impl Iterator<Item = u64> {
 
 impl Command for ReportPurge {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

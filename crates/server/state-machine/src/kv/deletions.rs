@@ -48,7 +48,7 @@ fn inner(deletion: &LimitedDeletion) -> Option<&dyn Command> {
 
 impl Command for LimitedDeletion {
     fn policy(&self) -> Policy<'_> {
-        inner(self).map_or(Policy::HOUSEKEEPING, Command::policy)
+        inner(self).map_or(Policy::housekeeping(), Command::policy)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

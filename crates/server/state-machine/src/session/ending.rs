@@ -113,7 +113,7 @@ fn closed_by(
 /// effect (rule 24).
 impl Command for ExpireSessions {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

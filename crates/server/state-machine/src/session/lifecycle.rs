@@ -184,7 +184,7 @@ impl Command for OpenSessionRequest {
 /// epoch grows, so an expiry that was decided before the checkpoint is void.
 impl Command for CheckpointSessions {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

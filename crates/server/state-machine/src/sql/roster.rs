@@ -147,7 +147,7 @@ impl Roster {
 
 impl Command for AssignQueries {
     fn policy(&self) -> Policy<'_> {
-        Policy::HOUSEKEEPING
+        Policy::housekeeping()
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
