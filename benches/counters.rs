@@ -1,8 +1,8 @@
 //! What one operation costs in allocations, fsyncs, and reads and writes of the system.
 //!
 //! Three nodes and their clients in this one process, so allocations and system calls are those of
-//! all four together; fsyncs are counted by the nodes themselves. Prints a table and judges nothing.
-//! Run with `cargo bench --bench counters`.
+//! all four together; fsyncs are counted by the nodes themselves. Prints a table and asserts
+//! nothing. Run with `cargo bench --bench counters`.
 
 use std::{alloc::System, fs, net::SocketAddr};
 

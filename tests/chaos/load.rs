@@ -37,8 +37,8 @@ pub(crate) const CLIENTS: u64 = 8;
 /// The number of keys, and of locks, services and streams.
 pub(crate) const NAMES: u64 = 3;
 
-/// The time limit of a call with all its attempts: for patient clients, and for others, whose
-/// outcomes are unknown more often.
+/// The time limit of a call with all its attempts: for clients with a long timeout, and for others,
+/// whose outcomes are unknown more often.
 const CALL_LIMIT: Duration = Duration::from_secs(3);
 const HASTY_LIMIT: Duration = Duration::from_millis(500);
 

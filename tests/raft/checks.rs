@@ -1,4 +1,5 @@
-//! What holds across members after every step (Raft figure 3), and what every request is owed.
+//! What holds across members after every step (Raft figure 3), and that every request gets its
+//! outcome.
 
 use std::collections::BTreeMap;
 

@@ -340,12 +340,12 @@ impl Network {
         true
     }
 
-    /// Forgets the snapshots that a leader owes.
+    /// Forgets the snapshots that a leader has requested.
     pub(crate) fn take_snapshots(&mut self, id: u64) {
         self.node_mut(n(id)).snapshots.clear();
     }
 
-    /// Sends the snapshots that a leader owes, whole and at once.
+    /// Sends the snapshots that a leader has requested, whole and at once.
     pub(crate) fn send_snapshots(&mut self, id: u64) -> bool {
         let owed = std::mem::take(&mut self.node_mut(n(id)).snapshots);
         let any = !owed.is_empty();
@@ -465,8 +465,8 @@ impl Network {
         self.now = end;
     }
 
-    /// Time goes by until a member's next deadline, and that member notices. The others' patience
-    /// begins anew, so that they do not campaign at the same time.
+    /// Time goes by until a member's next deadline, and that member notices. The others' election
+    /// timeout begins anew, so that they do not campaign at the same time.
     pub(crate) fn time_out(&mut self, id: u64) {
         self.now = self.now.max(self.raft(id).next_deadline());
         for other in self.others(id).into_iter().map(NodeId::value) {

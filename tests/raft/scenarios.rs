@@ -192,7 +192,7 @@ impl Player {
         self.network.trace.as_mut().expect("scenarios are traced").push(line);
     }
 
-    /// Time goes by until these members' patience is at an end, all at once. The others' begins
+    /// Time goes by until these members' election timeouts expire, all at once. The others' begins
     /// anew, so that they do not campaign too.
     fn time_out(&mut self, words: &Words<'_>) {
         let network = &mut self.network;

@@ -124,7 +124,7 @@ struct Filling {
 }
 
 impl Filling {
-    /// Whether the event fits. The first one always does, so that the server judges it.
+    /// Whether the event fits. The first one always does, so that the server validates it.
     fn fits(&self, event: &Event) -> bool {
         self.events.is_empty()
             || (self.bytes + event.encoded_len() <= APPEND_BYTES_MAX

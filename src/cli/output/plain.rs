@@ -174,7 +174,8 @@ pub(crate) fn parse<M: Name + Default>(text: &str) -> Result<M, Error> {
     json::convert(&canonical).map_err(|error| json::not_a::<M>(&error))
 }
 
-/// Encodes the bytes in a message, or in a list of messages. All else stays for the parser to judge.
+/// Encodes the bytes in a message, or in a list of messages. All else stays for the parser to
+/// validate.
 fn canonical(json: &RawValue, of: &MessageDescriptor) -> serde_json::Result<serde_json::Value> {
     let text = json.get();
     if text.starts_with('[') {

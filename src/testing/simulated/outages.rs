@@ -18,7 +18,8 @@ use quorate_proto::{
 };
 use quorate_runtime::tcp;
 
-/// How long after the cut everything must have ended: an election timeout, and the node's patience.
+/// How long after the cut everything must have ended: an election timeout, and the node's wait for
+/// a leader.
 const ENDED_WITHIN: Duration = Duration::from_secs(4);
 
 /// The RPCs of clients that stream or wait.

@@ -1,4 +1,4 @@
-//! What the attacks of the marker test cannot judge in etcd's API: responses that report a missing
+//! What the attacks of the marker test cannot check in etcd's API: responses that report a missing
 //! lease without an error, logins, and open watches. The cases share the cluster of that test.
 
 use serde_json::Value;

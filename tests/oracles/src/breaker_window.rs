@@ -214,7 +214,7 @@ fn windows_of_time_and_slow_calls_are_resilience4js() {
             slow_after: millis(pick(rng, 1, 300)),
             slow_percent: pick(rng, 5, 100) as u32,
             open_for: millis(pick(rng, 1, 5_000)),
-            // With several the two judge otherwise; see below.
+            // With several the two decide differently; see below.
             probes: 1,
         });
         let (failing, pauses) = (pick(rng, 0, 60), pick(rng, 5, 60));

@@ -1,7 +1,7 @@
 //! The adaptive concurrency limits beside tower-acc's, sample by sample.
 //!
-//! Both take the latency, the calls in flight and whether the call was dropped. Ours can judge a
-//! window of samples as one; here it judges each, as tower-acc does.
+//! Both take the latency, the calls in flight and whether the call was dropped. Ours can evaluate a
+//! window of samples as one; here it evaluates each, as tower-acc does.
 
 use quorate_resilience::concurrency_limit::{
     Aimd, Algorithm, Config, Ended, Gradient2, Limit, Sample, Vegas,

@@ -22,23 +22,23 @@ pub enum Adapter {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct AdapterInfo {
-    /// Its name in logs and metrics, and the first word of its settings.
+    /// The adapter's name in logs and metrics, and the first word of its settings.
     pub name: &'static str,
-    /// The flag that turns it on.
+    /// The flag that enables the adapter.
     pub listen_flag: &'static str,
-    /// The flag with its address for clients, if the node publishes one.
+    /// The flag with the adapter's address for clients, if the node publishes one.
     pub advertise_flag: Option<&'static str>,
-    /// How far its usual port is above that for clients.
+    /// The offset of the adapter's usual port from the port for clients.
     pub port_offset: u16,
     /// Whether its clients use another node only after their connection has closed.
     pub has_sticky_clients: bool,
 }
 
 impl Adapter {
-    /// All of them, ordered by port.
+    /// All adapters, ordered by port.
     pub const ALL: [Self; 5] = [Self::Etcd, Self::Kafka, Self::Xds, Self::Flagd, Self::Http];
 
-    /// Its description.
+    /// The adapter's description.
     #[must_use]
     pub const fn info(self) -> AdapterInfo {
         let (name, listen_flag, advertise_flag, port_offset, has_sticky_clients) = match self {

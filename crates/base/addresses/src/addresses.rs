@@ -63,7 +63,7 @@ impl Addresses {
         }
     }
 
-    /// The same with these adapters on.
+    /// Adds the addresses of these adapters.
     #[must_use]
     pub fn with(mut self, adapters: impl IntoIterator<Item = (Adapter, SocketAddr)>) -> Self {
         for (adapter, address) in adapters {
@@ -72,7 +72,7 @@ impl Addresses {
         self
     }
 
-    /// The adapters that are on, with their addresses.
+    /// The enabled adapters, with their addresses.
     pub fn adapters(mut self) -> impl Iterator<Item = (Adapter, SocketAddr)> {
         Adapter::ALL.into_iter().filter_map(move |adapter| Some((adapter, (*self.slot(adapter))?)))
     }

@@ -11,14 +11,14 @@ pub struct Readiness {
     pub reason: String,
     /// The node's id.
     pub node_id: u64,
-    /// Whether it is the leader.
+    /// Whether the node is the leader.
     pub leads: bool,
-    /// The leader known to it; 0 is none.
+    /// The leader that the node knows; 0 is none.
     pub leader_id: u64,
     /// Its Raft term.
     pub term: u64,
-    /// The highest log index that it knows to be committed.
+    /// The highest log index that the node knows to be committed.
     pub commit_index: u64,
-    /// The highest log index that it has applied.
+    /// The highest log index that the node has applied.
     pub applied_index: u64,
 }

@@ -75,7 +75,7 @@ impl Own {
         parsed.zip(name).is_some_and(|(parsed, name)| verify_server_name(&parsed, &name).is_ok())
     }
 
-    /// Verifies it as the certificate of a server, except for its names.
+    /// Verifies the certificate as that of a server, except for its names.
     pub(crate) fn verify(
         &self,
         roots: &RootCertStore,
@@ -87,7 +87,7 @@ impl Own {
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, rest, unix(now), algorithms)
     }
 
-    /// Why it is not valid at this time.
+    /// Why the certificate is not valid at this time.
     pub(crate) fn date_flaw(&self, now: OffsetDateTime) -> Option<String> {
         self.dated().enumerate().find_map(|(index, fields)| {
             let subject = if index == 0 { "it" } else { "an intermediate" };
@@ -122,8 +122,8 @@ impl Own {
         flaws
     }
 
-    /// Why it must not replace `old`. A flaw of both evidently does not matter to the clients, for
-    /// example because they connect through a load balancer.
+    /// Why the certificate must not replace `old`. A problem of both evidently does not matter to
+    /// the clients, for example because they connect through a load balancer.
     pub(crate) fn regression(&self, old: &Self, hosts: &[String]) -> Option<String> {
         let tolerated = old.flaws(hosts);
         if let Some(flaw) = self.flaws(hosts).into_iter().find(|flaw| !tolerated.contains(flaw)) {

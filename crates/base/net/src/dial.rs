@@ -60,7 +60,7 @@ impl Dial {
         Self::new(Certificates::Reloaded(tls))
     }
 
-    /// The same, but the certificate must be valid for this host, whatever the address.
+    /// Requires a certificate that is valid for this host, whatever the address.
     ///
     /// # Errors
     /// If that is not a host name.

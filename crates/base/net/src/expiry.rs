@@ -9,7 +9,7 @@ use crate::{Meter, bundle::date};
 /// How long before an expiry the warnings begin.
 const NOTICE: Duration = Duration::days(21);
 
-/// The pause before a warning is repeated.
+/// The delay before a warning is repeated.
 const REPEAT_INTERVAL: Duration = Duration::hours(6);
 
 /// The expiry of one file.

@@ -1,8 +1,8 @@
-//! One write for many answers.
+//! One write for many responses.
 //!
 //! h2 flushes as soon as its task runs, and tokio runs that task directly after the one that has
-//! answered a call. So each answer would cost a system call here and a wake-up at the client. This
-//! buffer holds small writes while the other ready tasks run, and never waits for a timer.
+//! answered a call. So each response would cost a system call here and a wake-up at the client.
+//! This buffer holds small writes while the other ready tasks run, and never waits for a timer.
 
 use std::{
     io::{self, IoSlice},

@@ -39,7 +39,7 @@ use quorate_types::Duration;
 /// The maximum number of accepted connections in the queue.
 const READY_MAX: usize = 128;
 
-/// The pause after the system could not accept a connection because there are no file descriptors
+/// The delay after the system could not accept a connection because there are no file descriptors
 /// left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -215,7 +215,7 @@ async fn shake_hands(
     }
 }
 
-/// Runs a future whose polls compute much. Each poll takes a permit, and holds it while the
+/// Runs a future whose polls are expensive. Each poll takes a permit, and holds it while the
 /// runtime runs its other ready tasks. Waiting for the client needs none.
 pub(crate) async fn in_turns<F: Future>(turns: &Semaphore, future: F) -> F::Output {
     let mut future = pin!(future);
@@ -379,8 +379,8 @@ impl Connection {
         Self { authority: Some(AuthorityMask::default()), ..self }
     }
 
-    /// Makes one write of the answers that are ready at about the same time. Only for HTTP/2: a flush
-    /// no longer writes at once, but when the connection's task flushes again in its next turn.
+    /// Makes one write of the responses that are ready at about the same time. Only for HTTP/2: a
+    /// flush no longer writes at once, but when the connection's task flushes again in its next turn.
     #[must_use]
     pub fn gathering(self) -> Self {
         Self { gather: Some(Gather::default()), ..self }

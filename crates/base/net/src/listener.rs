@@ -66,7 +66,7 @@ impl Shared {
         let (listener, reason) = (self.options.listener, fault.name());
         self.options.meter.handshake_failed(listener, reason);
         if fault == Fault::Closed {
-            // Port scanners and health checks do this.
+            // Port scanners and health checks close connections early.
             tracing::debug!(listener, %from, reason, detail, "connection refused");
         } else if let Some(left_out) = self.may_log() {
             let why = fault.description();

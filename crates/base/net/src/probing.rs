@@ -49,11 +49,11 @@ static SYSTEM: LazyLock<Result<Arc<RootCertStore>, Error>> = LazyLock::new(|| {
 /// Which certificates a probe accepts.
 #[derive(Clone, Copy, Debug)]
 pub enum ProbeTrust<'a> {
-    /// Those of the CAs in the file that `SSL_CERT_FILE` names, or else of the system's CAs.
+    /// Certificates of the CAs in the file that `SSL_CERT_FILE` names, or else of the system's CAs.
     System,
-    /// Those of these CAs, in PEM, and these certificates themselves.
+    /// Certificates of these CAs, in PEM, and these certificates themselves.
     Cas(&'a str),
-    /// All.
+    /// Any certificate.
     Any,
 }
 
@@ -100,7 +100,7 @@ impl ServerCertVerifier for AcceptGiven {
         now: UnixTime,
     ) -> Result<ServerCertVerified, RustlsError> {
         let verdict = self.usual.verify_server_cert(cert, chain, name, ocsp, now);
-        // The library finds these flaws after it has checked the dates, and before the name.
+        // The library finds these problems after it has checked the dates, and before the name.
         let lacks_only_issuer = match &verdict {
             Err(RustlsError::InvalidCertificate(CertificateError::UnknownIssuer)) => true,
             Err(RustlsError::InvalidCertificate(CertificateError::Other(flaw))) => {

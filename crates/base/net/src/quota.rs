@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// A connection can always have this many, if the node has any left.
+/// A connection can always have this many permits, if the node has any left.
 const ALWAYS: usize = 16;
 
 /// How often a stream that waits for bytes checks whether other connections have released some;
@@ -62,7 +62,7 @@ pub struct Caller(Arc<Taken>);
 
 #[derive(Debug, Default)]
 struct Taken {
-    /// Whether it is in plaintext and comes from another machine.
+    /// Whether the connection is in plaintext and comes from another machine.
     is_exposed: bool,
     has_tls: bool,
     from: Option<IpAddr>,
@@ -87,7 +87,7 @@ impl Caller {
         Self(Arc::new(Taken { has_tls: true, from: Some(from), identities, ..Taken::default() }))
     }
 
-    /// The address that it comes from.
+    /// The address that the connection comes from.
     #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         self.0.from
@@ -278,9 +278,9 @@ impl Share {
     }
 }
 
-/// Waits until a connection must be closed: the first crowded one of its `shares` makes others wait,
-/// and it has released nothing of its part for [`STALL_MAX`]. List the shares in the order in which
-/// they block each other.
+/// Waits until a connection must be closed: the first exhausted one of its `shares` makes others
+/// wait, and it has released nothing of its part for [`STALL_MAX`]. List the shares in the order in
+/// which they block each other.
 pub async fn stalled<const N: usize>(shares: [Share; N]) {
     let progress = || {
         let crowded = shares.iter().find(|share| share.quota.is_crowded())?;

@@ -79,7 +79,7 @@ struct Progress {
     seen: Vec<Option<Stamp>>,
     /// Why the files that were last read are not in use.
     rejection: Option<String>,
-    /// About the certificate, and about the CAs.
+    /// The last warnings about the certificate and about the CAs.
     warnings: [Option<Warning>; 2],
 }
 
@@ -116,7 +116,8 @@ impl Tls {
         Self::new(Purpose::of_server("client", files, hosts))
     }
 
-    /// The same, but also accepts clients without a certificate. One that is sent must be valid.
+    /// Like [`Tls::for_clients`], but also accepts clients without a certificate. One that is sent
+    /// must be valid.
     ///
     /// # Errors
     /// As [`Tls::for_clients`].
@@ -124,7 +125,7 @@ impl Tls {
         Self::new(Purpose { is_optional: true, ..Purpose::of_server("client", files, hosts) })
     }
 
-    /// The same for a listener for HTTP/1.1.
+    /// Like [`Tls::for_clients`], for a listener for HTTP/1.1.
     ///
     /// # Errors
     /// As [`Tls::for_clients`].
@@ -132,7 +133,8 @@ impl Tls {
         Self::new(Purpose::of_server(WEB, files, hosts))
     }
 
-    /// The same for a node's admin port. Probes have no certificate, so none is required.
+    /// Like [`Tls::for_clients`], for a node's admin port. Probes have no certificate, so none is
+    /// required.
     ///
     /// # Errors
     /// As [`Tls::for_clients`].
@@ -169,7 +171,7 @@ impl Tls {
         let Purpose { listener, files, hosts, .. } = &purpose;
         let (read, now) = (stamps(files), now());
         let configs = purpose.load(Own::read(files)?, Trusted::read(files)?, now)?;
-        // Nothing works yet that a refusal could protect, and the node still serves its peers.
+        // A refusal at the start would protect nothing, and the node still serves its peers.
         if !purpose.mutual {
             for flaw in configs.own.date_flaw(now).into_iter().chain(configs.own.flaws(hosts)) {
                 let cert = files.cert.display();
@@ -228,7 +230,8 @@ impl Tls {
         Arc::clone(&self.current.load().server)
     }
 
-    /// The same for a connection to this listener, which may use the certificates of another.
+    /// The configuration for a connection to this listener, which may use the certificates of
+    /// another.
     pub(crate) fn server_at(&self, listener: &str) -> Arc<ServerConfig> {
         let mut server = self.server();
         if BOTH_VERSIONS.contains(&listener) {

@@ -14,7 +14,7 @@ use tonic_prost::ProstDecoder;
 
 /// The first size of a buffer, in bytes; it grows to fit each message.
 const BUFFER_BYTES: usize = 512;
-/// The messages of a stream are passed on together up to so many bytes, as by default.
+/// The messages of a stream are passed on together up to this many bytes, as by default.
 const YIELD_BYTES: usize = 32 << 10;
 
 /// Encodes `T` and decodes `U`.

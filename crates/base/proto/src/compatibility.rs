@@ -24,7 +24,7 @@ pub(crate) fn today() -> FileDescriptorSet {
     FileDescriptorSet::decode(DESCRIPTORS).expect("they were encoded by the same library")
 }
 
-/// What a change must not take back.
+/// The facts that a change must preserve.
 fn facts(protos: &FileDescriptorSet) -> BTreeSet<String> {
     let mut facts = BTreeSet::new();
     for file in protos.file.iter().filter(|file| file.package().starts_with("quorate.")) {

@@ -21,7 +21,7 @@ impl Kind {
         Self::Shards,
     ];
 
-    /// Its word on the command line.
+    /// The kind's word on the command line.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -44,7 +44,7 @@ impl Access {
     /// All accesses that a grant can allow.
     pub const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Admin];
 
-    /// Its word on the command line.
+    /// The access's word on the command line.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -57,7 +57,7 @@ impl Access {
 }
 
 impl Mode {
-    /// Its word on the command line.
+    /// The mode's word on the command line.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {

@@ -175,7 +175,7 @@ fn everything_that_is_replicated_has_a_level() {
     assert!(lines(&list).all(|(level, _)| level <= newest), "raise FEATURE_LEVEL");
 }
 
-/// It compares nothing before the first release.
+/// This test compares nothing before the first release.
 #[test]
 fn released_levels_do_not_change() {
     let list = read(LIST);

@@ -24,7 +24,7 @@ pub use trace_parent::{MalformedTraceParent, TRACEPARENT, TraceParent};
 pub use unary::{Effect, Method, Unary};
 
 /// The metadata key of the leader's client address, `host:port`, in responses. Absent if the
-/// answering node knows no leader.
+/// responding node knows no leader.
 pub const LEADER_KEY: &str = "quorate-leader";
 
 /// The metadata key that keeps a request out of the samples of `ClusterService.Observe`. It is still

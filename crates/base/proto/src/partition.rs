@@ -9,7 +9,7 @@ pub const TYPE_HEADER: &str = "quorate-type";
 /// The key in the metadata of a node's instance that has its address for Kafka's clients.
 pub const KAFKA_ADDRESS_KEY: &str = "kafka_address";
 
-/// The stream of a partition of a topic that has so many `partitions`.
+/// The stream of a partition of a topic with this number of `partitions`.
 #[must_use]
 pub fn partition_stream(topic: &str, partition: u32, partitions: usize) -> String {
     if partitions == 1 { topic.to_owned() } else { format!("{topic}:{partition}") }

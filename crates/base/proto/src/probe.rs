@@ -36,7 +36,7 @@ impl Probe {
         self
     }
 
-    /// Sets the pause between two probes. The cluster accepts 100 ms to 1 h; default 5 s.
+    /// Sets the interval between two probes. The cluster accepts 100 ms to 1 h; default 5 s.
     #[must_use]
     pub fn every(self, interval: Duration) -> Self {
         let longest = prost_types::Duration { seconds: i64::MAX, nanos: 0 };

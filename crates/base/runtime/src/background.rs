@@ -1,11 +1,12 @@
 //! A few threads of low priority for long computations, so that those yield to requests.
 //!
 //! Jobs also yield to each other. One that pauses keeps its thread and its stack, and another thread
-//! takes its place, so the number of jobs that run at a time never changes. New jobs and paused ones
+//! replaces it, so the number of jobs that run at a time never changes. New jobs and paused ones
 //! each get half of the time: a short job does not wait for a whole round of long ones.
 //!
 //! Even with a low priority, a busy thread gets a tenth of a processor, and delays others until its
-//! slice ends. So jobs measure how long they wait for a processor, and work that can wait then rests.
+//! slice ends. So jobs measure how long they wait for a processor, and work that can wait is then
+//! throttled.
 
 use std::{
     cell::RefCell,
@@ -27,7 +28,7 @@ const TURN: Duration = Duration::from_millis(10);
 /// On an idle machine, a job waits no longer than this and a quarter of its work.
 const USUAL_WAIT: Duration = Duration::from_micros(200);
 
-/// The rest after a longer wait, as a multiple of the excess, and the longest rest.
+/// The throttling after a longer wait, as a multiple of the excess, and its maximum.
 const REST_FACTOR: u32 = 4;
 const REST_MAX: Duration = Duration::from_millis(250);
 
@@ -35,7 +36,7 @@ const REST_MAX: Duration = Duration::from_millis(250);
 type Job = (Box<dyn FnOnce() + Send>, Instant);
 
 thread_local! {
-    /// The threads that this one belongs to, and when its turn began.
+    /// The threads that this one belongs to, and when its time slice began.
     static CURRENT: RefCell<Option<(Arc<Shared>, Instant)>> = const { RefCell::new(None) };
 }
 
@@ -114,8 +115,8 @@ impl Background {
         CURRENT.with_borrow(|of| of.as_ref().is_some_and(|(_, began)| began.elapsed() >= TURN))
     }
 
-    /// Blocks the calling job while waiting jobs have a turn. It must hold no lock that they need.
-    /// Returns at once outside of a job, or if the operating system refuses a thread.
+    /// Blocks the calling job while waiting jobs run. It must hold no lock that they need. Returns
+    /// at once outside of a job, or if the operating system refuses a thread.
     pub fn yield_turn() {
         CURRENT.with_borrow_mut(|current| {
             if let Some((shared, began)) = current {
@@ -127,7 +128,7 @@ impl Background {
 }
 
 impl Queues {
-    /// Notes the end of a job that has used so much processor time. Waiting for other jobs does not count.
+    /// Records the end of a job and its processor time. Waiting for other jobs does not count.
     fn ended(&mut self, queued: Instant, used: Duration, now: Instant) {
         let ready = self.freed_at.replace(now).map_or(queued, |freed| freed.max(queued));
         let excess = (now - ready).saturating_sub(used + used / 4 + USUAL_WAIT);
@@ -138,7 +139,7 @@ impl Queues {
     }
 }
 
-/// That of the calling thread.
+/// The processor time of the calling thread.
 fn processor_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
@@ -163,7 +164,7 @@ impl Shared {
         thread::Builder::new().name(self.name.clone()).stack_size(STACK_BYTES).spawn(work).map(drop)
     }
 
-    /// `None` if the calling thread must end: a paused job has taken its place, or no job is left.
+    /// `None` if the calling thread must end: a paused job has replaced it, or no job is left.
     fn next(&self) -> Option<Job> {
         let is_idle = |of: &mut Queues| of.new.is_empty() && of.paused.is_empty() && !of.is_closed;
         let queues = self.changed.wait_while(self.queues(), is_idle);

@@ -17,8 +17,8 @@ pub use crate::simulated::{TcpListener, TcpStream};
 #[cfg(not(feature = "simulated"))]
 pub use tokio::net::{TcpListener, TcpStream};
 
-/// Makes the system probe a connection that was `idle` so long, and repeat an unanswered probe after
-/// `interval`. The system closes it after several of those.
+/// Makes the system probe a connection that was idle for `idle`, and repeat an unanswered probe
+/// after `interval`. The system closes it after several of those.
 ///
 /// # Errors
 /// If the socket is closed.

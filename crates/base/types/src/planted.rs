@@ -72,7 +72,7 @@ pub enum Planted {
     UnknownXidFinishes,
     /// A commit whose comparison fails is refused, and no abort is stored; the client rolls back (rule T2).
     FailedConditionRefused,
-    /// A resolver's verdicts come from the state of a node that is behind (rule T2).
+    /// A resolver's decisions come from the state of a node that is behind (rule T2).
     StaleResolve,
     /// A resolver finishes branches by a scan that began before it read their decisions (rule T4).
     ScanBeforeRead,
@@ -211,7 +211,7 @@ pub enum Planted {
     KeyKeepsItsRow,
     /// Keys are deleted beyond the limit for a disk that is nearly full.
     DeletionLimitIgnored,
-    /// The leader raises the feature level without the members that do not answer.
+    /// The leader raises the feature level without the members that do not respond.
     LevelRaisedTooEarly,
     /// A command is proposed although the cluster's feature level is too low for it.
     CommandAboveLevelProposed,
@@ -237,7 +237,7 @@ pub enum Planted {
     StatementSetInPart,
     /// A member campaigns without a pre-vote (thesis §9.6).
     NoPreVote,
-    /// A leader stays although it hears no quorum (thesis §6.2).
+    /// A leader stays although no quorum responds (thesis §6.2).
     NoCheckQuorum,
     /// Election timeouts are not random (Raft §5.2).
     EqualTimeouts,
@@ -257,7 +257,7 @@ pub enum Planted {
     BlockChecksumIgnored,
     /// The comparisons of a transaction need no grant.
     CompareNeedsNoGrant,
-    /// An event that names its own stream is judged by the stream of its request.
+    /// An event that names its own stream is authorized by the stream of its request.
     EventStreamNotJudged,
     /// The state machine keeps the rights of a user after its permissions have changed.
     RevokedRightsKept,

@@ -19,9 +19,9 @@ use crate::{ClusterId, SessionId};
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionId {
-    /// The cluster that decides it.
+    /// The cluster that decides the transaction.
     pub cluster: ClusterId,
-    /// The session that it belongs to; never zero.
+    /// The session that the transaction belongs to; never zero.
     pub session: SessionId,
     /// A number that the session uses once; at most [`TransactionId::NUMBER_MAX`].
     pub number: u64,

@@ -1,8 +1,8 @@
 //! The changes that a viewer may make: documents, maintenance, the replay of parked events, and
 //! the abort of a transaction.
 //!
-//! Each is one call with the viewer's own token, so the nodes judge it and audit it under that name.
-//! If the nodes enforce no grants, changes are refused unless the operator has allowed them.
+//! Each is one call with the viewer's own token, so the nodes authorize it and audit it under that
+//! name. If the nodes enforce no grants, changes are refused unless the operator has allowed them.
 
 use axum::http::StatusCode;
 use serde::Serialize;

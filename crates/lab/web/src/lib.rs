@@ -3,7 +3,7 @@
 //! The server is a client of the cluster and never runs in a node (decision 28). A request passes
 //! `server` (connections), `access` (who may ask) and `routes`. It ends in `assets`, in [`live`]
 //! (events and faults), in `gateway` (reads), in `changes` or in `jobs` (the simulator). `viewer`
-//! has the cluster judge the request's own token.
+//! has the cluster authorize the request by its own token.
 
 mod access;
 mod answer;

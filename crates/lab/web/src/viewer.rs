@@ -1,4 +1,4 @@
-//! The viewer of the page, whose token the cluster judges.
+//! The viewer of the page, whose token the cluster checks.
 //!
 //! The server never lends its own token or certificate. It uses them only in a laboratory, for the
 //! workload, the faults and the picture, and these need a viewer who is an administrator.
@@ -100,7 +100,7 @@ impl Checks {
 
     pub(crate) async fn admit(&self, viewer: &Viewer, wanted: Use) -> Result<(), Failure> {
         if wanted == Use::Picture {
-            // Without an answer the picture shows only that, and the nodes judge each sample.
+            // Without an answer the picture shows only that, and the nodes authorize each sample.
             let answer = self.ask(viewer, wanted, SHORT_LIMIT).await;
             return Ok(answer.filter(|it| it.as_ref().is_err_and(is_denial)).unwrap_or(Ok(()))?);
         }

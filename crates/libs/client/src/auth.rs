@@ -57,7 +57,7 @@ impl Auth {
     /// Returns the mode and the caller's user. Needs no credential.
     ///
     /// # Errors
-    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node could answer.
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node could respond.
     pub async fn status(&self, request: pb::StatusRequest) -> Result<pb::StatusResponse, Error> {
         self.client.call(request).await
     }

@@ -41,7 +41,7 @@ const PATIENCE_DEFAULT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT_BOUNDS: (Duration, Duration) =
     (Duration::from_secs(5), Duration::from_secs(20));
 
-/// The pauses between attempts to connect to a node: short, because a restarted node or an
+/// The backoff between attempts to connect to a node: short, because a restarted node or an
 /// election takes only a moment.
 const BACKOFF: backoff::Config = backoff::Config {
     base: Duration::from_millis(20),

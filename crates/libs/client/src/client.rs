@@ -44,7 +44,7 @@ pub struct Client {
     pub(super) timeout: Duration,
     pub(super) patience: Duration,
     pub(super) parent: Option<TraceParent>,
-    /// Those of this clone; the ones of all clones are in the balancer.
+    /// The interceptors of this clone; those of all clones are in the balancer.
     pub(super) interceptors: Interceptors,
     pub(super) credential: Option<Arc<Credential>>,
     pub(super) retries: Arc<Retries>,
@@ -105,8 +105,8 @@ impl Client {
         Self { interceptors: self.interceptors.clone().with(interceptor), ..self.clone() }
     }
 
-    /// A client for questions about the node at `address` (`host:port`), with the same TLS settings,
-    /// token, metadata and time limit. It has its own connection, and makes one attempt per call.
+    /// A client for calls to the node at `address` (`host:port`), with the same TLS settings, token,
+    /// metadata and time limit. It has its own connection, and makes one attempt per call.
     ///
     /// # Errors
     /// INVALID_ARGUMENT if the address is malformed.

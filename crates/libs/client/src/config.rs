@@ -99,7 +99,7 @@ impl Configs {
         self.client.call(request).await
     }
 
-    /// Returns the settings of the node that answers. To choose the node, build a client with one
+    /// Returns the settings of the node that responds. To choose the node, build a client with one
     /// endpoint.
     ///
     /// Cancel-safe.

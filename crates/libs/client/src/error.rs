@@ -67,13 +67,13 @@ pub struct Error {
 /// What is known about the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
-    /// A node refused it: it certainly had no effect.
+    /// A node refused the request, so it certainly had no effect.
     Refused,
-    /// It was not sent, or no node accepted it: it certainly had no effect.
+    /// The request was not sent, or no node accepted it, so it certainly had no effect.
     NotProposed,
-    /// It may or may not have taken effect.
+    /// The request may or may not have taken effect.
     Unknown,
-    /// It took effect, but its result is lost.
+    /// The request took effect, but its result is lost.
     Done,
 }
 
@@ -123,7 +123,7 @@ impl Error {
         matches!(self.code, Code::Unauthenticated | Code::PermissionDenied)
     }
 
-    /// Whether the cluster did not answer: no node is reachable, there is no quorum, or the time
+    /// Whether the cluster did not respond: no node is reachable, there is no quorum, or the time
     /// limit was reached. A refused credential or certificate is no outage.
     #[must_use]
     pub const fn is_outage(&self) -> bool {
@@ -159,7 +159,7 @@ impl Error {
     }
 
     /// Whether a refusal proves that earlier attempts of the same change had no effect and will
-    /// have none. Not if the node did not check for them, or if its answer may no longer be true
+    /// have none. Not if the node did not check for them, or if its response may no longer be true
     /// when a delayed attempt arrives.
     pub(crate) fn settles_earlier_attempts(&self) -> bool {
         match self.reason() {

@@ -239,7 +239,7 @@ impl Events {
         self.client.call(request).await
     }
 
-    /// Reports how far an erasure is, the members that it waits for, and what it leaves alone.
+    /// Reports the progress of an erasure, the members that it waits for, and what it leaves alone.
     ///
     /// Cancel-safe.
     ///

@@ -10,7 +10,7 @@ use quorate_proto::lab::v1::{
 };
 use quorate_types::Duration;
 
-/// The fault injection service of the node that answers.
+/// The fault injection service of the node that responds.
 #[derive(Clone, Debug)]
 pub struct Lab {
     client: Client,

@@ -84,7 +84,8 @@ impl Range {
         self
     }
 
-    /// Reads the local state of the node that answers, which may be old, without asking the leader.
+    /// Reads the local state of the node that responds, which may be old, without asking the
+    /// leader.
     pub const fn stale(mut self) -> Self {
         self.0.stale = true;
         self

@@ -1,5 +1,5 @@
-//! Calls a user's observer or judge. These run in an unrelated call, or while one is dropped, so a
-//! panic must not unwind from there: it would lose a permit, or abort the process.
+//! Calls a user's observer or classifier. These run in an unrelated call, or while one is dropped,
+//! so a panic must not unwind from there: it would lose a permit, or abort the process.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

@@ -29,7 +29,7 @@ use quorate_types::Duration;
 /// What the front end needs beside the request layer.
 #[derive(Debug)]
 pub struct Options {
-    /// Answers `grpc.health.v1` and the health pages.
+    /// Handles `grpc.health.v1` and the health pages.
     pub health: Health,
     /// How often an idle watch with `progress_notify` reports its revision.
     pub progress_interval: Duration,

@@ -42,7 +42,8 @@ pub(crate) struct Calls {
 impl Calls {
     pub(crate) fn call(&self, connection: Caller, request: Request<Body>) -> Answer {
         if request.headers().get("hasleader").is_some_and(|value| value == "true") {
-            // During an election it waits: a refusal would end a watch that reconnects after a failover.
+            // During an election the call waits: a refusal would end a watch that reconnects after a
+            // failover.
             return match self.api.leader_outage() {
                 None => self.requests.call(connection, request),
                 Some(refusal) => self.requests.refuse(&request, refusal),

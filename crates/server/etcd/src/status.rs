@@ -9,10 +9,10 @@ use tonic::{Code, Status, metadata::AsciiMetadataValue};
 use quorate_api::Refusal;
 use quorate_proto::{command::v1::Reason, status::code};
 
-/// The trailer with our own sentence about an error.
+/// The trailer with our own message about an error.
 const MESSAGE_KEY: &str = "quorate-message";
 
-/// The most characters of such a sentence; it is sent in a header.
+/// The most characters of such a message; it is sent in a header.
 const MESSAGE_CHARS_MAX: usize = 1024;
 
 /// One of etcd's errors.
@@ -63,7 +63,7 @@ impl Known {
         self.1
     }
 
-    /// The error with a sentence of ours in its trailer.
+    /// The error with our own message in its trailer.
     pub(crate) fn because(self, sentence: &str) -> Status {
         let printable = |letter| if matches!(letter, ' '..='~') { letter } else { '?' };
         let sentence: String = sentence.chars().take(MESSAGE_CHARS_MAX).map(printable).collect();
@@ -80,7 +80,7 @@ impl From<Known> for Status {
     }
 }
 
-/// Converts a refusal. If etcd has no such error, it keeps its code and its sentence.
+/// Converts a refusal. If etcd has no such error, it keeps its code and its message.
 pub(crate) fn status(refusal: Refusal) -> Status {
     let fact = |name: &str| refusal.metadata.get(name).map(String::as_str);
     let known = match refusal.reason() {
@@ -120,8 +120,8 @@ pub(crate) fn status(refusal: Refusal) -> Status {
     known.because(&refusal.message)
 }
 
-/// The same for a request that was converted. If it is invalid and breaks no rule of etcd, it exceeds
-/// a limit of ours, such as that of keys.
+/// Converts the refusal of a request that was converted. If it is invalid and breaks no rule of etcd,
+/// it exceeds a limit of ours, such as that of keys.
 pub(crate) fn refused(refusal: Refusal) -> Status {
     if refusal.reason() == Reason::InvalidArgument && !refusal.metadata.contains_key("rule") {
         return TOO_LARGE.because(&refusal.message);

@@ -1,4 +1,4 @@
-//! The table of RPCs, and the way of their calls.
+//! The table of RPCs, and the pipeline of their calls.
 
 use std::sync::Arc;
 

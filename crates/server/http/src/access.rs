@@ -16,7 +16,7 @@ use tonic::body::Body;
 use quorate_api::Refusal;
 use quorate_proto::{command::v1::Reason, refusal};
 
-/// The top-level domains in which no stranger can register a name.
+/// The top-level domains in which no outsider can register a name.
 const PRIVATE_DOMAINS: [&str; 4] = ["localhost", "local", "internal", "svc"];
 
 /// Makes the password of Basic authentication the token. The user's name is ignored.
@@ -61,7 +61,7 @@ pub(crate) fn refuse_pages(request: &Request<Body>, has_tls: bool) -> Result<(),
     Ok(())
 }
 
-/// Whether no stranger can point this host at the node.
+/// Whether no outsider can point this host at the node.
 fn is_private(host: &str) -> bool {
     let Ok(authority) = host.parse::<Authority>() else { return false };
     let name = authority.host().to_ascii_lowercase();

@@ -1,4 +1,4 @@
-//! The routes, and the way from a request to its handler.
+//! The routes, which lead from a request to its handler.
 
 use std::{future::ready, sync::Arc};
 

@@ -30,7 +30,7 @@ const APPLICATIONS_MAX: usize = 16;
 /// The most active profiles, with those that the files add.
 const PROFILES_MAX: usize = 64;
 
-/// The most bytes of the parsed files of a request, and of its answer.
+/// The most bytes of the parsed files of a request, and of its response.
 const BYTES_MAX: usize = 8 << 20;
 
 /// Answers a request for an environment.
@@ -181,7 +181,8 @@ fn active_profiles(requested: &str, files: &[File]) -> Result<Vec<String>, Refus
     Ok(active)
 }
 
-/// The JSON of an answer. It is written by hand, because the order of properties matters to Spring.
+/// The JSON of a response. It is written by hand, because the order of properties matters to
+/// Spring.
 fn write(
     query: &Query,
     files: &[File],

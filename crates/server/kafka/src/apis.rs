@@ -25,7 +25,7 @@ use quorate_api::{
 pub(crate) type Handler =
     for<'a> fn(&'a Groups, &'a Context, Reader<'a>, &'a mut Writer) -> Handling<'a>;
 
-/// Who answers a request.
+/// What handles a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Route {
     /// A handler, once all earlier requests of the connection are answered.
@@ -92,7 +92,7 @@ pub(crate) static APIS: &[Row] = &[
     row((44, "/kafka/IncrementalAlterConfigs"), (0..=0, 1), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(configs::alter(c, r, w)))),
 ];
 
-/// Answers ApiVersions. A version that is too new gets an error in the layout of version 0, and the
+/// Handles ApiVersions. A version that is too new gets an error in the layout of version 0, and the
 /// client asks again.
 pub(crate) fn announce(row: &Row, version: i16, response: &mut Writer) {
     let is_known = row.versions.contains(&version);

@@ -31,10 +31,10 @@ const TYPE_BYTES_MAX: usize = 256;
 const CODEC_MASK: i16 = 0x07;
 const TRANSACTION_MASK: i16 = 0x30;
 
-/// The place of the byte of the attributes that has the codec.
+/// The offset of the attributes' byte that holds the codec.
 const CODEC_AT: usize = 22;
 
-/// The place of the number of records.
+/// The offset of the number of records.
 const COUNT_AT: usize = 57;
 
 /// The timestamp of a record that has none.
@@ -44,11 +44,11 @@ const NO_TIMESTAMP: i64 = -1;
 #[derive(Debug)]
 pub(crate) struct Batch {
     pub(crate) sequence: Option<ProducerSequence>,
-    /// Its records without compression.
+    /// The records without compression.
     pub(crate) records: Bytes,
-    /// Their number, according to the producer.
+    /// The number of records, according to the producer.
     count: i32,
-    /// What their timestamps are relative to.
+    /// The base of the records' timestamps.
     time_ms: i64,
 }
 

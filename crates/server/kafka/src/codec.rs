@@ -14,7 +14,7 @@ pub(crate) const ELEMENTS_MAX: usize = 32_768;
 /// The length of the longest string, in bytes.
 const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
-/// Why the protocol has no answer to a request, so that the connection is closed.
+/// Why the protocol has no response to a request, so that the connection is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
@@ -134,7 +134,7 @@ impl<'a> Reader<'a> {
         Ok(Some(elements))
     }
 
-    /// The same; null counts as empty.
+    /// Like [`Reader::nullable_array`]; null counts as empty.
     pub(crate) fn array<T>(
         &mut self,
         element: impl FnMut(&mut Self) -> Decoded<T>,
@@ -272,7 +272,8 @@ impl Writer {
         }
     }
 
-    /// Writes a placeholder for the number of bytes up to [`Writer::end_sized`], and returns its place.
+    /// Writes a placeholder for the number of bytes up to [`Writer::end_sized`], and returns its
+    /// offset.
     pub(crate) fn begin_sized(&mut self) -> usize {
         self.i32(0);
         self.buffer.len()

@@ -17,7 +17,7 @@ const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
 /// No byte of snappy's input yields more bytes than this.
 const SNAPPY_RATIO_MAX: usize = 22;
 
-/// The same for LZ4.
+/// No byte of LZ4's input yields more bytes than this.
 const LZ4_RATIO_MAX: usize = 255;
 
 /// Why there is no output.

@@ -42,11 +42,11 @@ const CLOSING_MAX: Duration = Duration::from_secs(1);
 
 const TOO_SLOW: Malformed = Malformed("a request has arrived too slowly");
 
-/// An answer, with its request's part of the pipeline.
+/// A response, with its request's part of the pipeline.
 type Queued = (Answer, OwnedSemaphorePermit);
 
 /// Serves a connection until it ends or `stop` is cancelled, which must be a token of its own. The
-/// client may be silent for `patience` before it has shown a credential that it needs.
+/// client may be idle for `login_timeout` before it has shown a credential that it needs.
 pub(crate) async fn serve(
     socket: Connection,
     shared: Arc<Shared>,
@@ -112,7 +112,7 @@ struct Requests {
     caller: Caller,
     memory: Memory,
     login: Login,
-    /// Whether the node has once accepted the caller. Each request is still judged.
+    /// Whether the node has once accepted the caller. Each request is still authorized.
     is_authenticated: bool,
     patience: Duration,
     /// A Produce request has one permit until it is answered; any other request has all.

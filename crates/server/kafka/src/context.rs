@@ -17,8 +17,8 @@ use quorate_runtime::step_aside;
 /// The length of the longest name of a topic or a group, without the namespace, in bytes.
 const NAME_BYTES_MAX: usize = 249;
 
-/// A handler at work. It reads the whole request before it changes anything, and writes the response
-/// after the header. It is dropped when its deadline has passed or the node stops; one that
+/// The future of a handler. It reads the whole request before it changes anything, and writes the
+/// response after the header. It is dropped when its deadline has passed or the node stops; one that
 /// [may wait](quorate_api::Kind::Wait) also when the client disconnects.
 pub(crate) type Handling<'a> = Pin<Box<dyn Future<Output = Decoded<()>> + Send + 'a>>;
 
@@ -33,7 +33,7 @@ pub(crate) struct Context {
     pub(crate) api: Arc<Api>,
     /// The version of the request, and of its response.
     pub(crate) version: i16,
-    /// What the client calls itself.
+    /// The client's name for itself.
     pub(crate) client_id: String,
     /// This node's advertised address.
     pub(crate) address: Arc<str>,

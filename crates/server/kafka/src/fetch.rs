@@ -19,10 +19,10 @@ use quorate_api::{
 /// The longest wait. A client that has asked for more just fetches again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// More than a partition takes in a response beside its records, in bytes.
+/// An upper bound of a partition's size in a response, without its records, in bytes.
 const PARTITION_BYTES: usize = 128;
 
-/// About what a partition of a waiting fetch takes beside its name, in bytes.
+/// The approximate memory of a partition in a waiting fetch, without its name, in bytes.
 const WAITING_BYTES: usize = 256;
 
 /// While a response of more bytes is encoded, another thread runs the other tasks.
@@ -34,7 +34,7 @@ type Wanted = (i32, i64, usize);
 /// A Fetch request.
 #[derive(Debug)]
 pub(crate) struct Request<'a> {
-    /// It has no partitions yet.
+    /// The fetch, still without its partitions.
     fetch: Fetch,
     has_session: bool,
     topics: Vec<(&'a str, Vec<Wanted>)>,
@@ -62,7 +62,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Answers Fetch.
+/// Handles Fetch.
 pub(crate) async fn answer(
     context: &Context,
     request: Reader<'_>,

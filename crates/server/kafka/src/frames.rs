@@ -1,4 +1,4 @@
-//! Reads the frames of a connection: each is a size, and so many bytes.
+//! Reads the frames of a connection: each is a size, followed by that many bytes.
 //!
 //! A frame's buffer grows with the bytes that have arrived, and counts against the memory quotas.
 //! While those are used up, the connection is not read, which is how Kafka's clients expect to be
@@ -22,7 +22,7 @@ pub(crate) const SMALL_BYTES_MAX: usize = 32 << 10;
 /// The size of the largest frame, in bytes: Kafka's default for `socket.request.max.bytes`.
 const BYTES_MAX: usize = 100 << 20;
 
-/// The pause between two attempts to get memory or a slot.
+/// The delay between two attempts to get memory or a slot.
 pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 
 pub(crate) const BROKEN: Malformed = Malformed("the connection has ended within a request");
@@ -44,7 +44,7 @@ pub(crate) async fn size(input: &mut (impl AsyncRead + Unpin)) -> Decoded<usize>
     Ok(size)
 }
 
-/// Reads so many bytes of a frame, after those in `buffer`.
+/// Reads `size` bytes of a frame, after those in `buffer`.
 pub(crate) async fn body(
     input: &mut (impl AsyncRead + Unpin),
     mut buffer: Vec<u8>,

@@ -1,8 +1,8 @@
 //! The Kafka front end: it translates Kafka's protocol for the request layer (decision 46).
 //!
-//! `connection.rs` reads requests and keeps their answers in order. `apis.rs` has the table of APIs,
-//! which leads to the handler of each. Nothing here decides whether a call is served, or reaches the
-//! replica.
+//! `connection.rs` reads requests and keeps their responses in order. `apis.rs` has the table of
+//! APIs, which leads to the handler of each. Nothing here decides whether a call is served, or
+//! reaches the replica.
 
 mod admin;
 mod apis;

@@ -7,7 +7,7 @@ use crate::{
 };
 use quorate_api::kafka::OffsetAt;
 
-/// The topics, each with its partitions and their places.
+/// The topics, each with its partitions and the requested offsets.
 type Request<'a> = Vec<(&'a str, Vec<(i32, OffsetAt)>)>;
 
 pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Request<'a>> {
@@ -25,7 +25,7 @@ pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Reque
     request.array(|topic| Ok((topic.string()?, topic.array(partition)?)))
 }
 
-/// Answers ListOffsets.
+/// Handles ListOffsets.
 pub(crate) async fn answer(
     context: &Context,
     request: Reader<'_>,
@@ -49,7 +49,8 @@ pub(crate) async fn answer(
         response.string(topic);
         response.array(partitions, |response, (partition, at)| {
             let found = match at {
-                // These stand for places of later versions, such as that of the highest timestamp.
+                // These stand for queries of later versions, such as that for the highest
+                // timestamp.
                 OffsetAt::Time(..0) => Err(Code::UNSUPPORTED_VERSION),
                 _ => found.as_ref().and_then(|each| each[index].as_ref()).map_err(Code::of_read),
             };

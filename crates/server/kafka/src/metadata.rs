@@ -29,7 +29,7 @@ pub(crate) struct Cluster {
     pub(crate) leader: Option<Broker>,
 }
 
-/// One of them.
+/// One of those nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct Broker {
     pub(crate) id: i32,
@@ -66,13 +66,13 @@ pub(crate) fn decode(version: i16, mut request: Reader<'_>) -> Decoded<(Option<V
 /// A topic as the client names it, and its number of partitions.
 type Described = (String, Result<usize, Code>);
 
-/// Answers Metadata.
+/// Handles Metadata.
 pub(crate) async fn answer(
     context: &Context,
     request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    // The response has no place for an error, and an empty one would mean that all topics are gone.
+    // The response has no field for an error, and an empty one would mean that all topics are gone.
     let refused = |_| Malformed("this node cannot list the brokers and the topics now");
     let (version, call) = (context.version, context.call().map_err(refused)?);
     let topics = match decode(version, request)? {

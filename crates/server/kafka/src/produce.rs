@@ -29,7 +29,7 @@ use quorate_proto::{
 /// How many bytes of a connection's records may be proposed and not applied yet.
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// A batch takes at least so much of the window, which limits their number.
+/// A batch takes at least this much of the window, which limits the number of batches.
 const BATCH_BYTES_MIN: usize = 16 << 10;
 
 /// While a batch of more bytes is decoded, another thread runs the other tasks.
@@ -46,7 +46,7 @@ pub(crate) fn window() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(WINDOW_BYTES))
 }
 
-/// The right to propose the next batches of a connection.
+/// The permit to propose the next batches of a connection.
 #[derive(Debug)]
 pub(crate) struct Turn {
     pub(crate) window: Arc<Semaphore>,
@@ -99,7 +99,7 @@ type Outcome = Result<ProduceResponse, Failure>;
 
 /// A batch that was proposed.
 struct Proposed {
-    /// Its place among the partitions of its request.
+    /// The batch's index among the partitions of its request.
     index: usize,
     outcome: Pin<Box<dyn Future<Output = Result<ProduceResponse, Refusal>> + Send>>,
     _held: (OwnedSemaphorePermit, Option<Permit>),
@@ -108,7 +108,7 @@ struct Proposed {
 /// The batches of one request.
 #[derive(Default)]
 struct Batches {
-    /// For each batch so far; that of a proposed one is a placeholder.
+    /// The outcome of each batch so far; that of a proposed one is a placeholder.
     outcomes: Vec<Outcome>,
     proposed: Vec<Proposed>,
 }
@@ -160,7 +160,7 @@ impl Batches {
     }
 }
 
-/// Answers Produce.
+/// Handles Produce.
 pub(crate) async fn answer(
     turn: Turn,
     context: &Context,
@@ -229,7 +229,7 @@ pub(crate) fn write_outcome(version: i16, outcome: &Outcome, response: &mut Writ
     }
 }
 
-/// Answers InitProducerId. A producer that had an id gets a new one too.
+/// Handles InitProducerId. A producer that had an id gets a new one too.
 pub(crate) async fn init(
     context: &Context,
     mut request: Reader<'_>,

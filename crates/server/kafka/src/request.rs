@@ -1,5 +1,5 @@
-//! The way of every request: its header is read, the request layer admits it and authenticates its
-//! caller, its handler runs within the deadline, and it is measured.
+//! The pipeline of every request: its header is read, the request layer admits it and authenticates
+//! its caller, its handler runs within the deadline, and it is measured.
 //!
 //! A caller without a valid credential loses its connection, as at a broker. Its client then logs in
 //! again, and reports why that fails.
@@ -29,7 +29,7 @@ const DEADLINE: Duration = Duration::from_secs(25);
 /// were refused at once, the requests behind it could overtake it.
 const ADMISSION_PATIENCE: Duration = Duration::from_secs(10);
 
-/// The gRPC code of a request that got no answer.
+/// The gRPC code of a request that got no response.
 const CANCELLED: usize = 1;
 
 pub(crate) const UNAUTHENTICATED: Malformed = Malformed("the client has no valid credential");
@@ -41,7 +41,7 @@ pub(crate) struct Shared {
     pub(crate) api: Arc<Api>,
     pub(crate) groups: Groups,
     address: Arc<str>,
-    /// For each row of [`APIS`].
+    /// The metrics of each row of [`APIS`].
     metrics: Vec<MethodMetrics>,
 }
 
@@ -57,14 +57,14 @@ impl Shared {
 /// The header of a request.
 #[derive(Debug)]
 pub(crate) struct Header {
-    /// The place of its API in [`APIS`].
+    /// The index of the request's API in [`APIS`].
     index: usize,
     pub(crate) version: i16,
     correlation_id: i32,
     client_id: String,
     /// What follows the header.
     body: Bytes,
-    /// Whether it waits if it is a Produce request above its namespace's rate.
+    /// Whether a Produce request waits while it exceeds its namespace's rate.
     pub(crate) is_paced: bool,
 }
 
@@ -207,7 +207,7 @@ pub(crate) async fn run(ticket: Option<Ticket>, handling: Handling<'_>) -> Decod
     ticket.run(handling, Result::is_err).await.unwrap_or(Err(ended))
 }
 
-/// Returns too whether the first batch of a Produce request is admitted.
+/// Admits a request. Also returns whether the first batch of a Produce request is admitted.
 async fn admitted(
     api: &Arc<Api>,
     header: &Header,
@@ -232,7 +232,7 @@ async fn admitted(
                 match produce::admit_first(api.kafka(), (header.version, header.body()), &call)
                     .await
                 {
-                    // It waits without its ticket, so that it takes no slot from others.
+                    // The request waits without its ticket, so that it takes no slot from others.
                     Err(Some(retry)) if retry <= limit => retry,
                     first => return Ok((call, ticket, first.is_ok())),
                 }

@@ -1,7 +1,8 @@
 //! SASL: the exchanges of PLAIN (RFC 4616) and SCRAM (RFC 5802), with a token as the password.
 //!
-//! A login only finds the connection's credential. Each later request is judged with that, so a
-//! revoked token ends the connection's rights. Without a login, the credential is the certificate.
+//! A login only finds the connection's credential. Each later request is authorized with that
+//! credential, so a revoked token ends the connection's rights. Without a login, the credential is
+//! the certificate.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -71,7 +72,7 @@ impl Login {
         matches!(self.state, State::Failed)
     }
 
-    /// Answers SaslHandshake.
+    /// Handles SaslHandshake.
     pub(crate) fn shake_hands(
         &mut self,
         context: &Context,
@@ -92,7 +93,7 @@ impl Login {
         Ok(())
     }
 
-    /// Answers SaslAuthenticate.
+    /// Handles SaslAuthenticate.
     pub(crate) async fn step(
         &mut self,
         context: &Context,

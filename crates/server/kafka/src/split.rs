@@ -25,7 +25,7 @@ const PENDING_MAX: usize = 64;
 /// A piece of the response.
 enum Piece {
     Known(Vec<u8>),
-    /// The answer to one batch, and how many of its bytes precede the partition.
+    /// The response to one batch, and how many of its bytes precede the partition.
     Batch(Answer, usize),
 }
 
@@ -68,7 +68,7 @@ impl Split {
         Ok(split)
     }
 
-    /// Reads the next batch as a request. Pass its answer to [`Split::push`].
+    /// Reads the next batch as a request. Pass its response to [`Split::push`].
     pub(crate) async fn next(
         &mut self,
         input: &mut (impl AsyncRead + Unpin),
@@ -111,7 +111,7 @@ impl Split {
         self.pending.push_back(Piece::Batch(answer, 16 + self.topic.len()));
     }
 
-    /// Waits for the remaining answers.
+    /// Waits for the remaining responses.
     pub(crate) async fn finish(mut self, memory: &Memory) -> Decoded<Response> {
         self.join(0, memory).await?;
         if !self.is_answered {

@@ -28,7 +28,8 @@ use quorate_api::{AdmittedCall, Kind, Memory, Refusal, Ticket, deadline_exceeded
 use quorate_net::Permit;
 use quorate_resilience::layers::{BoxFuture, Due, deadline};
 
-/// A larger message is decoded and validated aside: it may have so many fields that this takes long.
+/// A larger message is decoded and validated off the runtime's threads: it may have so many fields
+/// that this takes long.
 const INLINE_BYTES_MAX: usize = 128 << 10;
 
 /// The size of the pieces of a large response: an HTTP/2 frame as most clients accept it.
@@ -100,7 +101,7 @@ pub(crate) struct Held(Arc<Mutex<Option<Permit>>>);
 /// announces: five bytes could take megabytes of the quota.
 pub(crate) struct Incoming {
     protocol: &'static Protocol,
-    /// `None` after its end.
+    /// `None` after the body has ended.
     body: Option<Body>,
     memory: Memory,
     scanner: Scanner,
@@ -109,9 +110,9 @@ pub(crate) struct Incoming {
     partial: Vec<u8>,
     /// What [`Incoming::receive`] has read.
     received: Option<Bytes>,
-    /// Whether it had a large message.
+    /// Whether the body had a large message.
     large: bool,
-    /// What the next poll returns, after the task has stepped aside.
+    /// What the next poll returns, after the task has yielded its thread.
     delayed: Option<Option<Bytes>>,
 }
 
@@ -133,7 +134,7 @@ impl Incoming {
                 self.body = None;
                 break;
             };
-            // Trailers of a request mean nothing.
+            // The trailers of a request are ignored.
             let Ok(data) = frame.into_data() else { continue };
             if let Some(messages) = self.add(data).map_err(|it| self.protocol.body_error(it))? {
                 return Poll::Ready(Ok(Some(messages)));

@@ -1,4 +1,5 @@
-//! The listener that the front ends share: connections, and the way of a call over HTTP or gRPC.
+//! The listener that the front ends share: connections, and the pipeline of a call over HTTP or
+//! gRPC.
 //!
 //! A front end describes itself as a [`Protocol`], and passes each call of its [`Listener`] to
 //! [`Requests`], which has it admitted and authenticated, bounds its memory and measures it.

@@ -74,7 +74,7 @@ impl Gate {
 pub struct Listener {
     /// The accepted connections.
     pub incoming: Incoming,
-    /// The limits of each.
+    /// The limits of each connection.
     pub limits: ConnectionLimits,
     /// Closes the socket, and each connection after its last response.
     pub stop: CancellationToken,

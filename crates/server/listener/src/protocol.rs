@@ -24,7 +24,7 @@ pub struct Protocol {
     pub credential: fn(&HeaderMap) -> Option<&HeaderValue>,
     /// Translates a refusal.
     pub status: fn(Refusal) -> Status,
-    /// The answer to a call whose path has no row.
+    /// The response to a call whose path has no row.
     pub unknown: fn(&str) -> Status,
 }
 

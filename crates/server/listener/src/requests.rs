@@ -1,4 +1,5 @@
-//! The way of every call: the request layer admits it and authenticates its caller, and it is measured.
+//! The pipeline of every call: the request layer admits it and authenticates its caller, and it is
+//! measured.
 //!
 //! Every native response names the leader. A response that is still being sent when the node drains
 //! ends with a status that makes the client continue at another node.
@@ -249,7 +250,7 @@ struct Open {
     code: Code,
     trace: Trace,
     parent: Option<TraceParent>,
-    /// Whether it may be shown to an observer.
+    /// Whether the request may be shown to an observer.
     may_sample: bool,
 }
 

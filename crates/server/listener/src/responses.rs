@@ -19,7 +19,7 @@ use tonic::{Response, Status, body::Body};
 
 use crate::shape::PREFIX_BYTES;
 
-/// Messages that are ready share a frame until it has so many bytes.
+/// Messages that are ready share a frame until it has this many bytes.
 const FRAME_BYTES: usize = 32 << 10;
 
 /// The type that a service declares for a stream of responses.
@@ -48,7 +48,7 @@ pub(crate) fn restore(response: &mut http::Response<Body>) {
 }
 
 struct Encoded<S> {
-    /// `None` after their end.
+    /// `None` after the messages have ended.
     messages: Option<Pin<Box<S>>>,
     /// The status that is still to be sent.
     end: Option<Status>,

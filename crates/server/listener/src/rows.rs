@@ -11,13 +11,13 @@ pub fn names(method: &Operation) -> (&'static str, &'static str) {
     method.name[1..].split_once('/').expect("a path has two parts")
 }
 
-/// A read that returns.
+/// A unary read.
 #[must_use]
 pub const fn read(path: &'static str, class: Class, permission: Permission) -> Operation {
     Operation::new(path, Kind::Read, class, permission)
 }
 
-/// A change that returns.
+/// A unary change.
 #[must_use]
 pub const fn change(path: &'static str, class: Class, permission: Permission) -> Operation {
     Operation::new(path, Kind::Change, class, permission)

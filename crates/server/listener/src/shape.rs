@@ -277,7 +277,7 @@ impl Walk {
         })
     }
 
-    /// The offset after so many bytes, which must lie within the open message.
+    /// The offset after `bytes`, which must lie within the open message.
     fn ahead(&self, bytes: u64, end: usize) -> Result<usize, Refusal> {
         let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= end - self.offset);
         bytes.map(|bytes| self.offset + bytes).ok_or_else(malformed)

@@ -32,7 +32,7 @@ pub(crate) struct Ended<'a> {
 }
 
 impl Ended<'_> {
-    /// The time from its arrival until the node received the call.
+    /// The time from the request's arrival until the node received the call.
     pub(crate) fn before(&self) -> Option<Duration> {
         self.trace.taken.map(|taken| taken.saturating_duration_since(self.started))
     }
@@ -80,7 +80,7 @@ impl Ended<'_> {
         stages
     }
 
-    /// The stage that it did not complete; `None` if it has a response.
+    /// The stage that the request did not complete; `None` if it has a response.
     pub(crate) const fn unfinished(&self) -> Option<&'static str> {
         match self.trace {
             Trace { settled: Some(_), .. } | Trace { taken: None, .. } => None,

@@ -35,11 +35,11 @@ impl Denials {
 /// The counts of a consumer group, in events.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GroupCounts {
-    /// Those that it still has to process.
+    /// The events that the group still has to process.
     pub lag: u64,
-    /// Those that are parked.
+    /// The parked events.
     pub parked: u64,
-    /// Those that were removed before it settled them.
+    /// The events that were removed before the group settled them.
     pub missed: u64,
 }
 

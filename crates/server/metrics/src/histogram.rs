@@ -96,7 +96,7 @@ struct Core {
 }
 
 impl Histogram {
-    /// An empty one.
+    /// An empty histogram.
     pub(crate) fn new(bounds: &'static Bounds) -> Self {
         assert!(bounds.limits.len() <= BOUNDS_MAX, "a histogram has at most BOUNDS_MAX bounds");
         let buckets = [const { AtomicU64::new(0) }; BOUNDS_MAX + 1];
@@ -121,7 +121,7 @@ impl Histogram {
         self.core.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
     }
 
-    /// Writes it as one row of a family.
+    /// Writes the histogram as one row of a family.
     pub(crate) fn encode_row(
         &self,
         encoder: &mut MetricEncoder<'_>,

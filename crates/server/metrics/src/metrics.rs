@@ -87,7 +87,7 @@ pub(super) struct Inner {
     pub(super) scrub: Scrub,
     pub(super) stored_log: StoredLog,
     pub(super) index: Index,
-    /// Free, required, short.
+    /// The free space, the required space, and whether there is a shortage.
     pub(super) disk: [Gauge; 3],
     pub(super) levels: Levels,
     pub(super) clocks: Clocks,

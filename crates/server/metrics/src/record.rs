@@ -249,7 +249,7 @@ impl Metrics {
         self.inner.stored_log.failures.inc();
     }
 
-    /// Counts a verdict of a scrub on this node's state.
+    /// Counts a comparison of this node's state by a scrub.
     pub fn record_scrub(&self) {
         self.inner.scrub.verdicts.inc();
     }

@@ -12,9 +12,9 @@ pub(super) struct Snapshots {
     pub(super) sent: Counter,
     /// Installed by this node.
     pub(super) installed: Counter,
-    /// Those of them that were incremental.
+    /// The installed snapshots that were incremental.
     pub(super) incremental: Counter,
-    /// Bytes of the comparisons for them.
+    /// The bytes of the comparisons for incremental snapshots.
     pub(super) compared: Counter,
     /// Bytes that arrived as log instead.
     pub(super) log_received: Counter,

@@ -5,12 +5,12 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// For whom a query runs.
+/// The kind of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueryKind {
-    /// For a client's call.
+    /// The query runs for a client's call.
     Interactive,
-    /// For the cluster.
+    /// The query runs for the cluster.
     Persistent,
 }
 

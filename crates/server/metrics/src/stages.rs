@@ -203,11 +203,11 @@ pub struct Trace {
     pub subject: Subject,
     /// When the node received the call; `None` if the request did not need the node's log.
     pub taken: Option<Moment>,
-    /// From then until it was proposed or forwarded.
+    /// From then until the call was proposed or forwarded.
     pub queue: Option<Duration>,
-    /// The leader to which it was forwarded; 0 if it was not forwarded.
+    /// The leader to which the call was forwarded; 0 if it was not forwarded.
     pub forwarded_to: u64,
-    /// When it was proposed or forwarded, according to the node's clock.
+    /// When the call was proposed or forwarded, according to the node's clock.
     pub sent: Option<Instant>,
     /// From then until this node learned that it was committed.
     pub replicate: Option<Duration>,
@@ -217,7 +217,7 @@ pub struct Trace {
     pub confirm: Option<Duration>,
     /// From receiving the call until there was a result.
     pub settled: Option<Duration>,
-    /// Whether it waited for other clients, for example in a lock's queue.
+    /// Whether the call waited for other clients, for example in a lock's queue.
     pub waited: bool,
 }
 

@@ -36,7 +36,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// Connects to a peer's listener at `host:port`, with TLS if certificates are configured.
 ///
 /// # Errors
-/// What failed.
+/// A description of the failure.
 pub async fn connect(address: &str, tls: Option<&Arc<Tls>>) -> Result<Channel, String> {
     let mut endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| format!("{address:?} is not an address: {error}"))?
@@ -80,7 +80,7 @@ pub(crate) fn server_builder() -> Server {
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
 }
 
-/// The pauses between attempts to connect: 25 to 50 ms at first, and later 0.5 to 1 s, so that the
+/// The backoff between attempts to connect: 25 to 50 ms at first, and later 0.5 to 1 s, so that the
 /// lanes to a recovering peer do not all connect at once.
 pub(crate) fn backoff() -> Backoff {
     let config = backoff::Config {

@@ -56,7 +56,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Its name in the API.
+    /// The kind's name in the API.
     pub(crate) const fn wire(self) -> MessageKind {
         match self {
             Self::Control => MessageKind::Control,
@@ -114,7 +114,7 @@ impl Line {
         Self { peer, way: Way::From, kind }
     }
 
-    /// Its sender and its receiver, if this node is `here`.
+    /// The sender and the receiver, if this node is `here`.
     pub(crate) const fn ends(self, here: NodeId) -> (NodeId, NodeId) {
         match self.way {
             Way::To => (here, self.peer),
@@ -128,7 +128,7 @@ impl Line {
 pub(crate) struct Share(u32);
 
 impl Share {
-    /// From 0 to 1; `None` for any other value.
+    /// Converts a number from 0 to 1; `None` for any other value.
     pub(crate) fn of(share: f64) -> Option<Self> {
         if !(0.0..=1.0).contains(&share) {
             return None;
@@ -138,7 +138,7 @@ impl Share {
         Some(Self(parts))
     }
 
-    /// As a number from 0 to 1.
+    /// The probability as a number from 0 to 1.
     pub(crate) fn value(self) -> f64 {
         f64::from(self.0) / f64::from(PARTS)
     }
@@ -169,7 +169,7 @@ impl Rule {
     /// Rejects a rule without an effect, or with effects that cannot be combined.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The reason why the rule is invalid.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         let none = Share::default();
         let slower = !self.delay.is_zero() || !self.jitter.is_zero();
@@ -204,16 +204,16 @@ impl Rule {
 /// What happens to a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// It is delivered immediately.
+    /// The message is delivered immediately.
     Passes,
-    /// It is dropped.
+    /// The message is dropped.
     Lost,
-    /// It is delivered at these times, one copy each. With `in_order`, the first copy must not
-    /// overtake messages of the same line that are still delayed.
+    /// The message is delivered at these times, one copy each. With `in_order`, the first copy must
+    /// not overtake messages of the same path that are still delayed.
     Held { copies: Vec<Instant>, in_order: bool },
 }
 
-/// The effects of faults on one line.
+/// The effects of faults on one path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) dropped: u64,
@@ -264,7 +264,7 @@ impl LinkFaults {
         before - self.rules.len()
     }
 
-    /// Whether a rule delays the messages of a line.
+    /// Whether a rule delays the messages of a path.
     pub(crate) fn delays(&self, line: Line) -> bool {
         self.rules.values().any(|InForce { rule, .. }| {
             rule.concerns(line) && !(rule.delay + rule.jitter).is_zero()
@@ -352,7 +352,7 @@ impl LinkFaults {
         if copies == [now] { Action::Passes } else { Action::Held { copies, in_order } }
     }
 
-    /// The delivery time of a message due at `at`, after earlier messages of its line.
+    /// The delivery time of a message due at `at`, after earlier messages of its path.
     fn in_turn(&mut self, line: Line, now: Instant, at: Instant) -> Instant {
         let latest = self.latest.remove(&line).unwrap_or(now);
         let at = at.max(latest);

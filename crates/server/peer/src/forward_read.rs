@@ -52,7 +52,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// only slow does not have to process every read twice.
 const FORWARDED_MAX: usize = 64;
 
-/// The pause before the local state is read again after an error.
+/// The delay before the local state is read again after an error.
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// The metadata key of a node's address for peers in its registration.

@@ -43,7 +43,7 @@ pub struct LinkLab {
 struct State {
     faults: LinkFaults,
     held: BTreeMap<(Instant, u64), Held>,
-    /// The number of held messages that must keep their order, per line.
+    /// The number of held messages that must keep their order, per path.
     waiting: BTreeMap<Line, usize>,
     sequence: u64,
 }
@@ -174,12 +174,12 @@ impl LinkLab {
         }
     }
 
-    /// Decides about a message that the caller itself delays; see [`LinkLab::deadline`].
+    /// Decides the action for a message that the caller itself delays; see [`LinkLab::deadline`].
     pub(crate) fn judge(&self, line: Line) -> Action {
         self.state().faults.judge(self.now(), line)
     }
 
-    /// Converts a time of a [`Action`] to one for sleeping.
+    /// Converts the time of an [`Action`] to a deadline for sleeping.
     pub(crate) fn deadline(&self, due: Instant) -> Deadline {
         self.epoch + Duration::from_nanos(due.as_nanos())
     }

@@ -37,7 +37,7 @@ use crate::{
 /// The time limit for a handshake and for opening a stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A connection that was open this long was good: the next attempt follows soon.
+/// A connection that stayed open this long resets the backoff.
 const STEADY: Duration = Duration::from_secs(1);
 
 /// The metadata key in which a node names itself when it opens a stream.
@@ -194,7 +194,7 @@ impl LaneTask {
             }
             return Err(reason);
         }
-        // A handshake that the peer has sent meanwhile may be newer than this answer.
+        // A handshake that the peer has sent meanwhile may be newer than this response.
         let announcements = lock(&self.link.announcements);
         if *announcements == heard {
             self.inbox.announced(peer, answer.levels.into());

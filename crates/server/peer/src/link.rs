@@ -39,7 +39,7 @@ pub(crate) struct Link {
     pub(crate) calls: Arc<Semaphore>,
     /// The control connection, for unary calls.
     control: Mutex<Option<Channel>>,
-    /// Ends the pauses between attempts, because the peer has contacted this node.
+    /// Ends the backoff between attempts, because the peer has contacted this node.
     pub(crate) nudge: Notify,
     /// How many handshakes the peer has sent. It sends one after each change of its feature levels.
     pub(crate) announcements: Mutex<u64>,

@@ -1,5 +1,5 @@
-//! How a node that missed its own removal learns of it: its peers end its streams, and refuse the
-//! handshakes that follow with a mark.
+//! A node that missed its own removal learns of it from its peers: they end its streams, and refuse
+//! its handshakes with a marker in the metadata.
 
 use std::{pin::pin, sync::Arc};
 
@@ -10,7 +10,7 @@ use quorate_proto::raft::v1::Identity;
 use quorate_replica::Directory;
 use quorate_types::{ClusterId, NodeId};
 
-/// The metadata key of the mark. Its value is the id of the cluster.
+/// The metadata key of the marker. Its value is the id of the cluster.
 const REMOVED_METADATA: &str = "quorate-removed-from";
 
 /// Refuses a former member, whichever node it meant to reach: it may know only outdated addresses.
@@ -45,7 +45,7 @@ pub(crate) async fn until_left<T>(
         () = &mut reader => return,
         _ = changes.wait_for(|()| sender.is_some_and(|node| directory.has_left(node))) => {}
     }
-    // A peer that reads no answers loses its connection anyway.
+    // A peer that reads no responses loses its connection anyway.
     let _ = answers.try_send(Err(Status::unavailable("the sender was removed")));
     reader.await;
 }

@@ -1,4 +1,4 @@
-//! The other nodes as the request layer sees them.
+//! The interface of the request layer to the other nodes.
 
 use std::sync::Arc;
 

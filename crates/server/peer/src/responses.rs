@@ -1,4 +1,4 @@
-//! Where the node's responses go: the newest stream of each peer, and the calls that wait for a vote.
+//! Routes the node's responses: the newest stream of each peer, and the calls that wait for a vote.
 
 use std::{
     collections::BTreeMap,

@@ -221,7 +221,7 @@ impl RaftService for PeerService {
         let (me, identity) = (directory.node_id, request.identity.unwrap_or_default());
         members::refuse_removed(directory, &identity)?;
         if identity.to_node != me.value() {
-            // The caller has a wrong address, which says nothing about the caller's disk.
+            // The caller has a wrong address, which implies nothing about the caller's disk.
             let message = format!("this is node {me}, not node {}", identity.to_node);
             return Err(Status::not_found(message));
         }

@@ -153,7 +153,7 @@ impl Shared {
     /// Checks that a message was sent by `peer`.
     ///
     /// # Errors
-    /// What does not match.
+    /// A description of the mismatch.
     pub(crate) fn expect(&self, peer: NodeId, identity: Option<&Identity>) -> Result<(), String> {
         let from = self.directory.check(identity)?;
         if from == peer {
@@ -178,7 +178,8 @@ impl Shared {
     /// If it cannot be recorded durably; the introduction must fail then.
     pub(crate) fn meet(&self, identity: &Identity) -> Result<(), String> {
         self.directory.meet(identity);
-        // Also if the disk was known before: an earlier attempt to record it may have failed.
+        // The disks are recorded even if this one was known: an earlier attempt to record it may
+        // have failed.
         self.record_disks()
     }
 

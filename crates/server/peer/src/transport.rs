@@ -75,7 +75,7 @@ impl PeerTransport {
         Arc::new(Self { shared: Arc::new(shared) })
     }
 
-    /// Where the messages are counted for an observer.
+    /// The counters of messages, for an observer.
     pub fn activity(&self) -> Arc<Activity> {
         Arc::clone(&self.shared.activity)
     }

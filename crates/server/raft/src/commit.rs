@@ -40,7 +40,7 @@ impl Raft {
         }
         assert!(index <= self.log.last_index(), "only what is in the log is committed");
         self.hard.commit = index;
-        // Even in an idle cluster, a restart must not bring back the need for the outgoing voters.
+        // Even in an idle cluster, a restart must not make the outgoing voters necessary again.
         self.write.mark |=
             self.membership.is_joint() && self.log.memberships(before, index).next().is_some();
         let Role::Leader(leading) = &mut self.role else { return };

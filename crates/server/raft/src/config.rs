@@ -13,10 +13,10 @@ pub struct Config {
     /// The shortest time without a heartbeat after which a follower campaigns. For the same time
     /// after a heartbeat it rejects other candidates. Default 300 ms.
     pub election_timeout_min: Duration,
-    /// The longest such time. A leader that hears no quorum for this long steps down. Default 600
-    /// ms.
+    /// The longest election timeout. A leader that hears no quorum for this long steps down.
+    /// Default 600 ms.
     pub election_timeout_max: Duration,
-    /// The most append messages in flight to each member. Default 128.
+    /// The maximum number of append messages in flight to each member. Default 128.
     pub inflight_messages_max: usize,
     /// The most bytes of entries in flight to each member. Default 8 MiB.
     pub inflight_bytes_max: usize,
@@ -49,7 +49,7 @@ impl Config {
     /// Checks that the settings fit together.
     ///
     /// # Errors
-    /// The first setting that does not.
+    /// If a setting is invalid; the error names the first one.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let refuse = |wrong: bool, error| if wrong { Err(error) } else { Ok(()) };
         refuse(self.id.is_zero(), ConfigError::NoId)?;
@@ -97,16 +97,17 @@ pub enum ConfigError {
     /// 0 is reserved for "no node".
     #[error("the node id is 0, which is reserved: give each node an id from 1 on")]
     NoId,
-    /// The leader would send heartbeats without a pause.
+    /// The heartbeat interval is zero.
     #[error("the heartbeat interval is zero")]
     NoHeartbeat,
     /// One lost heartbeat would start an election.
     #[error("the election timeout is below two heartbeat intervals")]
     ElectionTooShort,
-    /// Members would campaign at the same time, again and again.
+    /// The election timeouts are too close together, so members would keep campaigning at the same
+    /// time.
     #[error("the largest election timeout is not above the smallest")]
     ElectionNotSpread,
-    /// Nothing would ever be sent or applied.
+    /// A size limit is zero, so nothing would be sent or applied.
     #[error("a limit in bytes, entries or messages is zero")]
     ZeroSize,
 }

@@ -14,10 +14,10 @@ use crate::{
 };
 use quorate_types::{Duration, plant};
 
-/// How long a pre-vote that depends on an unverified log waits for the voters that do not answer.
+/// How long a pre-vote that depends on an unverified log waits for the voters that do not respond.
 /// Members that are started together come up within this time.
 const ABSENT_VOTER_WAIT: Duration = Duration::from_millis(1_500);
-/// The pause after an attempt of a damaged leader to hand over. Writes wait during an attempt.
+/// The delay before a damaged leader retries a transfer. Writes wait during a transfer.
 const HAND_OVER_RETRY: Duration = Duration::from_secs(3);
 
 impl Raft {
@@ -26,8 +26,9 @@ impl Raft {
         self.verification != Verification::Done
     }
 
-    /// Follows a message of the leader. The log is verified once it has all that was committed at the
-    /// first contact, and a committed entry of this term, which covers all earlier terms.
+    /// Call after each message from the leader. The log is verified once it has all that was
+    /// committed at the first contact, and a committed entry of this term, which covers all earlier
+    /// terms.
     pub(crate) fn verify_log(&mut self) {
         let needed = match self.verification {
             Verification::Done => return,

@@ -2,7 +2,7 @@
 //! §6.2, §9.6).
 //!
 //! A vote is sent only after it is durable, and so is a request for votes: a candidate that crashed
-//! and lost its term would otherwise collect answers to a campaign that it does not remember.
+//! and lost its term would otherwise collect responses to a campaign that it does not remember.
 
 use crate::{
     Held, LogMark, Message, Raft, Ready, TimeoutNow, VoteRequest, VoteResponse,
@@ -29,7 +29,7 @@ impl Raft {
             _ => None,
         };
         if !self.may_campaign() {
-            // It still has to record that the leader is silent.
+            // The member cannot campaign, but still records that the leader is silent.
             self.become_follower(self.hard.term, None, ready);
             return;
         }
@@ -55,7 +55,7 @@ impl Raft {
             self.become_follower(timeout.term, Some(from), ready);
         }
         let meant = timeout.term == self.hard.term && self.leader() == Some(from);
-        // The leader may count on entries that this member has lost. It repeats the order.
+        // The leader may count on entries that this member has lost. The leader repeats TimeoutNow.
         if meant && !self.is_leader() && !self.is_unverified() && self.may_campaign() {
             self.campaign(Campaign { transfer: true, ..Campaign::default() }, ready);
         }

@@ -1,9 +1,8 @@
 //! The consensus core of Quorate: Raft without I/O.
 //!
 //! [`Raft::step`] is the only way in and [`Ready`] the only way out; the fields of `Ready` are in
-//! the order in which the driver carries them out. The core has no clock and no source of
-//! randomness: time and a seed are arguments. "Rule 13" in a comment refers to
-//! `docs/internals/rules.md`.
+//! the order in which the driver executes them. The core has no clock and no source of randomness:
+//! time and a seed are arguments. "Rule 13" in a comment refers to `docs/internals/rules.md`.
 
 mod commit;
 mod config;

@@ -1,8 +1,8 @@
 //! Membership changes, which take effect when their entry is applied (Raft §6).
 //!
 //! The paper lets them take effect when they are appended. Applying them later keeps truncated
-//! entries from ever having changed a membership. The driver says which members it wants;
-//! the core enters the joint membership and leaves it.
+//! entries from ever having changed a membership. The driver names the desired members; the core
+//! enters the joint membership and leaves it.
 
 use std::collections::BTreeSet;
 

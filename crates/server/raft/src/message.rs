@@ -9,15 +9,15 @@ use quorate_types::{LogIndex, LogTime, Term};
 pub enum Message {
     /// Asks for a vote or a pre-vote.
     VoteRequest(VoteRequest),
-    /// Answers it.
+    /// The response to a vote request.
     VoteResponse(VoteResponse),
     /// Replicates entries.
     AppendRequest(AppendRequest),
-    /// Answers it.
+    /// The response to an append.
     AppendResponse(AppendResponse),
     /// Keeps followers from campaigning and confirms leadership.
     Heartbeat(Heartbeat),
-    /// Answers it.
+    /// The response to a heartbeat.
     HeartbeatResponse(HeartbeatResponse),
     /// Makes the target of a transfer campaign at once.
     TimeoutNow(TimeoutNow),
@@ -38,13 +38,13 @@ pub struct VoteRequest {
     pub leader_lost: bool,
     /// Whether the leader asked for the campaign.
     pub transfer: bool,
-    /// The transport's number for this call; the answer repeats it.
+    /// The transport's number for this call; the response repeats it.
     pub call: u64,
     /// The index and term of the sender's last committed entry (rule 31); zero if unknown.
     pub committed: (LogIndex, Term),
 }
 
-/// Answers a [`VoteRequest`].
+/// The response to a [`VoteRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VoteResponse {
     /// The voter's term; a granted pre-vote echoes the requested term.
@@ -80,11 +80,11 @@ pub struct AppendRequest {
     pub entries: Vec<Entry>,
     /// The leader's commit index.
     pub commit: LogIndex,
-    /// The round of heartbeats that the answer confirms.
+    /// The round of heartbeats that the response confirms.
     pub round: u64,
 }
 
-/// Answers an [`AppendRequest`].
+/// The response to an [`AppendRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendResponse {
     /// The follower's term.
@@ -123,28 +123,28 @@ pub struct Heartbeat {
     pub term: Term,
     /// The commit index, limited to what the follower is known to match.
     pub commit: LogIndex,
-    /// The round that the answer confirms.
+    /// The round that the response confirms.
     pub round: u64,
     /// The commit index without that limit. It only shows how far the follower is behind.
     pub known_commit: LogIndex,
     /// The entries that the follower should keep, because it may lead next.
     pub needed: Needed,
-    /// Whether the leader has had no answer from this follower for an election timeout.
+    /// Whether the leader has had no response from this follower for an election timeout.
     pub unheard: bool,
 }
 
 /// The first entry that any member needs, for each [`Need`](crate::Need); zero if there is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Needed {
-    /// By members that make no progress.
+    /// The first entry needed by members that make no progress.
     pub by_absent: LogIndex,
-    /// By members that acknowledge entries.
+    /// The first entry needed by members that acknowledge entries.
     pub by_catching_up: LogIndex,
-    /// By members that receive a snapshot.
+    /// The first entry needed by members that receive a snapshot.
     pub after_snapshot: LogIndex,
 }
 
-/// Answers a [`Heartbeat`].
+/// The response to a [`Heartbeat`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatResponse {
     /// The follower's term.

@@ -15,12 +15,12 @@ use quorate_types::{Duration, NodeId};
 /// link of 4 Mbit/s.
 const UNREPLICATED_MAX: Duration = Duration::from_secs(10);
 
-/// Each time, the member's limit doubles, so many times at most. If all links are slow, no other
-/// leader would do better, and one must stay long enough.
+/// The timeout doubles after each such step-down, at most this many times. If all links are slow,
+/// no other leader would do better, and one must stay long enough.
 const DOUBLINGS_MAX: u32 = 4;
 
 impl Raft {
-    /// Whether this follower hears its leader, and the leader does not hear it.
+    /// Whether this follower receives the leader's messages while its responses are lost.
     #[must_use]
     pub fn is_unheard(&self) -> bool {
         self.unheard && !self.is_leader() && self.leader().is_some()

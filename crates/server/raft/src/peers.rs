@@ -14,9 +14,9 @@ pub struct Peer {
     pub next: LogIndex,
     /// `probe`, `replicate` or `snapshot`.
     pub state: &'static str,
-    /// Whether it answered within the longest election timeout.
+    /// Whether the member responded within the longest election timeout.
     pub recent: bool,
-    /// Whether it has reported that its data is undamaged and that it applies entries.
+    /// Whether the member has reported that its data is undamaged and that it applies entries.
     pub intact: bool,
 }
 

@@ -2,8 +2,8 @@
 //! again.
 //!
 //! There are three states. `Probe` searches for the last matching entry with one message at a time.
-//! `Replicate` sends a window of messages without waiting for answers. `Snapshot` waits until a
-//! snapshot is installed. Each state repeats its request if no answer arrives (rule 22).
+//! `Replicate` sends a window of messages without waiting for responses. `Snapshot` waits until a
+//! snapshot is installed. Each state repeats its request if no response arrives (rule 22).
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ pub(crate) struct Progress {
     pub(crate) matched: LogIndex,
     /// The leader's round when `matched` last grew.
     matched_in: u64,
-    /// Whether its last answer to a heartbeat reported no damage.
+    /// Whether the member's last heartbeat response reported no damage.
     pub(crate) intact: bool,
     /// The next index to send.
     pub(crate) next: LogIndex,
@@ -28,15 +28,15 @@ pub(crate) struct Progress {
     pub(crate) commit_sent: LogIndex,
     /// The highest round confirmed.
     pub(crate) round: u64,
-    /// When it last answered in this term; at first, when the leader was elected.
+    /// When the member last responded in this term; initially, when the leader was elected.
     pub(crate) contact: Instant,
-    /// Whether it has answered in this term.
+    /// Whether the member has responded in this term.
     pub(crate) heard: bool,
-    /// The last index of the snapshot that it installed last.
+    /// The last index of the member's most recently installed snapshot.
     pub(crate) installed: LogIndex,
-    /// When it last acknowledged more entries or installed a snapshot.
+    /// When the member last acknowledged more entries or installed a snapshot.
     pub(crate) advanced: Option<Instant>,
-    /// The first index of the read from disk that is in flight for it.
+    /// The first index of the read from disk that is in flight for the member.
     pub(crate) reading: Option<LogIndex>,
     /// What the leader currently sends.
     pub(crate) state: ProgressState,
@@ -46,20 +46,20 @@ pub(crate) struct Progress {
 pub(crate) enum ProgressState {
     /// Searching for the last matching entry; paused while a probe is in flight.
     Probe { sent: Option<Instant> },
-    /// Sending entries without waiting for answers.
+    /// Sending entries without waiting for responses.
     Replicate(Inflight),
     /// Waiting for a snapshot in flight, which covers the log at least up to `through`. After a
     /// failure, waiting for the next attempt. Asks again at `until`.
     Snapshot { until: Instant, failed: bool, through: LogIndex },
 }
 
-/// Messages that were sent and are not answered yet.
+/// Messages that were sent and have no response yet.
 #[derive(Debug)]
 pub(crate) struct Inflight {
     /// The last index and the size of each message.
     messages: VecDeque<(LogIndex, usize)>,
     bytes: usize,
-    /// When a message was last sent into an empty window, answered, or probed for.
+    /// When the leader last sent into an empty window, received a response, or probed.
     moved: Instant,
 }
 
@@ -138,7 +138,7 @@ impl Progress {
         self.next = self.next.max(self.matched.next());
         match &mut self.state {
             ProgressState::Replicate(inflight) => inflight.free(index, now),
-            // A late answer that leaves a gap changes nothing.
+            // A late response that leaves a gap changes nothing.
             ProgressState::Probe { .. } | ProgressState::Snapshot { .. }
                 if self.matched < log.origin().index => {}
             ProgressState::Probe { .. } | ProgressState::Snapshot { .. } => {
@@ -147,7 +147,7 @@ impl Progress {
         }
     }
 
-    /// The log was cut and may no longer reach back to a member that stopped answering.
+    /// The log was cut and may no longer reach back to a member that stopped responding.
     pub(crate) fn on_purged(&mut self, log: &Log) {
         let replicates = matches!(self.state, ProgressState::Replicate(_));
         if replicates && log.term(self.next.previous()).is_none() {
@@ -198,8 +198,8 @@ impl Progress {
         }
     }
 
-    /// Ends a pause that took too long. Returns whether to request the snapshot again, or to send an
-    /// empty append: it costs no entries, and its answer shows whether the member misses some.
+    /// Ends a wait that has timed out. Returns whether to request the snapshot again, or to send an
+    /// empty append: it costs no entries, and its response shows whether the member misses some.
     pub(crate) fn on_timer(&mut self, now: Instant, config: &Config) -> bool {
         let patience = config.heartbeat_interval.saturating_mul(2);
         match &mut self.state {

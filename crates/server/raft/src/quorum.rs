@@ -15,7 +15,7 @@ pub enum VoteResult {
     Won,
     /// A quorum can no longer be reached.
     Lost,
-    /// The voters that have not answered decide.
+    /// The voters that have not responded decide.
     Pending,
 }
 
@@ -30,7 +30,7 @@ pub fn reached<T: Ord + Copy>(membership: &Membership, value: impl Fn(NodeId) ->
     }
 }
 
-/// Counts votes: yes, no, or no answer yet. Without voters the vote is lost.
+/// Counts votes: yes, no, or no response yet. Without voters the vote is lost.
 pub fn vote_result(membership: &Membership, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     let new = majority_vote(&membership.voters, &vote);
     if membership.outgoing.is_empty() {
@@ -106,7 +106,7 @@ mod tests {
             prop_assume!(!new.is_empty());
             let vote = |node: NodeId| votes[usize::try_from(node.value() - 1).unwrap()];
             let membership = Membership { voters: new, outgoing: old, ..Membership::default() };
-            // A vote is won if it would be won with a "no" from every voter that has not answered,
+            // A vote is won if it would be won with a "no" from every voter that has not responded,
             // and so on.
             let wins = |silent: bool| {
                 let yes = |node| u64::from(vote(node).unwrap_or(silent));

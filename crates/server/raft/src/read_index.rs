@@ -2,7 +2,7 @@
 //!
 //! Reads that arrive during a round of heartbeats wait and join the next one, so a read is
 //! confirmed only by a round that was sent after it arrived. The number of a round is never used
-//! again, and an answer counts only in the term that it names (rule 12).
+//! again, and a response counts only in the term that it names (rule 12).
 
 use crate::{
     Raft, ReadOutcome, Ready, Ticket,

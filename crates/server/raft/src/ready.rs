@@ -37,8 +37,8 @@ pub enum Input {
         /// The ticket that waits.
         ticket: Ticket,
     },
-    /// The same for a read at another member, which was in `term` after the read had arrived. That
-    /// counts as its answer to a round.
+    /// A read forwarded by another member, which was in `term` after the read had arrived. That
+    /// counts as the member's response to a round.
     ForwardedRead {
         /// The ticket that waits.
         ticket: Ticket,
@@ -186,11 +186,11 @@ pub struct Campaigned {
 /// Why a member campaigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CampaignReason {
-    /// It received no heartbeat for an election timeout.
+    /// The member received no heartbeat for an election timeout.
     Timeout,
     /// Its connection to the leader broke.
     ConnectionLost,
-    /// The leader asked it to (thesis §3.10).
+    /// The leader asked the member to campaign (thesis §3.10).
     Transfer,
 }
 
@@ -199,8 +199,8 @@ pub enum CampaignReason {
 pub struct Append {
     /// The hard state as of this write, commit index included.
     pub hard: HardState,
-    /// Carried out first: a snapshot replaced the log up to this entry. Older entries are void, and
-    /// so are later ones unless they connect to it; in that case `truncate_from` is `None`. The
+    /// Executed first: a snapshot replaced the log up to this entry. Older entries are void, and so
+    /// are later ones unless they connect to it; in that case `truncate_from` is `None`. The
     /// snapshot's bytes must be durable before this write, so that a restart can finish the
     /// installation.
     pub reset_to: Option<LogStart>,
@@ -273,8 +273,8 @@ pub struct Apply {
 /// The outcome of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProposeOutcome {
-    /// It is in this node's log. If an entry of another term is applied at this index, the proposal
-    /// is lost.
+    /// The proposal is in this node's log. If an entry of another term is applied at this index,
+    /// the proposal is lost.
     Accepted {
         /// Its index.
         index: LogIndex,

@@ -1,6 +1,6 @@
-//! Replication: proposals, append messages, heartbeats and their answers (Raft §5.3).
+//! Replication: proposals, append messages, heartbeats and their responses (Raft §5.3).
 //!
-//! The leader sends entries without waiting for answers or for its own disk. A follower truncates
+//! The leader sends entries without waiting for responses or for its own disk. A follower truncates
 //! only at a conflict and answers only after its log is durable (rules 13 and 17). A conflict below
 //! its commit index changes nothing and is reported, because the node must stop.
 
@@ -189,8 +189,8 @@ impl Raft {
         }
     }
 
-    /// Handles what is due for a leader: heartbeats, check-quorum, and probes where an answer is
-    /// missing.
+    /// Runs a leader's due timers: heartbeats, check-quorum, and probes of members that have not
+    /// responded.
     pub(crate) fn on_leader_time(&mut self, ready: &mut Ready) {
         let Role::Leader(leading) = &mut self.role else { return };
         if self.now >= leading.heartbeat_due {
@@ -290,7 +290,7 @@ impl Raft {
             ready.messages.push((from, answer(term, result)));
             return;
         };
-        // Committed entries are in the log of every later leader (Raft §5.4), so the answer may
+        // Committed entries are in the log of every later leader (Raft §5.4), so the response may
         // cover more than the request.
         let match_index = last.max(self.hard.commit);
         self.accept_mark(LogMark { leader_term: term, index: match_index });
@@ -418,7 +418,7 @@ impl Raft {
         true
     }
 
-    /// Handles an answer from a member. Steps down if its term is later, and ignores an answer to
+    /// Handles a response from a member. Steps down if its term is later, and ignores a response to
     /// an earlier term.
     fn hear_member(&mut self, from: NodeId, term: Term, round: u64, ready: &mut Ready) -> bool {
         if term > self.hard.term && self.membership.contains(from) {
@@ -435,7 +435,7 @@ impl Raft {
         true
     }
 
-    /// Check-quorum: whether a quorum has answered within an election timeout (thesis §6.2).
+    /// Check-quorum: whether a quorum has responded within an election timeout (thesis §6.2).
     fn hears_quorum(&self) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
         let me = self.config.id;
@@ -548,7 +548,7 @@ impl Sender<'_> {
     }
 
     /// The log no longer reaches back to the member's last entry (Raft §7). A member that does not
-    /// answer gets no snapshot.
+    /// respond gets no snapshot.
     fn send_snapshot(&self, to: NodeId, progress: &mut Progress, ready: &mut Ready) {
         let silence = self.now.since(progress.contact);
         let reachable = progress.heard && !self.lost.contains_key(&to);

@@ -50,8 +50,7 @@ impl Raft {
         }
     }
 
-    /// Becomes a follower in this term or a later one. A leader answers the requests that wait for
-    /// it.
+    /// Becomes a follower in this term or a later one. A leader completes its pending requests.
     pub(crate) fn become_follower(
         &mut self,
         term: Term,

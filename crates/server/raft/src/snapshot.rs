@@ -8,8 +8,8 @@ use crate::{
 use quorate_types::{LogIndex, NodeId, Term, plant};
 
 impl Raft {
-    /// The last index that every answering member has, or will have after the snapshot in flight to
-    /// it. These members still need the log after it. `None` if no member does, or if this node
+    /// The last index that every responsive member has, or will have after the snapshot in flight
+    /// to it. These members still need the log after it. `None` if no member does, or if this node
     /// does not lead.
     #[must_use]
     pub fn wanted_after(&self) -> Option<LogIndex> {
@@ -27,7 +27,7 @@ impl Raft {
             return;
         }
         match installed {
-            // The answer to the probe, not this report, shows how far the member matches.
+            // The response to the probe, not this report, shows how far the member matches.
             Some(index) => {
                 (progress.installed, progress.advanced) = (index, Some(self.now));
                 progress.become_probe(index.min(last).next());
@@ -75,10 +75,11 @@ impl Raft {
         self.accepted = LogMark { leader_term, index: accepted.max(start.index) };
         self.write.mark = true;
         self.hard.commit = start.index;
-        // It replaces the membership in force and, with the log, all pending ones (rule 3).
+        // The snapshot replaces the membership in force and, with the log, all pending ones (rule
+        // 3).
         plant!(SnapshotKeepsMembers => let membership = self.membership.clone());
         self.membership = membership;
-        // Everything handed out before is covered by it, and so is a batch that is not taken yet.
+        // The snapshot covers everything handed out before, and also a batch that is not taken yet.
         self.applying.through = start.index;
         self.applying.pieces.clear();
         self.applying.installing = Some(start.index);

@@ -40,20 +40,20 @@ pub struct Raft {
     pub(crate) damaged: bool,
     /// Whether its state machine has stopped at an entry that it cannot apply.
     pub(crate) apply_failed: bool,
-    /// A damaged leader does not try to hand over again before this time.
+    /// A damaged leader does not retry a transfer before this time.
     pub(crate) hand_over_from: Instant,
     pub(crate) verification: Verification,
     /// Whether the commit index in the last append was beyond its entries.
     pub(crate) lags: bool,
-    /// Whether the last heartbeat reported that this member's answers do not arrive.
+    /// Whether the last heartbeat reported that this member's responses do not arrive.
     pub(crate) unheard: bool,
-    /// How often it has stepped down because its entries reached no quorum.
+    /// How often this member has stepped down because its entries reached no quorum.
     pub(crate) leaderships_given_up: u32,
     /// The highest commit index in a message of a leader.
     pub(crate) known_commit: LogIndex,
     /// What the members need according to the leader; on a leader, according to the one before it.
     pub(crate) needed: Needed,
-    /// When that was last true.
+    /// When `needed` was last confirmed.
     pub(crate) needed_at: Instant,
     /// How long syncs of the disk take.
     pub(crate) syncs: SyncTimes,
@@ -75,7 +75,7 @@ pub struct Raft {
 /// Whether the log is known to have all committed entries that this member ever acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verification {
-    /// No leader was heard since the restart.
+    /// No message from a leader has arrived since the restart.
     AwaitsLeader,
     /// The first leader after the restart had committed this index.
     AwaitsCommit(LogIndex),
@@ -118,7 +118,7 @@ pub(crate) enum Role {
 pub(crate) struct Following {
     /// The leader, if known.
     pub(crate) leader: Option<NodeId>,
-    /// When the leader was last heard.
+    /// When the last message from the leader arrived.
     pub(crate) contact: Instant,
 }
 
@@ -126,9 +126,9 @@ pub(crate) struct Following {
 pub(crate) struct Campaign {
     /// The votes so far; this member's own vote is added once it is durable.
     pub(crate) votes: BTreeMap<NodeId, bool>,
-    /// Whether it began because the connection to the leader broke.
+    /// Whether the campaign began because the connection to the leader broke.
     pub(crate) leader_lost: bool,
-    /// Whether the leader asked for it with TimeoutNow.
+    /// Whether the leader requested the campaign with TimeoutNow.
     pub(crate) transfer: bool,
     /// How many pre-votes came before.
     pub(crate) attempts: u32,
@@ -136,9 +136,9 @@ pub(crate) struct Campaign {
     pub(crate) unverified: BTreeSet<NodeId>,
     /// Whether a voter that could lead has a more up-to-date log.
     pub(crate) outranked: bool,
-    /// Since when it has a quorum and waits for the other voters.
+    /// Since when the candidate has a quorum and waits for the other voters.
     pub(crate) waits_since: Option<Instant>,
-    /// The same of the pre-vote before it.
+    /// `waits_since` of the previous pre-vote.
     pub(crate) waited_since: Option<Instant>,
 }
 

@@ -183,7 +183,7 @@ impl Raft {
         quorum::reached(&self.membership, clock).unwrap_or_default()
     }
 
-    /// What the wall clock of each voter shows, if it is known.
+    /// The reading of each voter's wall clock, if known.
     pub fn voter_clocks(&self, now: Instant) -> impl Iterator<Item = (NodeId, LogTime)> {
         let voters = self.membership.voters.union(&self.membership.outgoing);
         let clocks = voters.map(move |&voter| (voter, self.clocks.of(voter, now)));

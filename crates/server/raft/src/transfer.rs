@@ -22,7 +22,7 @@ impl Raft {
         self.syncs.slow
     }
 
-    /// A leader answers only after its own sync, so it hands over if its disk is much slower than
+    /// A leader responds only after its own sync, so it hands over if its disk is much slower than
     /// those of a quorum. If all disks are slow, it stays.
     pub(crate) fn leave_slow_disk(&mut self, ready: &mut Ready) {
         plant!(SlowLeaderStays => return);
@@ -157,7 +157,8 @@ impl Raft {
         }
     }
 
-    /// Answers the reads of a leader that steps down, and keeps its transfer requests for later.
+    /// Refuses the pending reads of a leader that steps down, and keeps its transfer requests until
+    /// their outcome is known.
     pub(crate) fn abdicate(&mut self, leading: Leading, leader: Option<NodeId>, ready: &mut Ready) {
         let outcome = ReadOutcome::NotLeader { leader };
         ready.reads.extend(leading.reads.into_tickets().map(|t| (t, outcome.clone())));
@@ -168,7 +169,7 @@ impl Raft {
         }
     }
 
-    /// A leader is known: answers the transfer requests.
+    /// Completes the transfer requests once a leader is known.
     pub(crate) fn settle_handover(&mut self, leader: NodeId, ready: &mut Ready) {
         let Some(handover) = self.handover.take() else { return };
         let me = self.config.id;
@@ -177,7 +178,7 @@ impl Raft {
         ready.transfers.extend(handover.tickets.into_iter().map(|t| (t, outcome.clone())));
     }
 
-    /// No leader appeared in time: answers the transfer requests with `NotLeader`.
+    /// Completes the transfer requests with `NotLeader` if no leader appeared in time.
     pub(crate) fn expire_handover(&mut self, ready: &mut Ready) {
         let leader = self.leader();
         if let Some(handover) = self.handover.take_if(|handover| self.now >= handover.until) {

@@ -60,7 +60,7 @@ impl NodeFaults {
         self.leases().iter().map(describe).collect()
     }
 
-    /// The wall clock as this node sees it.
+    /// The wall clock, with the offsets of the active faults.
     pub(crate) fn wall(&self) -> LogTime {
         let offset = self.total().clock_offset_ms;
         LogTime::from_millis(self.clock.wall().as_millis().saturating_add_signed(offset))

@@ -222,7 +222,7 @@ impl Feed {
         )
     }
 
-    /// The same for positions.
+    /// Like [`Feed::after_revision`], for positions of events.
     #[must_use]
     pub fn after_position(&self, position: Position, max: usize) -> Option<Vec<Arc<Published>>> {
         if self.head().position <= position {
@@ -270,7 +270,7 @@ impl Feed {
         self.head.send_modify(|head| {
             *head = FeedHead { index, revision, kv_revision, position, notices, ..*head };
         });
-        // After the head, so that a woken reader finds the batch.
+        // Readers are woken after the head has moved, so that a woken reader finds the batch.
         let changes = batch.changes.iter().map(|it| (Topic::Changes(it.keyspace), &it.kv.key[..]));
         let streams = batch.events.iter().map(Block::stream).chain(noticed.iter().map(|it| &**it));
         let events = streams.map(|stream| (Topic::Events, stream.as_bytes()));

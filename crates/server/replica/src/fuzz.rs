@@ -1,7 +1,7 @@
 //! Fuzz targets of a replica: arbitrary messages from peers.
 //!
-//! What the wire accepts as well formed may still say anything. A replica may believe it, refuse it,
-//! fall behind, or report that its committed log is not the leader's; it never panics.
+//! A well-formed message may still contain any values. A replica may accept it, refuse it, fall
+//! behind, or report that its committed log differs from the leader's; it never panics.
 
 use crate::{
     replica::{AppliedReport, Event, Jobs, Recovered, Replica, ReplicaConfig, WalJob},

@@ -31,10 +31,10 @@ use quorate_proto::{
 use quorate_state_machine::{ApplyFailure, View, cancellation, may_wait, policy};
 use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, SessionId, Term};
 
-/// The time limit of one read.
+/// The timeout of one shared read.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(5);
 
-/// The pause after a read without an answer.
+/// The delay before a failed read is retried.
 const CONFIRMATION_PAUSE: Duration = Duration::from_millis(100);
 
 /// A running node. Cheap to clone.
@@ -56,13 +56,13 @@ impl Handle {
         self.propose_as(None, op, deadline)
     }
 
-    /// Proposes a caller's command, here or at the leader, and waits until this node has applied it, and for
-    /// the later command that completes it if its caller has to wait. The outcome may contain a
-    /// refusal by the state machine. Dropping the future ends such a wait, and takes back what was
-    /// granted but not received. A grant that has ended is never returned (`grant.rs`).
+    /// Proposes a caller's command, here or at the leader, and waits until this node has applied it,
+    /// and for the later command that completes it if its caller has to wait. The outcome may contain a
+    /// refusal by the state machine. Dropping the future ends such a wait, and revokes what was granted
+    /// but not received. A grant that has ended is never returned (`grant.rs`).
     ///
     /// # Errors
-    /// A refusal by the node. Its reason tells whether the command was not proposed or its outcome
+    /// A refusal by the node. Its reason shows whether the command was not proposed or its outcome
     /// is unknown.
     pub async fn propose_as(
         &self,
@@ -266,7 +266,7 @@ impl Handle {
     /// Checks that a command may use the reserve of the disks.
     ///
     /// # Errors
-    /// `NO_SPACE` once a quarter of it is used.
+    /// `NO_SPACE` once a quarter of the reserve is used.
     pub fn admit_reserve(&self) -> Result<(), Refusal> {
         self.shared.space.admit_reserve()
     }
@@ -368,7 +368,7 @@ impl Handle {
         &self.shared.metrics
     }
 
-    /// Sends the calls that wait for a lock to another node; those with a request id keep their
+    /// Redirects the calls that wait for a lock to another node; those with a request id keep their
     /// positions in the queue. From now on, no call waits here.
     pub fn send_waiters_away(&self) {
         self.shared.send(Event::Leaving);
@@ -417,7 +417,7 @@ impl Handle {
     }
 }
 
-/// Sends reads until no stream waits for an answer. Does not keep a stopped node alive.
+/// Sends reads until no stream waits for a response. Does not keep a stopped node alive.
 async fn confirm_reads(node: Weak<Shared>) {
     while let Some(shared) = node.upgrade() {
         let Some(question) = shared.confirmations.next() else { return };
@@ -437,7 +437,7 @@ struct Open<'a> {
     shared: &'a Shared,
     counter: &'a AtomicUsize,
     sequence: u64,
-    /// What to propose if it is dropped before its answer arrives.
+    /// What to propose if it is dropped before its response arrives.
     cancellation: Cancellation,
     taken: Instant,
     slot: SlotId,
@@ -496,7 +496,7 @@ impl<'a> Open<'a> {
         }
     }
 
-    /// Adds how far the call got to the trace of its request.
+    /// Adds the call's progress to the trace of its request.
     fn note_sent(&self) -> Option<(Instant, NodeId)> {
         let sent = self.shared.stamps.sent(self.slot);
         let me = self.shared.directory.node_id;
@@ -509,7 +509,7 @@ impl<'a> Open<'a> {
         sent
     }
 
-    /// Records the stages of an answered call.
+    /// Records the stages of a completed call.
     fn note(&self, asked: SentKind, marks: Marks) {
         let sent = self.note_sent();
         let after = |later: Instant| sent.map(|(at, _)| later.since(at));

@@ -1,4 +1,4 @@
-//! A node: the replica, the threads that carry out its jobs, and the handle for services.
+//! A node: the replica, the threads that execute its jobs, and the handle for services.
 //!
 //! Each thread owns what it changes. The driver owns the replica, the writer the log on disk, and
 //! the applier the state machine; a temporary thread makes the state durable. They communicate with

@@ -116,8 +116,8 @@ impl Mailbox {
         self.shared.send(Event::Answered { from, response });
     }
 
-    /// The stream on which this node forwarded requests broke: the outcome of requests without an
-    /// answer is unknown.
+    /// The stream on which this node forwarded requests broke: the outcome of requests without a
+    /// response is unknown.
     pub fn forward_broken(&self, leader: NodeId) {
         self.shared.send(Event::ForwardBroken { leader });
     }

@@ -44,7 +44,8 @@ impl Handle {
         // A full queue drops the sender, which ends the wait.
         shared.driver.offer(DriverInput::Tail(reply), DRIVER_QUEUE);
         let tail = timeout(PATIENCE, tail).await.ok().and_then(Result::ok);
-        // The log is newer than the status, so all that the status calls committed is in it.
+        // The log is newer than the status, so it contains every entry that the status reports as
+        // committed.
         if let Some(last) = tail.iter().flatten().next() {
             status.last_index = last.index.value();
         }

@@ -14,7 +14,7 @@ pub(crate) type Notice = Option<(Outage, Refusal)>;
 /// What a call that stays open needs from its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// Nothing: it ends by itself.
+    /// Nothing: the call ends by itself.
     Nothing,
     /// A leader.
     Leader,

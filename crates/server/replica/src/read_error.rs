@@ -7,8 +7,8 @@ use quorate_proto::{
 use quorate_state_machine::Error;
 use quorate_store::StoreError;
 
-/// The refusal of a call if the state cannot be read. The node raises its alarm, and
-/// continues until applying or persisting meets the damage too.
+/// The refusal of a call if the state cannot be read. The node raises its alarm, and continues
+/// until applying or persisting reads the damaged data too.
 #[must_use]
 pub fn from_store_error(error: &StoreError) -> Refusal {
     tracing::error!(%error, "a read of the state failed");

@@ -1,8 +1,8 @@
 //! The replica: consensus, session timers and open calls, without any I/O.
 //!
 //! It takes time as an argument, emits [`Jobs`], and receives their completions as [`Event`]s. The
-//! driver carries out the jobs on threads; the simulator uses actors that delay, fail and crash.
-//! Both run this code. It never waits, so a stalled store or disk never delays a tick.
+//! driver executes the jobs on threads; the simulator uses actors that delay, fail and crash. Both
+//! run this code. It never waits, so a stalled store or disk never delays a tick.
 
 mod apply_failure;
 mod batch;
@@ -114,7 +114,7 @@ impl Replica {
         self.stored.as_ref().map_or(0, StoredLog::bytes)
     }
 
-    /// Whether this follower sends writers to other nodes until it has caught up.
+    /// Whether this follower redirects writers to other nodes until it has caught up.
     pub(crate) const fn is_far_behind(&self) -> bool {
         self.is_far_behind
     }
@@ -144,7 +144,8 @@ impl Replica {
         self.refuse_late(now, jobs);
         self.route_calls(now, time, jobs);
         self.propose_batch(now, time, jobs);
-        // After the calls, so that a renewal that arrived in this turn counts.
+        // Sessions expire after the calls are handled, so that a renewal that arrived in this turn
+        // counts.
         self.expire_sessions(now, time, jobs);
         self.refuse_expired(now, jobs);
         let uncertain = self.calls.take_uncertain(now);

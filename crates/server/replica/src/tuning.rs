@@ -9,7 +9,7 @@ pub struct Tuning {
     pub heartbeat_interval: Duration,
     /// The shortest time without a heartbeat after which a follower campaigns.
     pub election_timeout_min: Duration,
-    /// The longest such time.
+    /// The longest election timeout.
     pub election_timeout_max: Duration,
     /// How many bytes of applied log are kept for followers that lag. The newest 4 MiB are in
     /// memory; the rest is on disk, and only while a member needs it.

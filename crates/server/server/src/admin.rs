@@ -87,7 +87,7 @@ fn readiness_of(status: &NodeStatus, report: &Report) -> Readiness {
     }
 }
 
-/// Serves the pages until it is dropped.
+/// Serves the pages until the future is dropped.
 pub(crate) async fn serve(
     listener: TcpListener,
     options: ListenOptions,
@@ -193,7 +193,7 @@ async fn metrics(
         let check = |principal| api.check(&principal, &Vec::<RequiredAccess<'_>>::new(), "metrics");
         Ok::<_, Refusal>(named(&view, principal.map(check).transpose()?, failure.as_deref()))
     };
-    // It counts the newest events, which takes too long for the thread of the connections.
+    // Measuring counts the newest events, which takes too long for the thread of the connections.
     let named = match quorate_runtime::blocking(measure).await {
         Ok(Ok(named)) => named.map_err(|error| error.to_string()),
         Ok(Err(refusal)) if refusal.reason() == Reason::Unauthenticated => {
@@ -211,7 +211,7 @@ async fn metrics(
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
 }
 
-/// The series with names that a caller may read; `None` is one without a credential.
+/// The series with names that a caller may read; `None` is a caller without a credential.
 fn named(
     view: &View,
     rights: Option<Arc<Rights>>,

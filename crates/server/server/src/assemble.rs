@@ -88,7 +88,7 @@ struct Opened {
     metrics: Metrics,
     certificates: Certificates,
     consensus: Dedicated,
-    /// Of the token in `--admin-token-file`.
+    /// The secret of the token in `--admin-token-file`.
     first_secret: Option<Secret>,
 }
 
@@ -103,7 +103,7 @@ struct Limits {
 
 impl Server {
     /// Starts a node. It serves requests when this returns; `/readyz` reports whether it is ready.
-    /// A node that joins waits until the cluster has answered.
+    /// A node that joins waits until the cluster has responded.
     ///
     /// # Errors
     /// If an address is in use, certificates are invalid, or the data directory is in use, belongs
@@ -331,7 +331,7 @@ impl Server {
         }
     }
 
-    /// The addresses that it listens on.
+    /// The addresses that the node listens on.
     #[must_use]
     pub const fn addresses(&self) -> Addresses {
         self.addresses

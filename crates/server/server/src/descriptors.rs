@@ -4,8 +4,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::{Error, ValidConfig, admin, discovery};
 
-/// For the log, the state, snapshots, certificates, runtimes and the connections that a node opens
-/// to its peers.
+/// The descriptors for the log, the state, snapshots, certificates, runtimes and the connections
+/// that a node opens to its peers.
 const OWN: usize = 256;
 
 /// The fewest descriptors for the listeners of clients and peers with which a node starts.

@@ -35,7 +35,7 @@ fn outcomes(status: &NodeStatus, registered: bool, has_expired: bool) -> [Outcom
                     "this node is not registered with the cluster, or has not caught up yet",
                 )
             }),
-            // Anyone may read the outcomes.
+            // Anyone may read the outcomes, so they omit details.
             problem => {
                 Some(Outcome::failing(format!("this node {}", ApplyFailure::without_user(problem))))
             }

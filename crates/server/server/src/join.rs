@@ -4,8 +4,8 @@
 //! Without `--join`, it takes only an id that an operator has reserved for its address: a mistyped
 //! address must not add a voter to another cluster. Safety rests on the handshake (rule 20).
 //!
-//! In a join, the disk's incarnation is durable before the request, and the answer before the node sends a Raft
-//! message. After a crash in between, the same request gets the same id.
+//! In a join, the disk's incarnation is durable before the request, and the response before the node
+//! sends a Raft message. After a crash in between, the same request gets the same id.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -33,10 +33,10 @@ use quorate_types::{ClusterId, Duration, NodeId};
 /// The time limit for one address.
 const ATTEMPT: Duration = Duration::from_secs(5);
 
-/// How long a node waits for the answers of the founders.
+/// How long a node waits for the responses of the founders.
 const FOUNDERS_WAIT: Duration = Duration::from_secs(2);
 
-/// The pause after all addresses were tried.
+/// The delay after all addresses were tried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often the reasons for waiting are logged.
@@ -45,7 +45,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The most addresses that are tried.
 const ADDRESSES_MAX: usize = 64;
 
-/// What a member answers, unless the request must be repeated.
+/// A member's response to a join, unless the request must be retried.
 enum Answer {
     Joined(JoinResponse),
     Refused(String),
@@ -151,7 +151,7 @@ async fn ask_founders(
     answers.max_by_key(|(_, answer)| (answer.reserved_id, answer.member_id))
 }
 
-/// Asks the members in turn until the cluster accepts or refuses, and records the answer.
+/// Asks the members in turn until the cluster accepts or refuses, and records the response.
 pub(crate) async fn join(
     config: &ValidConfig,
     data: &DataDir,

@@ -1,8 +1,8 @@
 //! Runs this node's share of the persistent queries (decision 22).
 //!
-//! The decisions are those of `quorate_persistent_query::Owner`; this file gives each owner its threads, its
-//! input and its proposals. The node has one commit in flight, and rests after it,
-//! so that the writes of clients come first.
+//! The decisions are those of `quorate_persistent_query::Owner`; this file gives each owner its
+//! threads, its input and its proposals. The node has one commit in flight, and waits after it, so that
+//! the writes of clients come first.
 
 use std::{
     collections::BTreeMap,
@@ -29,19 +29,20 @@ use quorate_types::SessionId;
 
 /// How often the share is read, and the input of a query that has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause between two renewals of the session.
+/// The interval between two renewals of the session.
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 /// The time limit of a proposal.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// The pause after a proposal has failed, as without a leader or with a full disk.
+/// The delay after a proposal has failed, as without a leader or with a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest rest after a commit.
+/// The longest delay after a commit.
 const REST_MAX: Duration = Duration::from_millis(250);
-/// The rest after a commit is as long as the commit; after a large one in a busy log, so many times that.
+/// The delay after a commit is as long as the commit took. After a large commit in a busy log, it is
+/// this many times as long.
 const BUSY_REST_FACTOR: u32 = 9;
 /// The size from which a commit is large, in bytes.
 const LARGE_BYTES: usize = 16 << 10;
-/// The log is busy if it grows by more entries than this during a commit and the rest before it.
+/// The log is busy if it grows by more entries than this during a commit and the delay before it.
 const BUSY_ENTRIES: u64 = 8;
 
 /// The persistent queries of a node.
@@ -200,8 +201,8 @@ impl Persistent {
         lease.run(job).await?
     }
 
-    /// Proposes a command in its turn. Returns whether it is known to be applied, and fails if the
-    /// state machine refuses it.
+    /// Proposes a command once no other commit is in flight. Returns whether it is known to be
+    /// applied, and fails if the state machine refuses it.
     async fn propose(&self, op: Op) -> Result<bool, Refusal> {
         let mut turn = self.turn.lock().await;
         let index = || self.node.feed().head().index.value();

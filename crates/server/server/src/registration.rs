@@ -31,7 +31,7 @@ const TTL: Duration = Duration::from_secs(15);
 /// The renewal interval.
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The pause after a failure.
+/// The delay after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time limit of an attempt.

@@ -22,9 +22,9 @@ pub(crate) enum Stop {
 /// A request to the node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
-    /// To stop; the second time, immediately.
+    /// Stop; immediately if it is the second request.
     Stop(Stop),
-    /// To reload files that may have changed.
+    /// Reload files that may have changed.
     Reload,
 }
 

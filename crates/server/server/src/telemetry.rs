@@ -53,7 +53,7 @@ pub(crate) fn filter(level: &str) -> Result<EnvFilter, ConfigError> {
         let all =
             word.parse::<tracing::level_filters::LevelFilter>().map_err(|why| invalid(&why))?;
         if all > tracing::Level::INFO {
-            // They log each frame. A later directive for one of them replaces this.
+            // These libraries log each frame. A later directive for one of them replaces this.
             libraries = "h2=info,hyper_util=info,tower=info,";
         }
     }

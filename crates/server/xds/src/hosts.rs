@@ -19,7 +19,7 @@ use quorate_types::Duration;
 const NAMES_MAX: usize = 1_000;
 /// How long an update of a service waits for new names. Slower ones follow in a later update.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// The pause after a lookup, and after one that failed.
+/// The delay after a successful lookup, and after a failed one.
 const REFRESH: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -77,7 +77,7 @@ async fn look_up(host: String) -> Option<IpAddr> {
     let permit = LOOKUPS.acquire().await.expect("the semaphore is never closed");
     let lookup = move || {
         let found = (host.as_str(), 0_u16).to_socket_addrs();
-        // Not earlier, because the thread continues after the task has ended.
+        // The permit is released only now, because the thread continues after the task has ended.
         drop(permit);
         found.ok()?.map(|address| address.ip()).min()
     };

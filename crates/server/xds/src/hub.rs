@@ -2,7 +2,7 @@
 //!
 //! After a change, a task reads the whole service and publishes a [`Snapshot`], which keeps the encoded
 //! resources. It pauses between two reads, so a burst of changes becomes a few updates. Nothing here
-//! judges a caller: a stream subscribes only to what its `Subscriber` allows.
+//! authorizes a caller: a stream subscribes only to what its `Subscriber` allows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +30,7 @@ use quorate_metrics::Metrics;
 use quorate_proto::{command::v1::Reason, refusal};
 use quorate_types::Duration;
 
-/// The shortest pause after a read. A slow read is followed by a pause of its own length.
+/// The shortest delay after a read. A slow read is followed by a delay of its own length.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The most encoded resources that a snapshot keeps. Clients choose their names.
 const ENCODED_MAX: usize = 64;

@@ -1,7 +1,7 @@
 //! The xDS front end. It serves the registry and the traffic policies to gRPC's own xDS clients.
 //!
 //! `hub.rs` follows each service once for all streams, `resources.rs` and `endpoints.rs` translate it,
-//! and `stream.rs` sends each client what it does not have. Every name of a resource has an answer at
+//! and `stream.rs` sends each client what it does not have. Every name of a resource has a response at
 //! all times, whatever the policy is, so a route never refers to something that is missing.
 
 mod endpoints;

@@ -1,8 +1,8 @@
 //! One client's stream: its subscriptions, and what it was last sent.
 //!
 //! A resource is sent when the client asks for a new name, or when its content changes. So an
-//! acknowledgement gets no answer, and a rejected resource is not sent again. A response is built only
-//! when there is a slot for it, so a slow client skips states.
+//! acknowledgement gets no response, and a rejected resource is not sent again. A response is built
+//! only when there is a slot for it, so a slow client skips states.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,7 @@ const NAMES_MAX: usize = 512;
 const NAME_BYTES_MAX: usize = 2 * 3 * 256 + 1;
 /// The most bytes of resources in a response. Clients accept messages of 4 MiB.
 const RESPONSE_BYTES_MAX: usize = 3 << 20;
-/// After so many bytes, further assignments go into the next response.
+/// After this many bytes, further assignments go into the next response.
 const ASSIGNMENTS_BYTES: usize = 512 << 10;
 /// How long new routes wait for a client to ask for their clusters.
 const SWITCH_LIMIT: Duration = Duration::from_secs(5);
@@ -57,7 +57,7 @@ struct Resource {
     serial: u64,
     /// The hash of what was last sent.
     sent: Option<u64>,
-    /// Of a listener: the policy by which the client routes, and the latest time for the next one.
+    /// For a listener: the policy by which the client routes, and the latest time for the next one.
     policy: Option<Arc<Policy>>,
     switch_at: Option<Instant>,
 }

@@ -1,6 +1,6 @@
 //! Compares the sets of orders in the stores with each other, and with what the clients reported.
 //!
-//! It reads the databases with plain SQL, never through the library that it judges.
+//! It reads the databases with plain SQL, never through the library that it checks.
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,6 +1,6 @@
 //! Small deterministic models that drive shipped code, configured by the files of experiments.
 //!
-//! A model gets parameters and never learns which variant it runs. Its check judges what the run
+//! A model gets parameters and never learns which variant it runs. Its check evaluates what the run
 //! observed. `docs/laboratory/models.md` lists the parameters.
 
 mod catch_up;

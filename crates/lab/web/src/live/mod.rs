@@ -2,8 +2,8 @@
 //!
 //! `collector` samples each node, `picture` turns the samples into events, and `feed` keeps and
 //! distributes them. `desired` records which faults should be in force; `collector` and `processes`
-//! make the nodes follow it. `workload` runs each `round`, and `verdicts` has the checkers judge it.
-//! `docs/laboratory/live.md` explains what is measured.
+//! make the nodes follow it. `workload` runs each `round`, and `verdicts` has the checkers verify
+//! it. `docs/laboratory/live.md` explains what is measured.
 
 mod collector;
 mod desired;

@@ -1,4 +1,4 @@
-//! Has both checkers judge a round, and sums the rounds up in one verdict per guarantee.
+//! Runs both checkers on a round, and sums the rounds up in one verdict per guarantee.
 //!
 //! A guarantee counts as held only if operations were answered and every round was proven legal. A
 //! violation stays, and so does a round that the checkers could not decide.
@@ -112,7 +112,7 @@ impl Verdicts {
         Self { feed, totals, waiting: 0, is_silent: false, shown: Default::default() }
     }
 
-    /// A round cannot be judged until the cluster responds.
+    /// A round cannot be checked until the cluster responds.
     pub(super) fn wait(&mut self) {
         self.waiting += 1;
         self.show();

@@ -1,4 +1,4 @@
-//! The built-in workload of a lab: starts rounds, has them judged, and deletes their data.
+//! The built-in workload of a lab: starts rounds, has them checked, and deletes their data.
 //!
 //! Each round has new names, so its history is complete and small. The next round starts while the
 //! last one still waits for responses, so the load has no gaps. Only names that begin with `qlab-`
@@ -44,7 +44,7 @@ const PREFIX: &str = "qlab-";
 const ROUND_MIN: Duration = Duration::from_secs(1);
 const ROUND_MAX: Duration = Duration::from_secs(5);
 
-/// The maximum number of rounds that are not judged yet.
+/// The maximum number of rounds that are not checked yet.
 const OPEN_ROUNDS_MAX: usize = 8;
 
 /// How long the data of a round stays for the reader, in seconds.

@@ -1,10 +1,9 @@
 //! Executes a unary call: tries one node after another until there is a response or the time limit
 //! is reached.
 //!
-//! Each attempt goes through the layers of [`crate::client::stack`]. If a node does not respond for long,
-//! another one is asked too, if repeating the call is harmless, so that a paused node does not
-//! cost the whole call. An attempt that a breaker rejected was not sent, and goes to another node
-//! immediately.
+//! Each attempt goes through the layers of [`crate::client::stack`]. If a node is slow to respond,
+//! another one is asked too, if repeating the call is harmless, so that a paused node does not cost the
+//! whole call. An attempt that a breaker rejected was not sent, and goes to another node immediately.
 //!
 //! Requests that were certainly not proposed are always retried, within a budget for all calls;
 //! while it is exhausted, the call waits. Requests that may have been proposed are retried only if
@@ -43,7 +42,7 @@ use quorate_types::{Duration, Rng};
 /// A node counts as silent after this fraction of the call's remaining time.
 const SILENT_SHARE: u32 = 4;
 
-/// In the last fraction of a change's time, no attempt is started that might not complete.
+/// In this last fraction of a change's time, no attempt is started that might not complete.
 const MARGIN_SHARE: u32 = 8;
 
 /// A waiting call that lasted this long was established, and its next outage is a new one.
@@ -58,15 +57,15 @@ type Encode<'a> = dyn FnMut() -> Bytes + Send + 'a;
 /// The field of a request that limits its wait; `None` if it has no such limit.
 pub(crate) type Wait<Q> = fn(&mut Q) -> Option<&mut prost_types::Duration>;
 
-/// Is called with the request of each attempt, before that is sent.
+/// A callback that gets the request of each attempt before it is sent.
 pub(crate) type Sending<'a, Q> = dyn FnMut(&Q) + Send + 'a;
 
 /// The time limit of a call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Limit {
-    /// In total.
+    /// A limit on the whole call.
     Within(Duration),
-    /// In total, mostly for waiting in a queue: asking another node would not help.
+    /// A limit on a whole call that mostly waits in a queue: asking another node would not help.
     Waiting(Duration),
     /// No limit in total, but on the time without a node that accepts the call: at first, and
     /// after it was established.
@@ -210,7 +209,7 @@ impl Client {
         }
     }
 
-    /// The slot of an attempt in the concurrency limit, if it needs one, and its node.
+    /// The permit of an attempt in the concurrency limit, if it needs one, and its node.
     async fn place_and_node(
         &self,
         attempts: &Attempts<'_>,
@@ -228,7 +227,8 @@ impl Client {
             message.set_timeout(left);
         }
         if let (Limit::Within(_), Some(left)) = (attempts.limit, attempts.left()) {
-            // If it is abandoned after this time, and its node has answered nothing, it is a failure.
+            // An attempt that is abandoned after this time without any response from its node counts
+            // as a failure.
             if left >= JUDGED_MIN {
                 let limit = judged_after(attempts.silence_max().unwrap_or(left));
                 message.extensions_mut().insert(TimeLimit { limit, is_deadline: true });
@@ -245,7 +245,7 @@ impl Client {
         message
     }
 
-    /// Another available node, to ask besides a silent one, if the budget allows it.
+    /// Another available node for a hedged attempt, if the budget allows it.
     fn another(&self, node: &Picked, attempts: &Attempts<'_>) -> Option<Picked> {
         let mut avoid = self.stack.refusing();
         avoid.push(Arc::clone(node.shared_address()));
@@ -361,9 +361,9 @@ impl<'a> Attempts<'a> {
         self.left().filter(|_| may_repeat).map(|left| left / SILENT_SHARE)
     }
 
-    /// The first response that settles the call. If the first response does not, the other node
-    /// has this much time left: it may stay silent until the end of the call, while further nodes
-    /// could be asked.
+    /// The first response that decides the call. If the first response does not, the other node has
+    /// this much time left: it may stay silent until the end of the call, while further nodes could
+    /// be asked.
     async fn sooner<R>(
         &mut self,
         (first_at, mut first): (Picked, Pin<&mut impl Future<Output = Result<R, Status>>>),

@@ -19,7 +19,7 @@ impl Client {
         self.call_within(Limit::Within(self.timeout), request, |_| None, &mut |_| ()).await
     }
 
-    /// The same, with another time limit, for a request that may wait.
+    /// Like `change`, with another time limit, for a request that may wait.
     pub(crate) async fn call_within<Q: Unary>(
         &self,
         limit: Limit,

@@ -1,7 +1,8 @@
 //! Decides whether a call is retried after a failure, and whether its outcome is unknown.
 //!
 //! A call is *in doubt* once one of its attempts may have taken effect. A change that is in doubt
-//! ends with a definite refusal only if that refusal also settles the earlier attempts.
+//! ends with a definite refusal only if that refusal also rules out an effect of the earlier
+//! attempts.
 //!
 //! These functions use neither the clock nor the network; [`super::attempts`] acts on them.
 
@@ -26,15 +27,15 @@ pub(super) enum Cause {
 pub(super) enum Verdict {
     /// Another attempt may follow.
     Retry,
-    /// The call fails with the error, which says what is known about the outcome.
+    /// The call fails with the error, which states what is known about the outcome.
     Fail,
-    /// The call fails with `OUTCOME_UNKNOWN`, whatever the error says.
+    /// The call fails with `OUTCOME_UNKNOWN`, whatever the error is.
     Unknown,
     /// The call fails with `DEADLINE_EXCEEDED`; the outcome of a change is unknown.
     Expired,
 }
 
-/// The verdict on a call whose last error is `error`. `in_doubt` is whether another attempt may
+/// The decision for a call whose last error is `error`. `in_doubt` is whether another attempt may
 /// have taken effect.
 pub(super) fn decide(effect: Effect, in_doubt: bool, cause: Cause, error: &Error) -> Verdict {
     let may_have_changed = effect != Effect::Read && (in_doubt || error.outcome_unknown());

@@ -28,11 +28,11 @@ use quorate_resilience::layers::BoxFuture;
 /// What to do with a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disposition {
-    /// Deliver it.
+    /// Deliver the response.
     Deliver,
-    /// Skip it, because it has nothing new.
+    /// Skip the response, because it has nothing new.
     Skip,
-    /// Deliver it; it is the last one.
+    /// Deliver the response, which is the last one.
     Last,
 }
 
@@ -103,7 +103,7 @@ pub struct Resuming<Q: Resume> {
     client: Client,
     request: Q,
     state: State<Q::Response>,
-    /// Whether it was connected before.
+    /// Whether the stream was connected before.
     opened: bool,
     breaks: u64,
 }
@@ -273,7 +273,7 @@ async fn connect<Q: Resume>(
             Err(_) if opened => Error::broken("no response"),
             Err(_) => return Err(attempts.expired()),
         };
-        // It was never established, however long that took.
+        // The stream was never established, however long that took.
         attempts.failed(Some(node.address()), Instant::now(), error).await?;
     }
 }

@@ -1,7 +1,7 @@
 //! Withdraws requests whose caller has left, so that a dropped future leaves nothing held.
 //!
-//! A node takes back what it could not deliver, but not a grant whose response is already in flight.
-//! So the client repeats the request with its id, which returns that grant, and releases it. A request
+//! A node revokes what it could not deliver, but not a grant whose response is already in flight. So
+//! the client repeats the request with its id, which returns that grant, and releases it. A request
 //! with the caller's own id is never withdrawn: the caller may repeat it too, and then owns the grant.
 
 use std::{
@@ -24,21 +24,22 @@ use quorate_types::Duration;
 
 /// A request whose response is something that the caller must release.
 pub(crate) trait Withdraw: Unary + Clone + Send + Sync + 'static {
-    /// The field that limits its wait.
+    /// The field that limits the request's wait.
     const WAIT: Wait<Self> = |_| None;
 
     /// What a second request of this client would conflict on while this one is withdrawn.
     fn subject(&self) -> Option<String>;
 
-    /// Makes it return without waiting.
+    /// Makes the request return without waiting.
     fn stop_waiting(&mut self) {}
 
-    /// Whether repeating it would take something from another client, so that it holds nothing.
+    /// Whether repeating the request would take something from another client, so that it holds
+    /// nothing.
     fn is_superseded(&self, _client: &Client) -> impl Future<Output = bool> + Send {
         async { false }
     }
 
-    /// Releases what it was granted.
+    /// Releases what the request was granted.
     fn release(
         self,
         granted: Self::Response,

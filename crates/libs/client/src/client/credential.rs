@@ -39,7 +39,7 @@ pub(crate) struct Credential {
 
 #[derive(Debug)]
 struct Current {
-    /// It is sensitive, so neither `Debug` nor HPACK's table has it.
+    /// The header is marked as sensitive, so neither `Debug` nor HPACK's table has it.
     header: HeaderValue,
     read_at: Instant,
     changed_at: Option<Instant>,

@@ -11,8 +11,8 @@ use quorate_types::Duration;
 
 /// Generates the ids of a client's requests.
 ///
-/// They are `UUIDv7`s, so that the cluster can recognise a request that it may have forgotten.
-/// Their time is that of this machine, corrected if the cluster reports that it is behind.
+/// They are `UUIDv7`s, so that the cluster can detect a request that it may have forgotten. Their
+/// time is that of this machine, corrected if the cluster reports that it is behind.
 #[derive(Debug)]
 pub(crate) struct RequestIds {
     clock: Clock,

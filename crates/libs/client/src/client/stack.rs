@@ -7,8 +7,8 @@
 //! | calls that wait for a lock, streams | skipped | skipped |
 //! | the renewals of guards | skipped | skipped |
 //!
-//! All of them avoid nodes with an open breaker if there are others. The limit is outermost, so
-//! that waiting for a slot does not count against any node. Retries and their pauses are decided
+//! All calls avoid nodes with an open breaker if there are others. The limit is outermost, so that
+//! waiting for a slot does not count against any node. Retries and their pauses are decided
 //! elsewhere.
 
 use std::{
@@ -60,7 +60,7 @@ pub(crate) fn unjudged(left: Duration) -> Duration {
 }
 
 /// The default maximum of calls in flight: as many as a node accepts in total and per connection
-/// (`calls_max`, `streams_per_connection_max`). It rejects more.
+/// (`calls_max`, `streams_per_connection_max`). A node rejects more.
 const LIMIT: usize = 4_096;
 
 /// The default maximum number of queued calls.
@@ -121,8 +121,8 @@ fn limit() -> concurrency_limit::Config {
     }
 }
 
-/// Short pauses, because a cluster elects a leader within a second. A call has as many attempts as
-/// its time allows.
+/// A short backoff, because a cluster elects a leader within a second. A call has as many attempts
+/// as its time allows.
 fn retry() -> retry::Config {
     retry::Config {
         attempts_max: u32::MAX,
@@ -156,7 +156,7 @@ impl Stack {
         }
     }
 
-    /// The same for renewals, which may use any node.
+    /// The layers for renewals, which may use any node.
     pub(crate) fn for_renewals(&self) -> Self {
         Self {
             breakers: self.breakers.clone(),
@@ -174,7 +174,7 @@ impl Stack {
         self.retry
     }
 
-    /// How streams reconnect, and the pauses of calls in general.
+    /// How streams reconnect, and the backoff of calls in general.
     pub(crate) fn pauses(&self) -> retry::ValidConfig {
         self.retry.or_else(|| retry().validate().ok()).expect("the default is in range")
     }
@@ -188,8 +188,8 @@ impl Stack {
         self.hedges
     }
 
-    /// The slot of an attempt, waiting for it until the call's own time limit. `None` if there is
-    /// no concurrency limit.
+    /// Acquires the permit of an attempt, waiting until the call's own time limit. `None` if there
+    /// is no concurrency limit.
     ///
     /// # Errors
     /// RESOURCE_EXHAUSTED if the limit rejects the attempt. Nothing was sent then.
@@ -230,7 +230,7 @@ impl Stack {
     }
 }
 
-/// Reports the result of an attempt to the concurrency limit. An election says nothing about the
+/// Reports the result of an attempt to the concurrency limit. An election shows nothing about the
 /// load, and neither does a short deadline.
 pub(crate) fn leave<R>(place: Option<Permit>, answer: &Result<R, Status>) {
     let Some(place) = place else { return };
@@ -288,8 +288,8 @@ impl fmt::Debug for Breakers {
     }
 }
 
-/// What the result of an attempt says about its node. A node that gives a reason works, even if it
-/// is not the leader, knows no leader, drains or is overloaded.
+/// Classifies the result of an attempt for its node's breaker. A node that gives a reason works,
+/// even if it is not the leader, knows no leader, drains or is overloaded.
 fn verdict(outcome: Outcome, status: &HeaderMap) -> Verdict {
     match outcome {
         Outcome::Cancelled | Outcome::Status(Code::Unimplemented) => Verdict::Neutral,

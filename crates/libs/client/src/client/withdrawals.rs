@@ -1,4 +1,5 @@
-//! The withdrawals that a client has in flight, so that a new request does not meet the old one's grant.
+//! The withdrawals that a client has in flight, so that a new request does not conflict with the old
+//! one's grant.
 
 use std::{
     collections::HashMap,

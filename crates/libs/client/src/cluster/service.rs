@@ -35,8 +35,8 @@ impl ClusterAdmin {
         self.client.call(request).await
     }
 
-    /// Samples the activity of the node that answers; choose it with [`Client::at`]. Works without a
-    /// quorum and under overload.
+    /// Samples the activity of the node that responds; choose it with [`Client::at`]. Works without
+    /// a quorum and under overload.
     ///
     /// Cancel-safe.
     ///
@@ -121,7 +121,7 @@ impl ClusterAdmin {
         self.client.call(request).await
     }
 
-    /// Returns a hash of the state of the node that answers. To choose the node, build a client
+    /// Returns a hash of the state of the node that responds. To choose the node, build a client
     /// with one endpoint.
     ///
     /// Cancel-safe.
@@ -145,7 +145,7 @@ impl ClusterAdmin {
         self.client.call_within(limit, request, |_| None, &mut |_| ()).await
     }
 
-    /// Streams a snapshot of the state of the node that answers. Not retried after it has begun;
+    /// Streams a snapshot of the state of the node that responds. Not retried after it has begun;
     /// see [`SnapshotParts`].
     ///
     /// Cancel-safe.

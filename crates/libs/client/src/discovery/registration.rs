@@ -211,12 +211,12 @@ awaited!(RegistrationRequest, register -> Registration);
 pub enum RegistrationState {
     /// The instance is registered.
     Registered {
-        /// How often it was lost and registered again.
+        /// How often the instance was lost and registered again.
         again: u64,
     },
     /// A renewal failed; the instance may or may not be registered.
     Unconfirmed(Error),
-    /// It was lost, and registering it again failed; or another registration has its id
+    /// The instance was lost, and registering it again failed; or another registration has its id
     /// (`INSTANCE_REPLACED`).
     Missing(Error),
 }
@@ -484,7 +484,7 @@ struct Registered {
     registration_id: u64,
     shared: Arc<Shared>,
     standing: watch::Sender<RegistrationState>,
-    /// How often it was registered again.
+    /// How often the instance was registered again.
     again: AtomicU64,
 }
 

@@ -17,7 +17,7 @@ use quorate_proto::{
 use quorate_runtime::catch_panic_async;
 use quorate_types::Duration;
 
-/// The pause before a failed watch is started again.
+/// The delay before a failed watch is started again.
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// Resolves the instances of a service by watching them.
@@ -136,7 +136,7 @@ fn endpoint_of(instance: &Instance) -> Option<Endpoint> {
     )
 }
 
-/// The pause after a denial, which nodes log. A new token or mode may end it.
+/// The delay after a denial, which nodes log. A new token or mode may end the denial.
 const AGAIN_IF_DENIED: Duration = Duration::from_secs(30);
 
 /// Updates the router with the registered nodes until the guard is dropped. `client` must not hold

@@ -245,7 +245,7 @@ impl Withdraw for RegisterRequest {
         let request = ResolveRequest { service: self.service.clone(), ..Default::default() };
         let mut pages = client.pages(request);
         while !self.instance_id.is_empty() {
-            // Without an answer it is left to expire.
+            // Without a response, the registration is left to expire.
             let Ok(page) = pages.next().await else { return true };
             let Some(page) = page else { break };
             if let Some(listed) =

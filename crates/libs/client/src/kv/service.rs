@@ -146,8 +146,8 @@ impl Kv {
         PutStream::new(self.client.clone(), None)
     }
 
-    /// The same, with another maximum number of puts per message. Zero counts as 1, and more than
-    /// 10,000 as 10,000.
+    /// Like [`Kv::put_stream`], with another maximum number of puts per message. Zero counts as 1,
+    /// and more than 10,000 as 10,000.
     pub fn put_stream_of(&self, message_puts: usize) -> PutStream {
         PutStream::new(self.client.clone(), Some(message_puts))
     }
@@ -191,7 +191,7 @@ impl Kv {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node could answer.
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node could respond.
     pub async fn retention(&self) -> Result<GetRetentionResponse, Error> {
         self.client.call(GetRetentionRequest::default()).await
     }

@@ -45,16 +45,17 @@ pub(crate) trait Renewable: Send + Sync + 'static {
     /// The response to the release.
     type Ended: Send + 'static;
 
-    /// Renews it once, within a time limit. Returns the confirmed TTL; `None` is unlimited.
+    /// Renews the resource once, within a time limit. Returns the confirmed TTL; `None` is
+    /// unlimited.
     fn renew(
         &self,
         within: Duration,
     ) -> impl Future<Output = Result<Option<Duration>, Error>> + Send;
 
-    /// Whether the error of a renewal means that it no longer exists.
+    /// Whether the error of a renewal means that the resource no longer exists.
     fn is_gone(error: &Error) -> bool;
 
-    /// Releases it. `is_awaited` is whether a caller waits for the result.
+    /// Releases the resource. `is_awaited` is whether a caller waits for the result.
     fn end(&self, is_awaited: bool) -> impl Future<Output = Result<Self::Ended, Error>> + Send;
 }
 
@@ -182,7 +183,8 @@ pub(crate) struct Kept<R: Renewable> {
 }
 
 impl<R: Renewable> Kept<R> {
-    /// Keeps `thing` alive according to `lease` and `clock`. Must be called within a tokio runtime.
+    /// Keeps `resource` alive according to `lease` and `clock`. Must be called within a tokio
+    /// runtime.
     pub(crate) fn start(thing: R, lease: Lease, clock: Clock) -> Self {
         let claim = Claim { lease: watch::Sender::new(lease), clock };
         let (order, ordered) = oneshot::channel();
@@ -264,7 +266,7 @@ async fn run<R: Renewable>(
     }
 }
 
-/// Renews until it is lost.
+/// Renews until the lease is lost.
 async fn renewals<R: Renewable>(thing: &R, claim: &Claim) {
     let clock = claim.clock;
     loop {

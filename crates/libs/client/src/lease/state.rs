@@ -20,7 +20,7 @@ const RENEWAL_SHARE_EARLIEST: u32 = 4;
 /// The minimum time limit of a renewal, if that much time is left.
 const ATTEMPT_MIN: Duration = Duration::from_millis(250);
 
-/// The pause after a failed renewal is a tenth of the TTL, within these bounds.
+/// The delay after a failed renewal is a tenth of the TTL, within these bounds.
 const PAUSE_SHARE: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -39,7 +39,8 @@ pub enum LostReason {
         /// The error of the last renewal; `None` if there was no response.
         last: Option<Error>,
     },
-    /// Nothing renews it any more: its background task panicked, or that task's runtime was shut down.
+    /// Nothing renews the lease any more: its background task panicked, or that task's runtime was
+    /// shut down.
     #[error("{0}")]
     Stopped(Error),
     /// The handle was released or dropped.
@@ -54,11 +55,11 @@ fn because(last: Option<&Error>) -> String {
 /// What to do next.
 #[derive(Clone, Debug)]
 pub(crate) enum Next {
-    /// Nothing before this time.
+    /// Wait until this time.
     Wait(Instant),
     /// Send a renewal, with this time limit.
     Renew { within: Duration },
-    /// Nothing any more.
+    /// Stop, because the lease has ended.
     Over,
 }
 
@@ -66,7 +67,7 @@ pub(crate) enum Next {
 #[derive(Clone, Debug)]
 pub(crate) struct Lease {
     state: State,
-    /// Whether it continues its renewals if no confirmation arrives in time.
+    /// Whether renewals continue if no confirmation arrives in time.
     persistent: bool,
     renew_at: Instant,
     /// The last confirmed TTL.
@@ -108,7 +109,7 @@ impl Lease {
         Self { state, persistent: false, renew_at: now, ttl, last: None, rng }
     }
 
-    /// The same, but renewed until a renewal is refused.
+    /// Makes the lease persistent: it is renewed until a renewal is refused.
     pub(crate) const fn persistent(mut self) -> Self {
         self.persistent = true;
         self
@@ -151,7 +152,7 @@ impl Lease {
         }
     }
 
-    /// What is to be done now.
+    /// The next action.
     pub(crate) fn next(&self, now: Instant) -> Next {
         if self.loss(now).is_some() {
             return Next::Over;

@@ -98,7 +98,7 @@ impl Sessions {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node could answer.
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node could respond.
     pub async fn list(&self, request: ListRequest) -> Result<ListResponse, Error> {
         self.client.call(request).await
     }

@@ -2,7 +2,7 @@
 //!
 //! The validator compares floats, so it takes 2⁵³ + 1 for even, and 0.07 for no multiple of 0.01. The
 //! dry run records each number that a keyword may apply to. A keyword that the validator would
-//! misjudge is replaced, for this document, by the list of the numbers that violate it.
+//! evaluate wrongly is replaced, for this document, by the list of the numbers that violate it.
 
 use std::collections::BTreeMap;
 

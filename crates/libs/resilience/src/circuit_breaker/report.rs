@@ -110,7 +110,7 @@ pub struct Stats {
     pub stale: u64,
     /// How often it opened automatically.
     pub opened: u64,
-    /// Panics of observers and of a layer's judge.
+    /// Panics of observers and of a layer's classifier.
     pub panics: u64,
 }
 

@@ -1,6 +1,6 @@
 //! Compares DECIMAL with integers of any size, for random types and for values at their edges.
 //!
-//! DuckDB cannot judge this: it divides in floats. A result must be the exact one, or an overflow if
+//! DuckDB cannot check this: it divides in floats. A result must be the exact one, or an overflow if
 //! that does not fit the result's type. Only a quotient, an average and a CAST may be rounded.
 
 use std::collections::BTreeMap;

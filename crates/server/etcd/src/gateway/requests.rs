@@ -83,7 +83,7 @@ impl Reader {
                     _ => Err(body_error(invalid("the body ends within a JSON object"))),
                 };
             };
-            // Trailers of a request mean nothing.
+            // The trailers of a request are ignored.
             self.rest = frame.into_data().unwrap_or_default();
         }
         Ok(Some(object))

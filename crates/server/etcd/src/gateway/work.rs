@@ -6,7 +6,7 @@ use quorate_proto::{command::v1::Reason, refusal};
 /// A larger message is converted on a blocking thread.
 const INLINE_BYTES_MAX: usize = 8 << 10;
 
-/// Converts a message of so many bytes.
+/// Converts a message of this size.
 pub(super) async fn convert<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,

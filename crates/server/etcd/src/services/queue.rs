@@ -1,5 +1,6 @@
 //! The queue of a lock or an election, as etcd's `concurrency` package keeps it, so that both can share
-//! one. Each lease has the key `NAME/LEASE`, and the key that was created first has its turn.
+//! one. Each lease has the key `NAME/LEASE`, and the key that was created first holds the lock or
+//! leads.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ use quorate_types::{Duration, KeyRange};
 /// The TTL of the lease that etcd grants to a caller without one. Nothing renews it.
 const DEFAULT_TTL: Duration = Duration::from_secs(60);
 
-/// The pause before a removal is repeated.
+/// The delay before a removal is repeated.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// The queue of a name.
@@ -64,7 +65,8 @@ impl Queue {
         RangeRequest { key, range_end, limit: 1, whole: Some(whole), ..RangeRequest::default() }
     }
 
-    /// Joins the queue and waits for the turn. A call that fails or is dropped leaves the queue.
+    /// Joins the queue and waits until the entry is first. A call that fails or is dropped leaves
+    /// the queue.
     pub(super) async fn take_turn(self, lease: i64, value: Bytes, mut call: Call) -> Turn {
         let mut waiting = call.clone().into_waiting()?;
         let (mut caller, turn) = oneshot::channel();
@@ -102,8 +104,8 @@ impl Queue {
         }
     }
 
-    /// Removes the key of a call that has failed, unless another call with its lease may have got the
-    /// turn. One that wrote later has changed the key. If one wrote earlier, it has no turn only as
+    /// Removes the key of a call that has failed, unless another call with its lease may have become
+    /// first. One that wrote later has changed the key. If one wrote earlier, it is not first only as
     /// long as an older key exists. The calls may arrive in any order.
     fn leave(&self, entry: Entry) -> TxnRequest {
         let remove = delete_if(entry.key, Target::ModRevision(entry.written));
@@ -209,7 +211,7 @@ pub(super) fn only_if(key: Bytes, target: Target, request: Request) -> TxnReques
     }
 }
 
-/// The same for the deletion of that key.
+/// A transaction that deletes a key if a field of it has this value.
 pub(super) fn delete_if(key: Bytes, target: Target) -> TxnRequest {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     only_if(key, target, Request::DeleteRange(delete))

@@ -249,7 +249,7 @@ impl Watches {
                 Ok(())
             }
             Some(Err(refusal)) => self.cancel(source.id, refusal),
-            // Its watch was cancelled.
+            // The source's watch was cancelled.
             None => Ok(()),
         }
     }

@@ -41,7 +41,7 @@ fn topic(context: &Context, kind: i8, name: &str) -> Result<String, Failure> {
     context.topic(name)
 }
 
-/// Answers DescribeConfigs. A broker has no settings of Kafka.
+/// Handles DescribeConfigs. A broker has no settings of Kafka.
 pub(crate) async fn describe(
     context: &Context,
     mut request: Reader<'_>,
@@ -104,7 +104,7 @@ pub(crate) fn edited_resource<'a>(
     Ok((kind, name, request.array(|it| Ok((it.string()?, it.i8()?, it.nullable_string()?)))?))
 }
 
-/// Answers IncrementalAlterConfigs.
+/// Handles IncrementalAlterConfigs.
 pub(crate) async fn alter(
     context: &Context,
     mut request: Reader<'_>,

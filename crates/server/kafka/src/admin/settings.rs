@@ -1,7 +1,7 @@
 //! Maps the settings of a topic to the limits of its streams, and back.
 //!
-//! The limits are the truth, because the native API changes them too. A topic stores only what they
-//! cannot express: sizes of segments, and a retention that its `cleanup.policy` suspends.
+//! The limits are authoritative, because the native API changes them too. A topic stores only what
+//! they cannot express: sizes of segments, and a retention that its `cleanup.policy` suspends.
 
 use std::collections::BTreeMap;
 

@@ -92,7 +92,7 @@ async fn exempt(context: &Context, name: String, edits: &[Edit<'_>]) -> Result<(
     execute(context, Op::AlterTopic(request), false).await
 }
 
-/// Answers CreateTopics.
+/// Handles CreateTopics.
 pub(crate) async fn create(
     context: &Context,
     mut request: Reader<'_>,
@@ -115,7 +115,7 @@ async fn delete_one(context: &Context, name: &str) -> Result<(), Failure> {
     execute(context, Op::DeleteTopic(request), false).await
 }
 
-/// Answers DeleteTopics.
+/// Handles DeleteTopics.
 pub(crate) async fn delete(
     context: &Context,
     mut request: Reader<'_>,
@@ -147,7 +147,7 @@ async fn trim_one(context: &Context, topic: &str, at: (i32, i64)) -> Result<u64,
     }
 }
 
-/// Answers DeleteRecords.
+/// Handles DeleteRecords.
 pub(crate) async fn trim(
     context: &Context,
     mut request: Reader<'_>,

@@ -30,7 +30,7 @@ fn coordinator(context: &Context, key_type: i8) -> Result<(i32, String, i32), Fa
     leader.ok_or_else(|| Failure::new(Code::COORDINATOR_NOT_AVAILABLE, "there is no leader now"))
 }
 
-/// Answers FindCoordinator.
+/// Handles FindCoordinator.
 pub(crate) async fn find(
     context: &Context,
     mut request: Reader<'_>,
@@ -78,7 +78,7 @@ async fn load(
     })
 }
 
-/// Answers DescribeGroups.
+/// Handles DescribeGroups.
 pub(crate) async fn describe(
     groups: &Groups,
     context: &Context,
@@ -130,7 +130,7 @@ async fn listed(context: &Context) -> Result<Vec<GroupSummary>, Code> {
     }
 }
 
-/// Answers ListGroups.
+/// Handles ListGroups.
 pub(crate) async fn list(
     groups: &Groups,
     context: &Context,
@@ -148,7 +148,7 @@ pub(crate) async fn list(
     for group in listed.iter().flatten() {
         let is_rebalancing = groups.is_rebalancing(&group.name).unwrap_or(false);
         let state = state(is_rebalancing, group.has_members, group.assigned);
-        // The filters may be long, so each state is judged once.
+        // The filters may be long, so each state is matched once.
         let judge = || passes(&states, state) && passes(&types, "classic");
         if *verdicts.entry(state).or_insert_with(judge) {
             shown.extend(context.shown(&group.name).map(|name| (name, group, state)));
@@ -180,7 +180,7 @@ async fn delete_one(context: &Context, name: &str) -> Result<(), Code> {
     context.api.execute_retried(op, call).await.map(drop).map_err(refused)
 }
 
-/// Answers DeleteGroups.
+/// Handles DeleteGroups.
 pub(crate) async fn delete(
     context: &Context,
     mut request: Reader<'_>,

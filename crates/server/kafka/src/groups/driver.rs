@@ -71,7 +71,7 @@ impl Groups {
         Self { resuming: tokio::spawn(resume(Arc::clone(&shared))), shared }
     }
 
-    /// Passes a request of an admitted member to its group, and waits for the answer.
+    /// Passes a request of an admitted member to its group, and waits for the response.
     pub(super) async fn ask(&self, group: &str, input: Input, call: Call) -> Result<Answer, Code> {
         let (reply, answer) = oneshot::channel();
         {
@@ -178,7 +178,8 @@ impl Task {
         let Err(refusal) = ended else { return };
         table.is_complete = false;
         drop(table);
-        // A repetition would meet these again. After the others, clients look for the coordinator.
+        // A retry would get these refusals again. After the others, clients look for the
+        // coordinator.
         if matches!(
             refusal.reason(),
             Reason::QuotaExceeded | Reason::TooLarge | Reason::InvalidArgument

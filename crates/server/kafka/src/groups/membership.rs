@@ -86,7 +86,7 @@ pub(crate) fn decode_join(version: i16, mut request: Reader<'_>) -> Decoded<(&st
     Ok((group, join))
 }
 
-/// Answers JoinGroup.
+/// Handles JoinGroup.
 pub(crate) async fn join(
     groups: &Groups,
     context: &Context,
@@ -118,7 +118,7 @@ pub(crate) async fn join(
     Ok(())
 }
 
-/// Answers SyncGroup.
+/// Handles SyncGroup.
 pub(crate) async fn sync(
     groups: &Groups,
     context: &Context,
@@ -135,7 +135,7 @@ pub(crate) async fn sync(
     Ok(())
 }
 
-/// Answers Heartbeat.
+/// Handles Heartbeat.
 pub(crate) async fn heartbeat(
     groups: &Groups,
     context: &Context,
@@ -149,7 +149,7 @@ pub(crate) async fn heartbeat(
     Ok(())
 }
 
-/// Answers LeaveGroup.
+/// Handles LeaveGroup.
 pub(crate) async fn leave(
     groups: &Groups,
     context: &Context,

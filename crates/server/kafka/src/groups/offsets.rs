@@ -76,7 +76,7 @@ async fn store(context: &Context, commit: &mut Commit<'_>) -> Result<Vec<u32>, C
     })
 }
 
-/// Answers OffsetCommit.
+/// Handles OffsetCommit.
 pub(crate) async fn commit(
     context: &Context,
     request: Reader<'_>,
@@ -108,7 +108,7 @@ async fn committed(context: &Context, group: &str) -> Result<Vec<Offset>, Code> 
     context.api.kafka().committed(&group, &call).await.map_err(refused)
 }
 
-/// Answers OffsetFetch. A partition that is named twice is answered once.
+/// Handles OffsetFetch. A partition that is named twice is answered once.
 pub(crate) async fn fetch(
     context: &Context,
     mut request: Reader<'_>,

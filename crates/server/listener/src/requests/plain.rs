@@ -1,4 +1,4 @@
-//! The way of a call over plain HTTP, which has one body in each direction and no gRPC frames.
+//! The pipeline of a call over plain HTTP, which has one body in each direction and no gRPC frames.
 //!
 //! It is admitted, authenticated and measured like a gRPC call. Its body is read only after that, within
 //! the deadline. Both bodies count against the memory quota of the connection.
@@ -85,7 +85,7 @@ async fn read(mut body: Body, memory: &Memory) -> Result<(Bytes, Option<Permit>)
     let (mut whole, mut held) = (Vec::new(), None);
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
         let cut = |_| refusal(Reason::InvalidArgument, "the body of the request is incomplete");
-        // Trailers of a request mean nothing.
+        // The trailers of a request are ignored.
         let data = frame.map_err(cut)?.into_data().unwrap_or_default();
         let bytes = whole.len() + data.len();
         if bytes > bytes_max {

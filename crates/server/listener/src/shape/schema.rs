@@ -29,10 +29,10 @@ pub(super) struct Shape(pub(super) Vec<Field>);
 #[derive(Debug)]
 pub(super) struct Field {
     number: u64,
-    /// With its package and message.
+    /// The field's name, with its package and message.
     pub(super) name: String,
     pub(super) content: Content,
-    /// `None` unless it is a list or a map.
+    /// `None` unless the field is a list or a map.
     pub(super) elements_max: Option<usize>,
 }
 

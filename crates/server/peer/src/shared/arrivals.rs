@@ -112,7 +112,7 @@ pub(crate) struct Arrival {
     pub(crate) turns: AtomicU64,
     /// Cancels the active stream when the next one takes over.
     turn: Mutex<CancellationToken>,
-    /// When it began or last stored a chunk.
+    /// When the transfer began or last stored a chunk.
     pub(crate) moved: Mutex<Instant>,
     /// The result of the installation; `Some(None)` while it is in progress.
     pub(crate) outcome: watch::Sender<Option<Option<Result<(), String>>>>,

@@ -34,7 +34,7 @@ pub(crate) struct Chunk {
 pub(crate) type Made = mpsc::Receiver<Result<Chunk, String>>;
 type Queue = mpsc::Sender<Result<Chunk, String>>;
 
-/// The way to the receiver's summaries.
+/// Requests the receiver's summaries.
 pub(crate) trait Summaries: Send + 'static {
     /// Requests a summary until the member answers or refuses.
     fn ask(

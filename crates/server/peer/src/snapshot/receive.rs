@@ -127,7 +127,7 @@ impl Back<'_> {
 enum End {
     /// The snapshot was refused permanently.
     Refused(String),
-    /// It does not fit on the disk.
+    /// The snapshot does not fit on the disk.
     NoSpace(NoSpace),
     /// Another node's snapshot is in progress.
     Busy(Key),
@@ -217,7 +217,8 @@ async fn keep_chunks(
         };
         check(&chunk, spool.next).map_err(|words| End::Broken(Status::data_loss(words)))?;
         let length = u32::try_from(chunk.data.len()).expect("messages are far smaller");
-        // Must not be interrupted: the file and its number of chunks must stay consistent.
+        // This write must not be interrupted: the file and its number of chunks must stay
+        // consistent.
         let file = spool.file.as_mut().expect("it was opened above");
         if length > 0 {
             file.write_all(&length.to_le_bytes()).await.map_err(on_disk)?;
@@ -351,7 +352,7 @@ impl Drop for Installing {
     }
 }
 
-/// Answers `SummarizeState`.
+/// Handles `SummarizeState`.
 pub(crate) async fn summarize(
     shared: &Shared,
     inbox: Arc<dyn Inbox>,

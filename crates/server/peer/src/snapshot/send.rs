@@ -3,7 +3,8 @@
 //! One view of the state is kept as long as the transfer makes progress. Unacknowledged chunks are
 //! kept too, so that a transfer whose stream breaks continues on another connection at the chunk
 //! that the receiver needs. Chunks are read only as fast as the receiver and the rate limit allow;
-//! writes never wait for them. Only silence ends a transfer, so no time limit bounds its size.
+//! writes never wait for them. Only a receiver that stops responding ends a transfer, so no time
+//! limit bounds its size.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -39,7 +40,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// long, and with it all pages of the store that were replaced since.
 const RESUME_MAX: Duration = Duration::from_secs(60);
 
-/// The pause before a receiver that is busy or has no disk space is offered another snapshot.
+/// The delay before a receiver that is busy or has no disk space is offered another snapshot.
 const OFFER_PAUSE: Duration = Duration::from_secs(3);
 
 /// Sends a snapshot and reports the result. If one is already being sent to the same peer, the new
@@ -60,7 +61,8 @@ pub(crate) fn start(shared: &Arc<Shared>, to: NodeId, source: SnapshotSource) {
     let task = async move {
         let index = source.index;
         let outcome = Outgoing::new(&context, to, source).run().await;
-        // Released before the report, because the response to it may be another snapshot.
+        // The permit is released before the report, because the response to it may be another
+        // snapshot.
         drop(turn);
         let installed = match outcome {
             Ok(Some(other)) => Some(other),
@@ -156,7 +158,7 @@ impl<'a> Outgoing<'a> {
     /// node's snapshot if the member is receiving that instead.
     ///
     /// # Errors
-    /// Why it was not installed.
+    /// Why the snapshot was not installed.
     async fn run(mut self) -> Result<Option<LogIndex>, String> {
         let (mut backoff, mut rng) = (backoff(), Rng::new(self.head.snapshot_id));
         loop {

@@ -3,7 +3,7 @@
 //! If writes arrive faster than the state machine applies them, the entries would fill the memory.
 //! A follower therefore acknowledges only what fits in the limit. The leader's window for it
 //! closes, and a majority commits without it. The follower is still alive to the leader, because it
-//! answers, and it needs no snapshot while the leader's log reaches back to it. A leader whose
+//! responds, and it needs no snapshot while the leader's log reaches back to it. A leader whose
 //! committed entries exceed the limit is behind, and its node rejects commands that need space.
 
 use crate::log::{Log, cost_bytes};
@@ -16,7 +16,7 @@ pub(crate) struct Backlog {
     applied: LogIndex,
     /// The last entry that fits.
     through: LogIndex,
-    /// What the entries after `applied` through `through` cost.
+    /// The size of the entries after `applied`, up to `through`.
     bytes: usize,
 }
 

@@ -16,11 +16,11 @@ const PROGRESS_PATIENCE: Duration = Duration::from_secs(60);
 /// Why a member needs old entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// It makes no progress, and may return.
+    /// The member makes no progress, and may return.
     Absent,
-    /// It acknowledges entries.
+    /// The member acknowledges entries.
     CatchingUp,
-    /// It will continue with them after the snapshot in flight.
+    /// The member will continue with these entries after the snapshot in flight.
     Snapshot,
 }
 
@@ -33,7 +33,7 @@ impl Raft {
         if let Role::Leader(leading) = &self.role {
             return self.needs_of(leading).collect();
         }
-        // A leader of an earlier release announces nothing.
+        // A leader of an earlier release does not announce which entries are needed.
         let absent = self.lost.keys().any(|&peer| self.membership.contains(peer));
         let unknown = absent
             || self.leader().is_none()
@@ -60,7 +60,7 @@ impl Raft {
         let need = move |member: &Progress| {
             let has = member.matched.max(member.installed);
             match (&member.state, member.advanced) {
-                // It has just reported a snapshot that an earlier leader is still sending.
+                // The member has just reported a snapshot that an earlier leader is still sending.
                 (ProgressState::Snapshot { failed: false, .. }, Some(at))
                     if is_recent(at) && has > member.matched && has >= origin =>
                 {
@@ -81,7 +81,7 @@ impl Raft {
         members.map(need).chain(inherited).filter(move |&(after, _)| after >= origin)
     }
 
-    /// What a leader announces in its heartbeats.
+    /// The needed entries that a leader announces in its heartbeats.
     pub(crate) fn first_needed(&self) -> Needed {
         let mut needed = Needed::default();
         let Role::Leader(leading) = &self.role else { return needed };

@@ -1,9 +1,9 @@
 //! The wall clocks of all members, as far as this member knows them.
 //!
-//! Members report their clocks with the answers to votes and heartbeats. This member advances each
-//! report by its own monotonic clock, so a member that stopped answering still counts. Log time
-//! follows the time that the clocks of a quorum have reached, so a minority of wrong clocks moves
-//! it in neither direction.
+//! Members report their clocks with the responses to votes and heartbeats. This member advances
+//! each report by its own monotonic clock, so a member that stopped responding still counts. Log
+//! time follows the time that the clocks of a quorum have reached, so a minority of wrong clocks
+//! moves it in neither direction.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ impl Clocks {
         self.0.retain(|&member, _| member == own);
     }
 
-    /// What a member's clock shows now; zero if it never reported. The true reading is a little
-    /// later, by the time that the report spent in transit.
+    /// The estimated reading of a member's clock; zero if it never reported. The true reading is a
+    /// little later, by the time that the report spent in transit.
     pub(crate) fn of(&self, member: NodeId, now: Instant) -> LogTime {
         self.0.get(&member).map_or(LogTime::ZERO, |&(shown, at)| shown.after(now.since(at)))
     }

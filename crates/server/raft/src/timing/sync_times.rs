@@ -67,7 +67,8 @@ impl SyncTimes {
         }
     }
 
-    /// The election in which this member voted was abandoned: its votes take longer than that.
+    /// The election in which this member voted timed out, so the other members' syncs take longer
+    /// than estimated.
     pub(crate) fn not_elected(&mut self, now: Instant) {
         let known = self.others;
         self.elected(now);

@@ -22,7 +22,7 @@ impl Default for Capacity {
 }
 
 impl Capacity {
-    /// Reserves so many bytes if they fit. Any number fits while nothing else is in flight.
+    /// Reserves `bytes` if they fit. Any number fits while nothing else is in flight.
     pub(crate) fn reserve(&self, bytes: usize) -> Option<Reserved> {
         let mut fits = false;
         self.0.send_if_modified(|in_flight| {

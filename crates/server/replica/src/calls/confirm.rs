@@ -1,6 +1,6 @@
 //! Shared quorum reads for streams that are about to report that they have caught up.
 //!
-//! A node that is cut off may have thousands of such streams. They share the answer to one read
+//! A node that is cut off may have thousands of such streams. They share the response to one read
 //! that started after they arrived, so they never displace other calls. The read is a separate
 //! task, so that a stream with a stalled reader does not delay other streams.
 
@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use quorate_types::LogIndex;
 
-/// The reads so far.
+/// The state of the shared reads.
 #[derive(Debug, Default)]
 pub(crate) struct Confirmations {
     questions: Mutex<Questions>,
@@ -20,7 +20,7 @@ pub(crate) struct Confirmations {
 
 #[derive(Debug, Default)]
 struct Questions {
-    /// The number of reads.
+    /// The number of reads that were started.
     asked: u64,
     /// The read that the newest stream waits for.
     wanted: u64,
@@ -33,7 +33,7 @@ impl Confirmations {
         self.questions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of the next read; `None` if no stream waits for an answer any more.
+    /// The number of the next read; `None` if no stream waits for a response any more.
     pub(crate) fn next(&self) -> Option<u64> {
         let mut questions = self.questions();
         let answered = self.answered.borrow().0;
@@ -45,8 +45,8 @@ impl Confirmations {
         Some(questions.asked)
     }
 
-    /// Requests a read that starts from now on. Returns the channel for its answer, its number, and
-    /// whether the caller must start the task that sends the reads.
+    /// Requests a read that starts from now on. Returns the channel for its response, its number,
+    /// and whether the caller must start the task that sends the reads.
     pub(crate) fn want(&self) -> (watch::Receiver<(u64, LogIndex)>, u64, bool) {
         let mut questions = self.questions();
         let answered = self.answered.subscribe();
@@ -55,7 +55,7 @@ impl Confirmations {
         (answered, questions.wanted, starts)
     }
 
-    /// Passes the answer to the streams that wait for it.
+    /// Passes the read index to the streams that wait for it.
     pub(crate) fn answer(&self, question: u64, index: LogIndex) {
         let (before, _) = self.answered.send_replace((question, index));
         assert!(before < question, "reads are answered in order");

@@ -7,7 +7,8 @@
 use quorate_proto::raft::v1::ForwardRequest;
 use quorate_types::plant;
 
-/// Appends a later message to an earlier one. Returns it if one message cannot hold both.
+/// Appends a later message to an earlier one. Returns the later one if one message cannot hold
+/// both.
 pub fn join(batch: &mut ForwardRequest, later: ForwardRequest) -> Option<ForwardRequest> {
     if batch.transfer_sequence > 0 && later.transfer_sequence > 0 {
         return Some(later);

@@ -2,7 +2,7 @@
 //!
 //! A node may apply a grant long after the leader did, and the grant may have ended since. So a call
 //! that took long reports it only after a confirmation: the leader renews its session, and a current
-//! state still has it. `confirm_grant.rs` and the simulator carry that out.
+//! state still has it. `confirm_grant.rs` and the simulator perform the confirmation.
 
 use quorate_proto::{
     command::v1::{Outcome, Reason, Refusal, outcome::Result as Answer},
@@ -12,7 +12,7 @@ use quorate_state_machine::View;
 use quorate_store::StoreError;
 use quorate_types::{Duration, SessionId, plant};
 
-/// A call that takes less needs no confirmation: it is a quarter of the shortest TTL.
+/// A faster call needs no confirmation. This is a quarter of the shortest TTL.
 const PROMPT: Duration = Duration::from_millis(250);
 
 /// A confirmation counts if it took at most this long, and at most half of the TTL.
@@ -58,7 +58,7 @@ impl Grant {
         (session != 0).then_some(Self { session: SessionId::new(session), ttl, object })
     }
 
-    /// The session that keeps it.
+    /// The session that owns the grant.
     #[must_use]
     pub const fn session(&self) -> SessionId {
         self.session
@@ -70,7 +70,7 @@ impl Grant {
         took <= CONFIRMATION_MAX.min(self.ttl / 2)
     }
 
-    /// Whether a state has it.
+    /// Whether the state still contains the grant.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -86,7 +86,7 @@ impl Grant {
         })
     }
 
-    /// The refusal that replaces it if it has ended.
+    /// The refusal to return if the grant has ended.
     #[must_use]
     pub fn ended(&self) -> Refusal {
         let ended = |what: String| {

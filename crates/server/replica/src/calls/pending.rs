@@ -20,7 +20,7 @@ const SHARDS: usize = 16;
 pub(crate) enum Settled {
     /// The outcome of a proposal, applied by this node.
     Outcome(Outcome),
-    /// Any other answer.
+    /// Any other response.
     Reply(Reply),
 }
 
@@ -29,9 +29,9 @@ pub(crate) enum Settled {
 pub(crate) struct Marks {
     /// When the entry that answers it was committed, as far as this node knows.
     pub(crate) committed: Instant,
-    /// When it was applied, or when the reply was ready.
+    /// When the entry was applied, or when the reply was ready.
     pub(crate) settled: Instant,
-    /// Whether it waited in a lock's queue between the two.
+    /// Whether the call waited in a lock's queue between the two.
     pub(crate) waited: bool,
 }
 
@@ -81,12 +81,12 @@ impl Pending {
         }
     }
 
-    /// Forgets a call. `false` if it was already completed.
+    /// Removes a call. `false` if it was already completed.
     pub(crate) fn forget(&self, sequence: u64) -> bool {
         self.shard(sequence).remove(&sequence).is_some()
     }
 
-    /// Completes every call without an answer, because the node stops.
+    /// Completes every call without a response, because the node stops.
     pub(crate) fn clear(&self) {
         for shard in &self.shards {
             shard.lock().unwrap_or_else(PoisonError::into_inner).clear();

@@ -1,5 +1,5 @@
 //! Timestamps of open calls. The caller claims a slot, the driver writes the timestamps, and the
-//! caller reads them when it has its answer.
+//! caller reads them when it has its response.
 //!
 //! This needs no lock and no allocation for a call. If no slot is free, the call has no timestamps.
 

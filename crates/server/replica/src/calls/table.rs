@@ -1,7 +1,7 @@
 //! The open calls of this node.
 //!
-//! A call waits for a leader, is in flight to one, or is in the log. Each gets exactly one answer:
-//! a proposal when this node applies its entry, every other call from here.
+//! A call waits for a leader, is in flight to one, or is in the log. Each gets exactly one
+//! response: a proposal when this node applies its entry, every other call from here.
 
 #[cfg(test)]
 mod tests;
@@ -18,7 +18,7 @@ use quorate_types::{Duration, Instant, LogIndex, NodeId, SessionId, Term};
 const INTERNAL: u64 = 1 << 63;
 
 /// The number of a process's first call. Each process starts at a different number, because the
-/// leader may still answer calls from before a restart. Such an answer must not match a new call:
+/// leader may still answer calls from before a restart. Such a response must not match a new call:
 /// its read index does not cover what was written since.
 pub const fn first_sequence(boot: u64) -> u64 {
     boot >> 2
@@ -38,7 +38,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// Its approximate size in a message to the leader.
+    /// The call's approximate size in a message to the leader, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match &self.kind {
             CallKind::Propose { command, .. } => command.len() + 32,
@@ -48,7 +48,7 @@ impl Call {
 }
 
 /// The command to propose if the caller of a proposal is gone before it received the outcome;
-/// `None` if nothing has to be taken back.
+/// `None` if nothing has to be revoked.
 pub type Cancellation = Option<Box<command::Op>>;
 
 /// The request of a call.
@@ -68,7 +68,7 @@ pub enum CallKind {
         /// The session.
         session: SessionId,
     },
-    /// Asks for the remaining time of a session. It takes the way of a renewal, without its effect.
+    /// Asks for the remaining time of a session. It is routed like a renewal, but does not renew.
     TimeLeft {
         /// The session.
         session: SessionId,
@@ -95,10 +95,10 @@ impl CallKind {
     }
 }
 
-/// The answer to a call, except for the outcome of a proposal.
+/// The response to a call, except for the outcome of a proposal.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// It was refused.
+    /// The call was refused.
     Refused(Refusal),
     /// The index for a read.
     ReadIndex(LogIndex),
@@ -112,14 +112,14 @@ pub enum Reply {
 enum State {
     /// Waiting for a leader.
     Queued,
-    /// In flight to a leader of this term, or in that leader's log. `doubt` is set if the
+    /// In flight to a leader of this term, or in that leader's log. `uncertain_since` is set if the
     /// connection broke before the leader confirmed that it has the call.
     Sent { leader: NodeId, term: Term, accepted: bool, doubt: Option<Instant> },
     /// Parked in the state machine, with a session that this node renews.
     Parked { session: SessionId, renew_at: Instant },
 }
 
-/// How far a call has got: its `State` without the details.
+/// A call's progress: its `CallState` without the details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     Queued,
@@ -131,12 +131,12 @@ pub(crate) enum Stage {
 struct Tracked {
     call: Call,
     state: State,
-    /// When it started to wait for a leader.
+    /// When the call started to wait for a leader.
     since: Instant,
 }
 
 impl Tracked {
-    /// When it has waited too long for a leader. The node's own commands wait without a limit.
+    /// When the call's wait for a leader times out. The node's own commands wait without a limit.
     fn gives_up_at(&self, patience: Patience) -> Instant {
         let Call { sequence, deadline, kind, .. } = &self.call;
         if is_internal(*sequence) && kind.is_proposal() {
@@ -146,10 +146,10 @@ impl Tracked {
     }
 }
 
-/// How long calls wait.
+/// The timeouts of calls.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Patience {
-    /// For a leader, or for an answer from one.
+    /// How long a call waits for a leader, or for the leader's response.
     pub(crate) leader: Duration,
     /// A call that waits for a leader is rejected this long before its deadline.
     pub(crate) spare: Duration,
@@ -162,7 +162,7 @@ pub(crate) struct Calls {
     found: ByState,
     internal: u64,
     patience: Patience,
-    /// No queued call has waited too long before this time.
+    /// No queued call times out before this time.
     look_at: Instant,
 }
 
@@ -173,7 +173,7 @@ struct ByState {
     parked: BTreeSet<(Instant, u64)>,
     /// Proposals in flight or in a log, by the term of their leader.
     proposed: BTreeSet<(Term, u64)>,
-    /// Those of them that are in doubt, with the time since when.
+    /// The proposals whose outcome is uncertain, with the time since when.
     uncertain: BTreeSet<(Instant, u64)>,
 }
 
@@ -261,13 +261,13 @@ impl Calls {
         })
     }
 
-    /// Calls of clients without an answer.
+    /// Calls of clients without a response.
     pub(crate) fn open(&self) -> impl Iterator<Item = &Call> {
         let calls = self.calls.values().map(|tracked| &tracked.call);
         calls.filter(|call| !is_internal(call.sequence))
     }
 
-    /// How many calls wait for a leader or for its answer.
+    /// How many calls wait for a leader or for its response.
     pub(crate) fn len(&self) -> usize {
         self.calls.len()
     }
@@ -293,8 +293,8 @@ impl Calls {
         self.change(sequence, State::Sent { leader, term, accepted: false, doubt: None });
     }
 
-    /// Whether an answer from `from` belongs to the latest attempt. The answer to a proposal
-    /// contains the expected term, because an answer to an earlier attempt does not apply to the
+    /// Whether a response from `from` belongs to the latest attempt. The response to a proposal
+    /// contains the expected term, because a response to an earlier attempt does not apply to the
     /// later one.
     pub(crate) fn awaits(&self, sequence: u64, from: NodeId, expected_term: Term) -> bool {
         self.calls.get(&sequence).is_some_and(|tracked| match tracked.state {
@@ -305,7 +305,7 @@ impl Calls {
         })
     }
 
-    /// The leader has a proposal in its log.
+    /// Records that the leader has appended a proposal.
     pub(crate) fn accepted(&mut self, sequence: u64) {
         let state = self.calls.get(&sequence).map(|tracked| &tracked.state);
         if let Some(&State::Sent { leader, term, .. }) = state {
@@ -313,7 +313,7 @@ impl Calls {
         }
     }
 
-    /// A call was certainly not executed: it waits for a leader again.
+    /// Queues a call again that was certainly not executed.
     pub(crate) fn requeue(&mut self, now: Instant, sequence: u64) {
         if let Some(tracked) = self.calls.get_mut(&sequence) {
             tracked.since = now;
@@ -346,8 +346,8 @@ impl Calls {
         }
     }
 
-    /// Removes and returns the proposals that have been in doubt for as long as a call waits for a
-    /// leader.
+    /// Removes and returns the proposals that have been uncertain for longer than the leader
+    /// timeout.
     pub(crate) fn take_uncertain(&mut self, now: Instant) -> Vec<Call> {
         let mut late = Vec::new();
         while let Some(&(since, sequence)) = self.found.uncertain.first()
@@ -358,7 +358,7 @@ impl Calls {
         late
     }
 
-    /// Removes a call that has its answer.
+    /// Removes a call that has its response.
     pub(crate) fn finish(&mut self, sequence: u64) -> Option<Call> {
         let tracked = self.calls.remove(&sequence)?;
         self.found.remove(sequence, &tracked.state);
@@ -374,7 +374,7 @@ impl Calls {
         self.change(sequence, State::Parked { session, renew_at });
     }
 
-    /// Removes and returns the wanted calls, each with its stage.
+    /// Removes and returns the calls that match `wanted`, each with its stage.
     pub(crate) fn take(&mut self, wanted: impl Fn(&Call, Stage) -> bool) -> Vec<(Call, Stage)> {
         let found = self.calls.iter().filter_map(|(&sequence, tracked)| {
             let stage = match tracked.state {

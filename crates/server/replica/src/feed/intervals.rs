@@ -16,7 +16,7 @@ struct Node<T> {
     start: Bytes,
     number: u64,
     end: End,
-    /// The last end in this subtree.
+    /// The largest end of a range in this subtree.
     reach: End,
     priority: u64,
     value: T,
@@ -91,7 +91,7 @@ impl<T> Intervals<T> {
         core::mem::take(self)
     }
 
-    /// The tree of a node whose children have changed.
+    /// Builds the tree of a node whose children have changed, and recomputes `reach`.
     fn of(mut node: Box<Node<T>>) -> Self {
         let children = [&node.left, &node.right].into_iter().flat_map(|child| &child.0);
         assert!(children.clone().all(|child| child.priority <= node.priority), "a treap is a heap");

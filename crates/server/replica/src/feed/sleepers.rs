@@ -1,7 +1,7 @@
 //! Readers that have read everything, by the keys or the stream that they wait for.
 //!
-//! A batch wakes only the readers that it concerns. The others do not read it at all: they learn how
-//! far nothing concerned them, so they do not fall behind the ring either.
+//! A batch wakes only the readers that it concerns. The others skip it, so they do not fall behind
+//! the ring either.
 
 use std::{
     collections::BTreeMap,
@@ -43,7 +43,7 @@ pub(super) struct Sleepers(Arc<Mutex<Index>>);
 
 #[derive(Debug, Default)]
 struct Index {
-    /// Everything up to these has woken its readers.
+    /// All readers of batches up to these counters have been woken.
     through: Counters,
     topics: BTreeMap<Topic, Intervals<Arc<Bell>>>,
     next_number: u64,
@@ -51,7 +51,7 @@ struct Index {
 
 #[derive(Debug, Default)]
 struct Bell {
-    /// Set when it rings: the counters before the batch.
+    /// Set when the reader is woken: the counters before the batch.
     before: OnceLock<Counters>,
     notify: Notify,
 }
@@ -124,7 +124,8 @@ impl Sleepers {
 }
 
 impl Sleeper {
-    /// The revision or position up to which nothing was in its range, and whether it was woken.
+    /// The revision or position up to which no item was in the reader's range, and whether the
+    /// reader was woken.
     pub(crate) fn quiet_through(&self) -> (u64, bool) {
         let counter = self.topic.counter();
         let index = self.sleepers.lock();
@@ -132,7 +133,7 @@ impl Sleeper {
         (before.unwrap_or(&index.through)[counter], before.is_some())
     }
 
-    /// Waits until it is woken.
+    /// Waits until the reader is woken.
     pub(crate) async fn woken(&self) {
         if self.bell.before.get().is_none() {
             self.bell.notify.notified().await;

@@ -1,6 +1,6 @@
 //! Confirms a grant before its call reports it; `grant.rs` decides which grants need that.
 //!
-//! A grant that is not reported is taken back, also if the caller leaves during the confirmation.
+//! A grant that is not reported is revoked, also if the caller leaves during the confirmation.
 
 use tokio::time::{Instant, sleep_until};
 
@@ -23,10 +23,10 @@ use quorate_types::Duration;
 /// How often a confirmation is tried if it fails or takes too long.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// The pause after a renewal that met a full queue; many shared locks may be granted at once.
+/// The delay before a renewal is retried after overload; many shared locks may be granted at once.
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(20);
 
-/// A call whose caller has not received its grant yet. Dropping it takes the grant back.
+/// A call whose caller has not received its grant yet. Dropping it revokes the grant.
 struct Unreported<'a> {
     shared: &'a Shared,
     sequence: u64,
@@ -97,7 +97,7 @@ impl Handle {
                 }
                 Ok(_) => format!("the confirmation took {:?}", began.elapsed()),
                 Err(refused) if refused.reason() == Reason::SessionNotFound => return Ok(false),
-                // It ends at the latest when the grant expires.
+                // The loop ends at the latest when the grant expires.
                 Err(refused) if refused.reason() == Reason::Overloaded => {
                     sleep_until(Instant::now() + OVERLOAD_PAUSE).await;
                     continue;

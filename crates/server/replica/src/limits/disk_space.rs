@@ -24,13 +24,13 @@ use quorate_proto::{
 use quorate_state_machine::{Disk, limit_deletion, policy};
 use quorate_types::{Duration, Instant, NodeId};
 
-/// How often it measures the free space in the state's file while that matters; this persists the
-/// state, and merges what frees space.
+/// The interval for measuring the free space in the state's file while that matters. Measuring
+/// persists the state, and merges what frees space.
 const REUSABLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Deletions of keys are limited while less than this is free beyond the required space. A burst of
 /// them can take that much between two checks.
 const DELETION_MARGIN_BYTES: u64 = 512 << 20;
-/// Deletions may always take so many bytes, which the state's file has reserved.
+/// Deletions may always take this many bytes, which the state's file has reserved.
 const DELETION_BYTES_MIN: u64 = 2 << 20;
 /// The most additional free space that is required before writes are accepted again.
 const CLEAR_BYTES_MAX: u64 = 16 << 20;
@@ -97,15 +97,15 @@ pub(crate) struct Shortages {
     pub(crate) heard: BTreeMap<NodeId, (Shortage, Instant)>,
     /// The space that deletions of keys may take on this node's disk, in bytes; `None` is no limit.
     pub(crate) own_deletion_limit: Option<u64>,
-    /// The same for other nodes, and when they reported it.
+    /// The deletion limits of other nodes, and when they were reported.
     pub(crate) deletion_limits: BTreeMap<NodeId, (u64, Instant)>,
     /// Whether this node had all committed entries after the leader's last append.
     pub(crate) is_level: bool,
-    /// The bytes of entries that it has accepted while it was short and behind.
+    /// The bytes of entries that this node has accepted while it lacked disk space and lagged.
     pub(crate) caught_up_bytes: usize,
-    /// How much of its reserve it may use until the next check of the disk.
+    /// How much of its reserve this node may use until the next check of the disk, in bytes.
     pub(crate) reserve_bytes: u64,
-    /// Whether it has used its reserve to catch up during this shortage.
+    /// Whether this node has used its reserve to catch up during this shortage.
     pub(crate) uses_reserve: bool,
 }
 
@@ -131,7 +131,7 @@ impl Shortages {
         limited.map_or(command, |limited| limited.encode_to_vec().into())
     }
 
-    /// Forgets nodes that have not repeated their report.
+    /// Removes the reports that were not repeated in time.
     pub(crate) fn forget_silent(&mut self, now: Instant) {
         if !self.heard.is_empty() {
             self.heard.retain(|_, (_, at)| now < at.after(REPORT_VALID));
@@ -183,7 +183,7 @@ impl Seen {
     /// never apply a command, so it sends all callers to other nodes.
     ///
     /// # Errors
-    /// The refusal.
+    /// `NO_SPACE`, or a refusal that redirects the caller.
     pub(crate) fn admit(&self, op: &command::Op) -> Result<(), Refusal> {
         if self.catch_up_needs() > 0 {
             let message = "this node is behind and waits for disk space: use another node";
@@ -228,8 +228,8 @@ impl Guard {
         Self { node, needed, short: false, reusable: None }
     }
 
-    /// Evaluates the current free space. `ask` measures the free space in the state's file; it is
-    /// only called if the result depends on it.
+    /// Evaluates the current free space. `measure_reusable` measures the free space in the state's
+    /// file; it is only called if the result depends on it.
     pub(crate) fn look(
         &mut self,
         now: Instant,
@@ -252,8 +252,8 @@ impl Guard {
         self.short.then_some(Shortage { node: self.node, free, reusable, needed })
     }
 
-    /// The space that deletions of keys may take until they are compacted, in bytes, after a look at
-    /// this free space: all but half of the required space. `None` while much is free.
+    /// The space that deletions of keys may take until they are compacted, in bytes, given this free
+    /// space: all but half of the required space. `None` while much is free.
     pub(crate) fn deletion_limit(&self, free: u64) -> Option<u64> {
         let available = free.saturating_add(self.reusable.map_or(0, |(_, bytes)| bytes));
         let is_near = self.needed > 0 && free < self.needed.saturating_add(DELETION_MARGIN_BYTES);

@@ -1,8 +1,8 @@
 //! Decides whether a follower is too far behind to serve clients.
 //!
-//! A node answers a write after it has applied it. One that needs minutes for that must refuse at
-//! once, so that the client uses another node. Under load every follower is many entries behind, so
-//! the time counts too.
+//! A node responds to a write after it has applied it. One that needs minutes for that must refuse
+//! at once, so that the client uses another node. Under load every follower is many entries behind,
+//! so the time counts too.
 
 use quorate_types::{Duration, Instant, LogIndex};
 

@@ -11,16 +11,17 @@ const NEW_MEMBER_BYTES: u64 = 64 << 20;
 /// The disk space that a snapshot takes until it is installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Installation {
-    /// Its file, and its rows beside those that they replace.
+    /// The snapshot's file, and its rows beside the rows that they replace.
     OverState,
-    /// Its file and its rows, on a member without a state.
+    /// The snapshot's file and its rows, on a member without a state.
     BesideFile,
-    /// Only its rows, because the file is freed while it is loaded.
+    /// Only the snapshot's rows, because the file is freed while it is loaded.
     InPlaceOfFile,
 }
 
 impl Installation {
-    /// On a member without a state, by whether its file system can free a part of a file.
+    /// The installation on a member without a state. It depends on whether the file system can free
+    /// a part of a file.
     pub(crate) const fn of_new_member(releases_blocks: bool) -> Self {
         if releases_blocks { Self::InPlaceOfFile } else { Self::BesideFile }
     }
@@ -70,9 +71,9 @@ pub struct SnapshotSize {
 /// The last snapshot that did not fit.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotSpace {
-    /// Its size, and until when that is valid.
+    /// The snapshot's size, and when that value expires.
     size: Option<(SnapshotSize, Instant)>,
-    /// The space that it needed, and until when that is valid.
+    /// The space that the snapshot needed, and when that value expires.
     needed: Option<(u64, Instant)>,
 }
 

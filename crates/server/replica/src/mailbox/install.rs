@@ -12,7 +12,7 @@ use crate::{
 use quorate_state_machine::{Chunks as _, Delta, Head, SnapshotError, SnapshotLoader, is_delta};
 use quorate_storage::{ChunkFile, Step, free_bytes, reached};
 
-/// The file of a full snapshot is freed after every so many chunks that are loaded.
+/// The file of a full snapshot is freed each time this many chunks were loaded.
 const RELEASED_CHUNKS: usize = 4;
 
 type Failure = Box<dyn std::error::Error>;

@@ -141,7 +141,7 @@ impl Directory {
             return false;
         }
         let others = self.voters.get().map_or(0, |voters| voters.len().saturating_sub(1));
-        // It is only changed by inserts.
+        // The set stays valid after a panic, because it is only changed by inserts.
         let mut by = self.accepted_by.lock().unwrap_or_else(PoisonError::into_inner);
         by.insert(peer);
         let enough = by.len() * 2 > others;
@@ -236,7 +236,7 @@ impl Directory {
     }
 
     fn sources(&self) -> MutexGuard<'_, BTreeMap<NodeId, Source>> {
-        // Each change leaves it valid.
+        // The map stays valid after a panic, because each change is a single operation.
         self.sources.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -424,7 +424,7 @@ impl Directory {
         }
     }
 
-    /// What this node knows about a node that has no place in a cluster yet.
+    /// What this node knows about a node that has not joined a cluster yet.
     #[must_use]
     pub fn check_founder(&self, request: &CheckFounderRequest) -> CheckFounderResponse {
         let (node, disk) = (NodeId::new(request.node_id), Incarnation::parse(&request.incarnation));

@@ -36,8 +36,8 @@ pub(crate) enum Founding {
 }
 
 /// Determines the voters at the position of the state. `entries` are those of the log, `fresh`
-/// tells that it never had any, and `listed` are the members on the command line; `None` for a
-/// node that has joined, which learns the voters from its leader.
+/// means that the log never had entries, and `listed` are the members on the command line; `None`
+/// for a node that has joined, which learns the voters from its leader.
 ///
 /// # Errors
 /// If neither the log nor the command line contains members.

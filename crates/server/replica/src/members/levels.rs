@@ -23,7 +23,7 @@ pub struct Support {
 }
 
 impl Support {
-    /// That of a program with `--feature-level-max`; 0 is no limit.
+    /// The levels of a program with `--feature-level-max`; 0 is no limit.
     #[must_use]
     pub fn new(supported: u32, max: u32) -> Self {
         let allowed = if max == 0 { supported } else { max };
@@ -65,8 +65,8 @@ impl Levels {
         self.announced.get(&node).copied().filter(|_| self.connected.contains(&node))
     }
 
-    /// The level of a new cluster. A founder that was never met has no data to go back to, and does
-    /// not count.
+    /// The level of a new cluster. A founder that never connected has no data to roll back to, and
+    /// does not count.
     pub(crate) fn of_founders(&self) -> u32 {
         self.announced.values().map(|support| support.allowed).min().unwrap_or(FIRST_LEVEL)
     }

@@ -26,7 +26,7 @@ pub fn machine_config() -> MachineConfig {
 }
 
 impl Support {
-    /// That of this program with `--feature-level-max`; 0 is no limit.
+    /// The levels of this program with `--feature-level-max`; 0 is no limit.
     #[must_use]
     pub fn held_at(max: u32) -> Self {
         Self::new(supported_level(), max)

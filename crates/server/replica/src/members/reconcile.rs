@@ -12,17 +12,17 @@ use quorate_types::{Duration, Instant, LogIndex, NodeId};
 /// How long a removed member still receives the log, so that it can finish its calls. Longer than a
 /// node drains.
 const FAREWELL: Duration = Duration::from_secs(15);
-/// The same for one that does not answer: a new leader may not have heard it yet.
+/// The grace period of a member that does not respond: a new leader may not have reached it yet.
 const FAREWELL_OF_SILENT: Duration = Duration::from_secs(1);
 
 /// What a leader does next.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// It changes Raft's membership.
+    /// Change Raft's membership.
     Change { voters: BTreeSet<NodeId>, learners: BTreeSet<NodeId> },
-    /// It tells members without a vote to stop.
+    /// Stop these members, which no longer vote.
     Retire(Vec<u64>),
-    /// It lets another voter lead, which then removes it.
+    /// Transfer leadership to another voter, which then removes this node.
     HandOver(NodeId),
 }
 
@@ -79,7 +79,7 @@ impl Reconciler {
                 voters.remove(&NodeId::new(member.replaces));
             }
         }
-        // A leader never takes its own vote away.
+        // A leader never removes its own vote.
         voters.insert(me);
         // Voters without a healthy majority would stop all writes, including the one that undoes it.
         if voters.intersection(&healthy).count() * 2 <= voters.len() {

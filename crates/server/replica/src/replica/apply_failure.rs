@@ -21,13 +21,13 @@ impl Replica {
     /// The open calls end later in this turn, as in any outage. The core hands over.
     pub(super) fn on_apply_failed(&mut self, now: Instant, index: LogIndex, jobs: &mut Jobs) {
         self.service.failed_at = Some(index);
-        // The state no longer tells which sessions exist. The next leader starts all timers again.
+        // The state no longer shows which sessions exist. The next leader starts all timers again.
         self.lessor.follow();
         self.renew_confirmed(now, jobs);
         self.step(now, Input::ApplyFailed(true), jobs);
     }
 
-    /// A snapshot has replaced the state, so it has the effects of the failed entry.
+    /// A snapshot has replaced the state, so the state has the effects of the failed entry.
     pub(super) fn end_apply_failure(&mut self, now: Instant, jobs: &mut Jobs) {
         if self.service.failed_at.take().is_some() {
             self.step(now, Input::ApplyFailed(self.service.is_unproven), jobs);
@@ -45,7 +45,7 @@ impl Replica {
         }
     }
 
-    /// Takes a call of this node's services, or refuses it at once.
+    /// Accepts a call of this node's services, or refuses it at once.
     pub(super) fn on_call(&mut self, now: Instant, call: Call, jobs: &mut Jobs) {
         match self.service.failed_at {
             Some(index) if !matches!(call.kind, CallKind::Transfer { .. }) => {

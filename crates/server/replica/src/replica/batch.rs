@@ -9,7 +9,7 @@ use crate::replica::{Jobs, Replica, state::Route};
 use quorate_raft::Input;
 use quorate_types::{Instant, LogTime, Term};
 
-/// A batch of so many bytes ends, because the core accepts or refuses it as a whole.
+/// The maximum size of a batch in bytes, because the core accepts or refuses a batch as a whole.
 const BATCH_BYTES: usize = 1 << 20;
 
 impl Replica {

@@ -3,8 +3,8 @@
 //!
 //! A follower with too little disk space reports it to its leader every second. While any node has
 //! too little, the leader proposes no command that needs space. The report of a node that stops
-//! answering expires: such a node stores nothing either, and reports again when it returns.
-//! Rejected commands were not proposed. Well before that, nodes report in the same way how much space
+//! responding expires: such a node stores nothing either, and reports again when it returns. Rejected
+//! commands were not proposed. Well before that, nodes report in the same way how much space
 //! deletions of keys may take, and the leader adds the lowest limit to each of them.
 //!
 //! A learner, or a member that is catching up, does not stop the cluster. It protects its disk by
@@ -27,8 +27,8 @@ use quorate_raft::{Message, RoleKind};
 use quorate_state_machine::policy;
 use quorate_types::{Instant, NodeId};
 
-/// How many bytes of entries a voter accepts while it is short and behind, so that it rejoins after
-/// a restart in a cluster whose disks are all short.
+/// How many bytes of entries a voter accepts while it lacks disk space and lags, so that it rejoins
+/// after a restart in a cluster whose disks are all nearly full.
 const SHORT_CATCH_UP_BYTES: usize = 1 << 20;
 
 /// The disk space that a byte of an entry may take: in the log, and in the state with its garbage.
@@ -39,7 +39,8 @@ impl Replica {
         self.status.membership.is_voter(self.config.raft.id)
     }
 
-    /// Whether this node lacks committed entries, has no vote, or is still short after catching up.
+    /// Whether this node lacks committed entries, has no vote, or still lacks disk space after
+    /// catching up.
     pub(crate) fn is_catching_up(&self) -> bool {
         let is_level = self.shortages.is_level && !self.shortages.uses_reserve;
         self.status.role != RoleKind::Leader && !(is_level && self.votes())

@@ -140,7 +140,7 @@ impl Replica {
         }
     }
 
-    /// Timers in log time need an entry to be handled with.
+    /// Proposes an entry if a timer is due: timers in log time fire only when an entry is applied.
     fn advance_time(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
         let due = self.next_timer.is_some_and(|timer| timer <= time);
         if due && self.advanced_at.after(ADVANCE_RETRY) <= now {

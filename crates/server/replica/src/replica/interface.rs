@@ -22,11 +22,11 @@ use quorate_types::{Duration, LogIndex, LogTime, NodeId, SessionId, Term};
 /// Settings of a replica, in addition to those of the consensus core.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
-    /// Those of the consensus core.
+    /// The settings of the consensus core.
     pub raft: Config,
     /// Identifies this start of the process, so that outcomes never reach a later one.
     pub boot: u64,
-    /// The feature levels with which it starts.
+    /// The feature levels with which the replica starts.
     pub support: Support,
     /// How long a call waits for a leader before it is rejected.
     pub patience: Duration,
@@ -34,8 +34,8 @@ pub struct ReplicaConfig {
     pub retained_log_bytes: u64,
     /// After how many bytes of log the state is made durable.
     pub persist_bytes: u64,
-    /// How many more are kept on disk for an absent member. `None` keeps nothing there even during
-    /// a snapshot, for a driver that does not carry out [`Jobs::log_reads`].
+    /// How many more bytes of log are kept on disk for an absent member. `None` keeps nothing there
+    /// even during a snapshot, for a driver that does not execute [`Jobs::log_reads`].
     pub stored_log_bytes: Option<u64>,
     /// The cluster's id if this node founds it.
     pub new_cluster_id: String,
@@ -59,7 +59,7 @@ pub enum Event {
     Abandoned {
         /// The call's number.
         sequence: u64,
-        /// The command that takes back what the call may be granted.
+        /// The command that revokes what the call may be granted.
         cancellation: Cancellation,
     },
     /// A call with a request id was granted something, but its caller got an unknown outcome. The
@@ -67,7 +67,7 @@ pub enum Event {
     Unconfirmed {
         /// The call's number.
         sequence: u64,
-        /// The command that takes the grant back.
+        /// The command that revokes the grant.
         cancellation: Cancellation,
     },
     /// A follower forwarded requests.
@@ -81,7 +81,7 @@ pub enum Event {
     Answered {
         /// The leader.
         from: NodeId,
-        /// Its answers.
+        /// Its responses.
         response: ForwardResponse,
     },
     /// Requests that were certainly not forwarded.
@@ -208,8 +208,8 @@ pub struct AppliedReport {
     pub(crate) term: Term,
     /// The calls of this process that have an outcome, whether or not a caller received it.
     pub(crate) completed: Vec<u64>,
-    /// Calls that were granted something that no caller received, with the command that takes it
-    /// back.
+    /// Calls that were granted something that no caller received, with the command that revokes the
+    /// grant.
     pub(crate) undelivered: Vec<(u64, command::Op)>,
     /// Calls of this process that are parked now.
     pub(crate) parked: Vec<(u64, SessionId)>,
@@ -237,7 +237,7 @@ pub struct Jobs {
     pub messages: Vec<(NodeId, Message)>,
     /// Requests to forward to the leader.
     pub forwards: Vec<(NodeId, ForwardRequest)>,
-    /// Answers to followers that forwarded requests.
+    /// Responses to followers that forwarded requests.
     pub answers: BTreeMap<NodeId, ForwardResponse>,
     /// Snapshots to send.
     pub snapshots: Vec<SendSnapshot>,
@@ -245,12 +245,11 @@ pub struct Jobs {
     pub log_reads: Vec<ReadLog>,
     /// Entries to apply, in order; completed with [`Event::Applied`].
     pub apply: Vec<Entry>,
-    /// Answers to calls.
+    /// Responses to calls.
     pub replies: Vec<(u64, Reply)>,
     /// Waiting calls to reject that may have been granted what they wait for, each with its
-    /// cancellation. If the caller receives the refusal, report the call with
-    /// [`Event::Abandoned`], which takes the grant back. If it received the grant before, it keeps
-    /// it.
+    /// cancellation. If the caller receives the refusal, report the call with [`Event::Abandoned`],
+    /// which revokes the grant. If it received the grant before, it keeps it.
     pub refused_waiters: Vec<(u64, Refusal, Box<command::Op>)>,
     /// Whether to make the state durable; completed with [`Event::StatePersisted`].
     pub persist_state: bool,

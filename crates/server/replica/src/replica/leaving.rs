@@ -1,6 +1,6 @@
-//! Sends the calls that wait for locks to other nodes, if this one stops or cannot serve. They keep
-//! their positions in the queue, because their sessions live longer than a retry takes
-//! (the state machine's `WAITING_TTL`).
+//! Redirects the calls that wait for locks to other nodes, if this one stops or cannot serve. They
+//! keep their positions in the queue, because their sessions live longer than a retry takes (the
+//! state machine's `WAITING_TTL`).
 //!
 //! Only a retry with the same request id finds its position again. A waiter without an id leaves
 //! the queue at once, and one with an id if its retry does not come. The cancellation names the
@@ -61,8 +61,8 @@ impl Replica {
         }
     }
 
-    /// This node's renewals do not get through, even if it hears the leader: the parked calls continue
-    /// at another node before their sessions expire.
+    /// Redirects the parked calls before their sessions expire, if this node's renewals do not reach
+    /// the leader.
     pub(super) fn send_unrenewed_away(&mut self, now: Instant, jobs: &mut Jobs) {
         let parked = self.calls.take(|_, stage| stage == Stage::Parked);
         let message = "no leader answers this node: retry at another node with the same \
@@ -86,7 +86,7 @@ impl Replica {
     }
 
     /// No caller waits for a call any more. If it is parked, may still be granted, or was just
-    /// granted, it is cancelled: at once, or after the time for its retry.
+    /// granted, it is cancelled: at once, or when its reservation expires.
     pub(super) fn on_abandoned(&mut self, now: Instant, sequence: u64, cancellation: Cancellation) {
         let queued = self.calls.is_queued(sequence);
         self.calls.finish(sequence);
@@ -97,7 +97,7 @@ impl Replica {
         }
     }
 
-    /// Cancels the calls whose time for a retry has passed.
+    /// Cancels the calls whose reservation has expired.
     pub(super) fn end_reservations(&mut self, now: Instant) {
         if self.service.outage == Some(Outage::NoLeader) {
             // Perhaps no node has a leader, so that no retry can succeed yet.

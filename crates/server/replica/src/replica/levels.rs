@@ -25,8 +25,8 @@ const RAISE_RETRY: Duration = Duration::from_secs(1);
 /// Whether a command may be proposed or forwarded.
 pub(super) enum Admission {
     Now,
-    /// The level is not known yet or is being raised, earlier proposals must go first, or this node
-    /// cannot apply entries.
+    /// The level is not known yet or is being raised, earlier proposals must be sent first, or this
+    /// node cannot apply entries.
     Later,
     Refused(Refusal),
 }
@@ -59,7 +59,7 @@ impl Replica {
         }
     }
 
-    /// The queued calls that may go to `leader` now. Refused ones are answered.
+    /// The queued calls that may be sent to `leader` now. Refused calls are completed.
     pub(super) fn admitted(&mut self, leader: NodeId, jobs: &mut Jobs) -> Vec<u64> {
         let mut queued = self.calls.queued();
         // Until an entry of this term is applied, a new proposal would overtake those that the

@@ -1,5 +1,5 @@
-//! What a replica does about the roster: the leader carries out changes of members, and a voter with
-//! a higher priority asks for the leadership.
+//! Acts on the roster: the leader executes changes of members, and a voter with a higher priority
+//! asks for the leadership.
 
 use std::sync::Arc;
 
@@ -16,13 +16,14 @@ use quorate_raft::Input;
 use quorate_state_machine::Roster;
 use quorate_types::{Duration, Instant, LogTime};
 
-/// The pause after an attempt to hand over. Writes wait during an attempt.
+/// The delay before a leadership transfer is retried. Writes wait during a transfer.
 const HAND_OVER_RETRY: Duration = Duration::from_secs(3);
 /// How long a preferred voter must follow one leader without trouble before it asks to lead.
 const PREFERRED_AFTER: Duration = Duration::from_secs(3);
-/// How often that time doubles at most, if the voter does not get the leadership or loses it again.
+/// How often [`CLAIM_DELAY`] doubles at most, if the voter does not get the leadership or loses it
+/// again.
 const DOUBLINGS_MAX: u32 = 6;
-/// A node that has led for this long starts again with the shortest time.
+/// A node that has led for this long resets its delay to [`CLAIM_DELAY`].
 const PROVEN_AFTER: Duration = Duration::from_secs(60);
 /// A preferred voter must apply what is committed within this time.
 const APPLY_LAG_MAX: Duration = Duration::from_millis(500);

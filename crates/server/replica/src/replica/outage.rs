@@ -1,4 +1,4 @@
-//! Notices that this node cannot serve, and ends the calls that would wait for it.
+//! Detects that this node cannot serve, and ends the calls that would wait for it.
 //!
 //! Such a node still answers pings, so its clients cannot notice the problem themselves. Calls that
 //! were never proposed are refused; those that may be in the log get an unknown outcome. The driver
@@ -24,7 +24,7 @@ const ELECTION_TIMEOUTS: u32 = 3;
 /// A follower that lacks committed entries must apply one within this time.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
-/// What is wrong with the node, to follow its name.
+/// Describes the outage; the text follows the node's name.
 impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -37,7 +37,7 @@ impl fmt::Display for Outage {
 }
 
 impl Replica {
-    /// Why this node cannot serve, if that is so.
+    /// Why this node cannot serve; `None` if it can.
     pub fn outage(&self) -> Option<Outage> {
         plant!(StreamsOutliveLeader => return None);
         self.service.outage

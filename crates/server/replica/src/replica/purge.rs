@@ -1,4 +1,5 @@
-//! This member's part of an erasure: it purges its files of all that the state has lost, and reports that.
+//! This member's part of an erasure: it purges its files of the data that the state has deleted, and
+//! reports that.
 //!
 //! The log begins a new segment. Once the entries of the older ones are applied, the store is purged,
 //! which makes them durable in the state. Then the log is cut behind them, and their files are deleted.
@@ -12,9 +13,9 @@ use quorate_proto::command::v1::{ReportPurge, command::Op};
 use quorate_raft::Input;
 use quorate_types::{Duration, Instant, LogIndex};
 
-/// The pause between two steps, in which the disk serves clients.
+/// The delay between two steps, in which the disk serves clients.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long a leader keeps entries for answering members, which would otherwise need a snapshot.
+/// How long a leader keeps entries for responsive members, which would otherwise need a snapshot.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// A report is proposed again after this time.
 const REPORT_RETRY: Duration = Duration::from_secs(2);
@@ -59,7 +60,8 @@ impl Replica {
         }
     }
 
-    /// The log has done a step. `through` is the last entry in its old segments, if any are left.
+    /// Handles the end of a step of the log's purge. `through` is the last entry in the old
+    /// segments, if any are left.
     pub(super) fn on_log_wiped(&mut self, now: Instant, through: Option<LogIndex>) {
         if self.purge.stage == PurgeStage::Rolling {
             let through = through.unwrap_or(LogIndex::ZERO);
@@ -74,7 +76,7 @@ impl Replica {
         }
     }
 
-    /// The store has done a step.
+    /// Handles the end of a step of the store's purge.
     pub(super) fn on_state_purged(&mut self, now: Instant, is_done: bool) {
         self.purge.next_step = Some(if is_done { now } else { now.after(PAUSE) });
         if let (PurgeStage::State { through }, true) = (self.purge.stage, is_done) {

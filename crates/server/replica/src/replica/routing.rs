@@ -197,7 +197,7 @@ impl Replica {
         }
     }
 
-    /// Handles the leader's answers to forwarded requests.
+    /// Handles the leader's responses to forwarded requests.
     pub(super) fn on_answered(
         &mut self,
         now: Instant,
@@ -314,12 +314,12 @@ impl Replica {
         }
     }
 
-    /// Answers the renewals that a quorum has confirmed once the state is recent enough to tell
+    /// Completes the renewals that a quorum has confirmed once the state is recent enough to show
     /// whether their sessions exist. Their indexes only grow, so the ones that are ready come
     /// first.
     pub(super) fn renew_confirmed(&mut self, now: Instant, jobs: &mut Jobs) {
         if self.has_failed() {
-            // The next leader answers them.
+            // The next leader handles these renewals.
             for (_, route, _) in core::mem::take(&mut self.confirmed_renewals) {
                 self.reroute_after_leader_loss(now, route, jobs);
             }

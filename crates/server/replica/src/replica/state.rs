@@ -71,14 +71,14 @@ pub(super) enum Route {
     Remote { from: NodeId, sequence: u64, term: Term },
     /// A renewal, with its origin.
     Renewal { session: SessionId, whose: Box<Self> },
-    /// A question for the remaining time of a session, with its origin.
+    /// A request for the remaining time of a session, with its origin.
     TimeLeft { session: SessionId, whose: Box<Self> },
     /// One of the leader's own commands; no caller waits for it.
     Own,
 }
 
 impl Route {
-    /// Whether it is a renewal that this node sends itself every few seconds.
+    /// Whether the request is a renewal that this node sends itself every few seconds.
     pub(super) fn is_internal(&self) -> bool {
         match self {
             Self::Renewal { whose, .. } | Self::TimeLeft { whose, .. } => whose.is_internal(),
@@ -110,17 +110,17 @@ pub(super) struct Members {
 pub(super) struct Purge {
     /// The number that the state asks for.
     pub(super) due: Option<u64>,
-    /// That of the last purge that this process has begun.
+    /// The number of the last purge that this process has begun.
     pub(super) number: u64,
     pub(super) stage: PurgeStage,
     /// `None` while a job runs, and if nothing is to be done.
     pub(super) next_step: Option<Instant>,
 }
 
-/// How far a purge is. `through` is the last entry in the log's old segments.
+/// The progress of a purge. `through` is the last entry in the log's old segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum PurgeStage {
-    /// None runs. The last one is reported until the state no longer asks for it.
+    /// No purge runs. The last one is reported until the state no longer asks for it.
     #[default]
     Idle,
     /// The log begins a new segment.
@@ -129,20 +129,21 @@ pub(super) enum PurgeStage {
     Applying { through: LogIndex },
     /// The store is being purged.
     State { through: LogIndex },
-    /// The log is cut once the answering members have those entries, or at the `latest`.
+    /// The log is cut once the responsive members have those entries, or at the `latest`.
     Cutting { through: LogIndex, latest: Instant },
 }
 
 /// Why a node cannot serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outage {
-    /// It has known no leader for several election timeouts.
+    /// The node has known no leader for several election timeouts.
     NoLeader,
-    /// It lacks committed entries, and has applied none for several seconds.
+    /// The node lacks committed entries, and has applied none for several seconds.
     Stalled,
-    /// It hears a leader that has not heard it for several election timeouts.
+    /// The node receives the leader's messages, but its responses have been lost for several
+    /// election timeouts.
     Unheard,
-    /// It cannot apply the entry with this index.
+    /// The node cannot apply the entry with this index.
     ApplyFailed(LogIndex),
 }
 
@@ -158,24 +159,24 @@ pub(super) struct Service {
     pub(super) is_unproven: bool,
     pub(super) leaderless_since: Option<Instant>,
     pub(super) unheard_since: Option<Instant>,
-    /// Since when it has lacked committed entries at this applied index.
+    /// Since when this node has lacked committed entries at this applied index.
     pub(super) behind: Option<(Instant, LogIndex)>,
     /// Since when the leader has answered no renewal of a parked call.
     pub(super) unanswered_since: Option<Instant>,
 }
 
-/// The waiters that this node has sent to other nodes (`leaving.rs`).
+/// The waiters that this node has redirected to other nodes (`leaving.rs`).
 #[derive(Debug, Default)]
 pub(super) struct Leaving {
     /// Whether the node is stopping.
     pub(super) has_begun: bool,
     /// Calls whose position, or grant, is reserved for a retry.
     pub(super) left: BTreeMap<u64, Left>,
-    /// When they are next checked for their age.
+    /// When the reservations are next checked for expiry.
     pub(super) review_at: Instant,
 }
 
-/// A call that is left to its retry.
+/// The position or grant that is reserved for the retry of a call.
 #[derive(Debug)]
 pub(super) struct Left {
     pub(super) since: Instant,

@@ -85,7 +85,7 @@ impl StoredLog {
                     u64::MAX
                 }
             };
-            // A part of what a member needs is of no use to it.
+            // A member cannot use an incomplete range, so nothing is kept for it.
             if bytes < limit.min(self.capacity) {
                 cut = cut.min(after);
                 is_catching_up |= need != Need::Absent;

@@ -28,7 +28,7 @@ impl Shared {
         text
     }
 
-    /// Raises the alarm if a read of the state has met damage, and returns whether it is raised.
+    /// Raises the alarm if a read of the state has found damage, and returns whether it is raised.
     pub(crate) fn check_damage(&self) -> bool {
         if let Some(error) = self.store.load().take_damage() {
             self.report_damage("state", &error);

@@ -27,7 +27,7 @@ use quorate_proto::{
 use quorate_state_machine::{Head, View, skip_newer_rows};
 use quorate_types::{Duration, LogIndex, NodeId};
 
-/// The most that a scrub reads on each member.
+/// The maximum read rate of a scrub on each member, in bytes per second.
 const BYTES_PER_SECOND: f64 = (16 << 20) as f64;
 /// How long the same views are used.
 const VIEW_SPAN: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 3;
 /// How often a node checks whether a scrub is due; the first one is due at the first check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
-/// How many of these checks are skipped at most while a member lags.
+/// How many checks are skipped at most while a member lags.
 const POSTPONEMENTS_MAX: usize = 6;
 
 /// Sends the steps of a scrub to other members.
@@ -54,7 +54,8 @@ pub trait ScrubPeers: Send + Sync + 'static {
 }
 
 impl Handle {
-    /// Runs a scrub whenever none has judged this node's state for `interval`, unless that is zero.
+    /// Runs a scrub whenever none has verified this node's state for `interval`, unless that is
+    /// zero.
     pub async fn scrub_regularly(self, peers: Arc<impl ScrubPeers>, interval: Duration) {
         if interval.is_zero() {
             return;
@@ -102,7 +103,7 @@ impl Handle {
         result.map(|()| scrub.report)
     }
 
-    /// Carries out a step of the scrub that the member `from` runs.
+    /// Executes a step of the scrub that the member `from` runs.
     ///
     /// # Errors
     /// If this node has no view for that scrub, or cannot read it.
@@ -165,7 +166,8 @@ struct Scrub<'a, P> {
     peers: &'a Arc<P>,
     /// The members that have been equal so far.
     members: BTreeSet<NodeId>,
-    /// It ends with fewer of them. The only member of a cluster is read for its checksums.
+    /// The scrub ends if fewer members are left. The only member of a cluster is read for its
+    /// checksums.
     least: usize,
     /// The members that differed in an earlier row.
     witnesses: BTreeSet<NodeId>,
@@ -260,7 +262,7 @@ impl<P: ScrubPeers> Scrub<'_, P> {
         if decided.is_empty() { found } else { decided }
     }
 
-    /// The answers of the members at an index; the other members are skipped from now on.
+    /// The responses of the members at an index; the other members are skipped from now on.
     async fn ask(&mut self, step: Step, index: LogIndex) -> Blocks {
         let mut blocks = Blocks::new();
         for (id, answer) in self.send(self.members.clone(), Some(step)).await {

@@ -122,7 +122,7 @@ impl Running {
             threads.extend(task.await.unwrap_or_default());
         }
         let stop = move || {
-            // They end after the driver.
+            // The threads end after the driver.
             for thread in threads {
                 let _ = thread.join();
             }

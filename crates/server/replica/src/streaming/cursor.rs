@@ -31,7 +31,7 @@ use quorate_state_machine::Error;
 /// The most readers of history in this process at the same time. Each uses a thread.
 static CATCH_UPS: Semaphore = Semaphore::const_new(16);
 
-/// How long a reader may have passed over positions before they are reported.
+/// How long a reader may skip positions before its progress is reported.
 const PROGRESS_PAUSE: Duration = Duration::from_millis(100);
 
 /// The position of a reader in a source.
@@ -113,7 +113,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
         self.core.place()
     }
 
-    /// Whether it has read everything that this node has.
+    /// Whether the cursor has read everything that this node has applied.
     #[must_use]
     pub const fn is_live(&self) -> bool {
         self.core.is_live()
@@ -187,7 +187,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
         }
     }
 
-    /// Whether positions were passed over for long enough that the reader is notified.
+    /// Whether the reader has skipped positions for long enough that its progress is reported.
     fn is_report_due(&mut self) -> bool {
         if !self.core.has_unreported() {
             self.report_at = None;
@@ -202,7 +202,8 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     }
 
     /// Waits until the feed or the demand has changed, the live end is known, or a report is due. A
-    /// cursor that `owes` a report does not sleep, because any batch may take it there.
+    /// cursor with a pending report does not sleep, because any batch may reach the demanded
+    /// position.
     async fn wait(&mut self, owes: bool) -> Result<(), Refusal> {
         let report_at = self.report_at;
         let report = async {
@@ -244,8 +245,8 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
         }
     }
 
-    /// Requests the live end if it is needed, without waiting for the answer. Returns whether it is
-    /// known.
+    /// Requests the live end if it is needed, without waiting for the response. Returns whether it
+    /// is known.
     async fn find_live_end(&mut self, head: FeedHead) -> bool {
         if !self.core.wants_confirmation() {
             return false;
@@ -284,7 +285,8 @@ pub async fn catch_up<T: Send + 'static>(
     let permit = CATCH_UPS.acquire().await.expect("the semaphore is never closed");
     let read = move || {
         let found = read();
-        // Not earlier, because the thread continues to read after its reader has left.
+        // The permit is released only now, because the thread continues to read after its reader
+        // has left.
         drop(permit);
         found
     };

@@ -3,7 +3,7 @@
 //! History is read by versions of the stream, the feed by positions; an [`EventPlace`] holds both.
 //! If a stream was trimmed beyond a reader's position, the reader gets a refusal. For a reader of
 //! all streams, removed events are visible as gaps between positions. If filters select few events,
-//! the reader still learns how far it has come.
+//! the reader still learns its progress.
 
 use std::sync::Arc;
 
@@ -46,8 +46,8 @@ pub struct EventPlace {
 }
 
 impl EventPlace {
-    /// The place before a version of a stream, or before a position if the name is empty; 0 is the
-    /// first that is kept.
+    /// The position before a version of a stream, or before a position if the name is empty; 0 is
+    /// the first that is kept.
     #[must_use]
     pub fn before(stream: &str, from: u64) -> Self {
         let before = from.saturating_sub(1);
@@ -140,7 +140,7 @@ impl<N: Local> Events<N> {
         self.piece(view, page.events, place, page.more)
     }
 
-    /// Without more, everything up to the view's head was delivered or skipped.
+    /// If `more` is false, everything up to the view's head was delivered or skipped.
     fn piece(
         &self,
         view: &View,

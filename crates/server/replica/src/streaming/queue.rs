@@ -36,7 +36,7 @@ pub struct Slot<'a, R> {
 }
 
 impl<R> Queue<R> {
-    /// Creates a queue for so many responses, with its receiver. Data read from the state is
+    /// Creates a queue for `length` responses, with its receiver. Data read from the state is
     /// counted against `memory`, if it is set.
     pub fn new(length: usize, memory: Option<Share>) -> (Self, mpsc::Receiver<Queued<R>>) {
         let (sender, receiver) = mpsc::channel(length);

@@ -1,8 +1,8 @@
 //! Decides what a reader does next: read history, take live changes, or wait.
 //!
-//! It knows no time, threads or tasks. The caller provides the feed's position, reads history on
-//! request, asks a quorum for the end of the log, and waits. The streams of a node do this in
-//! `cursor.rs`; the simulator runs the same code. It holds no items between two calls.
+//! This module uses no time, threads or tasks. The caller provides the feed's position, reads
+//! history on request, asks a quorum for the end of the log, and waits. The streams of a node do
+//! this in `cursor.rs`; the simulator runs the same code. It holds no items between two calls.
 
 use core::{fmt, mem};
 
@@ -43,7 +43,7 @@ pub trait Source: Clone {
     /// The unit of positions, for metrics of how far readers are behind.
     const KIND: ReaderKind;
 
-    /// The same for this source, if sources of one type differ.
+    /// The unit for this source, if sources of one type differ.
     fn kind(&self) -> ReaderKind {
         Self::KIND
     }
@@ -67,8 +67,8 @@ pub trait Source: Clone {
     /// kept.
     fn history(&self, after: Self::Place) -> Result<Piece<Self>, Error>;
 
-    /// Whether to report the position now and then while nothing is delivered, so that a reader
-    /// that reconnects does not pass over the same history again.
+    /// Whether to report the position periodically while nothing is delivered, so that a reader
+    /// that reconnects does not scan the same history again.
     fn reports_progress(&self) -> bool {
         false
     }
@@ -82,7 +82,7 @@ pub trait Source: Clone {
     fn live(&self, after: Self::Place) -> Option<Piece<Self>>;
 
     /// Asks the feed to wake the reader at the first item after a position. With `None`, the reader
-    /// looks at every batch.
+    /// reads every batch.
     fn sleep(&self, _after: Self::Place) -> Option<Sleeper> {
         None
     }
@@ -134,12 +134,12 @@ pub struct CursorCore<S: Source> {
     source: S,
     installs: u64,
     place: S::Place,
-    /// Whether it reads the feed instead of history.
+    /// Whether the reader reads the feed instead of history.
     live: bool,
     /// Whether the reader was notified that it is at the live end.
     notified: bool,
-    /// The position that it must reach for this notice, confirmed by a quorum since it began to
-    /// catch up.
+    /// The position that the reader must reach for this notice, confirmed by a quorum since it
+    /// began to catch up.
     confirmed: Option<FeedHead>,
     fell_behind: bool,
     /// The position of the last update, as a number.
@@ -171,15 +171,15 @@ impl<S: Source> CursorCore<S> {
     }
 
     /// Whether to ask a quorum for the end of the log. Until [`CursorCore::confirm`] has the
-    /// answer, updates continue but none of them reaches the live end, because this node may be cut
-    /// off.
+    /// response, updates continue but none of them reaches the live end, because this node may be
+    /// cut off.
     #[must_use]
     pub const fn wants_confirmation(&self) -> bool {
         !self.notified && self.confirmed.is_none()
     }
 
-    /// Sets the answer: at `head`, this node has everything that was committed when the quorum was
-    /// asked.
+    /// Sets the confirmed live end: at `head`, this node has everything that was committed when the
+    /// quorum was asked.
     pub const fn confirm(&mut self, head: FeedHead) {
         self.confirmed = Some(head);
     }
@@ -196,7 +196,7 @@ impl<S: Source> CursorCore<S> {
         self.place
     }
 
-    /// Whether it has read everything that this node has.
+    /// Whether the reader has read everything that this node has applied.
     #[must_use]
     pub const fn is_live(&self) -> bool {
         self.live
@@ -308,7 +308,8 @@ impl<S: Source> CursorCore<S> {
         Update { items, place: self.place, caught_up, fell_behind, fragment }
     }
 
-    /// Whether the reader has come far since the last update.
+    /// Whether the reader has skipped enough positions since the last update to report its
+    /// progress.
     fn progressed(&self) -> bool {
         self.source.reports_progress()
             && S::number(self.place).saturating_sub(self.reported) >= PROGRESS_INTERVAL

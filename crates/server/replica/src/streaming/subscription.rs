@@ -28,7 +28,7 @@ pub struct Subscription<N = Handle>(Events<N>);
 pub struct SubscriptionPlace {
     /// Its position among the events.
     pub events: EventPlace,
-    /// The number of the next notice; 0 if it wants none.
+    /// The number of the next notice; 0 if the subscriber wants none.
     pub next_notice: u64,
 }
 

@@ -42,7 +42,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Ends a stream when its caller may no longer read it.
 pub trait Guard: core::fmt::Debug + Send + Sync {
-    /// Judges the stream on the current state, which is at least as new as any of its responses.
+    /// Authorizes the stream against the current state, which is at least as new as any of its
+    /// responses.
     ///
     /// # Errors
     /// The refusal that ends the stream.
@@ -59,7 +60,7 @@ pub struct StreamScope {
     pub drain: CancellationToken,
     /// The node's outages.
     pub outages: Outages,
-    /// Decides which of them end the stream.
+    /// Decides which outages end the stream.
     pub needs: Needs,
     /// The call's deadline.
     pub deadline: Option<Instant>,

@@ -27,7 +27,7 @@ use quorate_types::Instant;
 /// How many entries are applied in one batch of the store, approximately.
 const ENTRIES_PER_BATCH: usize = 1_024;
 
-/// The state machine and what it works with.
+/// The state machine and its dependencies.
 pub(crate) struct Applier {
     pub(crate) machine: Machine,
     pub(crate) config: MachineConfig,
@@ -144,7 +144,7 @@ impl Applier {
         Ok(rest)
     }
 
-    /// Notifies the replica if the state asks this member for another purge.
+    /// Notifies the replica if the state requires from this member another purge.
     pub(crate) fn notice_purge(&mut self) -> Result<(), StoreError> {
         let view = View::new(self.machine.store().snapshot());
         let due = view.purge_due(self.shared.directory.node_id.value())?;

@@ -20,7 +20,7 @@ pub(crate) struct ClockWatch {
 }
 
 impl ClockWatch {
-    /// Checks the clocks if it is time to.
+    /// Checks the clocks if the interval has passed.
     pub(crate) fn look(&mut self, now: Instant, replica: &Replica, shared: &Shared) {
         if now < self.looked_at.after(LOOK_INTERVAL) {
             return;

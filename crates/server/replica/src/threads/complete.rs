@@ -1,5 +1,5 @@
-//! What follows when entries are applied, independent of threads: the changes are published, calls
-//! are completed, the directory is updated, and the replica gets its report.
+//! Completes applied entries, independent of threads: the changes are published, calls are
+//! completed, the directory is updated, and the replica gets its report.
 //!
 //! Both the applier's thread and the simulator use these functions.
 
@@ -21,9 +21,9 @@ pub trait Callers {
     fn refused_identity(&mut self, message: &str);
 }
 
-/// Publishes the changes, then completes the calls of this process, so that a caller with an answer
-/// finds its effect in the feed. `before` is the head before the entries, `own` identifies this
-/// process.
+/// Publishes the changes, then completes the calls of this process, so that a caller with a
+/// response finds its effect in the feed. `before` is the head before the entries, `own` identifies
+/// this process.
 ///
 /// # Panics
 /// If the feed is not at `before`.
@@ -92,7 +92,7 @@ pub fn complete(
     report
 }
 
-/// Handles the answer to one of the node's own commands. If its registration is refused, it must
+/// Handles the response to one of the node's own commands. If its registration is refused, it must
 /// stop.
 fn notice_own(outcome: &Outcome, callers: &mut impl Callers) {
     if let Some(outcome::Result::Refusal(refusal)) = &outcome.result

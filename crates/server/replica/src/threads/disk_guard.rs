@@ -27,7 +27,8 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Old entries are removed from the disk when less than this is free beyond the required space.
 const LOG_MARGIN_BYTES: u64 = 256 << 20;
 
-/// While the index is full, the store is merged at every so many checks, so that deletions show.
+/// While the index is full, the store is merged once in this many checks, so that deletions reduce
+/// the index.
 const MERGE_LOOKS: u64 = 5;
 
 /// The space that is kept for one more segment of the log, in bytes.
@@ -64,7 +65,8 @@ pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
                     shared.send(Event::Space(shortage));
                 }
                 if guard.needed > 0 && free > guard.needed.saturating_add(2 * LOG_RESERVE_BYTES) {
-                    // Without it, the log only stops earlier on a disk that others have filled.
+                    // Without the reserve, the log only stops earlier on a disk that others have
+                    // filled.
                     let _ = shared.data.reserve_for_log(LOG_RESERVE_BYTES);
                 }
                 let disk = disk_bytes(shared.data.path()).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! The task that runs the replica: it passes events in batches and carries out the resulting jobs.
+//! The task that runs the replica: it passes events in batches and executes the resulting jobs.
 //!
 //! It shares its thread only with the connections to peers, so that their messages wake no other
 //! thread and never wait for clients (decision 32). It never waits for a disk, a store or the network.
@@ -42,7 +42,7 @@ const TAIL_ENTRIES: usize = 24;
 /// The longest sleep, well below the time that the replica treats as a pause of the process.
 const SLEEP_MAX: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// The replica and what it works with.
+/// The replica, and the queues of the threads that execute its jobs.
 pub(crate) struct Driver {
     pub(crate) replica: Replica,
     pub(crate) shared: Arc<Shared>,
@@ -100,7 +100,7 @@ impl Driver {
         }
     }
 
-    /// Passes the events to the replica and carries out the resulting jobs.
+    /// Passes the events to the replica and executes the resulting jobs.
     pub(crate) fn turn(&mut self, events: &mut Vec<Event>) {
         let (now, wall) = (self.shared.clock.now(), self.shared.faults.wall());
         if let Some(change) = self.disk.check(now, self.shared.tuning.disk_stall_timeout) {
@@ -113,7 +113,7 @@ impl Driver {
         self.shared.metrics.observe_turn(events.len());
         let mut jobs = Jobs::default();
         self.replica.handle(now, wall, events.drain(..), &mut jobs);
-        // First, so that a caller whose call has ended because of an outage finds it.
+        // The outage is published first, so that a caller whose call it ends can read it.
         let outage_changed = self.publish_outage(jobs.role_changed);
         self.carry_out(now, jobs);
         if outage_changed {
@@ -154,7 +154,7 @@ impl Driver {
                 }
                 DriverInput::Tail(reply) => {
                     let newest = self.replica.raft().entries().rev().take(TAIL_ENTRIES);
-                    // The observer may have given up.
+                    // The observer may have timed out.
                     let _ = reply.send(newest.cloned().collect());
                 }
                 DriverInput::Stop => return false,

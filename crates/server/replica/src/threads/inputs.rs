@@ -30,7 +30,7 @@ struct Queue<T> {
 enum Relay {
     Absent,
     Waiting(Waker),
-    /// It will wake the receiver.
+    /// The relay was woken and will wake the receiver.
     Woken,
 }
 
@@ -131,7 +131,7 @@ impl<T> Inputs<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue<T>> {
-        // Each change leaves it valid.
+        // The queue stays valid after a panic, because each change is a single operation.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

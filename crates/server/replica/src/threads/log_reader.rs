@@ -7,7 +7,7 @@ use crate::{replica::Event, threads::shared::Shared};
 use quorate_raft::ReadLog;
 use quorate_storage::{Error, LogReader};
 
-/// Carries out a read and reports its result.
+/// Executes a read and reports its result.
 pub(crate) fn carry_out(reader: &LogReader, read: ReadLog, shared: &Shared) {
     let entries = reader.read(read.from..=read.through, read.bytes_max);
     match &entries {

@@ -1,4 +1,4 @@
-//! The task that runs the replica, the threads that carry out its jobs, and what they share.
+//! The task that runs the replica, the threads that execute its jobs, and what they share.
 
 pub(crate) mod applier;
 pub(crate) mod clock_watch;

@@ -16,7 +16,7 @@ const PIN_MAX: Duration = Duration::from_secs(60);
 /// A view that a member has asked for.
 #[derive(Debug)]
 pub(crate) struct Pin {
-    /// The command after which it is taken.
+    /// The command after which the view is taken.
     pub(crate) marker: Bytes,
     pub(crate) since: Instant,
     pub(crate) view: Option<(LogIndex, View)>,
@@ -37,7 +37,7 @@ pub(crate) struct ScrubState {
     pub(crate) difference: ArcSwapOption<String>,
     /// When a scrub last read this node's state.
     pub(crate) read_at: ArcSwapOption<Instant>,
-    /// When a scrub last found it equal or different.
+    /// When a scrub last found this node's state equal or different.
     pub(crate) judged_at: ArcSwapOption<Instant>,
     /// Held while this node runs a scrub.
     pub(crate) running: Mutex<()>,

@@ -32,9 +32,10 @@ use quorate_types::{Instant, NodeId, Term};
 
 /// The length of the driver's queue from which calls are refused.
 pub(crate) const DRIVER_QUEUE: usize = 4_096;
-/// The same for what peers forward and answer.
+/// The length from which forwarded requests and their responses are dropped.
 const FORWARDS_QUEUE: usize = DRIVER_QUEUE + 16_384;
-/// The same for Raft messages. It is the longest, so that calls never displace a heartbeat.
+/// The length from which Raft messages are dropped. It is the longest, so that calls never displace
+/// a heartbeat.
 const MESSAGES_QUEUE: usize = FORWARDS_QUEUE + 4_096;
 
 /// Inputs of the driver.
@@ -84,9 +85,9 @@ pub(crate) enum NewState {
 /// The memory of the index and its limit, in bytes.
 #[derive(Debug, Default)]
 pub(crate) struct IndexLimit {
-    /// As of the last persist or check.
+    /// The size as of the last persist or check.
     pub(crate) bytes: AtomicU64,
-    /// 0 is no limit.
+    /// The limit; 0 is no limit.
     pub(crate) max: AtomicU64,
 }
 
@@ -120,7 +121,7 @@ pub(crate) struct Shared {
     pub(crate) merging: RwLock<Option<Delta>>,
     /// Set from the failure of an incremental snapshot until the next installation.
     pub(crate) wants_full_snapshot: AtomicBool,
-    /// Whether this follower sends writers to other nodes until it has caught up.
+    /// Whether this follower redirects writers to other nodes until it has caught up.
     pub(crate) is_far_behind: AtomicBool,
     /// The entry at which the applier has stopped.
     pub(crate) apply_failure: ArcSwapOption<ApplyFailure>,
@@ -135,11 +136,11 @@ pub(crate) struct Shared {
     pub(crate) draining: AtomicBool,
     /// The level of the state.
     pub(crate) feature_level: AtomicU32,
-    /// Starts as in the tuning, and can change.
+    /// The cluster's feature level is not raised above this. A reload can change it.
     pub(crate) feature_level_max: AtomicU32,
     pub(crate) space: Seen,
     pub(crate) index: IndexLimit,
-    /// Starts as in the tuning, and can change.
+    /// The required free disk space in bytes. A reload can change it.
     pub(crate) min_free_disk: AtomicU64,
     /// Whether log time is ahead of the clocks, as this node sees it while it leads.
     pub(crate) log_time_ahead: AtomicBool,
@@ -237,7 +238,7 @@ impl Shared {
         [short, full, ahead, differs, invalid].into_iter().flatten()
     }
 
-    /// Why this node cannot serve or vote, to follow its name.
+    /// Why this node cannot serve or vote; the text follows the node's name.
     fn problem(&self) -> Option<String> {
         if let Some(failure) = &*self.apply_failure.load() {
             return Some(failure.to_string());

@@ -22,7 +22,7 @@ use crate::{
 use quorate_storage::Wal;
 use quorate_types::Duration;
 
-/// How often the threads would look.
+/// The interval at which the task polls for work.
 const STEP: Duration = Duration::from_millis(1);
 
 /// What the threads of a node own.
@@ -56,7 +56,7 @@ impl Task {
         Self(AbortOnDropHandle::new(task))
     }
 
-    /// Lets the node end in order.
+    /// Stops the node gracefully.
     pub(crate) async fn stop(self, shared: &Shared) {
         shared.driver.send(DriverInput::Stop);
         let _ = self.0.await;
@@ -64,7 +64,7 @@ impl Task {
 }
 
 impl Parts {
-    /// Works until nothing is left to do now. `false` is the end.
+    /// Works until nothing is left to do now. Returns `false` once the node has stopped.
     fn step(&mut self, events: &mut Vec<Event>) -> bool {
         let clock = self.shared.clock;
         let mut due = self.driver.replica.next_deadline(clock.now()) <= clock.now();

@@ -131,7 +131,7 @@ pub struct Written {
 }
 
 impl Written {
-    /// Carries out a [`WalJob::Wipe`] among the jobs, after their sync, and returns its completion.
+    /// Executes a [`WalJob::Wipe`] among the jobs, after their sync, and returns its completion.
     pub fn wipe(&self, wal: &mut Wal) -> Result<Option<Event>, quorate_storage::Error> {
         self.wipe.map(|number| Ok(Event::LogWiped { through: wal.wipe(number)? })).transpose()
     }

@@ -23,7 +23,7 @@ struct Lease {
     /// The remaining TTL in the log, which a new leader would start from.
     recorded: Duration,
     epoch: u64,
-    /// When it expires; only meaningful while this node leads.
+    /// When the session expires; only meaningful while this node leads.
     deadline: Instant,
     /// Whether this leader's log contains its expiry, so that renewals are too late.
     expiring: bool,
@@ -41,7 +41,7 @@ pub(crate) struct Lessor {
     /// Sessions renewed to more than the log has recorded; they are recorded at the next
     /// checkpoint.
     renewed: BTreeSet<SessionId>,
-    /// The number of renewals of each session that wait for their answer. Until then the session
+    /// The number of renewals of each session that wait for their response. Until then the session
     /// does not expire and is not in `deadlines`.
     waiting: BTreeMap<SessionId, usize>,
 }
@@ -118,7 +118,7 @@ impl Lessor {
         *self.waiting.entry(session).or_default() += 1;
     }
 
-    /// A renewal was answered.
+    /// Records that a renewal has received its response.
     pub(crate) fn answered(&mut self, session: SessionId) {
         let Some(count) = self.waiting.get_mut(&session) else { return };
         *count -= 1;
@@ -137,7 +137,7 @@ impl Lessor {
         }
     }
 
-    /// A renewal still has to be confirmed by the quorum, at this time at the latest.
+    /// Extends a session's deadline to `until`, while its renewal waits for the quorum.
     pub(crate) fn spare(&mut self, session: SessionId, until: Instant) {
         if let Some(lease) = self.leases.get(&session) {
             self.set_deadline(session, until.max(lease.deadline));
@@ -265,7 +265,7 @@ impl Lessor {
         self.count_down(session);
     }
 
-    /// The session expires at its deadline, unless a renewal is waiting.
+    /// Schedules the session's expiry at its deadline, unless a renewal is pending.
     fn count_down(&mut self, session: SessionId) {
         if let Some(lease) = self.leases.get(&session)
             && self.leading

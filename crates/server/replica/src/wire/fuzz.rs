@@ -12,7 +12,7 @@ use quorate_proto::raft::v1 as pb;
 use quorate_raft::{Membership, Message};
 use quorate_types::{LogIndex, NodeId, Rng};
 
-/// A message with any values, in half of the cases damaged as well.
+/// A message with arbitrary values; half of them are also corrupted.
 fn make(name: &'static str) -> impl FnMut(&mut Rng) -> Vec<u8> {
     move |rng| {
         let bytes = fuzz::message(name, rng);

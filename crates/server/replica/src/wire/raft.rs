@@ -180,7 +180,7 @@ pub fn append_request_from_pb(request: &pb::AppendEntriesRequest) -> Result<Mess
     Ok(Message::AppendRequest(append))
 }
 
-/// Encodes the answer to an append.
+/// Encodes the response to an append.
 #[must_use]
 pub fn append_response_to_pb(
     identity: pb::Identity,
@@ -207,7 +207,7 @@ pub fn append_response_to_pb(
     answer
 }
 
-/// Encodes the answer to a heartbeat.
+/// Encodes the response to a heartbeat.
 #[must_use]
 pub fn heartbeat_response_to_pb(
     identity: pb::Identity,
@@ -224,16 +224,16 @@ pub fn heartbeat_response_to_pb(
     }
 }
 
-/// The answer to a request that is rejected entirely, for example by a node of another cluster.
+/// The response to a request that is rejected entirely, for example by a node of another cluster.
 #[must_use]
 pub fn append_refusal_to_pb(identity: pb::Identity, reason: String) -> pb::AppendEntriesResponse {
     pb::AppendEntriesResponse { identity: Some(identity), reason, ..Default::default() }
 }
 
-/// Decodes the answer to an append or a heartbeat.
+/// Decodes the response to an append or a heartbeat.
 ///
 /// # Errors
-/// The peer's reason if it rejected the request entirely, or what is wrong with the answer.
+/// The peer's reason if it rejected the request entirely, or what is wrong with the response.
 pub fn append_response_from_pb(response: &pb::AppendEntriesResponse) -> Result<Message, String> {
     if !response.reason.is_empty() {
         return Err(response.reason.clone());

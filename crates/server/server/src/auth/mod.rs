@@ -1,5 +1,5 @@
-//! What a node does for permissions besides judging calls: the first token, warnings about an open
-//! cluster, and the way back in after a lost token.
+//! What a node does for permissions besides authorizing calls: the first token, warnings about an
+//! open cluster, and recovery after a lost token.
 
 mod recovery;
 mod start;

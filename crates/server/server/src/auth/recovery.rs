@@ -1,4 +1,4 @@
-//! The way back in after a lost token: a file in a node's data directory.
+//! Recovers access after a lost token, through a file in a node's data directory.
 //!
 //! Write access to that directory already gives control of the cluster, so it is the credential. A
 //! request contains only what the cluster stores of a token, never the token. Each request has a file
@@ -54,7 +54,7 @@ pub fn request_recovery(data_dir: &Path, secret: &Secret) -> io::Result<PathBuf>
     written.map(|()| path).inspect_err(|_| drop(fs::remove_file(fresh)))
 }
 
-/// Carries out the requests in a data directory; never returns.
+/// Executes the requests in a data directory; never returns.
 pub(crate) async fn serve_recoveries(node: Handle, data_dir: PathBuf) {
     // Repeating a request that cannot be deleted would undo the revocation of its token.
     let mut failed = BTreeSet::new();

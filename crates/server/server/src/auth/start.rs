@@ -17,7 +17,7 @@ use quorate_proto::{
 use quorate_replica::Handle;
 use quorate_types::Duration;
 
-/// The time limit of an attempt, and the pause after it.
+/// The time limit of an attempt, and the delay after it.
 const ATTEMPT: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -33,7 +33,7 @@ pub(crate) const CONNECTIONS_MAX: usize = 128;
 const QUERY_BYTES_MAX: usize = 1_232;
 /// The time for a TCP client to send its next query and read the response.
 const EXCHANGE_LIMIT: Duration = Duration::from_secs(5);
-/// The pause after an error of a socket, such as a lack of file descriptors.
+/// The delay after an error of a socket, such as a lack of file descriptors.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// How many ports are tried if the system chooses one: a free TCP port may be taken for UDP.
 const BIND_ATTEMPTS: u32 = 16;

@@ -1,4 +1,4 @@
-//! The instances of a service for DNS. Those of large services are kept for a second, so that a
+//! The instances of a service for DNS. Those of large services are cached for a second, so that a
 //! small query does not cause much work each time.
 
 use std::{

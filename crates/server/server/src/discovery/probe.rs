@@ -1,6 +1,6 @@
 //! Probes one instance, and proposes a report if its health changes.
 //!
-//! The replicated health is the truth. A node keeps only the count of consecutive results, so a
+//! The replicated health is authoritative. A node keeps only the count of consecutive results, so a
 //! report that is lost or stale is repeated after the next probe.
 //!
 //! A second node confirms that an instance stays critical before it is removed (decision 20).
@@ -38,7 +38,7 @@ const REPORT_LIMIT: Duration = Duration::from_secs(2);
 /// The longest time for which a node must see an instance fail before it proposes the removal. So
 /// the instance can recover after an outage of the cluster, however much log time has passed.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(60);
-/// The pause between two looks at a critical instance without a probe.
+/// The interval between two checks of a critical instance without a probe.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An instance to probe. If any of this changes, the count of results starts again.
@@ -64,7 +64,7 @@ pub(super) struct Suspect {
     instance_id: String,
     revision: u64,
     removal: LogTime,
-    /// For how long this node must see it fail.
+    /// For how long this node must see the instance fail.
     confirmation: Duration,
     interval: Duration,
     timeout: Duration,
@@ -137,7 +137,7 @@ impl Probes {
         if instance.address != *address
             || instance.probe.clone().map(outline).as_ref() != Some(probe)
         {
-            // It was replaced, and this task is about to be stopped.
+            // The instance was replaced, and this task is about to be stopped.
             return;
         }
         let Some(outcome) = self.run(&instance).await else { return };
@@ -181,7 +181,7 @@ impl Probes {
     }
 
     /// Probes a critical instance as long as it is polled, and proposes its removal once this node
-    /// has seen it fail for long enough. The state machine decides whether its time has come.
+    /// has seen it fail for long enough. The state machine decides whether the removal is due.
     pub(super) async fn confirm(self: Arc<Self>, suspect: Suspect) {
         let share = self.share_of(&suspect.service);
         let mut streak = Streak::default();

@@ -59,7 +59,7 @@ pub(crate) async fn probe_share(node: Handle, instance_id: String, targets: Prob
     }
 }
 
-/// Leaves one task for each wanted instance. It is started again if the instance has changed.
+/// Keeps one task running for each wanted instance, and restarts it if the instance has changed.
 fn keep_running<'a, T: Clone + PartialEq + 'a>(
     tasks: &mut BTreeMap<Bytes, (T, AbortOnDropHandle<()>)>,
     wanted: impl Iterator<Item = (&'a Bytes, &'a T)>,

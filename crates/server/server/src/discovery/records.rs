@@ -28,9 +28,9 @@ use quorate_types::Rng;
 const TTL_SECONDS: u32 = 5;
 /// The largest UDP response, in bytes. It avoids fragmentation (DNS Flag Day 2020).
 const UDP_BYTES_MAX: u16 = 1_232;
-/// The most records in an answer. So many of the longest SRV records fit into a TCP message.
+/// The most records in an answer. This many of the longest SRV records fit into a TCP message.
 const RECORDS_MAX: usize = 200;
-/// The most aliases in an answer. It ends a loop.
+/// The most aliases in an answer. The limit ends loops of aliases.
 const ALIASES_MAX: usize = 8;
 
 /// Finds the instances of a service by the prefix of its namespace and its name in lower case;
@@ -189,7 +189,7 @@ fn look_up(
     };
     let is_srv_name = matches!(*labels, [_, "_tcp", "service"]);
     let (service, zone) = match *labels {
-        // Likewise. They exist for any namespace, so they reveal none.
+        // These names have names below them too. They exist for any namespace, so they reveal none.
         [] | ["service"] | ["_tcp", "service"] => return Ok(Vec::new()),
         [service, "_tcp", "service"] if service.starts_with('_') => (&service[1..], ""),
         [service, "service"] => (service, ""),

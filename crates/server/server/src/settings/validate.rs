@@ -23,7 +23,7 @@ pub struct ValidConfig {
     pub(crate) admin_listen: SocketAddr,
     pub(crate) advertise: Option<String>,
     pub(crate) peer_advertise: Option<String>,
-    /// Those that are on.
+    /// The enabled adapters.
     pub(crate) adapters: Vec<AdapterSettings>,
     pub(crate) discovery: DiscoverySettings,
     pub(crate) initial_cluster: BTreeMap<NodeId, String>,

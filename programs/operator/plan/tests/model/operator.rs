@@ -1,6 +1,6 @@
 //! The program's part in the model: it observes, and carries out actions.
 //!
-//! [`World::check`] judges each action by the true state of the world, not by the plan's view of it.
+//! [`World::check`] checks each action by the true state of the world, not by the plan's view of it.
 
 use quorate_operator_plan::{
     self as plan, Action, Cluster, Kind, Member, MemberState, Node, Object, Observed, Retained,

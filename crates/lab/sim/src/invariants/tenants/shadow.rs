@@ -463,8 +463,8 @@ impl Tenants {
         Ok(())
     }
 
-    /// Checks that a node's view judges reads like the model at its index, with one in `step` of all
-    /// tokens. A read index covers every acknowledged revocation, so no such read outlives one.
+    /// Checks that a node's view authorizes reads like the model at its index, with one in `step` of
+    /// all tokens. A read index covers every acknowledged revocation, so no such read outlives one.
     pub(crate) fn check_view(&self, node: usize, view: &View, step: usize) -> Result<(), Broken> {
         let head = view.head().expect(READABLE);
         let (_, model) = self.history.range(..=head.index).next_back().expect("it starts at zero");

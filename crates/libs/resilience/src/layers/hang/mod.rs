@@ -2,7 +2,7 @@
 //!
 //! The circuit breaker, the concurrency limit and the balancer describe each call as a [`Sent`],
 //! which recognises an expiry in all its forms, and leaves out the time that the caller took to
-//! send or read. A [`Monitor`] judges the calls of one backend, and extends one if necessary.
+//! send or read. A [`Monitor`] evaluates the calls of one backend, and extends one if necessary.
 
 mod extension;
 mod request_body;
@@ -43,7 +43,7 @@ pub enum Role {
 #[derive(Clone, Debug)]
 struct Suspecting(Arc<Monitor>);
 
-/// Judges the calls of one backend. All times are those of its clock.
+/// Evaluates the calls of one backend. All times are those of its clock.
 #[derive(Debug)]
 pub struct Monitor {
     clock: Clock,

@@ -33,7 +33,7 @@ const HELD_BYTES_MAX: usize = 4 << 20;
 pub(super) struct Multiplexer<S> {
     watches: BTreeMap<i64, Watch<S>>,
     next_id: i64,
-    /// Their headers have only a revision.
+    /// The queued responses. Their headers have only a revision.
     responses: VecDeque<WatchResponse>,
     split: Option<Split>,
     /// Whether a request for progress waits for its round.
@@ -47,9 +47,9 @@ pub(super) struct Multiplexer<S> {
 #[derive(Debug)]
 struct Watch<S> {
     _source: S,
-    /// The revision before its first one.
+    /// The revision before the watch's first one.
     after: i64,
-    /// All its changes up to this revision have arrived.
+    /// All changes of the watch up to this revision have arrived.
     passed: i64,
     omits_puts: bool,
     omits_deletions: bool,
@@ -61,10 +61,10 @@ struct Watch<S> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Notices {
     Off,
-    /// It had events in this interval, and needs none.
+    /// The watch had events in this interval, and needs no notice.
     Busy,
     Idle,
-    /// It gets one when it has passed this revision.
+    /// The watch gets a notice when it has passed this revision.
     Due(i64),
 }
 
@@ -149,7 +149,8 @@ impl<S> Multiplexer<S> {
         self.responses.push_back(WatchResponse { cancel_reason, ..refused });
     }
 
-    /// Adds a watch without an objection while the node is at `revision`, and returns its id.
+    /// Adds a watch that has no reason for rejection, while the node is at `revision`, and returns
+    /// its id.
     pub(super) fn create(&mut self, request: &WatchCreateRequest, revision: i64, source: S) -> i64 {
         let mut id = request.watch_id;
         if id == 0 {
@@ -290,7 +291,7 @@ impl<S> Multiplexer<S> {
     }
 
     /// Begins to answer a request for progress while the node is at `revision`. As in etcd, it gets no
-    /// answer without a watch, or while a watch starts in the future.
+    /// response without a watch, or while a watch starts in the future.
     pub(super) fn begin_round(&mut self, revision: i64) {
         self.is_asked = false;
         let revision = revision.max(self.sent);

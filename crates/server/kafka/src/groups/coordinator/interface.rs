@@ -1,11 +1,11 @@
-//! What goes into a coordinator, and what comes out.
+//! The inputs and outputs of a coordinator.
 
 use bytes::Bytes;
 
 use quorate_proto::kafka::v1::SaveGroupRequest;
 use quorate_types::Duration;
 
-/// Who sends a request.
+/// The sender of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// The id that the coordinator gave the member; empty if it has none yet.
@@ -19,16 +19,16 @@ pub struct Identity {
 pub struct Join {
     /// The member.
     pub identity: Identity,
-    /// Whether a new member first gets its id and then joins again, so that a lost answer leaves no
-    /// member behind (KIP-394).
+    /// Whether a new member first gets its id and then joins again, so that a lost response leaves
+    /// no member behind (KIP-394).
     pub asks_for_id: bool,
     /// The id of its client.
     pub client_id: String,
     /// The address of its client.
     pub client_host: String,
-    /// It is removed after this time without a request; 1 second to 30 minutes.
+    /// The member is removed after this time without a request; 1 second to 30 minutes.
     pub session_timeout: Duration,
-    /// How long a rebalance waits for it.
+    /// How long a rebalance waits for the member.
     pub rebalance_timeout: Duration,
     /// Its kind, such as `consumer`.
     pub protocol_type: String,
@@ -59,7 +59,7 @@ pub enum Input {
     },
     /// LeaveGroup. An instance id alone names a static member too.
     Leave(Vec<Identity>),
-    /// The coordinator's deadline may have passed. It gets no answer.
+    /// The coordinator's deadline may have passed. It gets no response.
     Tick,
 }
 
@@ -99,18 +99,18 @@ pub struct Joined {
     pub members: Vec<(Identity, Bytes)>,
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// To a join.
+    /// The response to a join.
     Joined(Joined),
-    /// To a sync: the member's assignment.
+    /// The response to a sync: the member's assignment.
     Synced(Bytes),
-    /// To a heartbeat.
+    /// The response to a heartbeat.
     Alive,
-    /// To a leave: for each member, why it was not removed.
+    /// The response to a leave: for each member, why it was not removed.
     Left(Vec<Option<Rejection>>),
-    /// To any request.
+    /// The rejection of any request.
     Rejected(Rejection),
 }
 
@@ -118,8 +118,8 @@ pub enum Answer {
 #[derive(Debug, Default)]
 pub struct Ready {
     /// Execute this, and report the new revision. If it is refused or its outcome is unknown, drop
-    /// the coordinator with its answers, and make a new one from the stored group.
+    /// the coordinator with its responses, and make a new one from the stored group.
     pub save: Option<SaveGroupRequest>,
-    /// Then deliver these answers, each for the request with that ticket.
+    /// Then deliver these responses, each for the request with that ticket.
     pub answers: Vec<(u64, Answer)>,
 }

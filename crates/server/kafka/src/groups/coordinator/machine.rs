@@ -26,9 +26,10 @@ const GATHERING: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// It waits for joins until the deadline, and in a group that was empty until `not_before`.
+    /// The group waits for joins until the deadline, and in a group that was empty until
+    /// `not_before`.
     Joining { deadline: Instant, not_before: Option<Instant> },
-    /// It waits for the assignments.
+    /// The group waits for the assignments.
     Assigning { deadline: Instant },
     /// All members have their assignments, or there are none.
     Stable,
@@ -73,7 +74,7 @@ impl Coordinator {
         this
     }
 
-    /// Takes a request, which gets exactly one answer under its ticket, now or in a later step.
+    /// Takes a request, which gets exactly one response under its ticket, now or in a later step.
     /// The save of the step before must have been [reported](Coordinator::saved).
     pub fn step(&mut self, now: Instant, ticket: u64, input: Input) -> Ready {
         let answer = match input {
@@ -104,7 +105,8 @@ impl Coordinator {
         self.revision = revision;
     }
 
-    /// When it needs a tick. `None` if the group has no members; it can then be dropped.
+    /// When the coordinator needs a tick. `None` if the group has no members; it can then be
+    /// dropped.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         let phase = match self.phase {
@@ -116,7 +118,7 @@ impl Coordinator {
         silent.map(|member| member.expires).chain(self.offered.values().copied()).chain(phase).min()
     }
 
-    /// Whether it waits for joins.
+    /// Whether the group waits for joins.
     #[must_use]
     pub const fn is_rebalancing(&self) -> bool {
         matches!(self.phase, Phase::Joining { .. })
@@ -187,7 +189,7 @@ impl Coordinator {
         if continues {
             let mut joined = self.joined(id);
             if is_new_id {
-                // The answer names the former leader, so that a restarted one does not assign.
+                // The response names the former leader, so that a restarted one does not assign.
                 (joined.leader, joined.members) = (leader, Vec::new());
                 self.save();
             }
@@ -207,7 +209,7 @@ impl Coordinator {
     fn is_unchanged(&self, former: &Member, member: &Member, has_restarted: bool) -> bool {
         let is_same = former.protocols == member.protocols;
         match self.phase {
-            // Its metadata always differs, since it has forgotten what it owned.
+            // A restarted member's metadata always differs, since it has forgotten what it owned.
             Phase::Stable if has_restarted => member.metadata(&self.head.protocol).is_some(),
             // The leader joins to get a rebalance, such as for a new topic.
             Phase::Stable => is_same && former.stored.member_id != self.head.leader,

@@ -43,7 +43,7 @@ pub(super) struct Node {
     unapplied: Vec<Entry>,
     pub(super) outcomes: BTreeMap<u64, Outcome>,
     pub(super) replies: BTreeMap<u64, Reply>,
-    /// The calls whose callers have an answer.
+    /// The calls whose callers have a response.
     pub(super) delivered: BTreeSet<u64>,
     pub(super) up: bool,
     /// This process's start.
@@ -254,7 +254,7 @@ impl World {
         node.inbox.push_back(Event::SnapshotSent { peer: to, installed });
     }
 
-    /// The process ends. Callers that wait for its calls get no answer.
+    /// The process ends. Callers that wait for its calls get no response.
     pub(super) fn crash(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(&id).expect("three nodes");
         node.up = false;

@@ -58,7 +58,7 @@ struct World {
     watches: BTreeMap<i64, Ends>,
     /// The watch whose last fragment is missing.
     fragmented: Option<i64>,
-    /// The revision at the oldest request for progress without an answer.
+    /// The revision at the oldest request for progress without a response.
     asked_at: Option<i64>,
     /// How often each notable case occurred.
     seen: BTreeMap<&'static str, usize>,
