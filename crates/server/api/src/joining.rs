@@ -29,7 +29,7 @@ pub(crate) fn admit(node: &Handle) -> Result<(), Refusal> {
     }
     let refused =
         refusal(Reason::NotLeader, "this node has joined and is catching up; use another node");
-    Err(match node.standing().0 {
+    Err(match node.leader() {
         Some(leader) => refused.with("leader_id", leader),
         None => refused,
     })

@@ -176,14 +176,14 @@ impl fmt::Debug for Reads {
 
 impl PeerReads for Reads {
     fn is_needed(&self) -> bool {
-        let (leader, lag) = self.node.standing();
+        let leader = self.node.leader();
         let me = self.shared.directory.node_id;
         let reached = leader.is_some_and(|leader| {
             let open = |link: Arc<crate::link::Link>| link.forwards.is_open();
             leader == me || self.shared.link(leader).is_some_and(open)
         });
         !reached
-            || lag > LAG_ENTRIES_MAX
+            || self.node.apply_lag() > LAG_ENTRIES_MAX
             || self.node.is_far_behind()
             || self.shared.arrivals.is_busy()
     }

@@ -283,10 +283,16 @@ impl Handle {
         self.shared.node_status()
     }
 
-    /// The leader that this node knows, and how many committed entries it has yet to apply. Cheaper
-    /// than [`Handle::status`].
-    pub fn standing(&self) -> (Option<NodeId>, u64) {
-        self.shared.standing()
+    /// The leader that this node knows. Cheaper than [`Handle::status`].
+    #[must_use]
+    pub fn leader(&self) -> Option<NodeId> {
+        self.shared.leader()
+    }
+
+    /// How many committed entries this node has yet to apply. Cheaper than [`Handle::status`].
+    #[must_use]
+    pub fn apply_lag(&self) -> u64 {
+        self.shared.apply_lag()
     }
 
     /// This node's term. Cheaper than [`Handle::status`].

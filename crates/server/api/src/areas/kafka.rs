@@ -156,7 +156,7 @@ impl Kafka<'_> {
     /// # Errors
     /// If the state cannot be read.
     pub fn brokers(self, own_address: &str) -> Result<Brokers, Refusal> {
-        let (own, raft_leader) = (self.node_id(), self.api.node.standing().0.map(|id| id.value()));
+        let (own, raft_leader) = (self.node_id(), self.api.node.leader().map(|id| id.value()));
         let request = ResolveRequest { service: NODE_SERVICE.into(), ..Default::default() };
         let instances =
             self.api.node.view().resolve(&request).map_err(|it| from_store_error(&it))?;
@@ -195,7 +195,7 @@ impl Kafka<'_> {
     #[must_use]
     pub fn coordinator_term(self) -> Option<u64> {
         let own = self.node_id();
-        let coordinates = self.api.node.standing().0?.value() == own
+        let coordinates = self.api.node.leader()?.value() == own
             || self.brokers("").is_ok_and(|brokers| brokers.leader == Some(own));
         coordinates.then(|| self.api.node.term().value())
     }

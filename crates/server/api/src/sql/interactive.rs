@@ -202,7 +202,7 @@ impl Interactive {
                         break batch;
                     }
                     // A node without a leader may be missing events.
-                    let is_live = caught_up && node.standing().0.is_some();
+                    let is_live = caught_up && node.leader().is_some();
                     if caught_up && reported.caught_up != is_live {
                         reported.caught_up = is_live;
                         send(&queue, response(Part::Progress(reported.clone()))).await?;

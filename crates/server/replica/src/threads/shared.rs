@@ -220,11 +220,15 @@ impl Shared {
         })
     }
 
-    /// The leader that this node knows, and how many committed entries it has yet to apply.
-    pub(crate) fn standing(&self) -> (Option<NodeId>, u64) {
-        let status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
-        let lag = status.commit.value().saturating_sub(self.feed.head().index.value());
-        (status.leader, lag)
+    /// The leader that this node knows.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner).leader
+    }
+
+    /// How many committed entries this node has yet to apply.
+    pub(crate) fn apply_lag(&self) -> u64 {
+        let commit = self.status.lock().unwrap_or_else(PoisonError::into_inner).commit;
+        commit.since(self.feed.head().index)
     }
 
     /// Conditions that an operator should handle.

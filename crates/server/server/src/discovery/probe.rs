@@ -212,7 +212,7 @@ impl Probes {
             return false;
         };
         let outcome = self.run(&instance).await;
-        outcome.is_none_or(|it| it.verdict == Verdict::Failing) && self.node.standing().0.is_some()
+        outcome.is_none_or(|it| it.verdict == Verdict::Failing) && self.node.leader().is_some()
     }
 
     /// Proposes the removal. Returns by how much log time it was too early; `None` if it failed.
