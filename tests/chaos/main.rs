@@ -6,8 +6,8 @@
 //! history, and prints the file and the command that checks it again. `QUORATE_CHAOS_SECONDS` and
 //! `QUORATE_CHAOS_SEED` set the duration and the seed.
 
+mod check;
 mod driver;
-mod judge;
 mod load;
 mod record;
 mod scenario;

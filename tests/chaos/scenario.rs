@@ -7,9 +7,9 @@ use quorate_sim::history::{Answer, Call, Outcome};
 use quorate_types::Rng;
 
 use crate::{
-    LIMIT, PROGRAM,
+    LIMIT, PROGRAM, check,
     driver::{Driver, Fault},
-    eventually, judge,
+    eventually,
     load::{Load, NAMES},
     record::{KeptOnFailure, Record},
 };
@@ -68,8 +68,8 @@ pub(crate) async fn run(
     listeners.abort_all();
     while listeners.join_next().await.is_some() {}
     let history = record.history();
-    judge::judge(name, &history);
-    judge::lies_are_found(name, &history);
+    check::judge(name, &history);
+    check::lies_are_found(name, &history);
 }
 
 /// Three processes that permit all kinds of faults.

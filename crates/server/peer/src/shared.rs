@@ -1,6 +1,6 @@
 //! The state that the lanes, the calls and the server side share.
 
-pub(crate) mod arrivals;
+pub(crate) mod incoming;
 pub(crate) mod pace;
 
 use std::{
@@ -23,7 +23,7 @@ use crate::{
     link::{Link, lock},
     members,
     responses::{Answers, Votes},
-    shared::{arrivals::Arrivals, pace::SnapshotPace},
+    shared::{incoming::Arrivals, pace::SnapshotPace},
 };
 use quorate_api::{Activity, Api};
 use quorate_metrics::Metrics;

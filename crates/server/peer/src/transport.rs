@@ -24,7 +24,7 @@ use crate::{
     lanes::{Lane, LaneTask},
     link::{Link, lock},
     service::PeerService,
-    shared::{PeerOptions, Shared, Started, arrivals::remove_leftovers, pace::SnapshotPace},
+    shared::{PeerOptions, Shared, Started, incoming::remove_leftovers, pace::SnapshotPace},
     snapshot::send,
 };
 use quorate_api::{Activity, Api};

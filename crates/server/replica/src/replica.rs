@@ -7,13 +7,13 @@
 mod apply_failure;
 mod batch;
 mod disk_space;
-mod duties;
 mod interface;
 mod leaving;
 mod levels;
-mod log_keeper;
+mod log_compactor;
 mod members;
 mod outage;
+mod periodic;
 mod purge;
 mod routing;
 mod state;
@@ -37,7 +37,7 @@ pub use self::{
     state::{Outage, Replica},
 };
 use self::{
-    log_keeper::LogKeeper,
+    log_compactor::LogKeeper,
     state::{Batch, Leaving, Members, Purge, Service},
     stored_log::StoredLog,
 };
@@ -167,7 +167,7 @@ impl Replica {
         }
         if let (true, Some(timer)) = (self.lessor.leading(), self.next_timer) {
             let due = now.after(timer.since(self.log_time(now)));
-            next = next.min(due.max(self.advanced_at.after(duties::ADVANCE_RETRY)));
+            next = next.min(due.max(self.advanced_at.after(periodic::ADVANCE_RETRY)));
         }
         next
     }
@@ -343,7 +343,7 @@ impl Replica {
             self.calls.finish(sequence);
         }
         for (sequence, session) in report.parked {
-            self.calls.park(sequence, session, now.after(duties::PARKED_RENEWAL_INTERVAL));
+            self.calls.park(sequence, session, now.after(periodic::PARKED_RENEWAL_INTERVAL));
         }
         for (sequence, cancellation) in report.undelivered {
             if !self.leaving.is_left_to_retry(sequence) {
@@ -378,7 +378,7 @@ impl Replica {
     }
 
     fn on_installed(&mut self, now: Instant, installed: Installed, jobs: &mut Jobs) {
-        let renew_at = now.after(duties::PARKED_RENEWAL_INTERVAL);
+        let renew_at = now.after(periodic::PARKED_RENEWAL_INTERVAL);
         let overtaken = self.calls.overtaken(&installed.waiting, renew_at);
         let message = "a snapshot replaced this node's state before the answer: retry with the same \
                      request id, or read the state";
@@ -428,12 +428,12 @@ impl Replica {
     /// timers are extended by the pause. This can only delay an expiry.
     fn notice_pause(&mut self, now: Instant) {
         let silence = now.since(self.woken_at);
-        if silence > duties::PAUSE_MIN {
+        if silence > periodic::PAUSE_MIN {
             self.applier_moved_at = now;
             self.service.unanswered_since = None;
             self.service.behind = self.service.behind.filter(|_| self.service.outage.is_some());
         }
-        if silence > duties::PAUSE_MIN && self.lessor.leading() {
+        if silence > periodic::PAUSE_MIN && self.lessor.leading() {
             tracing::warn!(pause_ms = silence.as_millis(), "the process was paused");
             self.lessor.forgive(silence);
         }

@@ -33,7 +33,7 @@ use crate::{
     link::lock,
     shared::{
         Shared,
-        arrivals::{Arrival, Key, NotEntered},
+        incoming::{Arrival, Key, NotEntered},
     },
 };
 

@@ -74,7 +74,7 @@ impl Replica {
         let lacks = self.applied < self.raft.known_commit();
         let unmoved = service.behind.filter(|&(_, applied)| applied == self.applied);
         service.behind = lacks.then(|| unmoved.unwrap_or((now, self.applied)));
-        // A leader whose state machine has stalled hands over instead (`duties.rs`).
+        // A leader whose state machine has stalled hands over instead (`periodic.rs`).
         let is_stalled = self.status.leader != Some(raft.id)
             && service.behind.is_some_and(|(since, _)| now.since(since) >= limit.max(STALL_MAX));
         let outage = match service.leaderless_since {

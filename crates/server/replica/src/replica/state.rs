@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{interface::ReplicaConfig, log_keeper::LogKeeper, stored_log::StoredLog};
+use super::{interface::ReplicaConfig, log_compactor::LogKeeper, stored_log::StoredLog};
 use crate::{
     calls::{Calls, is_internal},
     limits::{disk_space::Shortages, lag::Lag},

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::log_keeper::HELD_FACTOR;
+use super::log_compactor::HELD_FACTOR;
 use quorate_raft::{Append, Need, Restored};
 use quorate_types::LogIndex;
 

@@ -26,7 +26,7 @@ use crate::{
     start::restore::open_state,
     threads::{
         applier::{Applier, learn_members},
-        clock_watch::ClockWatch,
+        clock_monitor::ClockWatch,
         disk_guard,
         driver::Driver,
         inputs::Inputs,

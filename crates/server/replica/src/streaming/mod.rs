@@ -5,12 +5,12 @@
 //! size, returns to history when it falls behind, and never slows down writers. [`CursorCore`]
 //! decides what comes next; the simulator runs it on the same sources.
 
-mod answer;
 mod changes;
 mod cursor;
 mod events;
 mod opening;
 mod queue;
+mod response;
 mod steps;
 mod subscription;
 mod updates;

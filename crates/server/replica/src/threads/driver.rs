@@ -24,7 +24,7 @@ use crate::{
     limits::disk::Disk,
     replica::{Event, Jobs, Replica, WalJob},
     threads::{
-        clock_watch::ClockWatch,
+        clock_monitor::ClockWatch,
         shared::{ApplierJob, DriverInput, Shared},
         wal_writer::WalJobs,
     },

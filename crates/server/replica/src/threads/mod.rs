@@ -1,7 +1,7 @@
 //! The task that runs the replica, the threads that execute its jobs, and what they share.
 
 pub(crate) mod applier;
-pub(crate) mod clock_watch;
+pub(crate) mod clock_monitor;
 pub mod complete;
 pub(crate) mod disk_guard;
 pub(crate) mod driver;

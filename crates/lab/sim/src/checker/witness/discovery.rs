@@ -8,7 +8,7 @@ use crate::{
         model::expiry_min,
         ops::{End, Op},
         witness::{
-            judge::{Judge, stamp},
+            context::{Judge, stamp},
             timeline::{Timeline, Version},
         },
     },

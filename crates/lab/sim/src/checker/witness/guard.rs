@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    checker::{ops::End, witness::judge::Judge},
+    checker::{ops::End, witness::context::Judge},
     history::{Answer, Call},
 };
 

@@ -12,7 +12,7 @@ use crate::{
         describe,
         ops::{End, Op},
         witness::{
-            judge::{Judge, Stamp, stamp},
+            context::{Judge, Stamp, stamp},
             timeline::{Sight, Timeline, Version, What},
         },
     },

@@ -12,7 +12,7 @@ use crate::{
     checker::{
         ops::{End, Op},
         witness::{
-            judge::{Counter, Judge, stamp},
+            context::{Counter, Judge, stamp},
             sessions::{Sessions, says_gone},
         },
     },

@@ -6,10 +6,10 @@
 //! returned before a call is not ordered after it. It takes O(n log n). What cannot be decided
 //! from a history is not reported as a violation.
 
+mod context;
 mod discovery;
 mod events;
 mod guard;
-mod judge;
 mod keys;
 mod locks;
 mod run;

@@ -3,7 +3,7 @@
 use crate::{
     checker::{
         Report, ops,
-        witness::{discovery, events, guard, judge::Judge, keys, locks, sessions, watches},
+        witness::{context::Judge, discovery, events, guard, keys, locks, sessions, watches},
     },
     history::History,
 };

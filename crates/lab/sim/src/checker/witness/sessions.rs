@@ -9,7 +9,7 @@ use crate::{
     checker::{
         model::expiry_min,
         ops::{End, Op},
-        witness::judge::Judge,
+        witness::context::Judge,
     },
     history::{Answer, Call},
 };

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::{
     checker::{
         describe,
-        witness::{judge::Judge, keys::Change},
+        witness::{context::Judge, keys::Change},
     },
     history::{Call, Line},
 };
