@@ -40,12 +40,12 @@ struct Live {
 
 impl Source for Live {
     type Item = Change;
-    type Place = ChangePosition;
+    type Position = ChangePosition;
 
     const KIND: ReaderKind = ReaderKind::Changes;
 
-    fn number(place: ChangePosition) -> u64 {
-        place.revision.value()
+    fn number(read_position: ChangePosition) -> u64 {
+        read_position.revision.value()
     }
 
     fn history(&self, _: ChangePosition) -> Result<Piece<Self>, Error> {
@@ -58,8 +58,8 @@ impl Source for Live {
         gather(&batches, &self.filter, after, BYTES_MAX, |_| Some(None)).map(Piece::from)
     }
 
-    fn is_behind(&self, place: ChangePosition, head: &FeedHead) -> bool {
-        place.revision < head.kv_revision
+    fn is_behind(&self, read_position: ChangePosition, head: &FeedHead) -> bool {
+        read_position.revision < head.kv_revision
     }
 }
 
@@ -79,7 +79,7 @@ fn respond(update: Update<Live>) -> WatchResponse {
     };
     WatchResponse {
         events: update.items.into_iter().map(event).collect(),
-        revision: update.place.whole().value(),
+        revision: update.read_position.whole().value(),
         ..WatchResponse::default()
     }
 }

@@ -112,7 +112,7 @@ impl Context {
     }
 
     /// A client for `--wait forever`: it outlasts any outage, unless the user has set a limit.
-    pub(crate) fn patient(&self) -> Result<Client, Error> {
+    pub(crate) fn waiting_client(&self) -> Result<Client, Error> {
         let limit = self.reconnect_timeout.or(Some(Duration::MAX));
         let discover = self.up_dir.is_some();
         Ok(dial(&self.endpoints, self.client.timeout(), limit, &self.credentials, discover)?)
@@ -259,7 +259,10 @@ mod tests {
         let limits = |globals: &Globals| {
             let context = Context::from_layers(globals, &directory.path().join("nowhere"));
             let context = context.expect("valid");
-            (context.client.patience().as_secs(), context.patient().expect("valid").patience())
+            (
+                context.client.patience().as_secs(),
+                context.waiting_client().expect("valid").patience(),
+            )
         };
         let (of_streams, of_waits) = limits(&Globals::default());
         assert!(of_streams == 30 && of_waits.as_secs() > 300 * 86_400, "{of_waits:?}");

@@ -17,7 +17,7 @@ use crate::{
         common::flags::{NameOrPrefix, Prefix},
         context::Context,
         output::{
-            show::{Markers, Shown, is_heard, say},
+            show::{Markers, Shown, say, stderr_is_terminal},
             table::{self, Table, duration, optional, printable, time},
         },
     },
@@ -32,7 +32,7 @@ use quorate_proto::lock::v1::{
 use quorate_types::Duration;
 
 /// After this time without a grant, a user at a terminal sees a message.
-const PATIENCE: Duration = Duration::from_secs(1);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// `quorate lock`.
 #[derive(Debug, Subcommand)]
@@ -234,7 +234,7 @@ async fn acquire(
         owner: owner.unwrap_or_else(whoami),
         ..request
     };
-    let client = if wait.0.is_none() { context.patient()? } else { context.client.clone() };
+    let client = if wait.0.is_none() { context.waiting_client()? } else { context.client.clone() };
     let locks = client.locks();
     if command.is_empty() {
         let grant = granted(&locks, &request, locks.acquire(request.clone())).await?;
@@ -255,7 +255,7 @@ async fn granted<T>(
 ) -> Result<T, Error> {
     tokio::select! {
         grant = grant => Ok(grant?),
-        never = show_position(locks, request), if is_heard() => match never {},
+        never = show_position(locks, request), if stderr_is_terminal() => match never {},
     }
 }
 
@@ -265,7 +265,7 @@ async fn show_position(locks: &client::Locks, request: &AcquireRequest) -> Infal
         DescribeRequest { name: name.clone(), waiter_owner: request.owner.clone(), stale: true };
     let mut shown = None;
     loop {
-        sleep_until(Instant::now() + PATIENCE).await;
+        sleep_until(Instant::now() + WAIT_NOTICE_DELAY).await;
         let lock = locks.describe(describe.clone()).await.ok().and_then(|answer| answer.lock);
         // The position is known only if no other waiter has this label.
         let position = match lock.unwrap_or_default().waiters.as_slice() {

@@ -182,7 +182,7 @@ async fn await_end(
 ) -> Result<(), Error> {
     let is_default = queue.name() == Queue::default().name();
     let flag = if is_default { String::new() } else { format!(" --queue {}", queue.name()) };
-    let sagas = Sagas::new(&context.patient()?, queue);
+    let sagas = Sagas::new(&context.waiting_client()?, queue);
     let description = match timeout(limit, sagas.wait(id)).await {
         Ok(ended) => ended,
         Err(_) => sagas.describe(id).await,

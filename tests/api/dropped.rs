@@ -208,13 +208,13 @@ async fn each_setting_of_the_client_has_a_result_for_zero_and_for_its_largest_va
         assert_eq!(builder.build().expect_err("no call could work").code(), Code::InvalidArgument);
     }
     let longest = builder().timeout(max).patience(max).connect_timeout(max).build().expect("built");
-    let impatient = builder().patience(zero).build().expect("built");
+    let no_reconnect = builder().patience(zero).build().expect("built");
     longest
         .groups()
         .create(Group { name: "work".into(), ..Default::default() })
         .await
         .expect("created");
-    for client in [&longest, &impatient, &impatient.with_timeout(max)] {
+    for client in [&longest, &no_reconnect, &no_reconnect.with_timeout(max)] {
         let guard = client.locks().lock("jobs").wait(max).await.expect("granted");
         guard.release().await.expect("released");
         client.events().append(Append::to("s").event("Made", "")).await.expect("appended");
@@ -224,7 +224,7 @@ async fn each_setting_of_the_client_has_a_result_for_zero_and_for_its_largest_va
     }
     longest.with_timeout(zero).kv().get("k").await.expect_err("it has no time");
 
-    let client = &impatient;
+    let client = &no_reconnect;
     let (lock, register) =
         (|| client.locks().lock("l"), || client.discovery().register("web", "h:1"));
     let mut refusals = vec![lock().lock_delay(max).await.err()];

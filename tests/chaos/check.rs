@@ -9,7 +9,7 @@ use quorate_sim::{
 const STEPS: u64 = 50_000_000;
 
 /// Checks a history; the test fails unless both checkers find it legal.
-pub(crate) fn judge(name: &str, history: &History) {
+pub(crate) fn check_history(name: &str, history: &History) {
     let (log, search) = verdicts(history);
     println!("{name}: {:?}", log.counts);
     let both = [("the log witness", log), ("the black box", search)];

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::{LIMIT, record::Record};
 
 /// The time limit for requests to a node that may be broken.
-const PATIENCE: Duration = Duration::from_secs(2);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A fault of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -148,7 +148,7 @@ impl<'a> Driver<'a> {
     async fn transfer(&mut self) {
         let target_id = self.someone();
         self.record.note(Some(target_id), "leadership is handed to it");
-        let cluster = self.cluster.client().with_timeout(PATIENCE).cluster();
+        let cluster = self.cluster.client().with_timeout(WAIT_TIMEOUT).cluster();
         let request = TransferLeadershipRequest { target_id };
         if cluster.transfer_leadership(request).await.is_ok() {
             self.count(Fault::Transfer);
@@ -245,7 +245,7 @@ impl<'a> Driver<'a> {
     async fn break_link(&mut self, id: u64, fault: LinkFault, lease: Duration) {
         let words = format!("{:?}", WithoutDefaults(&fault));
         // A starting node may not respond yet; then there is no fault this time.
-        let asked = timeout(PATIENCE, self.cluster.break_link(id, fault, lease)).await;
+        let asked = timeout(WAIT_TIMEOUT, self.cluster.break_link(id, fault, lease)).await;
         if matches!(asked, Ok(Ok(_))) {
             self.record.note(Some(id), format!("link fault for {lease:?}: {words}"));
         }
@@ -271,9 +271,9 @@ impl<'a> Driver<'a> {
         if self.rng.below(2) == 0 {
             return any;
         }
-        let cluster = self.cluster.client_at(any).with_timeout(PATIENCE).cluster();
+        let cluster = self.cluster.client_at(any).with_timeout(WAIT_TIMEOUT).cluster();
         let status = cluster.status(StatusRequest { local: true });
-        let leader = timeout(PATIENCE, status).await.ok().and_then(Result::ok);
+        let leader = timeout(WAIT_TIMEOUT, status).await.ok().and_then(Result::ok);
         leader.map(|status| status.leader_id).filter(|id| *id > 0).unwrap_or(any)
     }
 
@@ -317,7 +317,7 @@ impl<'a> Driver<'a> {
         };
         let mut sum = 0;
         for id in self.cluster.ids() {
-            if let Ok(Ok(faults)) = timeout(PATIENCE, self.cluster.link_faults(id)).await {
+            if let Ok(Ok(faults)) = timeout(WAIT_TIMEOUT, self.cluster.link_faults(id)).await {
                 sum += faults.counts.iter().map(effect).sum::<u64>();
             }
         }

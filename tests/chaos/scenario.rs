@@ -68,7 +68,7 @@ pub(crate) async fn run(
     listeners.abort_all();
     while listeners.join_next().await.is_some() {}
     let history = record.history();
-    check::judge(name, &history);
+    check::check_history(name, &history);
     check::lies_are_found(name, &history);
 }
 

@@ -127,7 +127,7 @@ fn a_closed_pipe_does_not_change_the_verdict() {
 }
 
 #[test]
-fn several_files_and_standard_input_are_judged_and_the_worst_counts() {
+fn several_files_and_standard_input_are_checked_and_the_worst_counts() {
     let legal = histories().join("queue.jsonl").display().to_string();
     let illegal = histories().join("jepsen-illegal.log");
     let mut child = Command::new(env!("CARGO_BIN_EXE_quorate"))

@@ -58,7 +58,7 @@ fn read(file: &Path) -> (History, Label) {
     (history, Label::read(&label))
 }
 
-fn judge(history: &History) -> [Report; 2] {
+fn check_both(history: &History) -> [Report; 2] {
     [witness(history), black_box(history, &mut Budget::steps(STEPS))]
 }
 
@@ -68,7 +68,7 @@ fn every_verdict_agrees_with_its_label() {
     for file in files() {
         let (history, label) = read(&file);
         let name = file.display();
-        let [seen, searched] = judge(&history);
+        let [seen, searched] = check_both(&history);
         let both = seen.clone().with(searched.clone());
         assert_eq!(both.verdict, label.verdict, "{name}: {:#?}", both.findings);
         match label.verdict {
@@ -95,7 +95,7 @@ fn every_verdict_agrees_with_its_label() {
 fn what_is_found_names_the_call_and_what_would_have_been_legal() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/histories");
     let (history, _) = read(&folder.join("register-stale-read.jsonl"));
-    let [_, searched] = judge(&history);
+    let [_, searched] = check_both(&history);
     let found = &searched.findings[0];
     for part in ["keys x", "client 3", "get x answered \"1\""] {
         assert!(found.message.contains(part), "{}", found.message);
@@ -133,7 +133,7 @@ fn the_examples_of_the_document_are_what_it_says() {
         let text = if block.starts_with("text") { format!("INFO{text}") } else { text.to_owned() };
         let history = History::read(text.as_bytes()).expect("an example reads");
         check_form(&history).expect("an example is well formed");
-        let [seen, searched] = judge(&history);
+        let [seen, searched] = check_both(&history);
         verdicts.push(seen.with(searched).verdict);
     }
     assert_eq!(verdicts, [Verdict::Illegal, Verdict::Legal, Verdict::Legal]);

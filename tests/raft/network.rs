@@ -347,9 +347,9 @@ impl Network {
 
     /// Sends the snapshots that a leader has requested, whole and at once.
     pub(crate) fn send_snapshots(&mut self, id: u64) -> bool {
-        let owed = std::mem::take(&mut self.node_mut(n(id)).snapshots);
-        let any = !owed.is_empty();
-        for SendSnapshot { to, term } in owed {
+        let pending = std::mem::take(&mut self.node_mut(n(id)).snapshots);
+        let any = !pending.is_empty();
+        for SendSnapshot { to, term } in pending {
             let disk = &self.node(id).disk;
             let (start, membership) = (disk.applied, disk.membership.clone());
             let snapshot = Snapshot { start, membership, state: disk.state.clone() };

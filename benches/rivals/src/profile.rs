@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_is_judged_by_its_stack_and_a_program_by_its_function() {
+    fn the_kernel_is_classified_by_its_stack_and_a_program_by_its_function() {
         let script = "a 7\n\tffffffff81 memcpy\n\tffffffff82 tcp_sendmsg\n\t1f h2::x\n\n \
                       b 8\n\t2f prost::encode\n\t3f h2::x\n\nc 9\n\t2f h2::x\n\nwal-1 8\n\t2f memcpy\n";
         let counts = count(script, &[vec![7], vec![8], vec![]]);

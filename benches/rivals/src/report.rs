@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_of_ratios_is_judged_and_not_the_ratio_of_medians() {
+    fn the_median_of_ratios_counts_and_not_the_ratio_of_medians() {
         let lucky = report(&[100.0, 30.0, 25.0], &[10.0, 20.0, 20.0]);
         let row = lucky.row(Cell::Rate(Workload::Put, 64));
         assert_eq!(

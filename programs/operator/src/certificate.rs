@@ -92,7 +92,7 @@ mod tests {
         let [(_, new_ca), _, (_, node), (_, key)] = issue(&names, &plan(later), kept).unwrap();
         let is_good = |ca: &str, host: &str, at| {
             let own = (node.as_bytes(), key.as_bytes());
-            quorate_net::is_good_for(ca.as_bytes(), own, host, Duration::from_secs(at))
+            quorate_net::is_valid_for(ca.as_bytes(), own, host, Duration::from_secs(at))
         };
         assert_ne!(old_ca, new_ca);
         assert!(is_good(&old_ca, &names.host(8), later));

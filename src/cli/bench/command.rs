@@ -13,7 +13,7 @@ use crate::cli::{
         put_stream,
     },
     context::Context,
-    output::show::{is_heard, say},
+    output::show::{say, stderr_is_terminal},
 };
 use quorate_client::Client;
 use quorate_harness::load::{ClientFailed, Drive};
@@ -138,7 +138,7 @@ impl OneCommand {
 /// Begins a run that reports its progress. Ctrl-C ends it early; the report is still printed.
 fn begin(load: &Load) -> Drive {
     let mut drive = Drive::new(load.duration, load.count);
-    if is_heard() {
+    if stderr_is_terminal() {
         drive.report_progress(|time, done| {
             say(&format!("{:4}s  {done} operations", time.as_secs()))
         });

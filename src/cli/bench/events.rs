@@ -127,9 +127,9 @@ async fn follow(
             }
             None => {}
         }
-        let patience = give_up_at.unwrap_or_else(|| Instant::now() + DELIVERY_LIMIT * 360);
+        let deadline = give_up_at.unwrap_or_else(|| Instant::now() + DELIVERY_LIMIT * 360);
         let delivered = tokio::select! {
-            delivered = timeout_at(patience, subscription.next()) => delivered,
+            delivered = timeout_at(deadline, subscription.next()) => delivered,
             _ = written.changed(), if give_up_at.is_none() => continue,
         };
         match delivered {

@@ -10,7 +10,7 @@ use crate::cli::{
         options::{GetArgs, PutArgs, Run},
         report::Report,
     },
-    output::show::{is_heard, say},
+    output::show::{say, stderr_is_terminal},
 };
 use quorate_client::{Client, Range};
 use quorate_harness::load::{Drive, Worker};
@@ -59,7 +59,7 @@ pub(super) async fn verified(
     report: Report,
     results: Vec<(u64, Vec<u64>)>,
 ) -> Result<Report, Error> {
-    if is_heard() {
+    if stderr_is_terminal() {
         say("reading all acknowledged writes back");
     }
     let mut counts = Counts::default();

@@ -63,7 +63,7 @@ enum Oracle {
 
 /// A checked history in its JSON form.
 #[derive(Serialize)]
-struct Judged<'a> {
+struct CheckedFile<'a> {
     file: String,
     #[serde(flatten)]
     report: &'a Report,
@@ -93,21 +93,21 @@ impl CheckArgs {
     }
 
     fn check(&self, file: &Input, history: &History, show: Show) -> Result<u8, Error> {
-        let report = self.judge(history);
+        let report = self.check_history(history);
         let html = self.draw(file, history, &report)?;
-        let judged = Judged { file: file.to_string(), report: &report, html };
+        let checked = CheckedFile { file: file.to_string(), report: &report, html };
         let json = |pretty: bool| {
             let text = if pretty {
-                serde_json::to_string_pretty(&judged)
+                serde_json::to_string_pretty(&checked)
             } else {
-                serde_json::to_string(&judged)
+                serde_json::to_string(&checked)
             };
             text.expect("a report is plain data")
         };
         let shown = match show.format {
             OutputFormat::Json => show.line(&json(self.files.len() == 1)),
             OutputFormat::Jsonl | OutputFormat::ProtoJson => show.line(&json(false)),
-            OutputFormat::Table | OutputFormat::Csv => self.print(&judged, show),
+            OutputFormat::Table | OutputFormat::Csv => self.print(&checked, show),
         };
         shown.or_else(Error::unless_closed)?;
         Ok(match report.verdict {
@@ -118,7 +118,7 @@ impl CheckArgs {
     }
 
     #[expect(clippy::disallowed_methods, reason = "a person's limit of time")]
-    fn judge(&self, history: &History) -> Report {
+    fn check_history(&self, history: &History) -> Report {
         let end = std::time::Instant::now() + self.time_limit;
         let mut budget = Budget::until(|| std::time::Instant::now() >= end);
         match self.oracle {
@@ -156,14 +156,14 @@ impl CheckArgs {
         }
     }
 
-    fn print(&self, judged: &Judged<'_>, show: Show) -> Result<(), Error> {
-        let report = judged.report;
+    fn print(&self, checked: &CheckedFile<'_>, show: Show) -> Result<(), Error> {
+        let report = checked.report;
         let verdict = match report.verdict {
             Verdict::Legal => "legal",
             Verdict::Illegal => "illegal",
             Verdict::Unknown => "unknown",
         };
-        show.line(&format!("{}: {verdict}", printable(&judged.file)))?;
+        show.line(&format!("{}: {verdict}", printable(&checked.file)))?;
         show.line(&format!("  {}", counted(&report.counts)))?;
         let mut table = Table::new(&["  PART", "OPERATIONS", "VERDICT"]);
         let (mut legal, mut shown) = (0, 0);
@@ -205,7 +205,7 @@ impl CheckArgs {
         if more > 0 {
             show.line(&format!("  and {more} more"))?;
         }
-        if let Some(html) = &judged.html {
+        if let Some(html) = &checked.html {
             show.line(&format!("  timeline: {html}"))?;
         }
         Ok(())

@@ -183,7 +183,7 @@ impl Progress {
 
     /// Shows that this much is done.
     pub(crate) fn show(&mut self, done: u64, text: impl FnOnce() -> String) {
-        if done >= self.shown + self.step && is_heard() {
+        if done >= self.shown + self.step && stderr_is_terminal() {
             self.shown = done;
             say_over(&text());
         }
@@ -218,7 +218,7 @@ impl Drop for Progress {
 }
 
 /// Whether standard error is a terminal.
-pub(crate) fn is_heard() -> bool {
+pub(crate) fn stderr_is_terminal() -> bool {
     io::stderr().is_terminal()
 }
 

@@ -40,7 +40,7 @@ use quorate_types::{Duration, Rng};
 const RUN_MAX: Duration = Duration::from_secs(600);
 
 /// The time limit for conditions, in simulated time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The minimum latency of messages, and the default maximum.
 const LATENCY_MIN: Duration = Duration::from_millis(1);
@@ -262,9 +262,9 @@ async fn pause(span: Duration) {
     sleep_until(Instant::now() + span).await;
 }
 
-/// Waits for a future for at most [`PATIENCE`].
+/// Waits for a future for at most [`WAIT_TIMEOUT`].
 async fn soon<T>(what: &str, coming: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, coming).await.unwrap_or_else(|_| panic!("{what}: not in time"))
+    timeout(WAIT_TIMEOUT, coming).await.unwrap_or_else(|_| panic!("{what}: not in time"))
 }
 
 impl World {

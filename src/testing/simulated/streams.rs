@@ -24,7 +24,7 @@ async fn watch_all(client: &Client) -> KvWatch {
     watch.expect("it starts at a given revision")
 }
 
-fn patient(client: Client) -> Client {
+fn with_long_timeout(client: Client) -> Client {
     client.with_timeout(TRIED)
 }
 
@@ -82,11 +82,12 @@ async fn subscribe_events(client: Client) -> u64 {
 /// Runs writers and readers during `faults`; everything must arrive once and in order.
 async fn readers_miss_nothing(world: World, faults: impl AsyncFnOnce(&World)) {
     world.leader(&[]).await;
-    let other = || patient(world.client_of(world.ids().collect::<Vec<_>>().into_iter().rev()));
-    let keys = tokio::spawn(write_keys(patient(world.client())));
+    let other =
+        || with_long_timeout(world.client_of(world.ids().collect::<Vec<_>>().into_iter().rev()));
+    let keys = tokio::spawn(write_keys(with_long_timeout(world.client())));
     let watch = tokio::spawn(watch_keys(other()));
     let events = tokio::spawn(append_events(other()));
-    let subscription = tokio::spawn(subscribe_events(patient(world.client())));
+    let subscription = tokio::spawn(subscribe_events(with_long_timeout(world.client())));
     faults(&world).await;
     let written = soon("the puts", keys).await.expect("no panic");
     let (seen, breaks) = soon("the watch", watch).await.expect("no panic");
@@ -133,8 +134,8 @@ fn readers_at_a_node_that_is_cut_off_from_its_peers_get_the_rest_when_it_is_back
     simulate(Setup::new(13, 3), async |world: World| {
         world.leader(&[]).await;
         let at = 3;
-        let readers = [tokio::spawn(watch_keys(patient(world.client_of([at]))))];
-        let writer = tokio::spawn(write_keys(patient(world.client_of([1, 2]))));
+        let readers = [tokio::spawn(watch_keys(with_long_timeout(world.client_of([at]))))];
+        let writer = tokio::spawn(write_keys(with_long_timeout(world.client_of([1, 2]))));
         for _ in 0..3 {
             world.isolate(at);
             pause(Duration::from_secs(4)).await;
@@ -154,7 +155,8 @@ fn readers_at_a_node_that_is_cut_off_from_its_peers_get_the_rest_when_it_is_back
 fn no_reader_has_caught_up_at_a_node_that_is_cut_off() {
     simulate(Setup::new(16, 3), async |world: World| {
         world.leader(&[]).await;
-        let (reader, writer) = (patient(world.client_of([3])), patient(world.client_of([1, 2])));
+        let (reader, writer) =
+            (with_long_timeout(world.client_of([3])), with_long_timeout(world.client_of([1, 2])));
         let write = async |n: u64| {
             writer.kv().set(format!("k/{n}"), "v").await.expect("a majority is there");
             writer.events().append(event(n)).await.expect("a majority is there");
@@ -230,7 +232,7 @@ fn a_node_that_drains_hands_its_readers_and_callers_over() {
 fn a_reader_that_was_away_beyond_a_compaction_is_notified_and_gets_no_gap() {
     simulate(Setup::new(15, 3), async |world: World| {
         world.leader(&[]).await;
-        let (reader, writer) = (patient(world.client_of([1])), world.client_of([2, 3]));
+        let (reader, writer) = (with_long_timeout(world.client_of([1])), world.client_of([2, 3]));
         let mut watch = watch_all(&reader).await;
         writer.kv().set("k/0", "seen").await.expect("put");
         let seen = loop {

@@ -63,7 +63,8 @@ fn run(seed: u64, count: u64) -> Vec<String> {
             .collect();
         let lockers: Vec<_> =
             (0..2).map(|n| tokio::spawn(lock(client(n + 1), stop.clone()))).collect();
-        let subscription = tokio::spawn(subscribe(client(2).with_timeout(PATIENCE), stop.clone()));
+        let subscription =
+            tokio::spawn(subscribe(client(2).with_timeout(WAIT_TIMEOUT), stop.clone()));
         faults(&world, rng, count).await;
         world.leader(&[]).await;
         stop.cancel();

@@ -80,8 +80,8 @@ async fn other_zones_get_shards_only_while_the_preferred_one_cannot(client: &Cli
 }
 
 async fn a_silent_owner_and_a_broken_lock_lose_their_tokens(client: &Client) {
-    let impatient = ShardSet { hand_over_timeout: span(1, 0), ..settings("silent", 1) };
-    let set = Set::define(client, impatient).await;
+    let short_hand_over = ShardSet { hand_over_timeout: span(1, 0), ..settings("silent", 1) };
+    let set = Set::define(client, short_hand_over).await;
     set.join("a", "", 1).await;
     let first = set.one(State::Owned).await;
     let name = set.lock(&first).name;
@@ -101,8 +101,8 @@ async fn a_silent_owner_and_a_broken_lock_lose_their_tokens(client: &Client) {
 }
 
 async fn shards_wait_for_their_member_during_the_grace(client: &Client) {
-    let patient = ShardSet { restart_grace: span(600, 0), ..settings("grace", 4) };
-    let set = Set::define(client, patient.clone()).await;
+    let long_grace = ShardSet { restart_grace: span(600, 0), ..settings("grace", 4) };
+    let set = Set::define(client, long_grace.clone()).await;
     let session = set.join("a", "", 1).await;
     set.join("b", "", 1).await;
     let before = set.settle(&[("a", 2), ("b", 2)]).await;
@@ -114,7 +114,7 @@ async fn shards_wait_for_their_member_during_the_grace(client: &Client) {
         assert_eq!(old.owner, new.owner);
         assert_eq!(new.fencing_token > old.fencing_token, old.owner == "a", "{old:?} {new:?}");
     }
-    Set::define(client, ShardSet { restart_grace: span(0, 0), ..patient }).await;
+    Set::define(client, ShardSet { restart_grace: span(0, 0), ..long_grace }).await;
     set.close(session).await;
     set.settle(&[("b", 4)]).await;
 }

@@ -233,7 +233,7 @@ async fn prepare(purges: bool) -> (Cluster, BTreeMap<u64, Files>, BTreeMap<u64, 
 }
 
 /// Starts all nodes, and returns the outcome for the damaged one.
-async fn judge(cluster: &mut Cluster, damaged: u64, case: &str) -> &'static str {
+async fn classify_recovery(cluster: &mut Cluster, damaged: u64, case: &str) -> &'static str {
     let logged = cluster.log(damaged).len();
     // The only node with all entries comes last.
     for id in [damaged, BEHIND, LEADER + FOLLOWER - damaged] {
@@ -300,7 +300,7 @@ async fn run_matrix(purges: bool) {
         }
         spoil(&cluster.data_dir(id).join(name), damage, &older[&id][name]);
         let case = format!("{name} of node {id}: {damage:?}");
-        println!("{case}: it {}", judge(&mut cluster, id, &case).await);
+        println!("{case}: it {}", classify_recovery(&mut cluster, id, &case).await);
         if purges {
             eventually(
                 &format!("the events and the end of the erasure after {case}"),

@@ -40,10 +40,10 @@ pub(super) async fn streams_end_without_a_leader_and_only_hasleader_gets_that_te
     cluster: &mut Cluster,
 ) {
     let survivor = cluster.wait_for_leader().await;
-    let patient = Etcd::at(cluster, survivor);
-    let demanding = patient.with("hasleader", "true");
+    let tolerant = Etcd::at(cluster, survivor);
+    let demanding = tolerant.with("hasleader", "true");
     // A stream without a watch ends too.
-    let (mut empty, mut watching) = (patient.watches().await, demanding.watches().await);
+    let (mut empty, mut watching) = (tolerant.watches().await, demanding.watches().await);
     watching.create(watch("leaderless")).await.expect("it is created");
     for id in cluster.ids().into_iter().filter(|id| *id != survivor) {
         cluster.kill(id).await;

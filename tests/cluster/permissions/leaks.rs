@@ -32,7 +32,7 @@ async fn the_leaks_of_other_systems_are_closed() {
     cases! {
         a_watch_needs_read_also_for_history(&tenants, &writer);
         a_range_lies_wholly_in_the_grants(&tenants);
-        compares_and_both_branches_are_judged(&tenants);
+        compares_and_both_branches_are_authorized(&tenants);
         old_values_and_counts_need_read(&writer);
         another_users_session_is_like_a_missing_one(&tenants, &colleague);
         a_session_shows_its_keys_only_to_its_user(&tenants, &colleague);
@@ -40,7 +40,7 @@ async fn the_leaks_of_other_systems_are_closed() {
         a_request_id_belongs_to_its_user(&tenants, &colleague);
         a_request_id_cannot_use_another_users_session(&tenants, &colleague);
         a_put_stream_belongs_to_its_user(&tenants, &colleague);
-        each_event_is_judged_by_its_own_stream(&tenants);
+        each_event_is_authorized_by_its_own_stream(&tenants);
         checks_and_conditions_need_read(&tenants, &writer);
         reads_and_groups_over_all_streams_need_all_streams(&tenants);
         sql_needs_read_on_the_streams_behind_a_name(&tenants);
@@ -94,7 +94,7 @@ async fn a_range_lies_wholly_in_the_grants(tenants: &Tenants) {
     assert_eq!(count(tenants, "key:'shop2'").await, 1);
 }
 
-async fn compares_and_both_branches_are_judged(tenants: &Tenants) {
+async fn compares_and_both_branches_are_authorized(tenants: &Tenants) {
     for part in [
         "compare<key:'vault/key' operator:OPERATOR_GREATER value:'m'>",
         "compare<key:'shop/' range_end:'vault0' operator:OPERATOR_EQUAL version:0>",
@@ -206,7 +206,7 @@ async fn a_put_stream_belongs_to_its_user(tenants: &Tenants, colleague: &Caller)
     assert_eq!(count(tenants, "key:'vault/mixed'").await, 0);
 }
 
-async fn each_event_is_judged_by_its_own_stream(tenants: &Tenants) {
+async fn each_event_is_authorized_by_its_own_stream(tenants: &Tenants) {
     let append = |to| format!("stream:'shop/a' events<type:'T'> events<type:'T' stream:'{to}'>");
     tenants.shop.is_denied("event/Append", &append("vault/b")).await;
     for stream in ["stream:'shop/a'", "stream:'vault/b'"] {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate::testing::Cluster;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_money_appears_or_disappears_while_ten_leaders_are_killed() {
@@ -16,7 +16,8 @@ async fn no_money_appears_or_disappears_while_ten_leaders_are_killed() {
     let bank = example::Bank::open(&cluster.client()).await.expect("the accounts are opened");
     let mut running = bank.start();
     let last = bank.survive(&mut cluster, 10).await.expect("all transfers are requested");
-    let totals = timeout(PATIENCE, bank.settled(last)).await.expect("all transfers end in time");
+    let totals =
+        timeout(WAIT_TIMEOUT, bank.settled(last)).await.expect("all transfers end in time");
     let totals = totals.expect("the view can be read");
     assert!(totals.completed > 0 && totals.failed > 0, "{totals:?}");
     bank.check().await.expect("all money is there");

@@ -211,8 +211,8 @@ async fn an_instance_comes_back_when_a_client_deregisters_it_and_goes_with_its_h
         ..Default::default()
     };
     discovery.deregister(gone).await.expect("behind its back");
-    let standing = timeout(LIMIT, registration.changed()).await.expect("it comes back");
-    assert!(matches!(standing, RegistrationState::Registered { again: 1 }), "{standing:?}");
+    let state = timeout(LIMIT, registration.changed()).await.expect("it comes back");
+    assert!(matches!(state, RegistrationState::Registered { again: 1 }), "{state:?}");
     let after = instances(&client).await;
     assert_eq!(after.len(), 1);
     assert_eq!(after[0].metadata, before[0].metadata);

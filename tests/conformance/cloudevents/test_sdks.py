@@ -10,7 +10,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 from cloudevents.core.bindings.http import HTTPMessage, to_binary_event, to_structured_event
 from cloudevents.core.formats.json import JSONFormat
 from cloudevents.core.v1.event import CloudEvent
-from nodes import PATIENCE, Nodes
+from nodes import TIMEOUT, Nodes
 
 PAYLOADS = [
     ("application/json", {"total": 12.5, "items": ["é", None]}),
@@ -47,7 +47,7 @@ def content(event):
 
 def javascript(*arguments, text):
     command = ["node", "sdk.js", *arguments]
-    return subprocess.check_output(command, input=text, text=True, timeout=PATIENCE).splitlines()
+    return subprocess.check_output(command, input=text, text=True, timeout=TIMEOUT).splitlines()
 
 
 class Sdks(unittest.TestCase):
@@ -61,7 +61,7 @@ class Sdks(unittest.TestCase):
 
     def post(self, message):
         request = Request(self.url(), message.body, message.headers, method="POST")
-        with build_opener(ProxyHandler({})).open(request, timeout=PATIENCE) as response:
+        with build_opener(ProxyHandler({})).open(request, timeout=TIMEOUT) as response:
             return int(response.headers["quorate-appended"])
 
     def exported(self):

@@ -20,8 +20,8 @@ import (
 	"time"
 )
 
-// patience limits each wait for nodes. It is long, because a busy machine must not fail a test.
-const patience = time.Minute
+// waitTimeout limits each wait for nodes. It is long, because a busy machine must not fail a test.
+const waitTimeout = time.Minute
 
 // XDSName is in the certificate of the nodes. No DNS server knows it.
 const XDSName = "xds.test"
@@ -172,7 +172,7 @@ func (c *Cluster) Endpoints() []string {
 
 // WaitLeader returns the leader once all nodes that are neither stopped nor paused are ready and follow it.
 func (c *Cluster) WaitLeader() (*Node, error) {
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	for {
 		for _, node := range c.Nodes {
 			if err := node.crash(); err != nil {

@@ -90,7 +90,7 @@ func (n *Node) Start() error {
 // Stop lets the node drain, and waits for its end. It kills a node that does not end.
 func (n *Node) Stop() {
 	n.Resume()
-	defer time.AfterFunc(patience, n.Kill).Stop()
+	defer time.AfterFunc(waitTimeout, n.Kill).Stop()
 	n.end(syscall.SIGTERM)
 }
 

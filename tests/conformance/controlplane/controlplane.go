@@ -134,7 +134,7 @@ func (p *Plane) Open(ctx context.Context, method, path, body string) (io.ReadClo
 
 // Call sends a request, and decodes the response into result unless that is nil.
 func (p *Plane) Call(method, path, body string, result any) error {
-	ctx, cancel := context.WithTimeout(context.Background(), rig.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), rig.Timeout)
 	defer cancel()
 	response, err := p.Open(ctx, method, path, body)
 	if err != nil {

@@ -113,7 +113,7 @@ func (p *pair) compareRandom(g *generator, count int) (sent int) {
 
 func (p *pair) startWatch(create *pb.WatchCreateRequest) {
 	etcd, quorate := p.etcd.watch(create), p.quorate.watch(create)
-	p.watches = append(p.watches, func() { p.judge(call{watch, create}, etcd(), quorate()) })
+	p.watches = append(p.watches, func() { p.compareOutcomes(call{watch, create}, etcd(), quorate()) })
 }
 
 func (p *pair) finishWatches(g *generator) {
@@ -151,10 +151,10 @@ func (p *pair) compare(c call) (outcome, bool) {
 		}
 	}
 	etcd := send(p.etcd, c)
-	return etcd, p.judge(c, etcd, quorate)
+	return etcd, p.compareOutcomes(c, etcd, quorate)
 }
 
-func (p *pair) judge(c call, etcd, quorate outcome) bool {
+func (p *pair) compareOutcomes(c call, etcd, quorate outcome) bool {
 	p.outcomes[fmt.Sprint(c.name, " ", etcd.code, " ", etcd.text)]++
 	for _, o := range []outcome{etcd, quorate} {
 		if o.code == codes.Unavailable || o.code == codes.DeadlineExceeded || o.code == codes.Canceled {

@@ -134,7 +134,7 @@ func connect(t *testing.T, url string) server {
 
 // overGRPC treats each method as a stream with one request, which is the same on the wire.
 func (s server) overGRPC(c call) (o outcome) {
-	ctx, cancel := context.WithTimeout(context.Background(), rig.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), rig.Timeout)
 	defer cancel()
 	stream, err := s.connection.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, "/etcdserverpb."+c.name)
 	if err != nil {
@@ -156,7 +156,7 @@ func (s server) overGRPC(c call) (o outcome) {
 
 func (s server) overJSON(c call) (o outcome) {
 	format := protojson.MarshalOptions{UseProtoNames: true}
-	reply, err := (&http.Client{Timeout: rig.Patience}).Post(s.url+"/v3/"+c.path, "application/json", strings.NewReader(format.Format(c.request)))
+	reply, err := (&http.Client{Timeout: rig.Timeout}).Post(s.url+"/v3/"+c.path, "application/json", strings.NewReader(format.Format(c.request)))
 	if err != nil {
 		return outcome{code: codes.Unavailable, text: err.Error()}
 	}
@@ -192,7 +192,7 @@ func (s server) overJSON(c call) (o outcome) {
 // watch starts a watch. The function that it returns reads all events until now, and cancels the watch.
 func (s server) watch(create *pb.WatchCreateRequest) (finish func() outcome) {
 	ctx, cancel := context.WithCancel(context.Background())
-	defer time.AfterFunc(rig.Patience, cancel).Stop()
+	defer time.AfterFunc(rig.Timeout, cancel).Stop()
 	var created *pb.WatchResponse
 	stream, err := pb.NewWatchClient(s.connection).Watch(ctx)
 	if err == nil {
@@ -201,7 +201,7 @@ func (s server) watch(create *pb.WatchCreateRequest) (finish func() outcome) {
 	}
 	return func() (o outcome) {
 		defer cancel()
-		defer time.AfterFunc(rig.Patience, cancel).Stop()
+		defer time.AfterFunc(rig.Timeout, cancel).Stop()
 		if err != nil {
 			return failure(err)
 		}

@@ -13,7 +13,7 @@ from confluent_kafka import Producer
 
 from brokers import Brokers
 from flink import Flink
-from nodes import PATIENCE, eventually
+from nodes import TIMEOUT, eventually
 
 ROOT = Path("../../..")
 RECORDED = ROOT / "crates/libs/sql/tests/engines/flink"
@@ -67,7 +67,7 @@ class Scripts(unittest.TestCase):
         producer = Producer({"bootstrap.servers": self.nodes.servers})
         for n, key in enumerate([None, "", "größe"]):
             producer.produce("parts", json.dumps({"window_start": n, "headers": "h"}), key, n % 2)
-        self.assertEqual(producer.flush(PATIENCE), 0)
+        self.assertEqual(producer.flush(TIMEOUT), 0)
         streams |= {name: [{"id": n}] for n, name in enumerate(["a.1", "a.2", "ab"])}
         for stream, rows in streams.items():
             self.append(stream, rows)

@@ -15,7 +15,7 @@ from collections import Counter
 from pathlib import Path
 
 from brokers import JAVA, Brokers
-from nodes import PATIENCE, PROGRAM, eventually
+from nodes import PROGRAM, TIMEOUT, eventually
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 CLIENTS = {
@@ -28,7 +28,7 @@ CLIENTS = {
 
 def run(command, text="", **options):
     ended = subprocess.run(
-        command, input=text, capture_output=True, text=True, timeout=2 * PATIENCE, **options
+        command, input=text, capture_output=True, text=True, timeout=2 * TIMEOUT, **options
     )
     assert ended.returncode == 0, f"{command[-5:]}: {ended.stderr[-3000:]}"
     return ended
@@ -144,7 +144,7 @@ class Clients(unittest.TestCase):
         folder, servers = self.secured()
 
         def quorate(line):
-            return run([PROGRAM, f"--timeout={PATIENCE}s", *line.split()], cwd=folder).stdout
+            return run([PROGRAM, f"--timeout={TIMEOUT}s", *line.split()], cwd=folder).stdout
 
         quorate("namespace create shop")
         quorate("user create shop/web --role shop/writer")
@@ -186,7 +186,7 @@ class Clients(unittest.TestCase):
                 return latest == expected
 
             eventually("the counts", has_counted)
-            streams.communicate(timeout=PATIENCE)
+            streams.communicate(timeout=TIMEOUT)
             self.assertEqual(streams.returncode, 0)
 
 

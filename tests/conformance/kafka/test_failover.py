@@ -7,7 +7,7 @@ import unittest
 from collections import defaultdict
 
 from brokers import JAVA, Brokers
-from nodes import PATIENCE, eventually
+from nodes import TIMEOUT, eventually
 
 KILLS = 10
 PARTITIONS = 4
@@ -34,7 +34,7 @@ class Tool:
 
     def stop(self):
         self.process.terminate()
-        self.process.wait(PATIENCE)
+        self.process.wait(TIMEOUT)
         self.reader.join()
 
 

@@ -74,7 +74,7 @@ func (s step) apply(p *controlplane.Plane, number int) error {
 	if s.method != "DELETE" {
 		body = fmt.Sprintf(`{"metadata": {"name": %q, "labels": {"test": "yes"}}, "data": {"last": %q}}`, name, s.event)
 	}
-	deadline := time.Now().Add(rig.Patience)
+	deadline := time.Now().Add(rig.Timeout)
 	for retry := false; ; retry = true {
 		err := p.Call(s.method, path, body, nil)
 		if err == nil || retry && controlplane.HasCode(err, s.repeated) {
@@ -167,7 +167,7 @@ func changeObjects(t *testing.T, flag string) {
 	}
 	require.Equal(t, kills, killed)
 
-	defer time.AfterFunc(rig.Patience, cancel).Stop()
+	defer time.AfterFunc(rig.Timeout, cancel).Stop()
 	require.NoError(t, watcher.Wait())
 	checkEvents(t, events)
 	for _, list := range lists {
@@ -246,7 +246,7 @@ func TestAClusterContinuesAfterAnImportFromEtcd(t *testing.T) {
 	c := rig.Quorate(t, 3)
 	_, err := c.Quorate("kv", "import", "--from-etcd", strings.Join(etcd, ","))
 	require.NoError(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*rig.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*rig.Timeout)
 	defer cancel()
 	store := rig.Client(t, c.Endpoints()...)
 	moved, err := store.Get(ctx, "/registry/events/default/moved")

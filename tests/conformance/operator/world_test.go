@@ -26,8 +26,8 @@ const (
 	core         = "/api/v1/namespaces/team/"
 	clusters     = "/apis/quorate.dev/v1alpha1/namespaces/team/quorateclusters"
 
-	// patience limits each wait for the operator, whose operations restart several pods.
-	patience = 2 * rig.Patience
+	// waitTimeout limits each wait for the operator, whose operations restart several pods.
+	waitTimeout = 2 * rig.Timeout
 )
 
 var release = standin.Image{Program: os.Getenv("QUORATE_PROGRAM"), Path: "/usr/local/bin/quorate"}
@@ -168,10 +168,10 @@ func describe(pods []standin.Pod) string {
 	return text.String()
 }
 
-// await is rig.Await with more patience and fewer attempts.
+// await is rig.Await with a longer timeout and fewer attempts.
 func await(t *testing.T, what string, attempt func() error) {
 	t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	for err := attempt(); err != nil; err = attempt() {
 		if time.Now().After(deadline) {
 			t.Fatalf("gave up waiting until %s: %v", what, err)

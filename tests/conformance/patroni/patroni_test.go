@@ -137,7 +137,7 @@ func TestThePrimarySurvivesQuorateFailoversAndIsReplacedWhenItDies(t *testing.T)
 	// This changes if the leader key expires, or if Patroni restarts PostgreSQL to demote it.
 	store := rig.Client(t, c.Endpoints()...)
 	tenure := func() string {
-		ctx, cancel := context.WithTimeout(t.Context(), rig.Patience)
+		ctx, cancel := context.WithTimeout(t.Context(), rig.Timeout)
 		defer cancel()
 		leader, err := store.Get(ctx, "/service/test/leader")
 		require.NoError(t, err)

@@ -4,7 +4,7 @@ import os
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from nodes import PATIENCE, Nodes, eventually
+from nodes import TIMEOUT, Nodes, eventually
 
 JAVA = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp"]
 JAVA.append(f"{os.environ['WORK']}/jars/*:{os.environ['WORK']}/classes")
@@ -17,11 +17,11 @@ class Brokers(Nodes):
         super().__init__(test, "kafka")
         self.servers = ",".join(self.addresses.values())
         admin = self.admin()
-        eventually("three brokers", lambda: len(admin.list_topics(timeout=PATIENCE).brokers) == 3)
+        eventually("three brokers", lambda: len(admin.list_topics(timeout=TIMEOUT).brokers) == 3)
 
     def admin(self):
         return AdminClient({"bootstrap.servers": self.servers})
 
     def create(self, topic, partitions):
         admin = self.admin()
-        admin.create_topics([NewTopic(topic, partitions)])[topic].result(PATIENCE)
+        admin.create_topics([NewTopic(topic, partitions)])[topic].result(TIMEOUT)

@@ -10,12 +10,12 @@ from quorate.testing import Cluster
 
 PROGRAM = os.environ["QUORATE_PROGRAM"]
 # The limit of each wait, in seconds. It is long, because a busy machine must not fail a test.
-PATIENCE = 60
+TIMEOUT = 60
 
 
 def eventually(what, attempt):
     """Repeats `attempt` until it returns a true value."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not (value := attempt()):
         assert time.monotonic() < deadline, f"gave up waiting for {what}"
         time.sleep(0.05)
@@ -48,7 +48,7 @@ class Nodes(Cluster):
     def run(self, *arguments, text="", check=True):
         """Runs the command line, with `text` as its input."""
         endpoints = ",".join(node.address for node in self.running())
-        command = [PROGRAM, "--endpoints", endpoints, "--timeout", f"{PATIENCE}s", *arguments]
+        command = [PROGRAM, "--endpoints", endpoints, "--timeout", f"{TIMEOUT}s", *arguments]
         ended = subprocess.run(command, cwd=self.directory, input=text, capture_output=True, text=True)
         assert not check or ended.returncode == 0, ended
         return ended

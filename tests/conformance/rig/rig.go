@@ -17,8 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Patience limits each wait. It is long, because a busy machine must not fail a test.
-const Patience = 2 * time.Minute
+// Timeout limits each wait. It is long, because a busy machine must not fail a test.
+const Timeout = 2 * time.Minute
 
 // Process is a program that ends with its test.
 type Process struct {
@@ -89,7 +89,7 @@ func Dir(t *testing.T) string {
 // Await repeats an attempt until it succeeds.
 func Await(t *testing.T, what string, attempt func() error) {
 	t.Helper()
-	deadline := time.Now().Add(Patience)
+	deadline := time.Now().Add(Timeout)
 	for err := attempt(); err != nil; err = attempt() {
 		if time.Now().After(deadline) {
 			t.Fatalf("gave up waiting until %s: %v", what, err)

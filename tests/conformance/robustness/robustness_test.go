@@ -56,13 +56,13 @@ func TestTheValidatorAcceptsHistoriesUnderFaults(t *testing.T) {
 			t.Run(scenario.name, func(t *testing.T) {
 				reports, history := record(t, scenario.traffic, scenario.fault)
 				config := validate.Config{ExpectRevisionUnique: scenario.traffic.ExpectUniqueRevision()}
-				judge(t, config, reports, persistedRequests(t, reports, history))
+				validateReports(t, config, reports, persistedRequests(t, reports, history))
 			})
 		}
 	}
 }
 
-func judge(t *testing.T, config validate.Config, reports []report.ClientReport, persisted []model.EtcdRequest) {
+func validateReports(t *testing.T, config validate.Config, reports []report.ClientReport, persisted []model.EtcdRequest) {
 	var operations, unknown, compactions, events int
 	for _, r := range reports {
 		operations += len(r.KeyValue)
@@ -115,7 +115,7 @@ func removeEvent(t *testing.T, reports []report.ClientReport) {
 // record runs the traffic while the fault hits the leader, a follower, and all nodes.
 func record(t *testing.T, load traffic.Traffic, begin fault) ([]report.ClientReport, []snapshot) {
 	c := rig.Quorate(t, 3, "--etcd-progress-interval", "100ms")
-	ctx, cancel := context.WithTimeout(t.Context(), 2*rig.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*rig.Timeout)
 	defer cancel()
 	urls, ids, start := c.Endpoints(), identity.NewIDProvider(), time.Now()
 	clients, watchers := client.NewSet(ids, start), client.NewSet(ids, start)

@@ -135,7 +135,7 @@ func (log streamLog) check(found []event) error {
 
 // read returns all events of a node's stream.
 func (e *events) read(t *testing.T, node int) (all []event) {
-	ctx, cancel := context.WithTimeout(t.Context(), rig.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), rig.Timeout)
 	defer cancel()
 	receive, err := e.native[node].open(ctx, eventService, "Read", fields{"stream": streamName(node)})
 	for err == nil {

@@ -126,7 +126,7 @@ func (r *round) finish() string {
 	})
 	r.watchers.stop()
 
-	report := r.judge(r.t, fmt.Sprint("round-", r.number), r.lines)
+	report := r.checkHistory(r.t, fmt.Sprint("round-", r.number), r.lines)
 	if report.Verdict == "legal" {
 		require.NoError(r.t, os.Remove(report.File))
 	} else {
@@ -159,7 +159,7 @@ type report struct {
 	Counts        map[string]int
 }
 
-func (s *soak) judge(t *testing.T, name string, lines []fields) (result report) {
+func (s *soak) checkHistory(t *testing.T, name string, lines []fields) (result report) {
 	text := bytes.NewBufferString(`{"quorate_history":1,"source":"soak"}` + "\n")
 	for _, line := range lines {
 		require.NoError(t, json.NewEncoder(text).Encode(line))
@@ -205,7 +205,7 @@ func (r *round) testDamage(t *testing.T) {
 		"watch-gap":         slices.Delete(slices.Clone(r.lines), changes[0], changes[0]+1),
 	} {
 		var broken []string
-		for _, finding := range r.judge(t, "damaged-"+rule, lines).Findings {
+		for _, finding := range r.checkHistory(t, "damaged-"+rule, lines).Findings {
 			broken = append(broken, finding.Rule)
 		}
 		require.Contains(t, broken, rule)

@@ -144,7 +144,7 @@ func (s *soak) quorate(format string, args ...any) string {
 }
 
 func (s *soak) testPermissions(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), rig.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), rig.Timeout)
 	defer cancel()
 	for i, node := range s.cluster.Nodes {
 		// This read waits until the node has applied the mode.

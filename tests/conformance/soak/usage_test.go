@@ -18,7 +18,7 @@ const (
 	// The last third may exceed the middle third by this factor. A leak from an empty start gives up to 1.67.
 	tolerance = 1.15
 	// Request ids are remembered for 10 minutes, and must have reached their level in the first third.
-	shortestJudged = 30 * time.Minute
+	shortestChecked = 30 * time.Minute
 )
 
 // usage samples the node that is never killed once a second, in megabytes.
@@ -63,8 +63,8 @@ func (u *usage) testFlat(t *testing.T, length time.Duration) {
 		leaking[i] += 2 * mean(u.memory) * float64(i) / float64(len(leaking))
 	}
 	assert.Greater(t, growth(leaking, mean), tolerance, "the checker accepts a leak")
-	if length < shortestJudged {
-		fmt.Printf("NOT JUDGED: caches are still filling in less than %.0f minutes\n", shortestJudged.Minutes())
+	if length < shortestChecked {
+		fmt.Printf("NOT JUDGED: caches are still filling in less than %.0f minutes\n", shortestChecked.Minutes())
 		return
 	}
 	assert.LessOrEqual(t, memory, tolerance, "the memory grows")

@@ -22,7 +22,7 @@ const clients, connections = 64, 9
 
 // benchmark runs the tool. Of its reports after the skipped ones, it returns the sum of the rates and the highest percentile.
 func benchmark(t *testing.T, s system, skip int, args ...string) (perSecond, p99 float64) {
-	ctx, cancel := context.WithTimeout(t.Context(), 2*rig.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*rig.Timeout)
 	defer cancel()
 	var progress strings.Builder
 	command := exec.CommandContext(ctx, os.Getenv("BENCHMARK_PROGRAM"), slices.Concat(args, []string{

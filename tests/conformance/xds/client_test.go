@@ -141,7 +141,7 @@ func (m mesh) serveDNS() string {
 
 // call makes one call with headers as names and values, and returns the client's line.
 func (c *client) call(method string, headers ...string) string {
-	defer time.AfterFunc(rig.Patience, c.kill).Stop()
+	defer time.AfterFunc(rig.Timeout, c.kill).Stop()
 	fmt.Fprintln(c.input, strings.Join(append([]string{c.target, method}, headers...), " "))
 	if !c.output.Scan() {
 		return "! the client has ended, or ignored its deadline"

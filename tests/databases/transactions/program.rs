@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::rig::{Db, FOREIGN_ID, PATIENCE, client, decide, endpoint, events, eventually, program};
+use crate::rig::{Db, FOREIGN_ID, WAIT_TIMEOUT, client, decide, endpoint, events, eventually, program};
 
 /// Nothing listens on this port.
 const DOWN: &str = "postgres://user:hunter2@127.0.0.1:1/down";
@@ -67,7 +67,7 @@ impl Shell {
 }
 
 async fn ends(child: Child, code: i32, part: &str) -> String {
-    let output = timeout(PATIENCE, child.wait_with_output()).await;
+    let output = timeout(WAIT_TIMEOUT, child.wait_with_output()).await;
     let output = output.expect("it ends").expect("it is read");
     let [data, errors] =
         [output.stdout, output.stderr].map(|it| String::from_utf8(it).expect("text"));

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 /// The limit of each wait.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A transaction of another cluster, as after a restore.
 pub const FOREIGN_ID: &str = "6f1d7b1e000040008000000000000001-2a-7";
@@ -58,7 +58,7 @@ pub async fn client() -> Client {
 }
 
 fn connect(endpoint: &str) -> Client {
-    Client::builder().endpoints([endpoint]).timeout(PATIENCE).build().expect("it is an address")
+    Client::builder().endpoints([endpoint]).timeout(WAIT_TIMEOUT).build().expect("it is an address")
 }
 
 /// Waits until a condition holds.
@@ -69,7 +69,7 @@ pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             ticks.tick().await;
         }
     };
-    assert!(timeout(PATIENCE, wait).await.is_ok(), "waited in vain for {what}");
+    assert!(timeout(WAIT_TIMEOUT, wait).await.is_ok(), "waited in vain for {what}");
 }
 
 /// The events of a stream; none if it does not exist.

@@ -270,7 +270,7 @@ fn resilience4j_takes_what_lasts_just_as_long_as_the_threshold_for_fast() {
 }
 
 #[test]
-fn resilience4j_judges_several_probes_by_their_share_and_waits_for_all() {
+fn resilience4j_evaluates_several_probes_by_their_share_and_waits_for_all() {
     let (ours, mut theirs) = both(Shape { minimum: 10, ..PLAIN });
     let mut permits: Vec<Permit> = Vec::new();
     for _ in 0..10 {

@@ -93,21 +93,21 @@ impl A50 {
 
     fn success_rate(&mut self, rule: &SuccessRate, counts: &[(u32, u32)], now: Duration) {
         // 1: too few addresses with enough requests: stop.
-        let judged: Vec<usize> = (0..counts.len())
+        let eligible: Vec<usize> = (0..counts.len())
             .filter(|at| counts[*at].0 + counts[*at].1 >= rule.request_volume)
             .collect();
-        if (judged.len() as u32) < rule.minimum_hosts {
+        if (eligible.len() as u32) < rule.minimum_hosts {
             return;
         }
         // 2: mean and standard deviation of their success rates.
         let rate = |at: usize| f64::from(counts[at].0) / f64::from(counts[at].0 + counts[at].1);
-        let rates: Vec<f64> = judged.iter().map(|at| rate(*at)).collect();
+        let rates: Vec<f64> = eligible.iter().map(|at| rate(*at)).collect();
         let mean = rates.iter().sum::<f64>() / rates.len() as f64;
         let variance =
             rates.iter().map(|rate| (rate - mean).powi(2)).sum::<f64>() / rates.len() as f64;
         // 3.3: below the mean by more than the factor's share of the deviation.
         let least = mean - variance.sqrt() * (f64::from(rule.stdev_factor) / 1_000.0);
-        let found = judged.into_iter().filter(|at| rate(*at) < least).collect();
+        let found = eligible.into_iter().filter(|at| rate(*at) < least).collect();
         self.eject_worst_first(found, counts, now);
     }
 
@@ -117,18 +117,18 @@ impl A50 {
         counts: &[(u32, u32)],
         now: Duration,
     ) {
-        let judged: Vec<usize> = (0..counts.len())
+        let eligible: Vec<usize> = (0..counts.len())
             .filter(|at| counts[*at].0 + counts[*at].1 >= rule.request_volume)
             .collect();
         let counted =
-            if self.reading.counts_with_volume { judged.len() } else { self.addresses.len() };
+            if self.reading.counts_with_volume { eligible.len() } else { self.addresses.len() };
         if (counted as u32) < rule.minimum_hosts {
             return;
         }
         let percentage =
             |at: usize| 100.0 * f64::from(counts[at].1) / f64::from(counts[at].0 + counts[at].1);
         let above = |at: &usize| percentage(*at) > f64::from(rule.threshold);
-        let found = judged.into_iter().filter(above).collect();
+        let found = eligible.into_iter().filter(above).collect();
         self.eject_worst_first(found, counts, now);
     }
 

@@ -118,16 +118,16 @@ class Core:
         it `resumes`, always or after the error at hand, it is retried only until its first response.
         """
         path = method_of(request)[0]
-        patience, failures, faults = self.timeout, 0, 0
+        outage_max, failures, faults = self.timeout, 0, 0
         outage_began: float | None = None
         while True:
             node, began, is_first = None, now(), True
             try:
-                left = (outage_began or began) + patience - began
+                left = (outage_began or began) + outage_max - began
                 node = await self.pick_within(left, to_leader=False)
                 async with aclosing(node.stream(path, request.SerializeToString())) as responses:
                     async for encoded in responses:
-                        patience, outage_began = self.reconnect_timeout, None
+                        outage_max, outage_began = self.reconnect_timeout, None
                         if not is_first:
                             failures = faults = 0
                         yield response.FromString(encoded), is_first
@@ -148,7 +148,7 @@ class Core:
                     log.info("stream interrupted method=%s error=%s", path, error)
                 failures, faults = failures + 1, faults + is_fault(error)
                 pause = backoff(failures)
-                if now() + pause >= outage_began + patience or faults > len(self.nodes.all):
+                if now() + pause >= outage_began + outage_max or faults > len(self.nodes.all):
                     raise unchanged(error) from None
             await asyncio.sleep(pause)
 

@@ -206,11 +206,11 @@ class Consumer(Handle[F]):
                 fetched = await self._core.call(self._request, pb.group.FetchResponse)
             except QuorateError as error:
                 # Deliveries in a lost response are repeated after their timeout.
-                patience = self._core.reconnect_timeout if self._has_fetched else self._core.timeout
+                outage_max = self._core.reconnect_timeout if self._has_fetched else self._core.timeout
                 if self._core.runner.is_closed:
                     raise ClientClosed("the client was closed") from None
                 outage_began = outage_began or now()
-                if not is_transient(error) or is_fault(error) or now() - outage_began >= patience:
+                if not is_transient(error) or is_fault(error) or now() - outage_began >= outage_max:
                     raise
                 log.warning("fetch failed group=%s error=%s", self._request.group, error)
                 await asyncio.sleep(_PAUSE_SECONDS)

@@ -21,7 +21,7 @@ use crate::{
 use quorate_types::Duration;
 
 /// A certificate with its intermediates and its key.
-pub(crate) struct Own {
+pub(crate) struct OwnCertificate {
     identity: Identity,
     /// The certificate and, in order, those of its issuers that are in the file.
     path: Vec<Fields>,
@@ -29,12 +29,12 @@ pub(crate) struct Own {
 
 /// The CAs of callers.
 #[derive(Debug)]
-pub(crate) struct Trusted {
+pub(crate) struct TrustedCas {
     pub(crate) roots: Arc<RootCertStore>,
     fields: Vec<Fields>,
 }
 
-impl Own {
+impl OwnCertificate {
     pub(crate) fn read(files: &TlsFiles) -> Result<Arc<Self>, Error> {
         let (cert, key) = (read(&files.cert)?, read(&files.key)?);
         let identity =
@@ -88,17 +88,17 @@ impl Own {
     }
 
     /// Why the certificate is not valid at this time.
-    pub(crate) fn date_flaw(&self, now: OffsetDateTime) -> Option<String> {
+    pub(crate) fn date_problem(&self, now: OffsetDateTime) -> Option<String> {
         self.dated().enumerate().find_map(|(index, fields)| {
             let subject = if index == 0 { "it" } else { "an intermediate" };
-            Some(format!("{subject} {}", date_flaw(fields, now)?))
+            Some(format!("{subject} {}", date_problem(fields, now)?))
         })
     }
 
     /// The other reasons for which clients that connect to `hosts` may reject it.
-    pub(crate) fn flaws(&self, hosts: &[String]) -> Vec<String> {
+    pub(crate) fn problems(&self, hosts: &[String]) -> Vec<String> {
         let own = &self.path[0];
-        let mut flaws = Vec::new();
+        let mut problems = Vec::new();
         let mut issuers = RootCertStore::empty();
         issuers.add_parsable_certificates(self.chain().1.iter().cloned());
         match self.verify(&issuers, own.not_before) {
@@ -107,27 +107,29 @@ impl Own {
                 if issuers.is_empty() => {}
             Err(RustlsError::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
-            )) => flaws.push("no other certificate in the file has signed it".to_owned()),
-            Err(_) if own.is_ca => flaws.push("it is the certificate of a CA".to_owned()),
-            Err(error) => flaws.push(format!("it is not valid for servers: {error}")),
+            )) => problems.push("no other certificate in the file has signed it".to_owned()),
+            Err(_) if own.is_ca => problems.push("it is the certificate of a CA".to_owned()),
+            Err(error) => problems.push(format!("it is not valid for servers: {error}")),
         }
         if !own.may_sign {
-            flaws.push("its key usage lacks digitalSignature".to_owned());
+            problems.push("its key usage lacks digitalSignature".to_owned());
         }
         if own.names.is_empty() {
-            flaws.push("it has no subject alternative name".to_owned());
+            problems.push("it has no subject alternative name".to_owned());
         }
         let missing = hosts.iter().filter(|host| !self.is_for(host));
-        flaws.extend(missing.map(|host| format!("it is not valid for {host}")));
-        flaws
+        problems.extend(missing.map(|host| format!("it is not valid for {host}")));
+        problems
     }
 
     /// Why the certificate must not replace `old`. A problem of both evidently does not matter to
     /// the clients, for example because they connect through a load balancer.
     pub(crate) fn regression(&self, old: &Self, hosts: &[String]) -> Option<String> {
-        let tolerated = old.flaws(hosts);
-        if let Some(flaw) = self.flaws(hosts).into_iter().find(|flaw| !tolerated.contains(flaw)) {
-            return Some(flaw);
+        let tolerated = old.problems(hosts);
+        if let Some(problem) =
+            self.problems(hosts).into_iter().find(|problem| !tolerated.contains(problem))
+        {
+            return Some(problem);
         }
         let (own, before) = (&self.path[0], &old.path[0]);
         let has = |name: &String| own.names.contains(name) || self.is_for(name);
@@ -141,19 +143,19 @@ impl Own {
     }
 }
 
-impl PartialEq for Own {
+impl PartialEq for OwnCertificate {
     fn eq(&self, other: &Self) -> bool {
         self.identity.chain == other.identity.chain && self.identity.key == other.identity.key
     }
 }
 
-impl fmt::Debug for Own {
+impl fmt::Debug for OwnCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Own").field("names", &self.path[0].names).finish_non_exhaustive()
     }
 }
 
-impl Trusted {
+impl TrustedCas {
     /// `None` if callers need no certificate.
     pub(crate) fn read(files: &TlsFiles) -> Result<Option<Arc<Self>>, Error> {
         let Some(path) = &files.ca else { return Ok(None) };
@@ -163,12 +165,12 @@ impl Trusted {
     }
 
     /// Why none of the certificates is a valid CA at this time.
-    pub(crate) fn flaw(&self, now: OffsetDateTime) -> Option<String> {
-        let mut flaw = "contains no certificate of a CA".to_owned();
+    pub(crate) fn problem(&self, now: OffsetDateTime) -> Option<String> {
+        let mut problem = "contains no certificate of a CA".to_owned();
         for ca in self.fields.iter().filter(|it| it.is_ca || it.is_self_issued()) {
-            flaw = format!("contains no valid CA: one {}", date_flaw(ca, now)?);
+            problem = format!("contains no valid CA: one {}", date_problem(ca, now)?);
         }
-        Some(flaw)
+        Some(problem)
     }
 
     /// The next expiry of a CA, or the last one if all have expired.
@@ -179,7 +181,7 @@ impl Trusted {
     }
 }
 
-impl PartialEq for Trusted {
+impl PartialEq for TrustedCas {
     fn eq(&self, other: &Self) -> bool {
         // A renewed CA differs only in its dates.
         let dates = |it: &Fields| (it.not_before, it.not_after);
@@ -193,7 +195,7 @@ fn fields(chain: &[CertificateDer<'_>], path: &Path) -> Result<Vec<Fields>, Erro
     parsed.map_err(|_| Origin::File(path).wrong("contains a damaged certificate"))
 }
 
-fn date_flaw(fields: &Fields, now: OffsetDateTime) -> Option<String> {
+fn date_problem(fields: &Fields, now: OffsetDateTime) -> Option<String> {
     if now < fields.not_before {
         return Some(format!("is not valid before {}", date(fields.not_before)));
     }

@@ -27,7 +27,7 @@ use quorate_types::Duration;
 /// How long to wait for the other side's first bytes, in addition to the duration of the
 /// handshake. That took at least one round trip, as do this side's Finished message and the
 /// response to it.
-const FIRST_WORDS_LIMIT: Duration = Duration::from_millis(150);
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// The maximum number of bytes that are read in advance.
 const HEAD_BYTES_MAX: usize = 512;
@@ -102,10 +102,10 @@ impl Service<Uri> for Dial {
             let name = name?;
             let tcp = connecting.await?.into_inner();
             let began = Instant::now();
-            let shaken = TlsConnector::from(config).connect(name, tcp).await;
-            let accepted = match shaken {
+            let handshake_time = TlsConnector::from(config).connect(name, tcp).await;
+            let accepted = match handshake_time {
                 Ok(stream) => {
-                    Dialled::once_accepted(stream, FIRST_WORDS_LIMIT + began.elapsed()).await
+                    Dialled::once_accepted(stream, FIRST_BYTES_TIMEOUT + began.elapsed()).await
                 }
                 Err(error) => Err(error),
             };

@@ -7,7 +7,7 @@ use time::{Duration, OffsetDateTime};
 use crate::{Meter, bundle::date};
 
 /// How long before an expiry the warnings begin.
-const NOTICE: Duration = Duration::days(21);
+const WARNING_PERIOD: Duration = Duration::days(21);
 
 /// The delay before a warning is repeated.
 const REPEAT_INTERVAL: Duration = Duration::hours(6);
@@ -44,7 +44,7 @@ impl Expiry<'_> {
             let is_recent = (now - last.logged_at).abs() < REPEAT_INTERVAL;
             last.expiry == at && is_recent && (last.logged_at > at) == has_expired
         });
-        if at - now > NOTICE || is_known {
+        if at - now > WARNING_PERIOD || is_known {
             return;
         }
         *last = Some(Warning { expiry: at, logged_at: now });

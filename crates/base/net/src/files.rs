@@ -46,10 +46,10 @@ pub(crate) enum Origin<'a> {
 }
 
 impl Origin<'_> {
-    pub(crate) fn wrong(self, why: impl Into<String>) -> Error {
+    pub(crate) fn wrong(self, reason: impl Into<String>) -> Error {
         match self {
-            Self::File(path) => Error::File { path: path.to_owned(), why: why.into() },
-            Self::Given(what) => Error::Pem { what, why: why.into() },
+            Self::File(path) => Error::File { path: path.to_owned(), why: reason.into() },
+            Self::Given(what) => Error::Pem { what, why: reason.into() },
         }
     }
 }

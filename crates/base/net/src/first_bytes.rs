@@ -13,7 +13,7 @@ use std::{
 
 use tokio::time::Sleep;
 
-use crate::{Fault, listener::Shared};
+use crate::{Fault, listener::ListenerShared};
 
 /// The length of the HTTP/2 preface.
 const PREFACE_BYTES: usize = 24;
@@ -28,11 +28,11 @@ pub(super) struct FirstBytes {
     deadline: Pin<Box<Sleep>>,
     from: SocketAddr,
     plain: bool,
-    shared: Arc<Shared>,
+    shared: Arc<ListenerShared>,
 }
 
 impl FirstBytes {
-    pub(super) fn new(shared: &Arc<Shared>, from: SocketAddr, plain: bool) -> Box<Self> {
+    pub(super) fn new(shared: &Arc<ListenerShared>, from: SocketAddr, plain: bool) -> Box<Self> {
         let deadline = Box::pin(tokio::time::sleep_until(shared.deadline()));
         Box::new(Self { seen: 0, deadline, from, plain, shared: Arc::clone(shared) })
     }
@@ -48,7 +48,7 @@ impl FirstBytes {
     }
 
     /// Called when no data is available. Returns an error once the time limit has passed.
-    pub(super) fn poll_patience(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
+    pub(super) fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         self.deadline.as_mut().poll(context).map(|()| {
             self.shared.refuse(self.from, Fault::TooSlow, "");
             io::Error::from(io::ErrorKind::TimedOut)

@@ -30,7 +30,7 @@ use crate::{
     authority::AuthorityMask,
     first_bytes::FirstBytes,
     gather::{Gather, Writer},
-    listener::Shared,
+    listener::ListenerShared,
     x509::Fields,
 };
 use quorate_runtime::tcp::{TcpListener, TcpStream, keep_alive};
@@ -41,13 +41,13 @@ const READY_MAX: usize = 128;
 
 /// The delay after the system could not accept a connection because there are no file descriptors
 /// left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a rejected client may take to read the reason.
-const FAREWELL_LIMIT: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many bytes of a rejected client are read, so that it receives the reason.
-const FAREWELL_BYTES_MAX: u64 = 64 << 10;
+const LINGER_BYTES_MAX: u64 = 64 << 10;
 
 /// The first byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -82,7 +82,7 @@ pub struct Incoming {
 impl Incoming {
     fn start(listener: TcpListener, options: ListenOptions, permits: Arc<Semaphore>) -> Self {
         let (sender, ready) = mpsc::channel(READY_MAX);
-        let shared = Arc::new(Shared::new(options));
+        let shared = Arc::new(ListenerShared::new(options));
         let task = tokio::spawn(accept(listener, shared, Arc::clone(&permits), sender));
         Self { ready, permits, _task: AbortOnDropHandle::new(task) }
     }
@@ -107,20 +107,20 @@ impl Stream for Incoming {
 
 async fn accept(
     listener: TcpListener,
-    shared: Arc<Shared>,
+    shared: Arc<ListenerShared>,
     permits: Arc<Semaphore>,
     sender: mpsc::Sender<Connection>,
 ) {
     loop {
         let (tcp, from) = match listener.accept().await {
             Ok(accepted) => accepted,
-            Err(error) if is_of_one_connection(&error) => continue,
+            Err(error) if is_connection_error(&error) => continue,
             Err(error) => {
                 if let Some(left_out) = shared.may_log() {
                     let listener = shared.options.listener;
                     tracing::warn!(listener, %error, left_out, "accepting connections failed");
                 }
-                sleep_until(Instant::now() + ACCEPT_PAUSE).await;
+                sleep_until(Instant::now() + ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
@@ -128,7 +128,7 @@ async fn accept(
             shared.full(from);
             continue;
         };
-        let open = Open::new(&shared, permit);
+        let open = ConnectionSlot::new(&shared, permit);
         // This fails only on a closed socket.
         let _gone = tcp.set_nodelay(true);
         match &shared.options.tls {
@@ -144,8 +144,7 @@ async fn accept(
                 let acceptor = TlsAcceptor::from(tls.server_at(shared.options.listener));
                 let (shared, sender) = (Arc::clone(&shared), sender.clone());
                 tokio::spawn(async move {
-                    if let Some(connection) = shake_hands(&shared, acceptor, tcp, from, open).await
-                    {
+                    if let Some(connection) = handshake(&shared, acceptor, tcp, from, open).await {
                         let _ended = sender.send(connection).await;
                     }
                 });
@@ -154,7 +153,7 @@ async fn accept(
     }
 }
 
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted
@@ -164,12 +163,12 @@ fn is_of_one_connection(error: &io::Error) -> bool {
     )
 }
 
-async fn shake_hands(
-    shared: &Arc<Shared>,
+async fn handshake(
+    shared: &Arc<ListenerShared>,
     acceptor: TlsAcceptor,
     tcp: TcpStream,
     from: SocketAddr,
-    open: Open,
+    open: ConnectionSlot,
 ) -> Option<Connection> {
     let deadline = shared.deadline();
     let mut first = [0; 1];
@@ -187,11 +186,11 @@ async fn shake_hands(
     if first[0] != TLS_HANDSHAKE {
         shared.refuse(from, Fault::Plaintext, "");
         if first[0] == H2_PREFACE {
-            see_off(tcp, TLS_DEMANDED).await;
+            close_lingering(tcp, TLS_DEMANDED).await;
         }
         return None;
     }
-    let handshake = in_turns(&shared.handshake_steps, acceptor.accept(tcp).into_fallible());
+    let handshake = poll_throttled(&shared.handshake_steps, acceptor.accept(tcp).into_fallible());
     match timeout_at(deadline, handshake).await {
         Ok(Ok(stream)) => {
             let first = Some(FirstBytes::new(shared, from, false));
@@ -205,7 +204,7 @@ async fn shake_hands(
         Ok(Err((error, tcp))) => {
             shared.refuse(from, Fault::of_handshake(&error, true), &error.to_string());
             // The alert with the reason is being sent.
-            see_off(tcp, &[]).await;
+            close_lingering(tcp, &[]).await;
             None
         }
         Err(_) => {
@@ -217,7 +216,7 @@ async fn shake_hands(
 
 /// Runs a future whose polls are expensive. Each poll takes a permit, and holds it while the
 /// runtime runs its other ready tasks. Waiting for the client needs none.
-pub(crate) async fn in_turns<F: Future>(turns: &Semaphore, future: F) -> F::Output {
+pub(crate) async fn poll_throttled<F: Future>(turns: &Semaphore, future: F) -> F::Output {
     let mut future = pin!(future);
     loop {
         let turn = turns.acquire().await;
@@ -236,32 +235,32 @@ pub(crate) async fn in_turns<F: Future>(turns: &Semaphore, future: F) -> F::Outp
 
 /// Lets a rejected client read the reason. Reads its data in the meantime: closing a socket with
 /// unread data would discard what was sent.
-async fn see_off(mut tcp: TcpStream, message: &[u8]) {
+async fn close_lingering(mut tcp: TcpStream, message: &[u8]) {
     let reported = async {
         tcp.write_all(message).await?;
         tcp.shutdown().await?;
-        let mut unread = tcp.take(FAREWELL_BYTES_MAX);
+        let mut unread = tcp.take(LINGER_BYTES_MAX);
         tokio::io::copy(&mut unread, &mut tokio::io::sink()).await
     };
     // It does not matter whether the client reads it.
-    let _reported = timeout_at(Instant::now() + FAREWELL_LIMIT, reported).await;
+    let _reported = timeout_at(Instant::now() + LINGER_TIMEOUT, reported).await;
 }
 
 /// The slot of a connection, from its first packet to its end.
 #[derive(Debug)]
-struct Open {
-    shared: Arc<Shared>,
+struct ConnectionSlot {
+    shared: Arc<ListenerShared>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Open {
-    fn new(shared: &Arc<Shared>, permit: OwnedSemaphorePermit) -> Self {
+impl ConnectionSlot {
+    fn new(shared: &Arc<ListenerShared>, permit: OwnedSemaphorePermit) -> Self {
         shared.options.meter.opened(shared.options.listener);
         Self { shared: Arc::clone(shared), _permit: permit }
     }
 }
 
-impl Drop for Open {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.shared.options.meter.closed(self.shared.options.listener);
     }
@@ -277,7 +276,7 @@ pub struct Connection {
     caller: Caller,
     gather: Option<Gather>,
     authority: Option<AuthorityMask>,
-    _open: Open,
+    _open: ConnectionSlot,
 }
 
 #[derive(Debug)]
@@ -321,7 +320,7 @@ impl AsyncRead for Connection {
         if let Some(first) = &mut this.first {
             match &polled {
                 Poll::Pending => {
-                    let error = ready!(first.poll_patience(context));
+                    let error = ready!(first.poll_timeout(context));
                     return Poll::Ready(Err(error));
                 }
                 Poll::Ready(Err(_)) => this.first = None,
@@ -340,7 +339,7 @@ impl AsyncRead for Connection {
 }
 
 impl Connection {
-    fn new(io: Io, caller: Caller, first: Option<Box<FirstBytes>>, open: Open) -> Self {
+    fn new(io: Io, caller: Caller, first: Option<Box<FirstBytes>>, open: ConnectionSlot) -> Self {
         Self { io, first, sniffed: Vec::new(), caller, gather: None, authority: None, _open: open }
     }
 

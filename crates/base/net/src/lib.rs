@@ -42,4 +42,4 @@ pub use probing::{ProbeTrust, probe_config};
 pub use quota::{Caller, Full, Permit, Quota, Resource, Share, stalled};
 pub use tls::Tls;
 pub use token::{Token, token_sha256};
-pub use validity::is_good_for;
+pub use validity::is_valid_for;

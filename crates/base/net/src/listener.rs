@@ -15,7 +15,7 @@ use quorate_types::Duration;
 const LOGGED_PER_SECOND: u32 = 1;
 
 /// The maximum number of such messages at once.
-const LOGGED_AT_ONCE: u32 = 20;
+const LOG_BURST: u32 = 20;
 
 /// The most steps of handshakes that a listener computes before the other ready tasks run.
 const HANDSHAKE_STEPS_MAX: usize = 2;
@@ -37,16 +37,16 @@ pub struct ListenOptions {
 
 /// The shared state of a listener's connections.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct ListenerShared {
     pub(super) options: ListenOptions,
     pub(super) handshake_steps: Semaphore,
     clock: Clock,
     limit: LogLimit,
 }
 
-impl Shared {
+impl ListenerShared {
     pub(super) fn new(options: ListenOptions) -> Self {
-        let limit = LogLimit::new(LOGGED_PER_SECOND, LOGGED_AT_ONCE);
+        let limit = LogLimit::new(LOGGED_PER_SECOND, LOG_BURST);
         let handshake_steps = Semaphore::new(HANDSHAKE_STEPS_MAX);
         Self { options, handshake_steps, clock: Clock::start(), limit }
     }

@@ -99,17 +99,17 @@ impl ServerCertVerifier for AcceptGiven {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, RustlsError> {
-        let verdict = self.usual.verify_server_cert(cert, chain, name, ocsp, now);
+        let verified = self.usual.verify_server_cert(cert, chain, name, ocsp, now);
         // The library finds these problems after it has checked the dates, and before the name.
-        let lacks_only_issuer = match &verdict {
+        let lacks_only_issuer = match &verified {
             Err(RustlsError::InvalidCertificate(CertificateError::UnknownIssuer)) => true,
-            Err(RustlsError::InvalidCertificate(CertificateError::Other(flaw))) => {
-                flaw.to_string() == "CaUsedAsEndEntity"
+            Err(RustlsError::InvalidCertificate(CertificateError::Other(problem))) => {
+                problem.to_string() == "CaUsedAsEndEntity"
             }
             _ => false,
         };
         if !lacks_only_issuer || self.given.iter().all(|given| given[..] != cert[..]) {
-            return verdict;
+            return verified;
         }
         verify_server_name(&ParsedCertificate::try_from(cert)?, name)?;
         Ok(ServerCertVerified::assertion())

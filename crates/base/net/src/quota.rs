@@ -21,14 +21,14 @@ use tokio::{
 };
 
 /// A connection can always have this many permits, if the node has any left.
-const ALWAYS: usize = 16;
+const CONNECTION_SHARE_MIN: usize = 16;
 
 /// How often a stream that waits for bytes checks whether other connections have released some;
 /// for its own connection it is notified.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a connection may keep bytes without releasing any, while others wait for them.
-const STALL_MAX: Duration = Duration::from_secs(3);
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The resource of a quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,10 +58,10 @@ const RESOURCES: usize = 9;
 
 /// Identifies a connection. Clones are the same connection.
 #[derive(Clone, Debug, Default)]
-pub struct Caller(Arc<Taken>);
+pub struct Caller(Arc<CallerUsage>);
 
 #[derive(Debug, Default)]
-struct Taken {
+struct CallerUsage {
     /// Whether the connection is in plaintext and comes from another machine.
     is_exposed: bool,
     has_tls: bool,
@@ -79,12 +79,17 @@ impl Caller {
     #[must_use]
     pub fn in_plaintext(from: IpAddr) -> Self {
         let is_exposed = !from.to_canonical().is_loopback();
-        Self(Arc::new(Taken { is_exposed, from: Some(from), ..Taken::default() }))
+        Self(Arc::new(CallerUsage { is_exposed, from: Some(from), ..CallerUsage::default() }))
     }
 
     /// A connection with TLS, and the names of its verified client certificate.
     pub(crate) fn with_tls(from: IpAddr, identities: Option<Arc<[String]>>) -> Self {
-        Self(Arc::new(Taken { has_tls: true, from: Some(from), identities, ..Taken::default() }))
+        Self(Arc::new(CallerUsage {
+            has_tls: true,
+            from: Some(from),
+            identities,
+            ..CallerUsage::default()
+        }))
     }
 
     /// The address that the connection comes from.
@@ -169,7 +174,7 @@ impl Quota {
     }
 
     /// Whether even a connection that has nothing must wait.
-    fn is_crowded(&self) -> bool {
+    fn is_exhausted(&self) -> bool {
         let max = self.max.load(Relaxed);
         self.taken()
             >= match self.resource {
@@ -205,7 +210,7 @@ impl Share {
         };
         let Some(full) = refused else { return Ok(permit) };
         // Waiters are not notified, because no more is available than before.
-        permit.give_back();
+        permit.release();
         Err(full)
     }
 
@@ -213,13 +218,13 @@ impl Share {
     #[must_use]
     pub fn is_full(&self) -> bool {
         let own = self.own().map_or(0, |own| own.load(Relaxed));
-        self.quota.is_crowded() || (own > 0 && self.limit().is_none_or(|limit| own >= limit))
+        self.quota.is_exhausted() || (own > 0 && self.limit().is_none_or(|limit| own >= limit))
     }
 
     /// The connection's current share; `None` if more than the quota is in use.
     fn limit(&self) -> Option<usize> {
         let free = self.quota.max.load(Relaxed).checked_sub(self.quota.taken())?;
-        Some((self.quota.max.load(Relaxed) / 4).min(free).max(ALWAYS))
+        Some((self.quota.max.load(Relaxed) / 4).min(free).max(CONNECTION_SHARE_MIN))
     }
 
     /// Takes a part even if that exceeds the quota, for resources that are already in use.
@@ -248,7 +253,7 @@ impl Share {
                     None => core::future::pending().await,
                 }
             };
-            let _ = timeout(LOOK_INTERVAL, returned).await;
+            let _ = timeout(CHECK_INTERVAL, returned).await;
             if let Some(held) = self.take_or_first(amount) {
                 // There may be enough left for another waiter.
                 held.share.notify();
@@ -260,7 +265,7 @@ impl Share {
     /// Takes a part. A connection without any gets one up to the ceiling, so that a few stalled
     /// readers do not block the streams of other connections.
     fn take_or_first(&self, amount: usize) -> Option<Permit> {
-        if self.quota.is_crowded() {
+        if self.quota.is_exhausted() {
             return None;
         }
         let has_none = self.own().is_some_and(|own| own.load(Relaxed) == 0);
@@ -279,18 +284,18 @@ impl Share {
 }
 
 /// Waits until a connection must be closed: the first exhausted one of its `shares` makes others
-/// wait, and it has released nothing of its part for [`STALL_MAX`]. List the shares in the order in
+/// wait, and it has released nothing of its part for [`STALL_TIMEOUT`]. List the shares in the order in
 /// which they block each other.
 pub async fn stalled<const N: usize>(shares: [Share; N]) {
     let progress = || {
-        let crowded = shares.iter().find(|share| share.quota.is_crowded())?;
-        let (taken, resource) = (&crowded.caller.as_ref()?.0, crowded.quota.resource);
+        let exhausted = shares.iter().find(|share| share.quota.is_exhausted())?;
+        let (taken, resource) = (&exhausted.caller.as_ref()?.0, exhausted.quota.resource);
         let holds = taken.amounts[resource as usize].load(Relaxed) > 0;
         holds.then(|| (resource, taken.releases[resource as usize].load(Relaxed)))
     };
     let mut before = None;
     loop {
-        sleep_until(Instant::now() + STALL_MAX).await;
+        sleep_until(Instant::now() + STALL_TIMEOUT).await;
         let now = progress();
         if now.is_some() && now == before {
             return;
@@ -317,7 +322,7 @@ impl Permit {
         Ok(())
     }
 
-    fn give_back(&mut self) {
+    fn release(&mut self) {
         let amount = core::mem::take(&mut self.amount);
         self.share.quota.taken.fetch_sub(amount, Relaxed);
         if let Some(own) = self.share.own() {
@@ -335,7 +340,7 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         if self.amount > 0 {
-            self.give_back();
+            self.release();
             if let Some(caller) = &self.share.caller {
                 caller.0.releases[self.share.quota.resource as usize].fetch_add(1, Relaxed);
             }
@@ -374,13 +379,20 @@ mod tests {
         let quota = Quota::new(Resource::Waits, 20);
         let caller = Caller::default();
         let held = fill(&quota, &caller);
-        assert_eq!(held.len(), ALWAYS);
-        assert_eq!(quota.of(Some(&caller)).take(1).err(), Some(Full::Connection { limit: ALWAYS }));
+        assert_eq!(held.len(), CONNECTION_SHARE_MIN);
+        assert_eq!(
+            quota.of(Some(&caller)).take(1).err(),
+            Some(Full::Connection { limit: CONNECTION_SHARE_MIN })
+        );
         let own: Vec<_> = (0..4).map(|_| quota.of(None).take(1).expect("there are four")).collect();
         assert_eq!(quota.of(None).take(1).err(), Some(Full::Node { limit: 20 }));
         drop((held, own));
         assert_eq!(quota.taken(), 0);
-        assert_eq!(fill(&quota, &caller).len(), ALWAYS, "the connection's own count is down again");
+        assert_eq!(
+            fill(&quota, &caller).len(),
+            CONNECTION_SHARE_MIN,
+            "the connection's own count is down again"
+        );
     }
 
     #[test]
@@ -408,13 +420,14 @@ mod tests {
             let mut held = Vec::from_iter(std::iter::from_fn(|| connection().take_or_first(100)));
             assert_eq!(quota.taken(), ceiling);
             assert!(connection().is_full());
-            let is_closed = async |share| timeout(STALL_MAX * 5, stalled([share])).await.is_ok();
+            let is_closed =
+                async |share| timeout(STALL_TIMEOUT * 5, stalled([share])).await.is_ok();
             assert!(is_closed(held[0].share.clone()).await);
             assert!(!is_closed(connection()).await, "it holds nothing");
             let slow = held[1].share.clone();
             let reads = async {
                 loop {
-                    sleep_until(Instant::now() + STALL_MAX / 2).await;
+                    sleep_until(Instant::now() + STALL_TIMEOUT / 2).await;
                     drop(slow.count(1));
                 }
             };

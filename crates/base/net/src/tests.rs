@@ -150,13 +150,13 @@ async fn plaintext_is_distinguished_in_both_directions() {
     let at = listen(Some(tls)).await;
     let mut caller = TcpStream::connect(at).await.expect("open");
     caller.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("sent");
-    let mut answer = Vec::new();
-    caller.read_to_end(&mut answer).await.expect("answered");
-    assert!(answer.ends_with(b"this port demands TLS"), "{answer:?}");
-    assert_eq!(answer[3], 4, "SETTINGS come first");
-    assert_eq!((answer[12], answer[25]), (7, 0xc), "GOAWAY with INADEQUATE_SECURITY");
-    let length = usize::from(answer[11]);
-    assert_eq!(answer.len(), 9 + 9 + length, "the frame is as long as it says");
+    let mut response = Vec::new();
+    caller.read_to_end(&mut response).await.expect("answered");
+    assert!(response.ends_with(b"this port demands TLS"), "{response:?}");
+    assert_eq!(response[3], 4, "SETTINGS come first");
+    assert_eq!((response[12], response[25]), (7, 0xc), "GOAWAY with INADEQUATE_SECURITY");
+    let length = usize::from(response[11]);
+    assert_eq!(response.len(), 9 + 9 + length, "the frame is as long as it says");
 }
 
 #[tokio::test]
@@ -195,8 +195,8 @@ fn clients_and_peers_get_no_ca_in_common_by_a_reload_either() {
     assert!(Arc::ptr_eq(&clients.server(), &in_force), "the old certificates stay");
     let mixed = Tls::for_clients(files, Vec::new()).expect("they fit");
     let fresh = Tls::for_peers(servers.peer(&["a"]), Vec::new(), None).expect("they fit");
-    let why = Tls::keep_apart(&fresh, &mixed).expect_err("one CA for both").to_string();
-    assert!(why.contains("a client could connect as a peer"), "{why}");
+    let reason = Tls::keep_apart(&fresh, &mixed).expect_err("one CA for both").to_string();
+    assert!(reason.contains("a client could connect as a peer"), "{reason}");
 
     fs::copy(strangers.path("ca.pem"), &client_ca).expect("copied");
     clients.reload(&());
@@ -211,14 +211,14 @@ fn files_that_do_not_go_together_are_named() {
     let place = Place::new();
     let (one, other) = (place.peer(&["a"]), place.peer(&["b"]));
     let mixed = TlsFiles { key: other.key, ..one.clone() };
-    let why = Tls::for_peers(mixed, Vec::new(), None).expect_err("another's key").to_string();
-    assert!(why.contains("do not match"), "{why}");
+    let reason = Tls::for_peers(mixed, Vec::new(), None).expect_err("another's key").to_string();
+    assert!(reason.contains("do not match"), "{reason}");
     let strange = TlsFiles { ca: Some(one.cert.clone()), ..place.peer(&["c"]) };
-    let why = Tls::for_peers(strange, Vec::new(), None).expect_err("not its CA").to_string();
-    assert!(why.contains("peers would reject this certificate"), "{why}");
+    let reason = Tls::for_peers(strange, Vec::new(), None).expect_err("not its CA").to_string();
+    assert!(reason.contains("peers would reject this certificate"), "{reason}");
     let missing = TlsFiles { cert: Path::new("nowhere.pem").to_owned(), ..one };
-    let why = Tls::for_clients(missing, Vec::new()).expect_err("there is none").to_string();
-    assert!(why.starts_with("nowhere.pem: cannot be read"), "{why}");
+    let reason = Tls::for_clients(missing, Vec::new()).expect_err("there is none").to_string();
+    assert!(reason.starts_with("nowhere.pem: cannot be read"), "{reason}");
 }
 
 #[tokio::test]
@@ -233,7 +233,7 @@ async fn other_tasks_run_between_the_steps_of_a_burst_of_handshakes() {
             steps.fetch_add(1, Relaxed);
             std::future::pending::<()>().await;
         };
-        tokio::spawn(async move { incoming::in_turns(&turns, handshake).await });
+        tokio::spawn(async move { incoming::poll_throttled(&turns, handshake).await });
     }
     let other = async move {
         while let before @ ..1_000 = steps.load(Relaxed) {

@@ -28,7 +28,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
     Error, Fault, Meter, TlsFiles,
-    bundle::{Own, Trusted, now, unix},
+    bundle::{OwnCertificate, TrustedCas, now, unix},
     client_config::{ALPN_H2, client_config_of},
     expiry::{Expiry, Warning},
     files::{Origin, provider},
@@ -36,7 +36,7 @@ use crate::{
 use quorate_types::Duration;
 
 /// The interval at which the files are checked.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The names of the listeners that speak HTTP/1.1, and of those that also speak HTTP/2. All others
 /// speak only HTTP/2.
@@ -54,7 +54,7 @@ pub struct Tls {
     /// Locked while the files are read.
     progress: Mutex<Progress>,
     /// The listener that must not trust the same CAs, if there is one.
-    apart: OnceLock<Apart>,
+    apart: OnceLock<Counterpart>,
 }
 
 /// What the files are, and what they must be valid for.
@@ -85,7 +85,7 @@ struct Progress {
 
 /// The other of two listeners that must not trust the same CAs.
 #[derive(Debug)]
-struct Apart {
+struct Counterpart {
     other: Weak<Tls>,
     /// Locked before `progress`, so that each of the two sees the current certificates of the other.
     turn: Arc<Mutex<()>>,
@@ -97,9 +97,9 @@ struct Configs {
     server: Arc<ServerConfig>,
     /// For outgoing connections, if this side opens any.
     client: Option<Arc<ClientConfig>>,
-    own: Arc<Own>,
+    own: Arc<OwnCertificate>,
     /// The CAs of client certificates, if these are required.
-    trusted: Option<Arc<Trusted>>,
+    trusted: Option<Arc<TrustedCas>>,
 }
 
 /// Changes when a file does: its device, inode, size, and the time of its last change. Unlike the
@@ -170,12 +170,14 @@ impl Tls {
     fn new(purpose: Purpose) -> Result<Arc<Self>, Error> {
         let Purpose { listener, files, hosts, .. } = &purpose;
         let (read, now) = (stamps(files), now());
-        let configs = purpose.load(Own::read(files)?, Trusted::read(files)?, now)?;
+        let configs = purpose.load(OwnCertificate::read(files)?, TrustedCas::read(files)?, now)?;
         // A refusal at the start would protect nothing, and the node still serves its peers.
         if !purpose.mutual {
-            for flaw in configs.own.date_flaw(now).into_iter().chain(configs.own.flaws(hosts)) {
+            for problem in
+                configs.own.date_problem(now).into_iter().chain(configs.own.problems(hosts))
+            {
                 let cert = files.cert.display();
-                tracing::warn!(listener, %cert, %flaw, "clients may reject the certificate");
+                tracing::warn!(listener, %cert, flaw = %problem, "clients may reject the certificate");
             }
         }
         if let Some(Err(error)) = configs.trusted.as_ref().map(|it| purpose.check_cas(it, now)) {
@@ -219,7 +221,7 @@ impl Tls {
         }
         let turn = Arc::new(Mutex::new(()));
         for (tls, other) in [(peers, clients), (clients, peers)] {
-            let apart = Apart { other: Arc::downgrade(other), turn: Arc::clone(&turn) };
+            let apart = Counterpart { other: Arc::downgrade(other), turn: Arc::clone(&turn) };
             tls.apart.set(apart).expect("two listeners are paired once");
         }
         check_apart((peers, &peers.current.load()), (clients, &clients.current.load()))
@@ -258,17 +260,17 @@ impl Tls {
     /// Checks the files every second, reloads them when they change, and announces their expiry.
     /// Never returns.
     pub async fn follow(self: Arc<Self>, meter: Arc<dyn Meter>) {
-        let mut looks = interval(LOOK_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = interval(CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            looks.tick().await;
+            checks.tick().await;
             let (tls, meter) = (Arc::clone(&self), Arc::clone(&meter));
-            let _done = tokio::task::spawn_blocking(move || tls.look(&*meter, now())).await;
+            let _done = tokio::task::spawn_blocking(move || tls.check_files(&*meter, now())).await;
         }
     }
 
     /// One check of [`Tls::follow`].
-    pub(crate) fn look(&self, meter: &dyn Meter, now: OffsetDateTime) {
+    pub(crate) fn check_files(&self, meter: &dyn Meter, now: OffsetDateTime) {
         let _turn = self.apart.get().map(|apart| lock(&apart.turn));
         let mut progress = lock(&self.progress);
         let Purpose { listener, ref files, .. } = self.purpose;
@@ -296,7 +298,7 @@ impl Tls {
     fn read(&self, progress: &mut Progress, meter: &dyn Meter, now: OffsetDateTime) {
         let Purpose { listener, ref files, .. } = self.purpose;
         progress.read = stamps(files);
-        let (own, trusted) = (Own::read(files), Trusted::read(files));
+        let (own, trusted) = (OwnCertificate::read(files), TrustedCas::read(files));
         let both = own.clone().and_then(|own| self.replace(own, trusted.clone()?, now));
         let Err(error) = both else {
             progress.rejection = None;
@@ -325,19 +327,19 @@ impl Tls {
     /// Uses this certificate and these CAs, unless they are worse than those in use.
     fn replace(
         &self,
-        own: Arc<Own>,
-        trusted: Option<Arc<Trusted>>,
+        own: Arc<OwnCertificate>,
+        trusted: Option<Arc<TrustedCas>>,
         now: OffsetDateTime,
     ) -> Result<(), Error> {
         let (purpose, old) = (&self.purpose, self.current.load_full());
         let new = purpose.load(own, trusted, now)?;
         if !purpose.mutual
             && new.own != old.own
-            && let Some(flaw) =
-                new.own.date_flaw(now).or_else(|| new.own.regression(&old.own, &purpose.hosts))
+            && let Some(problem) =
+                new.own.date_problem(now).or_else(|| new.own.regression(&old.own, &purpose.hosts))
         {
-            let why = format!("clients would reject this certificate: {flaw}");
-            return Err(Origin::File(&purpose.files.cert).wrong(why));
+            let reason = format!("clients would reject this certificate: {problem}");
+            return Err(Origin::File(&purpose.files.cert).wrong(reason));
         }
         if let Some(trusted) = new.trusted.as_ref().filter(|_| new.trusted != old.trusted) {
             purpose.check_cas(trusted, now)?;
@@ -398,8 +400,8 @@ impl Purpose {
 
     fn load(
         &self,
-        own: Arc<Own>,
-        trusted: Option<Arc<Trusted>>,
+        own: Arc<OwnCertificate>,
+        trusted: Option<Arc<TrustedCas>>,
         now: OffsetDateTime,
     ) -> Result<Configs, Error> {
         let files = &self.files;
@@ -418,9 +420,9 @@ impl Purpose {
                 let inner = inner.map_err(|error| Origin::File(ca).wrong(error.to_string()))?;
                 let (name, is_optional) = (self.name.clone(), self.is_optional);
                 let verifier = CallerVerifier { inner, name, is_optional };
-                if let Some(flaw) = self.flaw_for_peers(&own, trusted, &verifier, now) {
-                    let why = format!("peers would reject this certificate: {flaw}");
-                    return Err(Origin::File(&files.cert).wrong(why));
+                if let Some(problem) = self.problem_for_peers(&own, trusted, &verifier, now) {
+                    let reason = format!("peers would reject this certificate: {problem}");
+                    return Err(Origin::File(&files.cert).wrong(reason));
                 }
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
@@ -439,10 +441,10 @@ impl Purpose {
     }
 
     /// Checks this side's certificate as peers would, when they accept and when they connect.
-    fn flaw_for_peers(
+    fn problem_for_peers(
         &self,
-        own: &Own,
-        trusted: &Trusted,
+        own: &OwnCertificate,
+        trusted: &TrustedCas,
         verifier: &CallerVerifier,
         now: OffsetDateTime,
     ) -> Option<String> {
@@ -461,15 +463,15 @@ impl Purpose {
                 format!("{error}; it must be valid for both servers and clients")
             }
             Some(fault @ (Fault::Expired | Fault::NotYetValid)) => {
-                own.date_flaw(now).unwrap_or_else(|| fault.description().to_owned())
+                own.date_problem(now).unwrap_or_else(|| fault.description().to_owned())
             }
             _ => error.to_string(),
         })
     }
 
-    fn check_cas(&self, trusted: &Trusted, now: OffsetDateTime) -> Result<(), Error> {
-        match self.files.ca.as_ref().zip(trusted.flaw(now)) {
-            Some((file, flaw)) => Err(Origin::File(file).wrong(flaw)),
+    fn check_cas(&self, trusted: &TrustedCas, now: OffsetDateTime) -> Result<(), Error> {
+        match self.files.ca.as_ref().zip(trusted.problem(now)) {
+            Some((file, problem)) => Err(Origin::File(file).wrong(problem)),
             None => Ok(()),
         }
     }

@@ -48,12 +48,12 @@ impl Token {
     /// If the file cannot be read or contains something else.
     pub fn from_file(path: &Path) -> Result<Self, Error> {
         let wrong =
-            |why: &dyn fmt::Display| Error::File { path: path.into(), why: why.to_string() };
+            |reason: &dyn fmt::Display| Error::File { path: path.into(), why: reason.to_string() };
         let mut bytes = Vec::new();
         File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
-            .map_err(|why| wrong(&why))?;
-        String::from_utf8_lossy(&bytes).parse().map_err(|why: Error| wrong(&why))
+            .map_err(|reason| wrong(&reason))?;
+        String::from_utf8_lossy(&bytes).parse().map_err(|reason: Error| wrong(&reason))
     }
 
     /// The token's text. Never log it.

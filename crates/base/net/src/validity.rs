@@ -12,7 +12,7 @@ use quorate_types::Duration;
 /// Whether a client that trusts `ca` would accept a node with the certificate and key `own` (in
 /// PEM) under `name` at the time `at` since the Unix epoch.
 #[must_use]
-pub fn is_good_for(ca: &[u8], own: (&[u8], &[u8]), name: &str, at: Duration) -> bool {
+pub fn is_valid_for(ca: &[u8], own: (&[u8], &[u8]), name: &str, at: Duration) -> bool {
     let origin = Origin::Given("certificate");
     let verified = || {
         let own = identity((own.0, origin), (own.1, origin)).ok()?;

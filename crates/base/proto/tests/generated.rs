@@ -11,7 +11,8 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
 fn the_generated_code_agrees_with_the_protos() {
     let fresh = tempfile::tempdir().expect("a folder can be created");
     let renew = env::var_os("UPDATE_EXPECT").is_some();
-    generate::check(Path::new(ROOT), fresh.path(), renew).unwrap_or_else(|why| panic!("{why}"));
+    generate::check(Path::new(ROOT), fresh.path(), renew)
+        .unwrap_or_else(|reason| panic!("{reason}"));
 }
 
 #[test]

@@ -18,11 +18,11 @@ use tokio::{
 
 thread_local! {
     /// Set by [`step_aside`] for the [`may_step_aside`] that polls it.
-    static WANTED: Cell<bool> = const { Cell::new(false) };
+    static OFFLOAD_REQUESTED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// One poll runs aside at a time, so that long work does not multiply its memory.
-static TURN: Semaphore = Semaphore::const_new(1);
+static OFFLOAD_PERMIT: Semaphore = Semaphore::const_new(1);
 
 /// Runs work on this thread, while another thread runs the runtime's other tasks. Without a runtime
 /// of several threads it only runs the work.
@@ -35,7 +35,7 @@ pub fn aside<T>(work: impl FnOnce() -> T) -> T {
 
 /// Announces that the next poll of this task may take long. Return the result from the current poll.
 pub fn step_aside<T>(context: &Context<'_>) -> Poll<T> {
-    WANTED.set(true);
+    OFFLOAD_REQUESTED.set(true);
     context.waker().wake_by_ref();
     Poll::Pending
 }
@@ -44,9 +44,9 @@ pub fn step_aside<T>(context: &Context<'_>) -> Poll<T> {
 pub async fn may_step_aside<F: Future + Unpin>(mut future: F) -> F::Output {
     // `None` if the future has stepped aside.
     let mut poll = |context: &mut Context<'_>| {
-        WANTED.set(false);
+        OFFLOAD_REQUESTED.set(false);
         match Pin::new(&mut future).poll(context) {
-            Poll::Pending if WANTED.take() => Poll::Ready(None),
+            Poll::Pending if OFFLOAD_REQUESTED.take() => Poll::Ready(None),
             polled => polled.map(Some),
         }
     };
@@ -56,7 +56,7 @@ pub async fn may_step_aside<F: Future + Unpin>(mut future: F) -> F::Output {
             Poll::Pending => Poll::Ready(poll_fn(&mut poll).await),
             Poll::Ready(Some(output)) => return output,
             Poll::Ready(None) => {
-                let _turn = TURN.acquire().await;
+                let _turn = OFFLOAD_PERMIT.acquire().await;
                 poll_fn(|context| Poll::Ready(aside(|| poll(context)))).await
             }
         };

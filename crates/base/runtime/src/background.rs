@@ -23,27 +23,27 @@ use tokio::time::{Duration, Instant};
 const STACK_BYTES: usize = 64 << 20;
 
 /// How long a job runs before it should yield.
-const TURN: Duration = Duration::from_millis(10);
+const TIME_SLICE: Duration = Duration::from_millis(10);
 
 /// On an idle machine, a job waits no longer than this and a quarter of its work.
-const USUAL_WAIT: Duration = Duration::from_micros(200);
+const IDLE_WAIT_MAX: Duration = Duration::from_micros(200);
 
 /// The throttling after a longer wait, as a multiple of the excess, and its maximum.
-const REST_FACTOR: u32 = 4;
-const REST_MAX: Duration = Duration::from_millis(250);
+const THROTTLE_FACTOR: u32 = 4;
+const THROTTLE_MAX: Duration = Duration::from_millis(250);
 
 /// A job, and when it was queued.
 type Job = (Box<dyn FnOnce() + Send>, Instant);
 
 thread_local! {
     /// The threads that this one belongs to, and when its time slice began.
-    static CURRENT: RefCell<Option<(Arc<Shared>, Instant)>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<(Arc<PoolState>, Instant)>> = const { RefCell::new(None) };
 }
 
 /// Threads that start jobs in the order of their arrival. They end after this is dropped.
-pub struct Background(Arc<Shared>);
+pub struct Background(Arc<PoolState>);
 
-struct Shared {
+struct PoolState {
     name: String,
     queues: Mutex<Queues>,
     changed: Condvar,
@@ -69,7 +69,7 @@ impl Background {
     /// If the operating system refuses a thread.
     pub fn start(name: &str, threads_max: usize) -> io::Result<Self> {
         let shared =
-            Shared { name: name.into(), queues: Mutex::default(), changed: Condvar::new() };
+            PoolState { name: name.into(), queues: Mutex::default(), changed: Condvar::new() };
         let threads = Self(Arc::new(shared));
         #[cfg(feature = "simulated")]
         if crate::simulated::is_on() {
@@ -111,13 +111,14 @@ impl Background {
 
     /// Whether the calling job has run for 10 ms, and should yield. False outside of a job.
     #[must_use]
-    pub fn is_turn_over() -> bool {
-        CURRENT.with_borrow(|of| of.as_ref().is_some_and(|(_, began)| began.elapsed() >= TURN))
+    pub fn is_slice_over() -> bool {
+        CURRENT
+            .with_borrow(|of| of.as_ref().is_some_and(|(_, began)| began.elapsed() >= TIME_SLICE))
     }
 
     /// Blocks the calling job while waiting jobs run. It must hold no lock that they need. Returns
     /// at once outside of a job, or if the operating system refuses a thread.
-    pub fn yield_turn() {
+    pub fn yield_slice() {
         CURRENT.with_borrow_mut(|current| {
             if let Some((shared, began)) = current {
                 shared.pause(began.elapsed());
@@ -131,10 +132,11 @@ impl Queues {
     /// Records the end of a job and its processor time. Waiting for other jobs does not count.
     fn ended(&mut self, queued: Instant, used: Duration, now: Instant) {
         let ready = self.freed_at.replace(now).map_or(queued, |freed| freed.max(queued));
-        let excess = (now - ready).saturating_sub(used + used / 4 + USUAL_WAIT);
+        let excess = (now - ready).saturating_sub(used + used / 4 + IDLE_WAIT_MAX);
         if !excess.is_zero() {
-            let until = self.rest_until.map_or(now, |until| until.max(now)) + excess * REST_FACTOR;
-            self.rest_until = Some(until.min(now + REST_MAX));
+            let until =
+                self.rest_until.map_or(now, |until| until.max(now)) + excess * THROTTLE_FACTOR;
+            self.rest_until = Some(until.min(now + THROTTLE_MAX));
         }
     }
 }
@@ -145,7 +147,7 @@ fn processor_time() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
 }
 
-impl Shared {
+impl PoolState {
     fn queues(&self) -> MutexGuard<'_, Queues> {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -182,7 +184,7 @@ impl Shared {
         if is_replaced {
             let (sender, resumed) = mpsc::channel();
             queues.paused.push_back(sender);
-            queues.resume_at = Some(Instant::now() + used.max(TURN));
+            queues.resume_at = Some(Instant::now() + used.max(TIME_SLICE));
             queues.freed_at = Some(Instant::now());
             drop(queues);
             self.changed.notify_one();
@@ -240,11 +242,11 @@ mod tests {
                 let mut turns = 0;
                 while turns < 3 || started.load(SeqCst) < JOBS {
                     assert_eq!(running.fetch_add(1, SeqCst), 0);
-                    while !Background::is_turn_over() {
+                    while !Background::is_slice_over() {
                         thread::yield_now();
                     }
                     running.fetch_sub(1, SeqCst);
-                    Background::yield_turn();
+                    Background::yield_slice();
                     turns += 1;
                 }
                 sender.send(()).unwrap();

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use quorate_types::{Duration, Rng};
 
 thread_local! {
-    static CHANCE: RefCell<Option<Rng>> = const { RefCell::new(None) };
+    static RNG: RefCell<Option<Rng>> = const { RefCell::new(None) };
     /// How far all wall clocks are ahead.
     static CLOCKS_AHEAD: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
@@ -32,7 +32,7 @@ pub fn is_on() -> bool {
 /// Sets the seed of this thread's simulated random numbers and corrects the wall clocks; `None`
 /// ends the simulation.
 pub fn seed(seed: Option<u64>) {
-    CHANCE.set(seed.map(Rng::new));
+    RNG.set(seed.map(Rng::new));
     CLOCKS_AHEAD.set(Duration::ZERO);
 }
 
@@ -49,7 +49,7 @@ pub fn wall() -> Duration {
 /// A random UUID from the seed; `None` outside of a simulation.
 pub fn draw() -> Option<Uuid> {
     let draw = |rng: &mut Rng| Uuid::from_u64_pair(rng.next_u64(), rng.next_u64());
-    let drawn = CHANCE.with_borrow_mut(|rng| rng.as_mut().map(draw))?;
+    let drawn = RNG.with_borrow_mut(|rng| rng.as_mut().map(draw))?;
     Some(uuid::Builder::from_random_bytes(drawn.into_bytes()).into_uuid())
 }
 

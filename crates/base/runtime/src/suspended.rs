@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use quorate_types::Duration;
 
 /// A smaller difference is the time between reading one clock and the other.
-const SHORTEST: Duration = Duration::from_millis(100);
+const SUSPENSION_MIN: Duration = Duration::from_millis(100);
 
 /// How long the machine has been suspended since it started, as far as this process knows. It only
 /// grows, and is always zero if the system has no clock that counts suspensions.
@@ -39,7 +39,7 @@ struct Known(AtomicU64);
 impl Known {
     fn take(&self, seen: Duration) -> Duration {
         let seen = u64::try_from(seen.as_nanos()).unwrap_or(u64::MAX - 1);
-        let shortest = u64::try_from(SHORTEST.as_nanos()).expect("it is short");
+        let shortest = u64::try_from(SUSPENSION_MIN.as_nanos()).expect("it is short");
         let renew = |known| (known == u64::MAX || seen >= known + shortest).then_some(seen);
         let known = match self.0.fetch_update(Relaxed, Relaxed, renew) {
             Ok(_) => seen,

@@ -258,7 +258,7 @@ pub enum Planted {
     /// The comparisons of a transaction need no grant.
     CompareNeedsNoGrant,
     /// An event that names its own stream is authorized by the stream of its request.
-    EventStreamNotJudged,
+    EventStreamNotAuthorized,
     /// The state machine keeps the rights of a user after its permissions have changed.
     RevokedRightsKept,
     /// A session can be used by any user.

@@ -78,14 +78,14 @@ fn run_filmed(plan: &Plan, traced: bool, film: Option<Film>) -> (Report, Option<
     let (recorder, mut counts, trace) = world.into_parts();
     let history = recorder.into_history();
     if broken.is_none() {
-        broken = judge(&history, &mut counts);
+        broken = check_history(&history, &mut counts);
     }
     (Report { broken, counts, history, trace, simulated }, film)
 }
 
 /// Runs the checkers on the clients' history. The witness proves or refutes it; the black-box
 /// checker, which does not rely on revisions, may exhaust its budget, which is then counted.
-fn judge(history: &History, counts: &mut Counts) -> Option<Broken> {
+fn check_history(history: &History, counts: &mut Counts) -> Option<Broken> {
     let report = witness(history);
     counts.add_events("overlaps of believed holders", report.counts.overlaps);
     counts.add_events("unknown calls seen to be done", report.counts.placed);

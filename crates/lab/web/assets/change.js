@@ -9,7 +9,7 @@ import { encode } from './values.js';
 import { badge, button, enable, refill, statusLine } from './widgets.js';
 
 /** After this long without an answer, the outcome of a change is unknown; in milliseconds. */
-const PATIENCE_MS = 60_000;
+const CHANGE_TIMEOUT_MS = 60_000;
 
 let permit = {};
 
@@ -80,7 +80,7 @@ export function confirmChange(change, dialog = modal()) {
     status.say('Sending…');
     let result;
     try {
-      result = [change.done(await post(`/api/changes/quorate.${change.method}`, request, AbortSignal.timeout(PATIENCE_MS))), 'good'];
+      result = [change.done(await post(`/api/changes/quorate.${change.method}`, request, AbortSignal.timeout(CHANGE_TIMEOUT_MS))), 'good'];
       submit.hidden = true;
       if (back) back.hidden = true;
       fill(cancel, 'Close').focus();
@@ -114,6 +114,6 @@ export function confirmChange(change, dialog = modal()) {
   const { access = 'write' } = change;
   const wanted = { kind: `KIND_${change.kind.toUpperCase()}`, access: `ACCESS_${access.toUpperCase()}`, name: btoa(encode(change.name)) };
   const warn = ({ allowed }) => allowed || fill(note, badge('No grant', 'warn'), ` ${permit.user} lacks ${access} on the ${change.kind} ${change.name}.`);
-  // This is only advice; the nodes judge the change itself.
+  // This is only advice; the nodes authorize the change itself.
   rpc('quorate.auth.v1.AuthService/Can', { wanted, stale: true }).then(warn, () => {});
 }

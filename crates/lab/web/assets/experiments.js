@@ -93,7 +93,7 @@ class Lesson {
     this.next = all[at + 1];
     this.status = statusLine();
     this.stage = h('q-stage', { hidden: true });
-    this.stage.addEventListener('seek', ({ detail }) => detail.atEnd && this.#judge());
+    this.stage.addEventListener('seek', ({ detail }) => detail.atEnd && this.#showVerdict());
     this.choices = experiment.choices.map((choice, value) =>
       h('label', { class: 'choice' }, h('input', { type: 'radio', name: 'prediction', value }), h('span', { class: 'grow' }, inline(choice))),
     );
@@ -179,7 +179,7 @@ class Lesson {
   }
 
   /** The stage has reached the verdict. */
-  #judge() {
+  #showVerdict() {
     const { variant, verdict } = this.#shown;
     const { outcome, run } = this.variants[variant];
     if (outcome.firstChild) return;

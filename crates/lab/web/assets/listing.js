@@ -7,7 +7,7 @@ import { encode, printable, toAddress } from './values.js';
 import { button, enable, nothing, refill, statusLine, table } from './widgets.js';
 
 /** How long a linearizable read may take before a stale one is tried, in milliseconds. */
-const PATIENCE_MS = 1500;
+const STALE_FALLBACK_MS = 1500;
 
 /** The shortest pause between automatic refreshes, in milliseconds. */
 const REFRESH_MS = 2000;
@@ -138,7 +138,7 @@ export class Listing {
       this.status.say(error.message, 'bad');
     };
     const fallBack = () => (fallback ??= read(true).catch(report));
-    const timer = setTimeout(() => answered || fallBack(), PATIENCE_MS);
+    const timer = setTimeout(() => answered || fallBack(), STALE_FALLBACK_MS);
     await read(false).catch((error) => (error.status >= 500 ? fallBack() : report(error)));
     clearTimeout(timer);
     if (!signal.aborted) this.#due = performance.now() + Math.max(REFRESH_MS, bytes / BYTES_PER_MS);

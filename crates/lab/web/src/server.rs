@@ -41,7 +41,7 @@ const CONNECTIONS_MAX: usize = 128;
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// The time limit for a handshake, for the head of the next request, and for a blocked write.
-const PATIENCE: Duration = Duration::from_secs(15);
+const IO_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The time limit for ending the faults when the server stops.
 const STOP_LIMIT: Duration = Duration::from_secs(2);
@@ -113,7 +113,7 @@ impl Listener {
         let options = ListenOptions {
             listener: "web",
             connections_max: CONNECTIONS_MAX,
-            handshake_timeout: PATIENCE,
+            handshake_timeout: IO_TIMEOUT,
             tls: self.tls,
             meter: Arc::new(()),
         };
@@ -159,7 +159,7 @@ async fn converse(io: impl AsyncRead + AsyncWrite + Unpin, access: Access, route
     });
     let _broken = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(PATIENCE)
+        .header_read_timeout(IO_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         // Otherwise hyper copies a body, which releases its slot before it is sent.
         .writev(true)
@@ -167,7 +167,7 @@ async fn converse(io: impl AsyncRead + AsyncWrite + Unpin, access: Access, route
         .await;
 }
 
-/// Fails a write that makes no progress within [`PATIENCE`].
+/// Fails a write that makes no progress within [`IO_TIMEOUT`].
 struct WriteLimit<T> {
     io: T,
     blocked: Option<Pin<Box<Sleep>>>,
@@ -185,7 +185,7 @@ impl<T: Unpin> WriteLimit<T> {
             return polled;
         }
         let timer =
-            self.blocked.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + PATIENCE)));
+            self.blocked.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + IO_TIMEOUT)));
         timer.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
@@ -242,9 +242,9 @@ mod tests {
             let (mut client, server) = duplex(4096);
             client.write_all(sent.as_bytes()).await.unwrap();
             let mut served = tokio::spawn(converse(server, Access::default(), routes));
-            timeout(PATIENCE / 2, &mut served).await.expect_err(sent);
+            timeout(IO_TIMEOUT / 2, &mut served).await.expect_err(sent);
             assert_eq!(slots.take().is_err(), holds_slot, "{sent}");
-            timeout(PATIENCE * 2, served).await.expect(sent).unwrap();
+            timeout(IO_TIMEOUT * 2, served).await.expect(sent).unwrap();
             assert!(slots.take().is_ok());
         }
     }

@@ -117,7 +117,7 @@ where
                 () = suspicion.notified() => {}
                 () = timer => {}
             }
-            self.judge();
+            self.update_ejections();
             self.connect();
             self.publish();
         }
@@ -270,7 +270,7 @@ where
     }
 
     /// Ejects failing endpoints, and readmits those whose ejection has ended.
-    fn judge(&mut self) {
+    fn update_ejections(&mut self) {
         let now = self.now();
         let mut decided = self.detector.enforce(now, &mut self.rng);
         decided.extend(self.detector.tick(now, &mut self.rng));

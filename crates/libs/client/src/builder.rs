@@ -10,7 +10,7 @@ use tonic::{metadata::MetadataMap, service::Interceptor};
 use crate::{
     Client, Error, Tls,
     client::{
-        Following, bounded,
+        RegistryWatch, bounded,
         credential::{Connector, Credential, Source},
         request_ids::RequestIds,
         retries::{self, Retries},
@@ -33,7 +33,7 @@ use quorate_types::Duration;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
 /// The default time limit for reconnecting an established stream or waiting call.
-const PATIENCE_DEFAULT: Duration = Duration::from_secs(30);
+const RECONNECT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// The minimum and maximum of the default time limit for connecting. A long limit costs little,
 /// because calls use other nodes that are connected at the same time. After the maximum the
@@ -98,7 +98,7 @@ impl Default for ClientBuilder {
         Self {
             endpoints: Vec::new(),
             timeout: TIMEOUT_DEFAULT,
-            patience: PATIENCE_DEFAULT,
+            patience: RECONNECT_TIMEOUT_DEFAULT,
             connect_timeout: None,
             tls: None,
             token: None,
@@ -365,8 +365,8 @@ impl ClientBuilder {
             .iter()
             .map(|endpoint| parse(endpoint, has_tls))
             .collect::<Result<_, _>>()?;
-        let (least, most) = CONNECT_TIMEOUT_BOUNDS;
-        let connect_timeout = self.connect_timeout.unwrap_or(self.timeout.clamp(least, most));
+        let (min, max) = CONNECT_TIMEOUT_BOUNDS;
+        let connect_timeout = self.connect_timeout.unwrap_or(self.timeout.clamp(min, max));
         let mut connect =
             Http2Connector::new().connect_timeout(connect_timeout).keep_alive(KEEPALIVE_INTERVAL);
         if let Some(config) = tls {
@@ -382,7 +382,7 @@ impl ClientBuilder {
             None => self.balance.connect(connect),
         };
         let router = Arc::new(Router::new(endpoints, balance));
-        let following = self.discover.then(|| Arc::new(Following::new(follow_registry)));
+        let following = self.discover.then(|| Arc::new(RegistryWatch::new(follow_registry)));
         let (timeout, patience) = (self.timeout, self.patience);
         let retries = Arc::new(Retries::new(self.retry_budget));
         let stack = Arc::new(Stack::new(self.stack));
@@ -406,7 +406,7 @@ impl ClientBuilder {
 
 /// Parses `host:port`, optionally with the scheme that matches the TLS configuration.
 fn parse(text: &str, tls: bool) -> Result<Endpoint, Error> {
-    let wrong = |why: &str| Error::invalid(format!("endpoint {text:?} {why}"));
+    let wrong = |reason: &str| Error::invalid(format!("endpoint {text:?} {reason}"));
     let (scheme, address) = text.split_once("://").unwrap_or(("", text));
     match (scheme, tls) {
         ("", _) | ("http", false) | ("https", true) => {}

@@ -40,7 +40,7 @@ pub struct Client {
     pub(super) router: Arc<Router>,
     /// Updates the router with the registered nodes, from the first call until the last clone of
     /// this client is dropped. `None` if disabled.
-    pub(super) following: Option<Arc<Following>>,
+    pub(super) following: Option<Arc<RegistryWatch>>,
     pub(super) timeout: Duration,
     pub(super) patience: Duration,
     pub(super) parent: Option<TraceParent>,
@@ -232,29 +232,29 @@ impl Client {
 }
 
 /// The background task that updates the router; `start` gets a client that does not hold it.
-pub(super) struct Following {
+pub(super) struct RegistryWatch {
     start: fn(Client) -> DropGuard,
     guard: OnceLock<DropGuard>,
 }
 
-impl Following {
+impl RegistryWatch {
     pub(super) const fn new(start: fn(Client) -> DropGuard) -> Self {
         Self { start, guard: OnceLock::new() }
     }
 }
 
-impl fmt::Debug for Following {
+impl fmt::Debug for RegistryWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Following").field("started", &self.guard.get().is_some()).finish()
     }
 }
 
 /// The maximum duration: 100 years, so that it can be added to any time.
-pub(super) const LONGEST: Duration = Duration::from_secs(100 * 365 * 86_400);
+pub(super) const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// Limits a duration from the user, who may have meant "indefinitely".
 pub(super) const fn bounded(span: Duration) -> Duration {
-    if span.as_secs() < LONGEST.as_secs() { span } else { LONGEST }
+    if span.as_secs() < DURATION_MAX.as_secs() { span } else { DURATION_MAX }
 }
 
 /// OpenTelemetry's current span.

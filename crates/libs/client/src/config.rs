@@ -6,7 +6,7 @@ use tonic::{Status, Streaming};
 use crate::{
     Client, Error,
     call::{
-        reconcile::{Entry, Reconciling, Watched, is_overtaken},
+        reconcile::{Entry, Reconciling, Watched, is_compacted},
         resume::{Disposition, Resume, Resuming},
     },
     client::stack::Node,
@@ -133,7 +133,7 @@ impl Resume for Reconciling<WatchRequest> {
     }
 
     fn begins_anew(&self, error: &Error) -> bool {
-        is_overtaken(error)
+        is_compacted(error)
     }
 
     fn advance(&mut self, response: &mut WatchResponse) -> Disposition {

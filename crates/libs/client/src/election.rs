@@ -7,7 +7,7 @@ use tonic::{Status, Streaming};
 use crate::{
     Client, Error, LockGuard, LockRequest, Resuming,
     call::{
-        reconcile::is_overtaken,
+        reconcile::is_compacted,
         resume::{Disposition, Resume},
     },
     client::stack::Node,
@@ -212,7 +212,7 @@ impl Resume for Observing {
     }
 
     fn begins_anew(&self, error: &Error) -> bool {
-        is_overtaken(error)
+        is_compacted(error)
     }
 
     fn advance(&mut self, response: &mut ObserveResponse) -> Disposition {

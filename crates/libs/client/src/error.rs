@@ -58,7 +58,7 @@ pub struct Error {
     reason: String,
     metadata: BTreeMap<String, String>,
     retry_after: Option<Duration>,
-    standing: Standing,
+    certainty: Certainty,
     tls_fault: Option<Fault>,
     /// Whether an endpoint neither refused nor completed a connection in time.
     slow_connection: bool,
@@ -66,7 +66,7 @@ pub struct Error {
 
 /// What is known about the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum Certainty {
     /// A node refused the request, so it certainly had no effect.
     Refused,
     /// The request was not sent, or no node accepted it, so it certainly had no effect.
@@ -113,7 +113,7 @@ impl Error {
     /// and only its result is lost.
     #[must_use]
     pub fn outcome_unknown(&self) -> bool {
-        matches!(self.standing, Standing::Unknown | Standing::Done)
+        matches!(self.certainty, Certainty::Unknown | Certainty::Done)
     }
 
     /// Whether the credential was refused (UNAUTHENTICATED) or lacks a grant (PERMISSION_DENIED).
@@ -145,17 +145,17 @@ impl Error {
 
     /// Whether the same request may be retried immediately, provided that repeating it is harmless.
     pub(crate) fn is_transient(&self) -> bool {
-        match self.standing {
-            Standing::NotProposed => true,
-            Standing::Unknown => self.code != Code::DeadlineExceeded,
-            Standing::Refused | Standing::Done => false,
+        match self.certainty {
+            Certainty::NotProposed => true,
+            Certainty::Unknown => self.code != Code::DeadlineExceeded,
+            Certainty::Refused | Certainty::Done => false,
         }
     }
 
     /// Whether a node failed instead of refusing: it, or a proxy before it, is broken. Other nodes
     /// may work.
     pub(crate) fn is_fault(&self) -> bool {
-        self.reason.is_empty() && is_fault(self.code) && self.standing == Standing::Unknown
+        self.reason.is_empty() && is_fault(self.code) && self.certainty == Certainty::Unknown
     }
 
     /// Whether a refusal proves that earlier attempts of the same change had no effect and will
@@ -176,12 +176,12 @@ impl Error {
 
     /// An invalid request, detected before it was sent.
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
-        Self::new(Code::InvalidArgument, message.into(), Standing::Refused)
+        Self::new(Code::InvalidArgument, message.into(), Certainty::Refused)
     }
 
     /// No endpoints are known.
     pub(crate) fn unresolved(message: String) -> Self {
-        Self::new(Code::Unavailable, message, Standing::NotProposed)
+        Self::new(Code::Unavailable, message, Certainty::NotProposed)
     }
 
     /// No connection was established in time, and none was refused.
@@ -196,22 +196,22 @@ impl Error {
             Some(panic) => format!("{task} {panic}"),
             None => format!("{task} has ended, because its runtime was shut down"),
         };
-        Self::new(Code::Internal, message, Standing::Unknown)
+        Self::new(Code::Internal, message, Certainty::Unknown)
     }
 
     /// A stream that ended without a status.
     pub(crate) fn broken(message: impl Into<String>) -> Self {
-        Self::new(Code::Unavailable, message.into(), Standing::Unknown)
+        Self::new(Code::Unavailable, message.into(), Certainty::Unknown)
     }
 
     /// The time limit was reached. `writes` is whether the request would have changed anything.
     pub(crate) fn deadline(within: Duration, writes: bool, last: Option<&Self>) -> Self {
         let unknown = if writes { ", so the outcome is unknown" } else { "" };
-        let why = last.map(|last| format!(" (last failure: {last})")).unwrap_or_default();
+        let reason = last.map(|last| format!(" (last failure: {last})")).unwrap_or_default();
         let mut error = Self::new(
             Code::DeadlineExceeded,
-            format!("no response within {within:?}{unknown}{why}"),
-            if writes { Standing::Unknown } else { Standing::Refused },
+            format!("no response within {within:?}{unknown}{reason}"),
+            if writes { Certainty::Unknown } else { Certainty::Refused },
         );
         reason_name(Reason::DeadlineExceeded).clone_into(&mut error.reason);
         error
@@ -220,14 +220,14 @@ impl Error {
     /// The same error for a request that changes nothing, so that no outcome can be unknown.
     pub(crate) fn of_read(mut self) -> Self {
         if self.outcome_unknown() {
-            self.standing = Standing::NotProposed;
+            self.certainty = Certainty::NotProposed;
         }
         self
     }
 
     /// The same refusal, after its cause was removed.
     pub(crate) fn into_transient(mut self) -> Self {
-        self.standing = Standing::NotProposed;
+        self.certainty = Certainty::NotProposed;
         self
     }
 
@@ -248,7 +248,7 @@ impl Error {
         self.code = Code::Unknown;
         self.message = format!("the outcome is unknown: {}", self.message);
         reason_name(Reason::OutcomeUnknown).clone_into(&mut self.reason);
-        self.standing = Standing::Unknown;
+        self.certainty = Certainty::Unknown;
         self
     }
 
@@ -263,14 +263,14 @@ impl Error {
         self
     }
 
-    fn new(code: Code, message: String, standing: Standing) -> Self {
+    fn new(code: Code, message: String, certainty: Certainty) -> Self {
         Self {
             code,
             message,
             reason: String::new(),
             metadata: BTreeMap::new(),
             retry_after: None,
-            standing,
+            certainty,
             tls_fault: None,
             slow_connection: false,
         }
@@ -291,10 +291,10 @@ impl From<Status> for Error {
         let info = status.get_details_error_info();
         let reason = info.as_ref().map(|info| info.reason.trim_start_matches("REASON_").to_owned());
         let tls_fault = status.source().and_then(Fault::behind);
-        let standing = match tls_fault {
+        let certainty = match tls_fault {
             // A connection carries no requests before both sides have accepted it.
-            Some(_) => Standing::NotProposed,
-            None => standing(&status, reason.as_deref()),
+            Some(_) => Certainty::NotProposed,
+            None => certainty(&status, reason.as_deref()),
         };
         let never_sent = caused_by::<NotSent>(&status);
         let line = status.message().split_once('\n').map_or(status.message(), |(first, _)| first);
@@ -312,7 +312,7 @@ impl From<Status> for Error {
             reason: reason.unwrap_or_default(),
             metadata: info.map(|info| info.metadata.into_iter().collect()).unwrap_or_default(),
             retry_after: status.get_details_retry_info().and_then(|info| info.retry_delay),
-            standing,
+            certainty,
             tls_fault,
             slow_connection: caused_by::<NotConnected>(&status),
         }
@@ -348,20 +348,20 @@ fn code(status: &Status) -> Code {
 }
 
 /// A status with a source was created on this side: the connection failed.
-fn standing(status: &Status, reason: Option<&str>) -> Standing {
+fn certainty(status: &Status, reason: Option<&str>) -> Certainty {
     if status.source().is_some() {
         let never_left = caused_by::<ConnectError>(status) || caused_by::<NotSent>(status);
-        return if never_left { Standing::NotProposed } else { Standing::Unknown };
+        return if never_left { Certainty::NotProposed } else { Certainty::Unknown };
     }
     match (status.code(), reason.and_then(reason_of).map(finality)) {
-        (Code::Unavailable, _) if reason.is_some() => Standing::NotProposed,
-        (Code::ResourceExhausted, Some(Finality::Transient)) => Standing::NotProposed,
-        (Code::Unavailable | Code::DeadlineExceeded, _) => Standing::Unknown,
-        (Code::Unknown, Some(Finality::InDoubt)) => Standing::Unknown,
-        (_, Some(Finality::Done)) => Standing::Done,
+        (Code::Unavailable, _) if reason.is_some() => Certainty::NotProposed,
+        (Code::ResourceExhausted, Some(Finality::Transient)) => Certainty::NotProposed,
+        (Code::Unavailable | Code::DeadlineExceeded, _) => Certainty::Unknown,
+        (Code::Unknown, Some(Finality::InDoubt)) => Certainty::Unknown,
+        (_, Some(Finality::Done)) => Certainty::Done,
         // The connection failed before or during the response.
-        (code, _) if reason.is_none() && is_fault(code) => Standing::Unknown,
-        _ => Standing::Refused,
+        (code, _) if reason.is_none() && is_fault(code) => Certainty::Unknown,
+        _ => Certainty::Refused,
     }
 }
 
@@ -471,7 +471,7 @@ mod tests {
         assert!(!no_lease.settles_earlier_attempts());
         for (expected, is_settled) in [("7", true), ("9", false), ("no stream", false)] {
             let facts = [("expected", expected), ("actual_version", "8")];
-            let facts = facts.map(|(fact, said)| (fact.to_owned(), said.to_owned()));
+            let facts = facts.map(|(fact, value)| (fact.to_owned(), value.to_owned()));
             let details = ErrorDetails::with_error_info("WRONG_EXPECTED_VERSION", "quorate", facts);
             let refused = Status::with_error_details(Code::Aborted, "a sentence", details);
             assert_eq!(Error::from(refused).settles_earlier_attempts(), is_settled, "{expected}");

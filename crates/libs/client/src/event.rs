@@ -8,7 +8,7 @@ use tonic::{Status, Streaming};
 use crate::{
     Client, Error, Resuming,
     call::{
-        ANSWER_BYTES_MAX,
+        RESPONSE_BYTES_MAX,
         resume::{Disposition, Resume},
     },
     client::stack::Node,
@@ -260,7 +260,7 @@ impl Events {
         }
         let request = DescribeStreamRequest { stream: stream.to_owned(), stale: false };
         match self.describe_stream(request).await {
-            Ok(answer) => Ok(answer.stream.map_or(0, |stream| stream.version)),
+            Ok(response) => Ok(response.stream.map_or(0, |stream| stream.version)),
             Err(error) if error.reason() == Some(Reason::StreamNotFound) => Ok(0),
             Err(error) => Err(error),
         }
@@ -268,7 +268,7 @@ impl Events {
 }
 
 fn stub(node: Node) -> EventServiceClient<Node> {
-    EventServiceClient::new(node).max_decoding_message_size(ANSWER_BYTES_MAX)
+    EventServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 impl Resume for ReadRequest {

@@ -9,8 +9,8 @@ use tonic::{Status, Streaming};
 use crate::{
     Client, Error, Resuming,
     call::{
-        ANSWER_BYTES_MAX,
-        reconcile::is_overtaken,
+        RESPONSE_BYTES_MAX,
+        reconcile::is_compacted,
         resume::{Disposition, Resume},
     },
     client::stack::Node,
@@ -162,12 +162,12 @@ impl Resume for WatchRequest {
     type Response = WatchResponse;
 
     async fn open(self, node: Node) -> Result<Streaming<WatchResponse>, Status> {
-        let mut stub = ShardServiceClient::new(node).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let mut stub = ShardServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX);
         Ok(stub.watch(self).await?.into_inner())
     }
 
     fn begins_anew(&self, error: &Error) -> bool {
-        is_overtaken(error)
+        is_compacted(error)
     }
 
     fn advance(&mut self, _: &mut WatchResponse) -> Disposition {

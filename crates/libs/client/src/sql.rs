@@ -20,7 +20,7 @@ use tonic::{Code, Status, Streaming};
 use crate::{
     Client, Error,
     call::{
-        ANSWER_BYTES_MAX, Attempts, Limit,
+        Attempts, Limit, RESPONSE_BYTES_MAX,
         resume::{Disposition, Resume, Resuming},
     },
     client::stack::Node,
@@ -59,9 +59,11 @@ impl Client {
         if !request.request_id.is_empty() {
             return self.open_sql(request).await;
         }
-        let identified = || ExecuteRequest { request_id: self.ids.draw(), ..request.clone() };
+        let identified = || ExecuteRequest { request_id: self.ids.generate(), ..request.clone() };
         match self.open_sql(identified()).await {
-            Err(error) if self.ids.may_draw_again(&error) => self.open_sql(identified()).await,
+            Err(error) if self.ids.may_retry_with_new_id(&error) => {
+                self.open_sql(identified()).await
+            }
             settled => settled,
         }
     }
@@ -206,7 +208,7 @@ impl Resume for Execution {
     const ENDS: bool = true;
 
     async fn open(self, node: Node) -> Result<Streaming<ExecuteResponse>, Status> {
-        let mut stub = SqlServiceClient::new(node).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let mut stub = SqlServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX);
         Ok(stub.execute(self.0).await?.into_inner())
     }
 

@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::{Store, StoreError};
 
 /// How long a subscription may take for an event.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Checks the guarantees of a store. It may contain events: the streams, types and tags are new ones.
 ///
@@ -160,7 +160,7 @@ impl Test {
         let mut batches = self.store.subscribe(request);
         let (mut versions, mut position, mut caught_up) = (Vec::new(), 0, false);
         while !(caught_up && versions.len() == 4) {
-            let next = tokio::time::timeout(PATIENCE, batches.next()).await;
+            let next = tokio::time::timeout(WAIT_TIMEOUT, batches.next()).await;
             let batch = next.expect("in time").expect("it has no end").expect("it does not fail");
             versions.extend(batch.events.iter().map(|event| event.version));
             assert!(batch.position >= position, "the position never decreases");

@@ -23,7 +23,7 @@ use quorate_eventsourcing::{
     Views as _, conformance,
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_has_the_guarantees_of_a_store() {
@@ -174,7 +174,7 @@ async fn with_a_prefix_every_part_works_with_the_role_of_a_writer_and_without_it
         let projector = Projector::new(client.clone(), Keys::new(&client), Balances::<1>);
         (projector.run().await, ProcessManager::new(&client, refund()).run().await)
     };
-    let (projector, process) = tokio::time::timeout(PATIENCE, denied).await.expect("both end");
+    let (projector, process) = tokio::time::timeout(WAIT_TIMEOUT, denied).await.expect("both end");
     assert!(
         projector.to_string().contains("lacks the grant")
             && process.to_string().contains("lacks the grant")
@@ -200,7 +200,7 @@ async fn with_a_prefix_every_part_works_with_the_role_of_a_writer_and_without_it
     tokio::select! {
         error = projector.run() => panic!("{error}"),
         error = manager.run() => panic!("{error}"),
-        waited = tokio::time::timeout(PATIENCE, reminded) => waited.expect("the timer has run"),
+        waited = tokio::time::timeout(WAIT_TIMEOUT, reminded) => waited.expect("the timer has run"),
     }
 }
 
@@ -214,7 +214,7 @@ async fn reaches(client: &Client, id: &str, balance: u64) {
             looks.tick().await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect("it has the balance in time");
+    tokio::time::timeout(WAIT_TIMEOUT, wait).await.expect("it has the balance in time");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -230,7 +230,7 @@ async fn a_running_projection_builds_a_deleted_view_again_and_reaches_every_posi
     let run = tokio::spawn(async move { projector.run().await });
     let reaches = async |position| {
         let wait = keys.wait_for("balances", position);
-        tokio::time::timeout(PATIENCE, wait).await.expect("in time").expect("it can be read");
+        tokio::time::timeout(WAIT_TIMEOUT, wait).await.expect("in time").expect("it can be read");
         keys.get::<(u64, u64)>("balances", "a").await.expect("it can be read")
     };
     assert_eq!(reaches(deposit(5).await).await, Some((5, 0)));

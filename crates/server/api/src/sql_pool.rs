@@ -230,7 +230,7 @@ impl Lease {
     pub fn pace(&self) -> Pace {
         let account = Arc::downgrade(&self.0);
         Pace::new(move |usage| {
-            if usage.steps < STEPS_PER_SLICE && !Background::is_turn_over() {
+            if usage.steps < STEPS_PER_SLICE && !Background::is_slice_over() {
                 return true;
             }
             let Some(lease) = account.upgrade().map(Self) else { return false };
@@ -238,15 +238,15 @@ impl Lease {
                 lease.0.interruption.get_or_init(|| refusal);
                 return false;
             }
-            Background::yield_turn();
+            Background::yield_slice();
             !lease.0.abandoned.is_cancelled()
         })
     }
 
     /// Yields if the job's time slice is over. Returns whether its caller still waits.
     pub(crate) fn yield_if_due(&self) -> bool {
-        if Background::is_turn_over() {
-            Background::yield_turn();
+        if Background::is_slice_over() {
+            Background::yield_slice();
         }
         !self.0.abandoned.is_cancelled()
     }
@@ -314,7 +314,7 @@ mod tests {
         let mut catalog = quorate_sql::Catalog::default();
         catalog.set_pace(lease.pace());
         let plan = move || {
-            while !Background::is_turn_over() {
+            while !Background::is_slice_over() {
                 std::thread::yield_now();
             }
             catalog.query("SELECT 1").is_ok()

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use crate::{
-    status::{self, Known},
+    status::{self, EtcdError},
     translator::Translator,
 };
 use quorate_etcd_proto::{
@@ -65,12 +65,12 @@ pub(crate) fn key_value(kv: kv::KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-fn required(key: Bytes) -> Result<Bytes, Known> {
+fn required(key: Bytes) -> Result<Bytes, EtcdError> {
     if key.is_empty() { Err(status::EMPTY_KEY) } else { Ok(key) }
 }
 
 /// The result has `whole` unless it reads one key without a filter.
-pub(crate) fn range(request: pb::RangeRequest) -> Result<kv::RangeRequest, Known> {
+pub(crate) fn range(request: pb::RangeRequest) -> Result<kv::RangeRequest, EtcdError> {
     let key = required(request.key)?;
     let order = SortOrder::try_from(request.sort_order).map_err(|_| status::INVALID_SORT)?;
     let sort_by = match SortTarget::try_from(request.sort_target) {
@@ -104,7 +104,7 @@ pub(crate) fn range(request: pb::RangeRequest) -> Result<kv::RangeRequest, Known
     })
 }
 
-pub(crate) fn put(request: pb::PutRequest) -> Result<kv::PutRequest, Known> {
+pub(crate) fn put(request: pb::PutRequest) -> Result<kv::PutRequest, EtcdError> {
     let key = required(request.key)?;
     if request.ignore_value && !request.value.is_empty() {
         return Err(status::VALUE_PROVIDED);
@@ -123,21 +123,23 @@ pub(crate) fn put(request: pb::PutRequest) -> Result<kv::PutRequest, Known> {
     })
 }
 
-pub(crate) fn deletion(request: pb::DeleteRangeRequest) -> Result<kv::DeleteRangeRequest, Known> {
+pub(crate) fn deletion(
+    request: pb::DeleteRangeRequest,
+) -> Result<kv::DeleteRangeRequest, EtcdError> {
     let pb::DeleteRangeRequest { key, range_end, prev_kv } = request;
     Ok(kv::DeleteRangeRequest { key: required(key)?, range_end, prev_kv, ..Default::default() })
 }
 
 /// Leaves the search for keys that are written twice to the request layer; etcd does that last too.
-pub(crate) fn txn(request: pb::TxnRequest) -> Result<kv::TxnRequest, Known> {
+pub(crate) fn txn(request: pb::TxnRequest) -> Result<kv::TxnRequest, EtcdError> {
     nested_txn(request, OPERATIONS_MAX)
 }
 
-fn nested_txn(request: pb::TxnRequest, max: usize) -> Result<kv::TxnRequest, Known> {
+fn nested_txn(request: pb::TxnRequest, max: usize) -> Result<kv::TxnRequest, EtcdError> {
     let pb::TxnRequest { compare, success, failure } = request;
     let longest = compare.len().max(success.len()).max(failure.len());
     let left = max.checked_sub(longest).ok_or(status::TOO_MANY_OPERATIONS)?;
-    let operations = |list: Vec<pb::RequestOp>| -> Result<Vec<_>, Known> {
+    let operations = |list: Vec<pb::RequestOp>| -> Result<Vec<_>, EtcdError> {
         list.into_iter().map(|op| operation(op, left)).collect()
     };
     Ok(kv::TxnRequest {
@@ -148,7 +150,7 @@ fn nested_txn(request: pb::TxnRequest, max: usize) -> Result<kv::TxnRequest, Kno
     })
 }
 
-fn operation(op: pb::RequestOp, max: usize) -> Result<kv::RequestOp, Known> {
+fn operation(op: pb::RequestOp, max: usize) -> Result<kv::RequestOp, EtcdError> {
     use kv::request_op::Request as Native;
     use pb::request_op::Request;
 
@@ -161,7 +163,7 @@ fn operation(op: pb::RequestOp, max: usize) -> Result<kv::RequestOp, Known> {
     Ok(kv::RequestOp { request: Some(request) })
 }
 
-fn comparison(compare: pb::Compare) -> Result<kv::Compare, Known> {
+fn comparison(compare: pb::Compare) -> Result<kv::Compare, EtcdError> {
     let (operator, target) = condition(compare.result, compare.target, compare.target_union);
     Ok(kv::Compare {
         key: required(compare.key)?,

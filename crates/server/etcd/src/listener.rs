@@ -22,7 +22,7 @@ use quorate_etcd_proto::{
     v3lockpb::lock_server::LockServer,
 };
 use quorate_health::Health;
-use quorate_listener::{Answer, Handler, Listener, Reporters, Requests, Services};
+use quorate_listener::{Handler, Listener, Reporters, Requests, ResponseFuture, Services};
 use quorate_net::Caller;
 use quorate_types::Duration;
 
@@ -65,7 +65,7 @@ impl Handler for Frontend {
         true
     }
 
-    fn call(&self, connection: Caller, request: Request<Body>) -> Answer {
+    fn call(&self, connection: Caller, request: Request<Body>) -> ResponseFuture {
         let content_type = request.headers().get(CONTENT_TYPE);
         if request.version() == Version::HTTP_2
             && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))

@@ -11,7 +11,7 @@ use tonic::{Status, body::Body};
 
 use crate::{methods::METHODS, status};
 use quorate_api::{Api, Kind};
-use quorate_listener::{Answer, Protocol, Protos, Requests};
+use quorate_listener::{Protocol, Protos, Requests, ResponseFuture};
 use quorate_net::Caller;
 
 /// The two texts, as they are encoded in the header `grpc-message`.
@@ -40,7 +40,7 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    pub(crate) fn call(&self, connection: Caller, request: Request<Body>) -> Answer {
+    pub(crate) fn call(&self, connection: Caller, request: Request<Body>) -> ResponseFuture {
         if request.headers().get("hasleader").is_some_and(|value| value == "true") {
             // During an election the call waits: a refusal would end a watch that reconnects after a
             // failover.

@@ -17,11 +17,11 @@ const MESSAGE_CHARS_MAX: usize = 1024;
 
 /// One of etcd's errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Known(Code, &'static str);
+pub(crate) struct EtcdError(Code, &'static str);
 
 macro_rules! known {
     ($($name:ident $code:ident $text:literal,)*) => {
-        $(pub(crate) const $name: Known = Known(Code::$code, concat!("etcdserver: ", $text));)*
+        $(pub(crate) const $name: EtcdError = EtcdError(Code::$code, concat!("etcdserver: ", $text));)*
     };
 }
 
@@ -55,27 +55,27 @@ known! {
 
 /// The Go client takes this for a call that was never sent, and repeats it at its next endpoint,
 /// even if it is a write. So a node can restart without failing writes.
-const NOT_SENT: Known = Known(Code::Unavailable, "there is no connection available");
+const NOT_SENT: EtcdError = EtcdError(Code::Unavailable, "there is no connection available");
 
-impl Known {
+impl EtcdError {
     /// The text that clients compare.
     pub(crate) const fn text(self) -> &'static str {
         self.1
     }
 
     /// The error with our own message in its trailer.
-    pub(crate) fn because(self, sentence: &str) -> Status {
+    pub(crate) fn with_message(self, message: &str) -> Status {
         let printable = |letter| if matches!(letter, ' '..='~') { letter } else { '?' };
-        let sentence: String = sentence.chars().take(MESSAGE_CHARS_MAX).map(printable).collect();
-        let value = AsciiMetadataValue::try_from(sentence.trim()).expect("it is printable ASCII");
+        let message: String = message.chars().take(MESSAGE_CHARS_MAX).map(printable).collect();
+        let value = AsciiMetadataValue::try_from(message.trim()).expect("it is printable ASCII");
         let mut status = Status::from(self);
         status.metadata_mut().insert(MESSAGE_KEY, value);
         status
     }
 }
 
-impl From<Known> for Status {
-    fn from(Known(code, text): Known) -> Self {
+impl From<EtcdError> for Status {
+    fn from(EtcdError(code, text): EtcdError) -> Self {
         Self::new(code, text)
     }
 }
@@ -113,18 +113,18 @@ pub(crate) fn status(refusal: Refusal) -> Status {
         | Reason::GrantEnded
         | Reason::WaitCancelled => TIMEOUT,
         reason => {
-            let sentence: String = refusal.message.chars().take(MESSAGE_CHARS_MAX).collect();
-            return Status::new(code(reason), sentence);
+            let message: String = refusal.message.chars().take(MESSAGE_CHARS_MAX).collect();
+            return Status::new(code(reason), message);
         }
     };
-    known.because(&refusal.message)
+    known.with_message(&refusal.message)
 }
 
 /// Converts the refusal of a request that was converted. If it is invalid and breaks no rule of etcd,
 /// it exceeds a limit of ours, such as that of keys.
 pub(crate) fn refused(refusal: Refusal) -> Status {
     if refusal.reason() == Reason::InvalidArgument && !refusal.metadata.contains_key("rule") {
-        return TOO_LARGE.because(&refusal.message);
+        return TOO_LARGE.with_message(&refusal.message);
     }
     status(refusal)
 }
@@ -177,8 +177,8 @@ mod tests {
     fn our_sentence_is_in_the_trailer_and_not_in_the_text() {
         let status = status(refusal(Reason::TooLarge, format!("key \"ä\n\"{}", "x".repeat(5_000))));
         assert_eq!(status.message(), "etcdserver: request is too large");
-        let sentence = status.metadata().get(MESSAGE_KEY).unwrap().to_str().unwrap();
-        assert!(sentence.starts_with("key \"??\"x") && sentence.len() == MESSAGE_CHARS_MAX);
+        let message = status.metadata().get(MESSAGE_KEY).unwrap().to_str().unwrap();
+        assert!(message.starts_with("key \"??\"x") && message.len() == MESSAGE_CHARS_MAX);
         assert!(status.details().is_empty(), "Go compares the details too");
     }
 

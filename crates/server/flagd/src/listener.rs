@@ -14,7 +14,7 @@ use quorate_api::{
 };
 use quorate_health::Health;
 use quorate_listener::{
-    Answer, Handler, Listener, Protocol, Protos, Reporters, Requests, Services,
+    Handler, Listener, Protocol, Protos, Reporters, Requests, ResponseFuture, Services,
     rows::{exempt, exempt_stream, read, stream},
 };
 use quorate_net::Caller;
@@ -74,7 +74,7 @@ impl Handler for Frontend {
         false
     }
 
-    fn call(&self, connection: Caller, mut request: Request<Body>) -> Answer {
+    fn call(&self, connection: Caller, mut request: Request<Body>) -> ResponseFuture {
         request.extensions_mut().insert(Principal::User(GUEST.into()));
         self.requests.call(connection, request)
     }

@@ -14,7 +14,7 @@ use crate::{
 use quorate_api::Api;
 use quorate_health::Health;
 use quorate_listener::{
-    Answer, Handler, Listener, NATIVE_PROTOS, Protocol, Reporters, Requests, Services,
+    Handler, Listener, NATIVE_PROTOS, Protocol, Reporters, Requests, ResponseFuture, Services,
 };
 use quorate_net::Caller;
 use quorate_proto::{
@@ -99,7 +99,7 @@ impl Handler for Frontend {
         false
     }
 
-    fn call(&self, connection: Caller, request: Request<Body>) -> Answer {
+    fn call(&self, connection: Caller, request: Request<Body>) -> ResponseFuture {
         self.requests.call(connection, request)
     }
 }

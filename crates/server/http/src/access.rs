@@ -39,9 +39,9 @@ pub(crate) fn basic_as_bearer(headers: &mut HeaderMap) {
 /// Browsers add `Origin` to each POST, and `Sec-Fetch-Site` to requests over TLS or to loopback. After
 /// DNS rebinding, a page's GET has neither. But it is HTTP/1.1 in plaintext, it names the attacker's
 /// domain, and it has `Accept-Encoding`, which no script can remove and Spring's client does not send.
-pub(crate) fn refuse_pages(request: &Request<Body>, has_tls: bool) -> Result<(), Refusal> {
+pub(crate) fn refuse_browsers(request: &Request<Body>, has_tls: bool) -> Result<(), Refusal> {
     let headers = request.headers();
-    let denied = |sentence: String| Err(refusal(Reason::PermissionDenied, sentence));
+    let denied = |message: String| Err(refusal(Reason::PermissionDenied, message));
     if headers.contains_key(ORIGIN) || headers.get("sec-fetch-site").is_some_and(|it| it != "none")
     {
         return denied("requests from web pages are refused".to_owned());
@@ -80,7 +80,7 @@ mod tests {
             if is_browser {
                 request = request.header(ACCEPT_ENCODING, "gzip");
             }
-            refuse_pages(&request.body(Body::empty()).unwrap(), has_tls).is_ok()
+            refuse_browsers(&request.body(Body::empty()).unwrap(), has_tls).is_ok()
         };
         for host in ["127.0.0.1:1", "[::1]:1", "LOCALHOST", "quorate:1", "q.ns.svc.cluster.local"] {
             assert!(is_served(host, true, false), "{host}");

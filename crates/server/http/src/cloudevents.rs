@@ -30,8 +30,8 @@ pub(crate) async fn post(
     request: Request<Bytes>,
 ) -> Result<Response<Bytes>, Refusal> {
     let stream = decoded(request.uri().path().strip_prefix("/events/").unwrap_or_default())?;
-    if let Some(why) = unsupported(request.headers()) {
-        let mut response = refused(&invalid(why));
+    if let Some(reason) = unsupported(request.headers()) {
+        let mut response = refused(&invalid(reason));
         *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         return Ok(response);
     }

@@ -17,7 +17,7 @@ use crate::{
 use quorate_api::{Api, Class, Operation, Permission::OfRequest};
 use quorate_health::{Health, Probe};
 use quorate_listener::{
-    Answer, Handler, Listener, Protocol, Protos, Reporters, Requests, Serve, Services,
+    Handler, Listener, Protocol, Protos, Reporters, Requests, ResponseFuture, Serve, Services,
     rows::{change, read},
 };
 use quorate_net::Caller;
@@ -75,9 +75,10 @@ impl Handler for Frontend {
         true
     }
 
-    fn call(&self, connection: Caller, mut request: Request<Body>) -> Answer {
-        let now = |response| -> Answer { Box::pin(ready(Ok(sent(response)))) };
-        if let Err(refusal) = access::refuse_pages(&request, connection.has_tls()) {
+    fn call(&self, connection: Caller, mut request: Request<Body>) -> ResponseFuture {
+        let now =
+            |response| -> ResponseFuture { Box::pin(ready(Ok(with_security_headers(response)))) };
+        if let Err(refusal) = access::refuse_browsers(&request, connection.has_tls()) {
             return now(refused(&refusal));
         }
         let path = request.uri().path();
@@ -107,12 +108,14 @@ impl Handler for Frontend {
         }
         access::basic_as_bearer(request.headers_mut());
         let answer = self.requests.call_plain(name, connection, request, serve);
-        Box::pin(async move { Ok(sent(answer.await.unwrap_or_else(|refusal| refused(&refusal)))) })
+        Box::pin(async move {
+            Ok(with_security_headers(answer.await.unwrap_or_else(|refusal| refused(&refusal))))
+        })
     }
 }
 
 /// Keeps a response out of caches, and keeps browsers from running it.
-fn sent(mut response: Response<Bytes>) -> Response<Body> {
+fn with_security_headers(mut response: Response<Bytes>) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

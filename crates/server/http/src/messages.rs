@@ -17,8 +17,8 @@ use quorate_proto::{
 };
 
 /// The refusal of an invalid request; its status is 400.
-pub(crate) fn invalid(sentence: impl Into<String>) -> Refusal {
-    refusal(Reason::InvalidArgument, sentence)
+pub(crate) fn invalid(message: impl Into<String>) -> Refusal {
+    refusal(Reason::InvalidArgument, message)
 }
 
 /// A part of a path without its percent-encoding.

@@ -134,9 +134,9 @@ impl Files<'_> {
         }
         for File { name, parts, .. } in &self.found[general..] {
             if let Some(property) = parts.iter().find_map(|part| part.activating.as_ref()) {
-                let why =
+                let reason =
                     "the file of a profile cannot activate profiles; use spring.profiles.group";
-                return Err(unusable(name, &format!("{property}: {why}")));
+                return Err(unusable(name, &format!("{property}: {reason}")));
             }
         }
         Ok(profiles)
@@ -230,6 +230,6 @@ fn check_size(bytes: usize) -> Result<(), Refusal> {
     Err(refusal(Reason::TooLarge, message).with("limit", BYTES_MAX))
 }
 
-fn unusable(name: &str, why: &str) -> Refusal {
-    refusal(Reason::InvalidConfig, format!("document {name:?}: {why}")).with("name", name)
+fn unusable(name: &str, reason: &str) -> Refusal {
+    refusal(Reason::InvalidConfig, format!("document {name:?}: {reason}")).with("name", name)
 }

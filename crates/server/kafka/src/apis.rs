@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use crate::{
     admin::{configs, topics},
     codec::{Reader, Writer},
-    context::{Context, Handling},
+    context::{Context, HandlerFuture},
     errors::Code,
     fetch,
     groups::{Groups, directory, membership, offsets},
@@ -23,7 +23,7 @@ use quorate_api::{
 
 /// Reads a request after its header, and writes its response.
 pub(crate) type Handler =
-    for<'a> fn(&'a Groups, &'a Context, Reader<'a>, &'a mut Writer) -> Handling<'a>;
+    for<'a> fn(&'a Groups, &'a Context, Reader<'a>, &'a mut Writer) -> HandlerFuture<'a>;
 
 /// What handles a request.
 #[derive(Clone, Copy, Debug)]
@@ -67,9 +67,9 @@ const fn row(
 pub(crate) static APIS: &[Row] = &[
     // librdkafka 2.0 compresses only if version 0 is announced. Versions below 3 are refused.
     row((0, "/kafka/Produce"), (0..=8, 9), (Change, Keys), Route::Produce),
-    row((1, "/kafka/Fetch"), (4..=11, 12), (Wait, Keys), Route::Handler(|_, c, r, w| Box::pin(fetch::answer(c, r, w)))),
-    row((2, "/kafka/ListOffsets"), (1..=5, 6), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(list_offsets::answer(c, r, w)))),
-    row((3, "/kafka/Metadata"), (0..=8, 9), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(metadata::answer(c, r, w)))),
+    row((1, "/kafka/Fetch"), (4..=11, 12), (Wait, Keys), Route::Handler(|_, c, r, w| Box::pin(fetch::handle(c, r, w)))),
+    row((2, "/kafka/ListOffsets"), (1..=5, 6), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(list_offsets::handle(c, r, w)))),
+    row((3, "/kafka/Metadata"), (0..=8, 9), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(metadata::handle(c, r, w)))),
     // A rebalance needs the offsets, and clients give up on them, so records are shed first.
     row((8, "/kafka/OffsetCommit"), (2..=7, 8), (Change, Locks), Route::Handler(|_, c, r, w| Box::pin(offsets::commit(c, r, w)))),
     row((9, "/kafka/OffsetFetch"), (1..=5, 6), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(offsets::fetch(c, r, w)))),

@@ -125,8 +125,8 @@ fn lz4(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
         }
         let (is_stored, block) = (head >> 31 == 1, take(&mut input, (head << 1 >> 1) as usize)?);
         take(&mut input, 4 * has_checksums)?;
-        let most = (filled + block.len() * LZ4_RATIO_MAX).min(limit);
-        let mut size = (filled + block.len() * 4).min(most);
+        let max = (filled + block.len() * LZ4_RATIO_MAX).min(limit);
+        let mut size = (filled + block.len() * 4).min(max);
         // The length of a block's output is unknown until it fits.
         filled += loop {
             output.resize(output.len().max(size), 0);
@@ -138,8 +138,8 @@ fn lz4(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
             let capacity = free.len();
             match decompress_into_with_dict(block, free, earlier) {
                 Ok(written) => break written,
-                Err(DecompressError::OutputTooSmall { .. }) if filled + capacity < most => {
-                    size = (filled + capacity * 4).min(most);
+                Err(DecompressError::OutputTooSmall { .. }) if filled + capacity < max => {
+                    size = (filled + capacity * 4).min(max);
                 }
                 Err(DecompressError::OutputTooSmall { .. }) => return Err(Error::TooLarge),
                 Err(_) => return Err(Error::Corrupt),

@@ -17,8 +17,8 @@ use crate::{
     apis::{APIS, Handler, Route, announce},
     codec::{Decoded, Malformed},
     frames::{self, Frame, SMALL_BYTES_MAX},
-    produce::{self, Turn},
-    request::{Answer, Header, Request, Response, Shared, UNAUTHENTICATED, run},
+    produce::{self, ProposalPermit},
+    request::{Header, ListenerShared, Request, Response, ResponseFuture, UNAUTHENTICATED, run},
     sasl::{self, Login},
     split::Split,
 };
@@ -32,31 +32,31 @@ const PIPELINED_MAX: u32 = 64;
 const READ_BYTES: usize = 4 << 10;
 
 /// A connection without requests is closed after this time. Clients expect that of a broker.
-const IDLE_MAX: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long a request may take to arrive after its first byte.
-const ARRIVAL_MAX: Duration = Duration::from_secs(60);
+const REQUEST_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the end of a connection waits for a client that does not read.
-const CLOSING_MAX: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const TOO_SLOW: Malformed = Malformed("a request has arrived too slowly");
 
 /// A response, with its request's part of the pipeline.
-type Queued = (Answer, OwnedSemaphorePermit);
+type Queued = (ResponseFuture, OwnedSemaphorePermit);
 
 /// Serves a connection until it ends or `stop` is cancelled, which must be a token of its own. The
 /// client may be idle for `login_timeout` before it has shown a credential that it needs.
 pub(crate) async fn serve(
     socket: Connection,
-    shared: Arc<Shared>,
-    patience: Duration,
+    shared: Arc<ListenerShared>,
+    login_timeout: Duration,
     stop: CancellationToken,
 ) {
     let caller = socket.caller().clone();
     let (from, stalled) = (caller.address(), shared.api.admission().stalled(&caller));
     let (input, mut output) = tokio::io::split(socket);
-    let (answers, queued) = mpsc::channel(PIPELINED_MAX as usize);
+    let (responses, queued) = mpsc::channel(PIPELINED_MAX as usize);
     let mut requests = Requests {
         input: BufReader::with_capacity(READ_BYTES, input),
         memory: shared.api.admission().memory(&APIS[0].operation, &caller),
@@ -67,8 +67,8 @@ pub(crate) async fn serve(
         stop: stop.clone(),
         shared,
         caller,
-        patience,
-        answers,
+        login_timeout,
+        responses,
     };
     let reading = async {
         let ended = stop.run_until_cancelled(requests.run()).await;
@@ -89,7 +89,7 @@ pub(crate) async fn serve(
         () = stalled => tracing::warn!("closing a connection that keeps memory and reads nothing"),
     }
     // Without TLS's close_notify, clients report a truncated stream.
-    let _closed = timeout(CLOSING_MAX, output.shutdown()).await;
+    let _closed = timeout(CLOSE_TIMEOUT, output.shutdown()).await;
 }
 
 async fn write(
@@ -107,25 +107,25 @@ async fn write(
 
 /// The reading side of a connection.
 struct Requests {
-    shared: Arc<Shared>,
+    shared: Arc<ListenerShared>,
     input: BufReader<ReadHalf<Connection>>,
     caller: Caller,
     memory: Memory,
     login: Login,
     /// Whether the node has once accepted the caller. Each request is still authorized.
     is_authenticated: bool,
-    patience: Duration,
+    login_timeout: Duration,
     /// A Produce request has one permit until it is answered; any other request has all.
     pipeline: Arc<Semaphore>,
     window: Arc<Semaphore>,
-    answers: mpsc::Sender<Queued>,
+    responses: mpsc::Sender<Queued>,
     stop: CancellationToken,
 }
 
 impl Requests {
     async fn run(&mut self) -> Decoded<()> {
         while !self.login.has_failed() && self.has_input().await? {
-            let (limit, slow) = (Instant::now() + ARRIVAL_MAX, |_| TOO_SLOW);
+            let (limit, slow) = (Instant::now() + REQUEST_READ_TIMEOUT, |_| TOO_SLOW);
             let size = timeout_at(limit, frames::size(&mut self.input)).await.map_err(slow)??;
             if size > SMALL_BYTES_MAX {
                 self.authenticate()?;
@@ -144,13 +144,13 @@ impl Requests {
                 if matches!(header.row().route, Route::Produce) { 1 } else { PIPELINED_MAX };
             let permit = Arc::clone(&self.pipeline).acquire_many_owned(count).await;
             let permit = permit.expect("it is never closed");
-            let mut answer = self.start(header, frame).await?;
+            let mut response = self.start(header, frame).await?;
             if is_bare {
-                let bytes = sasl::bare(answer.await?.bytes)?;
-                answer = Box::pin(ready(Ok(Response { bytes, _held: None })));
+                let bytes = sasl::bare(response.await?.bytes)?;
+                response = Box::pin(ready(Ok(Response { bytes, _held: None })));
             }
             // The queue is as long as the pipeline, and its receiver outlives this loop.
-            let _queued = self.answers.try_send((answer, permit));
+            let _queued = self.responses.try_send((response, permit));
         }
         Ok(())
     }
@@ -159,13 +159,13 @@ impl Requests {
     async fn has_input(&mut self) -> Decoded<bool> {
         let mut since = Instant::now();
         loop {
-            if let Ok(read) = timeout(self.patience, self.input.fill_buf()).await {
+            if let Ok(read) = timeout(self.login_timeout, self.input.fill_buf()).await {
                 return Ok(read.is_ok_and(|bytes| !bytes.is_empty()));
             }
             self.authenticate()?;
             if self.pipeline.available_permits() < PIPELINED_MAX as usize {
                 since = Instant::now();
-            } else if since.elapsed() >= IDLE_MAX {
+            } else if since.elapsed() >= IDLE_TIMEOUT {
                 return Ok(false);
             }
         }
@@ -182,8 +182,8 @@ impl Requests {
             split.push(self.start(header, frame).await?);
         }
         let memory = self.memory.clone();
-        let answer: Answer = Box::pin(async move { split.finish(&memory).await });
-        let _queued = self.answers.try_send((answer, permit));
+        let response: ResponseFuture = Box::pin(async move { split.finish(&memory).await });
+        let _queued = self.responses.try_send((response, permit));
         Ok(())
     }
 
@@ -198,7 +198,7 @@ impl Requests {
     }
 
     /// Begins a request, and returns when the next one may be read.
-    async fn start(&mut self, header: Header, frame: Frame) -> Decoded<Answer> {
+    async fn start(&mut self, header: Header, frame: Frame) -> Decoded<ResponseFuture> {
         let (row, shared) = (header.row(), Arc::clone(&self.shared));
         let is_public = row.operation.permission == Permission::Public;
         if !is_public && self.login.is_unfinished() {
@@ -207,48 +207,52 @@ impl Requests {
         let principal = self.login.principal();
         let request = Request::admit(&shared, (header, frame), principal, &self.caller).await?;
         self.is_authenticated |= !is_public && request.context.admitted.is_ok();
-        let answer: Answer = match row.route {
+        let response: ResponseFuture = match row.route {
             Route::Handler(handler) if row.operation.kind == Kind::Wait => {
-                let (stop, answer) = (self.stop.clone(), handle(shared, request, handler));
+                let (stop, response) = (self.stop.clone(), handle(shared, request, handler));
                 Box::pin(async move {
-                    let answered = stop.run_until_cancelled(answer).await;
+                    let answered = stop.run_until_cancelled(response).await;
                     answered.unwrap_or(Err(Malformed("the connection has ended")))
                 })
             }
             Route::Handler(handler) => Box::pin(handle(shared, request, handler)),
             Route::Produce => {
                 let (proposed, next) = oneshot::channel();
-                let turn = Turn { window: Arc::clone(&self.window), _proposed: proposed };
+                let turn = ProposalPermit { window: Arc::clone(&self.window), _proposed: proposed };
                 let task = tokio::spawn(propose(request, turn));
                 // The sender is only ever dropped.
                 let _proposed = next.await;
                 Box::pin(async { task.await.unwrap_or(Err(Malformed("a request has failed"))) })
             }
             Route::ApiVersions | Route::SaslHandshake | Route::SaslAuthenticate => {
-                Box::pin(ready(Ok(greet(request, &mut self.login).await?)))
+                Box::pin(ready(Ok(handle_login(request, &mut self.login).await?)))
             }
         };
-        Ok(answer)
+        Ok(response)
     }
 }
 
-async fn handle(shared: Arc<Shared>, mut request: Request, handler: Handler) -> Decoded<Response> {
+async fn handle(
+    shared: Arc<ListenerShared>,
+    mut request: Request,
+    handler: Handler,
+) -> Decoded<Response> {
     let (ticket, context, reader, response) = request.parts();
     run(ticket, handler(&shared.groups, context, reader, response)).await?;
     request.finish()
 }
 
-async fn propose(mut request: Request, turn: Turn) -> Decoded<Response> {
+async fn propose(mut request: Request, turn: ProposalPermit) -> Decoded<Response> {
     let (ticket, context, reader, response) = request.parts();
-    run(ticket, Box::pin(produce::answer(turn, context, reader, response))).await?;
+    run(ticket, Box::pin(produce::handle(turn, context, reader, response))).await?;
     request.finish()
 }
 
-async fn greet(mut request: Request, login: &mut Login) -> Decoded<Response> {
+async fn handle_login(mut request: Request, login: &mut Login) -> Decoded<Response> {
     let row = request.header.row();
     let (ticket, context, reader, response) = request.parts();
     match row.route {
-        Route::SaslHandshake => login.shake_hands(context, reader, response)?,
+        Route::SaslHandshake => login.handshake(context, reader, response)?,
         Route::SaslAuthenticate => {
             run(ticket, Box::pin(login.step(context, reader, response))).await?;
         }

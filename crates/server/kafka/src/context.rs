@@ -20,10 +20,10 @@ const NAME_BYTES_MAX: usize = 249;
 /// The future of a handler. It reads the whole request before it changes anything, and writes the
 /// response after the header. It is dropped when its deadline has passed or the node stops; one that
 /// [may wait](quorate_api::Kind::Wait) also when the client disconnects.
-pub(crate) type Handling<'a> = Pin<Box<dyn Future<Output = Decoded<()>> + Send + 'a>>;
+pub(crate) type HandlerFuture<'a> = Pin<Box<dyn Future<Output = Decoded<()>> + Send + 'a>>;
 
 /// If the work up to the task's next pause is long, lets another thread run the other tasks meanwhile.
-pub(crate) async fn aside_if(mut is_long: bool) {
+pub(crate) async fn offload_if(mut is_long: bool) {
     poll_fn(|task| if take(&mut is_long) { step_aside(task) } else { Poll::Ready(()) }).await;
 }
 
@@ -79,7 +79,7 @@ impl Context {
     }
 
     /// A full name as the client knows it; `None` if it is not in the caller's namespace.
-    pub(crate) fn shown<'a>(&self, name: &'a str) -> Option<&'a str> {
+    pub(crate) fn visible_name<'a>(&self, name: &'a str) -> Option<&'a str> {
         name.strip_prefix(&self.prefix)
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::{
     batch,
     codec::{Decoded, Reader, Writer},
-    context::{Context, aside_if},
+    context::{Context, offload_if},
     errors::Code,
 };
 use quorate_api::{
@@ -29,7 +29,7 @@ const WAITING_BYTES: usize = 256;
 const INLINE_BYTES_MAX: usize = 512 << 10;
 
 /// A partition, its first offset, and its limit in bytes.
-type Wanted = (i32, i64, usize);
+type PartitionRequest = (i32, i64, usize);
 
 /// A Fetch request.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(crate) struct Request<'a> {
     /// The fetch, still without its partitions.
     fetch: Fetch,
     has_session: bool,
-    topics: Vec<(&'a str, Vec<Wanted>)>,
+    topics: Vec<(&'a str, Vec<PartitionRequest>)>,
 }
 
 impl<'a> Request<'a> {
@@ -63,7 +63,7 @@ impl<'a> Request<'a> {
 }
 
 /// Handles Fetch.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     context: &Context,
     request: Reader<'_>,
     response: &mut Writer,
@@ -103,7 +103,7 @@ pub(crate) async fn answer(
     let each = found.as_deref().unwrap_or_default();
     let events = each.iter().flatten().flat_map(|fetched| &fetched.events);
     let bytes = events.map(StoredEvent::size).sum::<usize>() + each.len() * PARTITION_BYTES;
-    aside_if(bytes > INLINE_BYTES_MAX).await;
+    offload_if(bytes > INLINE_BYTES_MAX).await;
     response.buffer.reserve(bytes);
     let mut index = 0;
     response.array(&topics, |response, (topic, partitions)| {

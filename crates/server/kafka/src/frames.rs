@@ -23,7 +23,7 @@ pub(crate) const SMALL_BYTES_MAX: usize = 32 << 10;
 const BYTES_MAX: usize = 100 << 20;
 
 /// The delay between two attempts to get memory or a slot.
-pub(crate) const PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 pub(crate) const BROKEN: Malformed = Malformed("the connection has ended within a request");
 
@@ -58,7 +58,7 @@ pub(crate) async fn body(
             while capacity > Memory::UNCOUNTED_MAX
                 && memory.hold_request(&mut held, capacity).is_err()
             {
-                sleep_until(Instant::now() + PAUSE).await;
+                sleep_until(Instant::now() + RETRY_DELAY).await;
             }
             buffer.reserve_exact(capacity - buffer.len());
         }

@@ -157,13 +157,13 @@ async fn split(mut input: &[u8], memory: &Memory) -> Decoded<Vec<u8>> {
         let header = Header::decode(&frame.bytes)?;
         let request = produce::Request::decode(header.version, header.body())?;
         let (topic, partitions) = &request.topics[0];
-        let mut answer = Writer { buffer: vec![0; 12], ..Writer::default() };
-        answer.string(topic);
-        answer.count(1);
-        answer.i32(partitions[0].0);
-        answer.throttle();
-        let answer: Decoded<Response> = Ok(Response { bytes: answer.buffer, _held: None });
-        split.push(Box::pin(ready(answer)));
+        let mut response = Writer { buffer: vec![0; 12], ..Writer::default() };
+        response.string(topic);
+        response.count(1);
+        response.i32(partitions[0].0);
+        response.throttle();
+        let response: Decoded<Response> = Ok(Response { bytes: response.buffer, _held: None });
+        split.push(Box::pin(ready(response)));
     }
     assert!(input.is_empty(), "the next request begins within this one");
     Ok(split.finish(memory).await?.bytes)

@@ -26,19 +26,20 @@ pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Reque
 }
 
 /// Handles ListOffsets.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     context: &Context,
     request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let (topics, mut places) = (decode(context.version, request)?, Vec::new());
+    let (topics, mut offsets_at) = (decode(context.version, request)?, Vec::new());
     for (topic, partitions) in &topics {
         // No topic has an empty name.
         let topic = context.topic(topic).unwrap_or_default();
-        places.extend(partitions.iter().map(|(it, at)| (topic.clone(), it.cast_unsigned(), *at)));
+        offsets_at
+            .extend(partitions.iter().map(|(it, at)| (topic.clone(), it.cast_unsigned(), *at)));
     }
     let found = match context.call() {
-        Ok(call) => context.api.kafka().offsets(places, &call).await,
+        Ok(call) => context.api.kafka().offsets(offsets_at, &call).await,
         Err(refusal) => Err(refusal),
     };
     if context.version >= 2 {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::StreamExt as _;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::{connection, request::Shared};
+use crate::{connection, request::ListenerShared};
 use quorate_api::Api;
 use quorate_listener::Listener;
 
@@ -28,7 +28,7 @@ impl Frontend {
     pub fn serve(self, listener: Listener) -> JoinHandle<()> {
         let Listener { mut incoming, limits, stop, gate: _ } = listener;
         tokio::spawn(async move {
-            let shared = Arc::new(Shared::new(self.api, &self.address));
+            let shared = Arc::new(ListenerShared::new(self.api, &self.address));
             let mut connections = JoinSet::new();
             loop {
                 let next = tokio::select! {
@@ -39,8 +39,13 @@ impl Frontend {
                 };
                 let Some(Ok(socket)) = next else { break };
                 socket.keep_alive(&limits);
-                let (shared, patience) = (Arc::clone(&shared), limits.handshake_timeout);
-                connections.spawn(connection::serve(socket, shared, patience, stop.child_token()));
+                let (shared, login_timeout) = (Arc::clone(&shared), limits.handshake_timeout);
+                connections.spawn(connection::serve(
+                    socket,
+                    shared,
+                    login_timeout,
+                    stop.child_token(),
+                ));
             }
             // This closes the socket, so that new clients try another node.
             drop(incoming);

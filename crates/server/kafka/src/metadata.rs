@@ -64,10 +64,10 @@ pub(crate) fn decode(version: i16, mut request: Reader<'_>) -> Decoded<(Option<V
 }
 
 /// A topic as the client names it, and its number of partitions.
-type Described = (String, Result<usize, Code>);
+type DescribedTopic = (String, Result<usize, Code>);
 
 /// Handles Metadata.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     context: &Context,
     request: Reader<'_>,
     response: &mut Writer,
@@ -135,10 +135,10 @@ fn write_partition(version: i16, index: usize, cluster: &Cluster, response: &mut
     }
 }
 
-async fn all(context: &Context, call: &Call) -> Result<Vec<Described>, Refusal> {
+async fn all(context: &Context, call: &Call) -> Result<Vec<DescribedTopic>, Refusal> {
     let topics = context.api.kafka().all_topics(call).await?.into_iter();
     let described = topics.filter_map(|info| {
-        Some((context.shown(&info.topic.name)?.to_owned(), Ok(info.topic.bases.len())))
+        Some((context.visible_name(&info.topic.name)?.to_owned(), Ok(info.topic.bases.len())))
     });
     Ok(described.collect())
 }
@@ -148,7 +148,7 @@ async fn named(
     call: &Call,
     names: &[&str],
     creates: bool,
-) -> Result<Vec<Described>, Refusal> {
+) -> Result<Vec<DescribedTopic>, Refusal> {
     let legal: Vec<String> = names.iter().filter_map(|name| context.topic(name).ok()).collect();
     let found =
         if legal.is_empty() { vec![] } else { context.api.kafka().topics(legal, call).await? };

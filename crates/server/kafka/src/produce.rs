@@ -15,7 +15,7 @@ use tokio::{
 use crate::{
     batch,
     codec::{Decoded, Malformed, Reader, Writer},
-    context::{Context, aside_if},
+    context::{Context, offload_if},
     errors::{Code, Failure},
 };
 use quorate_api::{Call, Refusal, kafka::Kafka};
@@ -39,7 +39,7 @@ const INLINE_BYTES_MAX: usize = 128 << 10;
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// Only a closed connection notifies such a client of a failure.
-pub(crate) const UNNOTIFIED: Malformed = Malformed("a batch with acks=0 has failed");
+pub(crate) const ACKS_ZERO_FAILED: Malformed = Malformed("a batch with acks=0 has failed");
 
 /// A new connection's window.
 pub(crate) fn window() -> Arc<Semaphore> {
@@ -48,7 +48,7 @@ pub(crate) fn window() -> Arc<Semaphore> {
 
 /// The permit to propose the next batches of a connection.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct ProposalPermit {
     pub(crate) window: Arc<Semaphore>,
     /// When it is dropped, the connection starts its next request.
     pub(crate) _proposed: oneshot::Sender<()>,
@@ -95,7 +95,7 @@ pub(crate) async fn admit_first(
     admitted.map_err(|(_, retry)| retry)
 }
 
-type Outcome = Result<ProduceResponse, Failure>;
+type BatchOutcome = Result<ProduceResponse, Failure>;
 
 /// A batch that was proposed.
 struct Proposed {
@@ -109,14 +109,14 @@ struct Proposed {
 #[derive(Default)]
 struct Batches {
     /// The outcome of each batch so far; that of a proposed one is a placeholder.
-    outcomes: Vec<Outcome>,
+    outcomes: Vec<BatchOutcome>,
     proposed: Vec<Proposed>,
 }
 
 impl Batches {
     async fn propose(
         &mut self,
-        (turn, context, call): (&Turn, &Context, &Call),
+        (turn, context, call): (&ProposalPermit, &Context, &Call),
         topic: &str,
         (partition, records): &(i32, Bytes),
     ) -> Result<(), Failure> {
@@ -129,18 +129,18 @@ impl Batches {
             let admitted = context.api.kafka().admit_batch(at, batch::stated_count(records), call);
             admitted.await.map_err(|(refusal, _)| refusal)?;
         }
-        aside_if(batch::is_compressed(records) && records.len() > INLINE_BYTES_MAX / 4).await;
+        offload_if(batch::is_compressed(records) && records.len() > INLINE_BYTES_MAX / 4).await;
         let batch = batch::decode(records)?;
         let (bytes, mut memory) = (batch.records.len(), None);
         context.memory.hold_request(&mut memory, bytes)?;
         let size = bytes.clamp(BATCH_BYTES_MIN, WINDOW_BYTES);
         if turn.window.available_permits() < size {
-            self.settle().await;
+            self.await_outcomes().await;
         }
         let window = Arc::clone(&turn.window).acquire_many_owned(size as u32).await;
         let _held = (window.expect("it is never closed"), memory);
         // The events are made last, because they are large and are dropped when they are proposed.
-        aside_if(bytes > INLINE_BYTES_MAX).await;
+        offload_if(bytes > INLINE_BYTES_MAX).await;
         let (events, sequence) = (batch::events(&batch)?, batch.sequence);
         let request =
             ProduceRequest { topic, partition: partition.cast_unsigned(), events, sequence };
@@ -150,7 +150,7 @@ impl Batches {
     }
 
     /// Waits for the outcomes of the batches that were proposed.
-    async fn settle(&mut self) {
+    async fn await_outcomes(&mut self) {
         for Proposed { index, outcome, _held } in take(&mut self.proposed) {
             self.outcomes[index] = outcome.await.map_err(|refusal| match refusal.reason() {
                 Reason::InvalidArgument => Failure::new(Code::INVALID_RECORD, refusal.message),
@@ -161,8 +161,8 @@ impl Batches {
 }
 
 /// Handles Produce.
-pub(crate) async fn answer(
-    turn: Turn,
+pub(crate) async fn handle(
+    turn: ProposalPermit,
     context: &Context,
     request: Reader<'_>,
     response: &mut Writer,
@@ -190,10 +190,10 @@ pub(crate) async fn answer(
         }
     }
     drop(turn);
-    batches.settle().await;
+    batches.await_outcomes().await;
     if acks == 0 {
         let is_written = batches.outcomes.iter().all(Result::is_ok);
-        return if is_written { Ok(()) } else { Err(UNNOTIFIED) };
+        return if is_written { Ok(()) } else { Err(ACKS_ZERO_FAILED) };
     }
     let mut outcomes = batches.outcomes.into_iter();
     response.array(&topics, |response, (topic, partitions)| {
@@ -209,7 +209,7 @@ pub(crate) async fn answer(
     Ok(())
 }
 
-pub(crate) fn write_outcome(version: i16, outcome: &Outcome, response: &mut Writer) {
+pub(crate) fn write_outcome(version: i16, outcome: &BatchOutcome, response: &mut Writer) {
     let (written, failure) = (outcome.as_ref().ok(), outcome.as_ref().err());
     response.code(failure.map_or(Code::NONE, |failure| failure.code));
     response.i64(written.map_or(-1, |written| written.base_offset.cast_signed()));

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep_until};
 use crate::{
     apis::{APIS, Route, Row},
     codec::{Decoded, Malformed, Reader, Writer},
-    context::{Context, Handling},
-    frames::{Frame, PAUSE},
+    context::{Context, HandlerFuture},
+    frames::{Frame, RETRY_DELAY},
     groups::Groups,
     produce,
 };
@@ -23,11 +23,11 @@ use quorate_net::{Caller, Permit};
 use quorate_proto::{command::v1::Reason, status};
 
 /// The deadline of a request that does not wait. Clients give up after 30 s by default.
-const DEADLINE: Duration = Duration::from_secs(25);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// How long a Produce request waits for admission, under overload or above its namespace's rate. If it
 /// were refused at once, the requests behind it could overtake it.
-const ADMISSION_PATIENCE: Duration = Duration::from_secs(10);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The gRPC code of a request that got no response.
 const CANCELLED: usize = 1;
@@ -37,7 +37,7 @@ pub(crate) const UNAUTHENTICATED: Malformed = Malformed("the client has no valid
 pub(crate) const NO_MEMORY: Malformed = Malformed("the node has no memory for a response");
 
 /// What the connections of a listener share.
-pub(crate) struct Shared {
+pub(crate) struct ListenerShared {
     pub(crate) api: Arc<Api>,
     pub(crate) groups: Groups,
     address: Arc<str>,
@@ -45,7 +45,7 @@ pub(crate) struct Shared {
     metrics: Vec<MethodMetrics>,
 }
 
-impl Shared {
+impl ListenerShared {
     pub(crate) fn new(api: Arc<Api>, address: &str) -> Self {
         let name = |row: &'static Row| row.operation.name.trim_start_matches("/kafka/");
         let metrics = APIS.iter().map(|row| api.metrics().method("kafka", name(row))).collect();
@@ -104,22 +104,22 @@ pub(crate) struct Response {
 }
 
 /// The response to a request that has begun.
-pub(crate) type Answer = Pin<Box<dyn Future<Output = Decoded<Response>> + Send>>;
+pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Decoded<Response>> + Send>>;
 
 /// A request in flight; it is counted when it is dropped.
-struct Open {
+struct OpenRequest {
     metrics: MethodMetrics,
     started: Instant,
     code: usize,
 }
 
-impl Open {
+impl OpenRequest {
     fn end(&mut self, error: Option<Reason>) {
         self.code = error.map_or(0, |reason| status::code(reason) as usize);
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenRequest {
     fn drop(&mut self) {
         self.metrics.closed(self.code, self.started.elapsed());
     }
@@ -133,14 +133,14 @@ pub(crate) struct Request {
     /// The size of the response's header, in bytes.
     header_bytes: usize,
     ticket: Option<Ticket>,
-    open: Open,
+    open: OpenRequest,
     _held: Option<Permit>,
 }
 
 impl Request {
     /// Admits a request. If the node refuses it, the context has the reason.
     pub(crate) async fn admit(
-        shared: &Shared,
+        shared: &ListenerShared,
         (mut header, frame): (Header, Frame),
         principal: &Principal,
         caller: &Caller,
@@ -148,7 +148,7 @@ impl Request {
         let (api, row) = (&shared.api, header.row());
         let metrics = shared.metrics[header.index].clone();
         metrics.opened();
-        let mut open = Open { metrics, started: Instant::now(), code: CANCELLED };
+        let mut open = OpenRequest { metrics, started: Instant::now(), code: CANCELLED };
         let admission = admitted(api, &header, principal, caller).await;
         let (admitted, ticket, has_admitted_batch) = match admission {
             Ok((call, ticket, has_batch)) => (Ok(call), Some(ticket), has_batch),
@@ -201,7 +201,7 @@ impl Request {
 }
 
 /// Runs a handler; that of an admitted request within its deadline.
-pub(crate) async fn run(ticket: Option<Ticket>, handling: Handling<'_>) -> Decoded<()> {
+pub(crate) async fn run(ticket: Option<Ticket>, handling: HandlerFuture<'_>) -> Decoded<()> {
     let Some(ticket) = ticket else { return handling.await };
     let ended = Malformed("the request's deadline has passed, or the node is shutting down");
     ticket.run(handling, Result::is_err).await.unwrap_or(Err(ended))
@@ -214,14 +214,14 @@ async fn admitted(
     principal: &Principal,
     caller: &Caller,
 ) -> Result<(Call, Ticket, bool), Refusal> {
-    let (row, limit) = (header.row(), Instant::now() + ADMISSION_PATIENCE);
+    let (row, limit) = (header.row(), Instant::now() + ADMISSION_TIMEOUT);
     let is_produce = matches!(row.route, Route::Produce);
     loop {
         let admitted = api.admission().admit(Arrival {
             operation: &row.operation,
             principal: principal.clone(),
             connection: Some(caller.clone()),
-            timeout: (row.operation.kind != Kind::Wait).then_some(DEADLINE),
+            timeout: (row.operation.kind != Kind::Wait).then_some(REQUEST_TIMEOUT),
         });
         let retry = match admitted.map_err(Refusal::from) {
             Ok((admitted, ticket)) => {
@@ -242,7 +242,7 @@ async fn admitted(
                 if !waits || Instant::now() >= limit {
                     return Err(refusal);
                 }
-                Instant::now() + PAUSE
+                Instant::now() + RETRY_DELAY
             }
         };
         sleep_until(retry).await;

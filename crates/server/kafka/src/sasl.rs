@@ -30,7 +30,7 @@ const MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// What a connection expects next.
 #[derive(Debug)]
-enum State {
+enum SaslState {
     /// A handshake, or any request with the credential of its certificate.
     Start,
     /// The first message of a mechanism.
@@ -45,14 +45,14 @@ enum State {
 #[derive(Debug)]
 pub(crate) struct Login {
     principal: Principal,
-    state: State,
+    state: SaslState,
     /// After a handshake of version 0, the messages are frames without a header.
     is_bare: bool,
 }
 
 impl Login {
     pub(crate) fn new(caller: &Caller) -> Self {
-        Self { principal: Principal::of(None, caller), state: State::Start, is_bare: false }
+        Self { principal: Principal::of(None, caller), state: SaslState::Start, is_bare: false }
     }
 
     pub(crate) const fn principal(&self) -> &Principal {
@@ -60,7 +60,7 @@ impl Login {
     }
 
     pub(crate) const fn is_unfinished(&self) -> bool {
-        matches!(self.state, State::First(_) | State::Final(..))
+        matches!(self.state, SaslState::First(_) | SaslState::Final(..))
     }
 
     pub(crate) const fn expects_bare_token(&self) -> bool {
@@ -69,11 +69,11 @@ impl Login {
 
     /// Whether the connection must be closed after the last response.
     pub(crate) const fn has_failed(&self) -> bool {
-        matches!(self.state, State::Failed)
+        matches!(self.state, SaslState::Failed)
     }
 
     /// Handles SaslHandshake.
-    pub(crate) fn shake_hands(
+    pub(crate) fn handshake(
         &mut self,
         context: &Context,
         mut request: Reader<'_>,
@@ -82,10 +82,10 @@ impl Login {
         let name = request.string()?;
         let mechanism = MECHANISMS.iter().find(|(known, _)| *known == name);
         let (code, state) = match (&self.state, mechanism) {
-            (State::Start, Some((_, hash))) => (Code::NONE, State::First(*hash)),
+            (SaslState::Start, Some((_, hash))) => (Code::NONE, SaslState::First(*hash)),
             // Some clients try their next mechanism on the same connection.
-            (State::Start, None) => (Code::UNSUPPORTED_SASL_MECHANISM, State::Start),
-            _ => (Code::ILLEGAL_SASL_STATE, State::Failed),
+            (SaslState::Start, None) => (Code::UNSUPPORTED_SASL_MECHANISM, SaslState::Start),
+            _ => (Code::ILLEGAL_SASL_STATE, SaslState::Failed),
         };
         (self.state, self.is_bare) = (state, context.version == 0);
         response.code(code);
@@ -125,35 +125,35 @@ impl Login {
 
     /// Takes a message of the client, and returns that of the server.
     async fn advance(&mut self, context: &Context, message: &[u8]) -> Result<String, Refusal> {
-        let state = std::mem::replace(&mut self.state, State::Failed);
+        let state = std::mem::replace(&mut self.state, SaslState::Failed);
         let malformed = || refusal(Reason::Unauthenticated, "the SASL message is malformed");
         let message = str::from_utf8(message).ok().filter(|it| it.len() <= MESSAGE_BYTES_MAX);
         let message = message.ok_or_else(malformed)?;
         let (principal, reply) = match state {
-            State::First(None) => {
+            SaslState::First(None) => {
                 let (user, token) = plain(message).ok_or_else(malformed)?;
                 context.api.log_in(user, token, context.call()?).await?;
                 (Principal::Token(token_sha256(token.as_bytes())), String::new())
             }
-            State::First(Some(hash)) => {
+            SaslState::First(Some(hash)) => {
                 let nonce = quorate_runtime::random().simple().to_string();
                 let challenge = Challenge::new(message, &nonce).ok_or_else(malformed)?;
                 let reply = challenge.server_first.clone();
-                self.state = State::Final(hash, challenge);
+                self.state = SaslState::Final(hash, challenge);
                 return Ok(reply);
             }
-            State::Final(hash, challenge) => {
+            SaslState::Final(hash, challenge) => {
                 let (signed, proof) = challenge.proof(message).ok_or_else(malformed)?;
                 let proof = Proof { hash, message: signed.as_bytes(), proof: &proof };
                 let (principal, signature) =
                     context.api.log_in_scram(&challenge.user, proof, context.call()?).await?;
                 (principal, format!("v={}", STANDARD.encode(signature)))
             }
-            State::Start | State::Done | State::Failed => {
+            SaslState::Start | SaslState::Done | SaslState::Failed => {
                 return Err(refusal(Reason::Unauthenticated, "send SaslHandshake first, once"));
             }
         };
-        (self.principal, self.state) = (principal, State::Done);
+        (self.principal, self.state) = (principal, SaslState::Done);
         Ok(reply)
     }
 }

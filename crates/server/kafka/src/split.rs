@@ -13,8 +13,8 @@ use crate::{
     batch,
     codec::{Decoded, ELEMENTS_MAX, Malformed, Writer},
     frames::{self, BROKEN, Frame},
-    produce::{UNNOTIFIED, write_outcome},
-    request::{Answer, NO_MEMORY, Response},
+    produce::{ACKS_ZERO_FAILED, write_outcome},
+    request::{NO_MEMORY, Response, ResponseFuture},
 };
 use quorate_api::Memory;
 use quorate_net::Permit;
@@ -26,7 +26,7 @@ const PENDING_MAX: usize = 64;
 enum Piece {
     Known(Vec<u8>),
     /// The response to one batch, and how many of its bytes precede the partition.
-    Batch(Answer, usize),
+    Batch(ResponseFuture, usize),
 }
 
 /// A request that is being read.
@@ -37,7 +37,7 @@ pub(crate) struct Split {
     topics_left: usize,
     partitions_left: usize,
     version: i16,
-    is_answered: bool,
+    has_response: bool,
     /// The start of each smaller request, up to its topics.
     head: Vec<u8>,
     /// The name of the current topic, after its length.
@@ -60,7 +60,7 @@ impl Split {
         }
         let acks_and_timeout: [u8; 6] = split.fixed(input).await?;
         split.head = [&header[..], &[0xff; 4], &acks_and_timeout].concat();
-        (split.version, split.is_answered) = (version.into(), acks_and_timeout[..2] != [0, 0]);
+        (split.version, split.has_response) = (version.into(), acks_and_timeout[..2] != [0, 0]);
         split.topics_left = split.count(input).await?;
         split.response.begin_sized();
         split.response.buffer.extend_from_slice(&correlation_id);
@@ -93,8 +93,8 @@ impl Split {
                     let start = [&self.head[..], &one, &self.topic, &one, &index, &length].concat();
                     return frames::body(input, start, size as usize, memory).await.map(Some);
                 }
-                if !self.is_answered {
-                    return Err(UNNOTIFIED);
+                if !self.has_response {
+                    return Err(ACKS_ZERO_FAILED);
                 }
                 skip(input, size as usize).await?;
                 known.buffer.extend_from_slice(&index);
@@ -106,15 +106,15 @@ impl Split {
         skip(input, self.bytes_left).await.map(|()| None)
     }
 
-    pub(crate) fn push(&mut self, answer: Answer) {
+    pub(crate) fn push(&mut self, response: ResponseFuture) {
         // The size, the correlation id, and two counts.
-        self.pending.push_back(Piece::Batch(answer, 16 + self.topic.len()));
+        self.pending.push_back(Piece::Batch(response, 16 + self.topic.len()));
     }
 
     /// Waits for the remaining responses.
     pub(crate) async fn finish(mut self, memory: &Memory) -> Decoded<Response> {
         self.join(0, memory).await?;
-        if !self.is_answered {
+        if !self.has_response {
             return Ok(Response::default());
         }
         self.response.throttle();
@@ -127,9 +127,9 @@ impl Split {
         while self.pending.len() > kept {
             let piece = match self.pending.pop_front().expect("it is not empty") {
                 Piece::Known(bytes) => Bytes::from(bytes),
-                Piece::Batch(answer, start) => match Bytes::from(answer.await?.bytes) {
+                Piece::Batch(response, start) => match Bytes::from(response.await?.bytes) {
                     // The throttle time follows the partition.
-                    bytes if self.is_answered => bytes.slice(start..bytes.len() - 4),
+                    bytes if self.has_response => bytes.slice(start..bytes.len() - 4),
                     empty => empty,
                 },
             };

@@ -56,9 +56,12 @@ impl Buffers {
 
     /// Wraps a request so that its messages are checked and counted. Keep the second result as
     /// long as the handler may keep the request.
-    pub(crate) fn count_request(&self, request: Request<Body>) -> (Request<Incoming>, Held) {
+    pub(crate) fn count_request(
+        &self,
+        request: Request<Body>,
+    ) -> (Request<Incoming>, RequestMemory) {
         let scanner = Scanner::new(self.protocol.protos, request.uri().clone());
-        let held = Held::default();
+        let held = RequestMemory::default();
         let request = request.map(|body| Incoming {
             protocol: self.protocol,
             body: Some(body),
@@ -77,9 +80,9 @@ impl Buffers {
 /// Waits for memory for a stream's next message. A stream is delayed, while a unary response is
 /// refused.
 #[derive(Default)]
-struct Wait(Option<BoxFuture<()>>);
+struct MemoryWait(Option<BoxFuture<()>>);
 
-impl Wait {
+impl MemoryWait {
     fn poll(&mut self, buffers: &Buffers, context: &mut Context<'_>) -> Poll<()> {
         if self.0.is_none() {
             self.0 = buffers.memory.back_pressure().map(|wait| Box::pin(wait) as _);
@@ -95,7 +98,7 @@ impl Wait {
 /// The memory of a call's largest message, as far as it has arrived. tonic keeps that much for the
 /// next message. Counted until the body and all clones are dropped.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Held(Arc<Mutex<Option<Permit>>>);
+pub(crate) struct RequestMemory(Arc<Mutex<Option<Permit>>>);
 
 /// The body of a request. It passes on only whole messages, because tonic allocates what a prefix
 /// announces: five bytes could take megabytes of the quota.
@@ -105,7 +108,7 @@ pub(crate) struct Incoming {
     body: Option<Body>,
     memory: Memory,
     scanner: Scanner,
-    held: Held,
+    held: RequestMemory,
     /// The start of a message.
     partial: Vec<u8>,
     /// What [`Incoming::receive`] has read.
@@ -201,7 +204,7 @@ pub(crate) struct Outgoing {
     body: deadline::Held,
     /// `None` once the body counts itself.
     buffers: Option<Buffers>,
-    wait: Wait,
+    wait: MemoryWait,
     /// When the body is ended early, and with which status.
     end: Option<(Pin<Box<Sleep>>, Kind)>,
     /// The permit of an exempt call, as long as it streams.
@@ -217,7 +220,7 @@ impl Outgoing {
             protocol: buffers.protocol,
             body,
             buffers: Some(buffers),
-            wait: Wait::default(),
+            wait: MemoryWait::default(),
             end: None,
             _permit: permit,
         };
@@ -259,8 +262,8 @@ impl Outgoing {
         };
         let (due, kind) = (buffers.due, buffers.kind);
         let next = large.into_data().ok();
-        let (body, wait, rest) = (mem::take(body), Wait::default(), Bytes::new());
-        let pieces = Pieces { body, buffers, wait, next, rest, held: None };
+        let (body, wait, rest) = (mem::take(body), MemoryWait::default(), Bytes::new());
+        let pieces = ChunkedBody { body, buffers, wait, next, rest, held: None };
         self.body = deadline::Held::Here(Body::new(pieces));
         if let Some(due) = due {
             self.body.watch(due);
@@ -283,10 +286,10 @@ impl Outgoing {
 }
 
 /// A body with a large message: passes on that message and all later ones in pieces.
-struct Pieces {
+struct ChunkedBody {
     body: Body,
     buffers: Buffers,
-    wait: Wait,
+    wait: MemoryWait,
     /// Data that was already taken from the body.
     next: Option<Bytes>,
     /// The rest of a message, and its permit.
@@ -294,7 +297,7 @@ struct Pieces {
     held: Option<Permit>,
 }
 
-impl HttpBody for Pieces {
+impl HttpBody for ChunkedBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -28,6 +28,6 @@ pub use requests::{
     plain::{Serve, http_code},
 };
 pub use responses::{Responses, streamed};
-pub use router::{Answer, Services, parts};
+pub use router::{ResponseFuture, Services, parts};
 pub use shape::{NATIVE_PROTOS, PREFIX_BYTES, Protos, scanned};
 pub use spans::Spans;

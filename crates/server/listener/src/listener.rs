@@ -19,7 +19,7 @@ use tokio_stream::StreamExt as _;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::body::Body;
 
-use crate::router::Answer;
+use crate::router::ResponseFuture;
 use quorate_api::Admission;
 use quorate_health::{Health, Snapshot};
 use quorate_net::{Caller, Connection, ConnectionLimits, Incoming};
@@ -30,7 +30,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
 /// How long a connection with HTTP/1.1 may take for the head of its next request. Clients usually
 /// close idle ones earlier, so that none is closed under a request that was just sent.
-const HEAD_LIMIT: Duration = Duration::from_secs(120);
+const REQUEST_HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The smallest buffer for HTTP/1.1 that hyper accepts, in bytes.
 const BUFFER_BYTES_MIN: u32 = 8 << 10;
@@ -41,7 +41,7 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
     fn has_http1(&self) -> bool;
 
     /// Answers a request. Its deadline counts from this call.
-    fn call(&self, connection: Caller, request: Request<Body>) -> Answer;
+    fn call(&self, connection: Caller, request: Request<Body>) -> ResponseFuture;
 }
 
 /// Closes a listener's connections, and each new one, while a check fails or the node drains.
@@ -147,7 +147,7 @@ impl Server {
             let Some(Ok(sniffed)) = sniffed else { return Ok(()) };
             is_http2 = sniffed;
         }
-        let service = OfCaller(connection.caller().clone(), Arc::clone(&self.handler));
+        let service = ConnectionService(connection.caller().clone(), Arc::clone(&self.handler));
         if is_http2 {
             let io = TokioIo::new(connection.gathering().ignoring_authority());
             let served = self.http2().serve_connection(io, service);
@@ -177,7 +177,7 @@ impl Server {
         let mut server = http1::Builder::new();
         server
             .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_LIMIT)
+            .header_read_timeout(REQUEST_HEAD_TIMEOUT)
             .max_buf_size(self.limits.header_bytes_max.max(BUFFER_BYTES_MIN) as usize)
             // Otherwise hyper copies a body, which releases its memory permit before it is sent.
             .writev(true);
@@ -200,12 +200,12 @@ async fn until_closed<C: Future>(
 }
 
 /// The service of one connection.
-struct OfCaller(Caller, Arc<dyn Handler>);
+struct ConnectionService(Caller, Arc<dyn Handler>);
 
-impl hyper::service::Service<Request<hyper::body::Incoming>> for OfCaller {
+impl hyper::service::Service<Request<hyper::body::Incoming>> for ConnectionService {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn call(&self, request: Request<hyper::body::Incoming>) -> Self::Future {
         self.1.call(self.0.clone(), request.map(Body::new))

@@ -20,13 +20,13 @@ use tokio::time::Instant;
 use tonic::{Code, Status, body::Body};
 
 use crate::{
-    buffers::{Buffers, Held, Outgoing},
+    buffers::{Buffers, Outgoing, RequestMemory},
     leader::LeaderHint,
     protocol::Protocol,
     responses,
-    router::{Answer, Services},
+    router::{ResponseFuture, Services},
     rows::names,
-    slow::{Ended, SlowLog},
+    slow::{FinishedRequest, SlowLog},
     spans::Spans,
 };
 use quorate_api::{
@@ -46,7 +46,7 @@ const GRPC_STATUS: &str = "grpc-status";
 #[derive(Debug)]
 pub struct Requests {
     protocol: &'static Protocol,
-    methods: BTreeMap<&'static str, Measured>,
+    methods: BTreeMap<&'static str, MeasuredMethod>,
     admission: Admission,
     /// Authenticates calls; `None` in tests without a node.
     api: Option<Arc<Api>>,
@@ -84,7 +84,7 @@ impl Reporters {
 
 /// An RPC with its counters.
 #[derive(Clone, Debug)]
-struct Measured {
+struct MeasuredMethod {
     method: &'static Operation,
     /// `None` for health checks and reflection.
     metrics: Option<MethodMetrics>,
@@ -110,8 +110,9 @@ impl Requests {
         services: Services,
         reporters: Arc<Reporters>,
     ) -> Self {
-        let headers =
-            |why: OverloadCause, class| refuse(protocol, why.refusal(class)).into_parts().0.headers;
+        let headers = |reason: OverloadCause, class| {
+            refuse(protocol, reason.refusal(class)).into_parts().0.headers
+        };
         Self {
             protocol,
             methods: methods(protocol, &reporters.metrics),
@@ -128,7 +129,7 @@ impl Requests {
 
     /// Answers a call. Call it where hyper calls the service: the deadline counts from here. A
     /// [`Principal`] in the request's extensions stands for a caller without a credential.
-    pub fn call(self: &Arc<Self>, connection: Caller, request: Request<Body>) -> Answer {
+    pub fn call(self: &Arc<Self>, connection: Caller, request: Request<Body>) -> ResponseFuture {
         let protocol = self.protocol;
         let Some(measured) = self.methods.get(request.uri().path()).cloned() else {
             return Box::pin(ready(Ok((protocol.unknown)(request.uri().path()).into_http())));
@@ -150,13 +151,14 @@ impl Requests {
             Ok(admitted) => admitted,
             Err(rejection) => {
                 let response = self.reject(rejection);
-                Open::new(&self.reporters, measured, &request, None).note(response.headers());
+                OpenRequest::new(&self.reporters, measured, &request, None)
+                    .record_status(response.headers());
                 return Box::pin(ready(Ok(response)));
             }
         };
         let parent =
             request.headers().get(TRACEPARENT).and_then(|text| text.to_str().ok()?.parse().ok());
-        let mut open = Open::new(&self.reporters, measured, &request, parent);
+        let mut open = OpenRequest::new(&self.reporters, measured, &request, parent);
         let buffers = Buffers::of(protocol, &admitted, &ticket);
         let (mut request, held) = buffers.count_request(request);
         // No task of the request layer holds the permit of such a stream, so the response does.
@@ -186,11 +188,11 @@ impl Requests {
             }
             // A stream keeps parts of its request, such as a name.
             let _held = (operation.kind == Kind::Stream).then_some(held);
-            open.note(response.headers());
+            open.record_status(response.headers());
             let end = Box::pin(this.admission.drain().ends(operation));
             Ok(response.map(|body| {
                 let body = Outgoing::of(buffers, body, permit);
-                Body::new(Scoped { protocol, body, end, over: false, open, _held })
+                Body::new(DrainingBody { protocol, body, end, is_finished: false, open, _held })
             }))
         })
     }
@@ -202,19 +204,20 @@ impl Requests {
     }
 
     /// Answers a call that its protocol refuses before admission, and counts it.
-    pub fn refuse(&self, request: &Request<Body>, refusal: Refusal) -> Answer {
+    pub fn refuse(&self, request: &Request<Body>, refusal: Refusal) -> ResponseFuture {
         let response = self.reject(Rejection::Refused(refusal));
         if let Some(measured) = self.methods.get(request.uri().path()).cloned() {
-            Open::new(&self.reporters, measured, request, None).note(response.headers());
+            OpenRequest::new(&self.reporters, measured, request, None)
+                .record_status(response.headers());
         }
         Box::pin(ready(Ok(response)))
     }
 
     fn reject(&self, rejection: Rejection) -> Response<Body> {
         let mut response = match rejection {
-            Rejection::Overloaded(class, why) => {
+            Rejection::Overloaded(class, reason) => {
                 let mut response = Response::new(Body::empty());
-                *response.headers_mut() = self.rejections[class as usize][why as usize].clone();
+                *response.headers_mut() = self.rejections[class as usize][reason as usize].clone();
                 response
             }
             Rejection::Refused(refusal) => refuse(self.protocol, refusal),
@@ -233,19 +236,19 @@ fn is_rejection(response: &Response<Body>) -> bool {
 }
 
 /// All RPCs by path.
-fn methods(protocol: &Protocol, metrics: &Metrics) -> BTreeMap<&'static str, Measured> {
+fn methods(protocol: &Protocol, metrics: &Metrics) -> BTreeMap<&'static str, MeasuredMethod> {
     let measure = |method: &'static Operation| {
         let (service, name) = names(method);
         let metrics = (!service.starts_with("grpc.")).then(|| metrics.method(service, name));
-        (method.name, Measured { method, metrics })
+        (method.name, MeasuredMethod { method, metrics })
     };
     protocol.operations.iter().map(measure).collect()
 }
 
 /// A request in flight; recorded when dropped. Without a status it was cancelled.
-struct Open {
+struct OpenRequest {
     reporters: Arc<Reporters>,
-    measured: Measured,
+    measured: MeasuredMethod,
     started: Instant,
     code: Code,
     trace: Trace,
@@ -254,10 +257,10 @@ struct Open {
     may_sample: bool,
 }
 
-impl Open {
+impl OpenRequest {
     fn new(
         reporters: &Arc<Reporters>,
-        measured: Measured,
+        measured: MeasuredMethod,
         request: &Request<Body>,
         parent: Option<TraceParent>,
     ) -> Self {
@@ -278,7 +281,7 @@ impl Open {
 
     /// Records the request for an observer.
     fn observe(&self, total: Duration) {
-        let Self { code, trace, measured: Measured { method, .. }, .. } = self;
+        let Self { code, trace, measured: MeasuredMethod { method, .. }, .. } = self;
         let is_timed = match method.kind {
             // Clients cancel the slower attempt of a hedged read.
             Kind::Read if *code == Code::Cancelled => return,
@@ -309,21 +312,21 @@ impl Open {
     }
 
     /// Reads the outcome from headers or trailers, if they have it.
-    fn note(&mut self, headers: &HeaderMap) {
+    fn record_status(&mut self, headers: &HeaderMap) {
         if let Some(value) = headers.get(GRPC_STATUS) {
             self.code = Code::from_bytes(value.as_bytes());
         }
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenRequest {
     fn drop(&mut self) {
-        let Measured { method, metrics: Some(metrics) } = &self.measured else { return };
+        let MeasuredMethod { method, metrics: Some(metrics) } = &self.measured else { return };
         let reporters = &*self.reporters;
         let total = self.started.elapsed();
         metrics.closed(self.code as usize, total);
         self.observe(total);
-        let ended = Ended {
+        let ended = FinishedRequest {
             method: metrics,
             code: self.code,
             started: self.started,
@@ -332,8 +335,8 @@ impl Drop for Open {
             parent: self.parent,
             kind: method.kind,
         };
-        if let (Some(_), Some(answer)) = (self.trace.replicate, ended.answer()) {
-            reporters.metrics.observe_stage(Stage::Answer, answer, 1);
+        if let (Some(_), Some(response)) = (self.trace.replicate, ended.answer()) {
+            reporters.metrics.observe_stage(Stage::Answer, response, 1);
         }
         reporters.slow.log_if_slow(&reporters.metrics, &ended);
         reporters.spans.export(&reporters.metrics, &ended);
@@ -341,16 +344,16 @@ impl Drop for Open {
 }
 
 /// A response body that ends with a status when the node drains.
-struct Scoped {
+struct DrainingBody {
     protocol: &'static Protocol,
     body: Outgoing,
     end: BoxFuture<Refusal>,
-    over: bool,
-    open: Open,
-    _held: Option<Held>,
+    is_finished: bool,
+    open: OpenRequest,
+    _held: Option<RequestMemory>,
 }
 
-impl HttpBody for Scoped {
+impl HttpBody for DrainingBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -358,26 +361,26 @@ impl HttpBody for Scoped {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if self.over {
+        if self.is_finished {
             return Poll::Ready(None);
         }
         if let Poll::Ready(frame) = self.body.poll_frame(context) {
             if let Some(trailers) = frame.as_ref().and_then(|f| f.as_ref().ok()?.trailers_ref()) {
                 let trailers = trailers.clone();
-                self.open.note(&trailers);
+                self.open.record_status(&trailers);
             }
             return Poll::Ready(frame);
         }
         let refusal = task::ready!(self.end.as_mut().poll(context));
-        self.over = true;
+        self.is_finished = true;
         let mut trailers = HeaderMap::new();
         let written = (self.protocol.status)(refusal).add_header(&mut trailers);
-        self.open.note(&trailers);
+        self.open.record_status(&trailers);
         Poll::Ready(Some(written.map(|()| Frame::trailers(trailers))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.over || self.body.is_end_stream()
+        self.is_finished || self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -385,9 +388,9 @@ impl HttpBody for Scoped {
     }
 }
 
-impl fmt::Debug for Scoped {
+impl fmt::Debug for DrainingBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Scoped").field("over", &self.over).finish_non_exhaustive()
+        f.debug_struct("Scoped").field("over", &self.is_finished).finish_non_exhaustive()
     }
 }
 

@@ -12,9 +12,9 @@ use tower::Service;
 use quorate_api::Call;
 
 /// The future of a response, as generated servers return it.
-pub type Answer = BoxFuture<Response<Body>, Infallible>;
+pub type ResponseFuture = BoxFuture<Response<Body>, Infallible>;
 
-type Handler = Box<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
+type Handler = Box<dyn Fn(Request<Body>) -> ResponseFuture + Send + Sync>;
 
 /// The services of a listener, by their names.
 #[derive(Default)]
@@ -25,7 +25,12 @@ impl Services {
     #[must_use]
     pub fn with<S>(self, server: S) -> Self
     where
-        S: NamedService + Service<Request<Body>, Future = Answer> + Clone + Send + Sync + 'static,
+        S: NamedService
+            + Service<Request<Body>, Future = ResponseFuture>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
     {
         self.with_handler(S::NAME, move |request| server.clone().call(request))
     }
@@ -35,13 +40,13 @@ impl Services {
     pub fn with_handler(
         mut self,
         name: &'static str,
-        handler: impl Fn(Request<Body>) -> Answer + Send + Sync + 'static,
+        handler: impl Fn(Request<Body>) -> ResponseFuture + Send + Sync + 'static,
     ) -> Self {
         self.0.push((name, Box::new(handler)));
         self
     }
 
-    pub(crate) fn call(&self, request: Request<Body>) -> Answer {
+    pub(crate) fn call(&self, request: Request<Body>) -> ResponseFuture {
         let name = request.uri().path().split('/').nth(1);
         match self.0.iter().find(|(known, _)| Some(*known) == name) {
             Some((_, handler)) => handler(request),

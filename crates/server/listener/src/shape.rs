@@ -55,7 +55,7 @@ pub(crate) struct Scanner {
     /// The received bytes of the incomplete message, with its prefix.
     read: usize,
     /// Set while a message is scanned.
-    walk: Option<Box<Walk>>,
+    walk: Option<Box<MessageWalk>>,
 }
 
 impl Scanner {
@@ -94,8 +94,9 @@ impl Scanner {
                 break;
             }
             // tonic refuses a compressed message without decoding it.
-            if begins && self.needs_walk(length) && self.prefix[0] == 0 {
-                self.walk = Some(Walk::new(self.protos.schema(), self.uri.path(), length).into());
+            if begins && self.needs_scan(length) && self.prefix[0] == 0 {
+                self.walk =
+                    Some(MessageWalk::new(self.protos.schema(), self.uri.path(), length).into());
             }
             let size = PREFIX_BYTES + length;
             let (content, rest) = data.split_at(data.len().min(size - self.read));
@@ -112,7 +113,7 @@ impl Scanner {
         Ok(largest)
     }
 
-    fn needs_walk(&self, length: usize) -> bool {
+    fn needs_scan(&self, length: usize) -> bool {
         length > UNSCANNED_BYTES_MAX || (length >= 2 * DEPTH_MAX && is_recursive(self.uri.path()))
     }
 }
@@ -154,12 +155,12 @@ impl HttpBody for Scanned {
 
 /// The position in one encoded message.
 #[derive(Debug)]
-struct Walk {
+struct MessageWalk {
     schema: &'static Schema,
     /// The open messages from the outermost, and the offsets of their ends.
     open: Vec<(&'static Shape, usize)>,
     offset: usize,
-    next: Next,
+    next: Expected,
     /// The incomplete varint, and its number of bytes.
     varint: (u64, u32),
     fields: usize,
@@ -170,7 +171,7 @@ struct Walk {
 
 /// What the next bytes are.
 #[derive(Clone, Copy, Debug)]
-enum Next {
+enum Expected {
     Key,
     Number,
     Length(Option<&'static Field>),
@@ -178,15 +179,15 @@ enum Next {
     Until(usize, Option<&'static Field>),
 }
 
-impl Walk {
+impl MessageWalk {
     fn new(schema: &'static Schema, path: &str, length: usize) -> Self {
         let (open, elements) = (vec![(schema.request_of(path), length)], Vec::new());
-        Self { schema, open, offset: 0, next: Next::Key, varint: (0, 0), fields: 0, elements }
+        Self { schema, open, offset: 0, next: Expected::Key, varint: (0, 0), fields: 0, elements }
     }
 
     fn read(&mut self, mut data: &[u8]) -> Result<(), Refusal> {
         while let Some((&byte, rest)) = data.split_first() {
-            if let Next::Until(end, list) = self.next {
+            if let Expected::Until(end, list) = self.next {
                 let (content, rest) = data.split_at(data.len().min(end - self.offset));
                 if let Some(list) = list {
                     self.count(list, content.iter().filter(|byte| **byte < 0x80).count())?;
@@ -194,11 +195,11 @@ impl Walk {
                 self.offset += content.len();
                 data = rest;
                 if self.offset == end {
-                    self.next = Next::Key;
+                    self.next = Expected::Key;
                 }
                 continue;
             }
-            if matches!((self.next, self.varint), (Next::Key, (_, 0))) {
+            if matches!((self.next, self.varint), (Expected::Key, (_, 0))) {
                 while self.open.pop_if(|(_, end)| *end == self.offset).is_some() {}
             }
             let &(shape, end) = self.open.last().ok_or_else(malformed)?;
@@ -215,15 +216,20 @@ impl Walk {
             }
             self.varint = (0, 0);
             self.next = match self.next {
-                Next::Key => self.after_key(shape, value, end)?,
-                Next::Length(field) => self.after_length(field, value, end)?,
-                Next::Number | Next::Until(..) => Next::Key,
+                Expected::Key => self.after_key(shape, value, end)?,
+                Expected::Length(field) => self.after_length(field, value, end)?,
+                Expected::Number | Expected::Until(..) => Expected::Key,
             };
         }
         Ok(())
     }
 
-    fn after_key(&mut self, shape: &'static Shape, key: u64, end: usize) -> Result<Next, Refusal> {
+    fn after_key(
+        &mut self,
+        shape: &'static Shape,
+        key: u64,
+        end: usize,
+    ) -> Result<Expected, Refusal> {
         self.fields += 1;
         if self.fields > FIELDS_MAX {
             return Err(too_large(
@@ -238,11 +244,11 @@ impl Walk {
         // prost takes the entry of a map for a message whatever its key says.
         let is_message = field.is_some_and(|field| matches!(field.content, Content::Message(_)));
         match key & 7 {
-            2 => Ok(Next::Length(field)),
+            2 => Ok(Expected::Length(field)),
             _ if is_message => Err(malformed()),
-            0 => Ok(Next::Number),
-            1 => Ok(Next::Until(self.ahead(8, end)?, None)),
-            5 => Ok(Next::Until(self.ahead(4, end)?, None)),
+            0 => Ok(Expected::Number),
+            1 => Ok(Expected::Until(self.offset_after(8, end)?, None)),
+            5 => Ok(Expected::Until(self.offset_after(4, end)?, None)),
             // Groups, which could nest without a limit, are not part of proto3.
             _ => Err(malformed()),
         }
@@ -253,32 +259,32 @@ impl Walk {
         field: Option<&'static Field>,
         length: u64,
         end: usize,
-    ) -> Result<Next, Refusal> {
-        let until = self.ahead(length, end)?;
-        let Some(field) = field else { return Ok(Next::Until(until, None)) };
+    ) -> Result<Expected, Refusal> {
+        let until = self.offset_after(length, end)?;
+        let Some(field) = field else { return Ok(Expected::Until(until, None)) };
         Ok(match field.content {
             Content::Message(_) if self.open.len() == DEPTH_MAX => {
-                let sentence = format!("the request nests more than {DEPTH_MAX} messages");
-                return Err(too_large(sentence, DEPTH_MAX));
+                let message = format!("the request nests more than {DEPTH_MAX} messages");
+                return Err(too_large(message, DEPTH_MAX));
             }
             Content::Message(index) => {
                 self.open.push((&self.schema.shapes[index], until));
-                Next::Key
+                Expected::Key
             }
             Content::Text if until - self.offset > TEXT_BYTES_MAX => {
-                let sentence = format!(
+                let message = format!(
                     "{} has {length} bytes; no text may exceed {TEXT_BYTES_MAX}",
                     field.name
                 );
-                return Err(too_large(sentence, TEXT_BYTES_MAX));
+                return Err(too_large(message, TEXT_BYTES_MAX));
             }
-            Content::Number => Next::Until(until, Some(field)),
-            Content::Text | Content::Bytes => Next::Until(until, None),
+            Content::Number => Expected::Until(until, Some(field)),
+            Content::Text | Content::Bytes => Expected::Until(until, None),
         })
     }
 
     /// The offset after `bytes`, which must lie within the open message.
-    fn ahead(&self, bytes: u64, end: usize) -> Result<usize, Refusal> {
+    fn offset_after(&self, bytes: u64, end: usize) -> Result<usize, Refusal> {
         let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= end - self.offset);
         bytes.map(|bytes| self.offset + bytes).ok_or_else(malformed)
     }
@@ -294,16 +300,16 @@ impl Walk {
         if self.elements[index].1 <= max {
             return Ok(());
         }
-        let sentence = format!(
+        let message = format!(
             "the request has more than {max} elements in {}; split it into smaller requests",
             field.name
         );
-        Err(too_large(sentence, max))
+        Err(too_large(message, max))
     }
 }
 
-fn too_large(sentence: String, limit: usize) -> Refusal {
-    refusal(Reason::TooLarge, sentence).with("limit", limit)
+fn too_large(message: String, limit: usize) -> Refusal {
+    refusal(Reason::TooLarge, message).with("limit", limit)
 }
 
 fn malformed() -> Refusal {

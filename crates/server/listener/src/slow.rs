@@ -20,7 +20,7 @@ const LINES: Config = Config { rate: 10, period: Duration::from_secs(1), burst: 
 
 /// A completed request.
 #[derive(Debug)]
-pub(crate) struct Ended<'a> {
+pub(crate) struct FinishedRequest<'a> {
     pub(crate) method: &'a MethodMetrics,
     pub(crate) code: Code,
     pub(crate) started: Instant,
@@ -31,7 +31,7 @@ pub(crate) struct Ended<'a> {
     pub(crate) kind: Kind,
 }
 
-impl Ended<'_> {
+impl FinishedRequest<'_> {
     /// The time from the request's arrival until the node received the call.
     pub(crate) fn before(&self) -> Option<Duration> {
         self.trace.taken.map(|taken| taken.saturating_duration_since(self.started))
@@ -116,7 +116,7 @@ impl SlowLog {
     }
 
     /// Logs the request if it was slow.
-    pub(crate) fn log_if_slow(&self, metrics: &Metrics, ended: &Ended<'_>) {
+    pub(crate) fn log_if_slow(&self, metrics: &Metrics, ended: &FinishedRequest<'_>) {
         let threshold = Duration::from_nanos(self.threshold.load(Relaxed));
         if threshold.is_zero() || ended.total < threshold {
             return;
@@ -145,7 +145,7 @@ impl SlowLog {
     }
 }
 
-fn write(metrics: &Metrics, ended: &Ended<'_>, left_out: u64) {
+fn write(metrics: &Metrics, ended: &FinishedRequest<'_>, left_out: u64) {
     let trace = ended.trace;
     let forwarded = trace.forwarded_to != 0;
     let (leader, here) = if forwarded { (trace.replicate, None) } else { (None, trace.replicate) };
@@ -237,7 +237,8 @@ mod tests {
             let started = trace.taken.unwrap_or_else(Instant::now) - Duration::from_millis(1);
             let parent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".parse().ok();
             let code = Code::Ok;
-            let ended = Ended { method: &method, code, started, total, trace, parent, kind };
+            let ended =
+                FinishedRequest { method: &method, code, started, total, trace, parent, kind };
             log.log_if_slow(metrics, &ended);
         });
         let bytes = lines.0.lock().expect("no writer panicked").clone();

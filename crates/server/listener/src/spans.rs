@@ -4,7 +4,7 @@
 //! requests that are not sampled cost nothing extra. If the collector is too slow, spans are
 //! dropped.
 
-use crate::slow::Ended;
+use crate::slow::FinishedRequest;
 use quorate_metrics::Metrics;
 use quorate_types::NodeId;
 
@@ -32,7 +32,7 @@ impl Spans {
     }
 
     /// Creates the spans of a completed request.
-    pub(crate) fn export(&self, metrics: &Metrics, ended: &Ended<'_>) {
+    pub(crate) fn export(&self, metrics: &Metrics, ended: &FinishedRequest<'_>) {
         #[cfg(feature = "otel")]
         if let Some(exporter) = &self.exporter {
             exporter.export(metrics, ended);
@@ -71,13 +71,13 @@ mod otel {
     };
     use tonic::Code;
 
-    use crate::slow::Ended;
+    use crate::slow::FinishedRequest;
     use quorate_metrics::Metrics;
     use quorate_proto::TraceParent;
     use quorate_types::{Duration, NodeId};
 
     /// The time limit for exporting the last spans.
-    const CLOSE_LIMIT: Duration = Duration::from_secs(2);
+    const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
     /// The service name, unless `OTEL_SERVICE_NAME` is set.
     const SERVICE: &str = "quorate";
@@ -107,7 +107,7 @@ mod otel {
             Ok(Self { provider, tracer })
         }
 
-        pub(super) fn export(&self, metrics: &Metrics, ended: &Ended<'_>) {
+        pub(super) fn export(&self, metrics: &Metrics, ended: &FinishedRequest<'_>) {
             #[expect(clippy::disallowed_methods, reason = "spans carry the wall clock's time")]
             let end = SystemTime::now();
             let start = end - ended.total;
@@ -148,7 +148,7 @@ mod otel {
         }
 
         pub(super) fn close(&self) {
-            if let Err(error) = self.provider.shutdown_with_timeout(CLOSE_LIMIT) {
+            if let Err(error) = self.provider.shutdown_with_timeout(CLOSE_TIMEOUT) {
                 tracing::warn!(%error, "exporting the last spans failed");
             }
         }

@@ -126,9 +126,9 @@ impl Methods {
 
 /// Completed requests, by method and code. Combinations that never occurred have no row.
 #[derive(Debug)]
-pub(crate) struct Ended(pub(crate) Methods);
+pub(crate) struct Completed(pub(crate) Methods);
 
-impl EncodeMetric for Ended {
+impl EncodeMetric for Completed {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         for each in self.0.all() {
             for (name, count) in CODES.iter().zip(&each.core.ended) {
@@ -170,9 +170,9 @@ impl EncodeMetric for Durations {
 
 /// Requests in flight, by method.
 #[derive(Debug)]
-pub(crate) struct OpenNow(pub(crate) Methods);
+pub(crate) struct InFlight(pub(crate) Methods);
 
-impl EncodeMetric for OpenNow {
+impl EncodeMetric for InFlight {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         for each in self.0.all() {
             let open = each.core.open.load(Ordering::Relaxed);

@@ -25,7 +25,7 @@ use crate::{
     histogram::{COUNTS, Histogram, SIZES, TIMES},
     index::Index,
     levels::Levels,
-    methods::{Durations, Ended, Methods, OpenNow},
+    methods::{Completed, Durations, InFlight, Methods},
     overload::Overload,
     process::Process,
     readers::Readers,
@@ -81,7 +81,7 @@ pub(super) struct Inner {
     pub(super) fell_behind: Counter,
     pub(super) forwards: Counter,
     pub(super) reads_forwarded: Counter,
-    pub(super) reads_for_others: Counter,
+    pub(super) reads_for_peers: Counter,
     pub(super) snapshots: Snapshots,
     pub(super) discovery: Discovery,
     pub(super) scrub: Scrub,
@@ -194,7 +194,7 @@ impl Metrics {
             fell_behind: Counter::default(),
             forwards: Counter::default(),
             reads_forwarded: Counter::default(),
-            reads_for_others: Counter::default(),
+            reads_for_peers: Counter::default(),
             snapshots: Snapshots::default(),
             discovery: Discovery::default(),
             scrub: Scrub::default(),
@@ -325,7 +325,7 @@ impl Inner {
             (
                 "reads_for_others",
                 "Reads answered by this node for other nodes",
-                self.reads_for_others.clone(),
+                self.reads_for_peers.clone(),
             ),
         ];
         for (name, help, metric) in counters {
@@ -377,7 +377,7 @@ impl Inner {
         self.registry.register(
             "grpc_requests",
             "Completed requests, by gRPC code",
-            Ended(methods.clone()),
+            Completed(methods.clone()),
         );
         self.registry.register_with_unit(
             "grpc_request_duration",
@@ -388,7 +388,7 @@ impl Inner {
         self.registry.register(
             "grpc_open_requests",
             "Requests in flight, including streams",
-            OpenNow(methods),
+            InFlight(methods),
         );
         let (open, waiters) = (self.open_calls.clone(), self.lock_waiters.clone());
         self.register("calls_open", "Calls of this node's clients that wait for a result", &open);

@@ -38,7 +38,7 @@ impl ReaderKind {
 #[derive(Debug, Default)]
 struct Open {
     next: u64,
-    places: BTreeMap<(ReaderKind, u64), Arc<AtomicU64>>,
+    positions: BTreeMap<(ReaderKind, u64), Arc<AtomicU64>>,
 }
 
 /// All open readers of a node.
@@ -46,20 +46,20 @@ struct Open {
 pub(crate) struct Readers(Arc<Mutex<Open>>);
 
 impl Readers {
-    pub(crate) fn open(&self, kind: ReaderKind, place: u64) -> Reader {
+    pub(crate) fn open(&self, kind: ReaderKind, position: u64) -> Reader {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         open.next += 1;
-        let (key, place) = ((kind, open.next), Arc::new(AtomicU64::new(place)));
-        open.places.insert(key, Arc::clone(&place));
-        Reader { key, place, readers: self.clone() }
+        let (key, position) = ((kind, open.next), Arc::new(AtomicU64::new(position)));
+        open.positions.insert(key, Arc::clone(&position));
+        Reader { key, position, readers: self.clone() }
     }
 
     /// The number of readers of a kind, and the lag of the slowest one behind `head`.
     pub(crate) fn measure(&self, kind: ReaderKind, head: u64) -> (u64, u64) {
         let open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut measured = (0, 0);
-        for (_, place) in open.places.iter().filter(|((of, _), _)| *of == kind) {
-            let behind = head.saturating_sub(place.load(Ordering::Relaxed));
+        for (_, position) in open.positions.iter().filter(|((of, _), _)| *of == kind) {
+            let behind = head.saturating_sub(position.load(Ordering::Relaxed));
             measured = (measured.0 + 1, behind.max(measured.1));
         }
         measured
@@ -69,27 +69,27 @@ impl Readers {
 /// An open reader; removed when dropped.
 pub struct Reader {
     key: (ReaderKind, u64),
-    place: Arc<AtomicU64>,
+    position: Arc<AtomicU64>,
     readers: Readers,
 }
 
 impl Reader {
     /// Records that everything up to this position was delivered or is irrelevant to the reader.
-    pub fn at(&self, place: u64) {
-        self.place.store(place, Ordering::Relaxed);
+    pub fn at(&self, position: u64) {
+        self.position.store(position, Ordering::Relaxed);
     }
 }
 
 impl Drop for Reader {
     fn drop(&mut self) {
         let mut open = self.readers.0.lock().unwrap_or_else(PoisonError::into_inner);
-        open.places.remove(&self.key);
+        open.positions.remove(&self.key);
     }
 }
 
 impl fmt::Debug for Reader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reader").field("key", &self.key).field("place", &self.place).finish()
+        f.debug_struct("Reader").field("key", &self.key).field("place", &self.position).finish()
     }
 }
 

@@ -203,8 +203,8 @@ impl Metrics {
 
     /// Registers a stream's reader with its start position.
     #[must_use]
-    pub fn reader(&self, kind: ReaderKind, place: u64) -> Reader {
-        self.inner.readers.open(kind, place)
+    pub fn reader(&self, kind: ReaderKind, position: u64) -> Reader {
+        self.inner.readers.open(kind, position)
     }
 
     /// Compares the positions of open streams with the newest revisions and the last event.
@@ -251,7 +251,7 @@ impl Metrics {
 
     /// Counts a comparison of this node's state by a scrub.
     pub fn record_scrub(&self) {
-        self.inner.scrub.verdicts.inc();
+        self.inner.scrub.comparisons.inc();
     }
 
     /// Sets whether this node's state differs from that of the others or has failed a checksum.
@@ -270,8 +270,8 @@ impl Metrics {
     }
 
     /// Counts a read that this node answered for another node.
-    pub fn record_read_for_another(&self) {
-        self.inner.reads_for_others.inc();
+    pub fn record_read_for_peer(&self) {
+        self.inner.reads_for_peers.inc();
     }
 
     /// Counts a snapshot that was sent by this node and installed by a member.

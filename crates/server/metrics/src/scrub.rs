@@ -7,14 +7,14 @@ use prometheus_client::{
 
 #[derive(Debug, Default)]
 pub(super) struct Scrub {
-    pub(super) verdicts: Counter,
+    pub(super) comparisons: Counter,
     pub(super) differs: Gauge,
 }
 
 impl Scrub {
     pub(super) fn register(&self, registry: &mut Registry) {
         let help = "Scrubs that found this node's state equal or different";
-        registry.register("scrub_verdicts", help, self.verdicts.clone());
+        registry.register("scrub_verdicts", help, self.comparisons.clone());
         let help = "1 if the last scrub found that this node's state differs";
         registry.register("scrub_state_differs", help, self.differs.clone());
     }

@@ -229,16 +229,16 @@ tokio::task_local! {
 /// because the caller gave up.
 pub async fn traced<T>(trace: &mut Trace, serve: impl Future<Output = T>) -> T {
     let serve = async {
-        let _copied = CopiedBack(trace);
+        let _copied = TraceGuard(trace);
         serve.await
     };
     TRACE.scope(RefCell::default(), serve).await
 }
 
 /// Copies the trace of this task when dropped. Tokio drops a future within its scope.
-struct CopiedBack<'a>(&'a mut Trace);
+struct TraceGuard<'a>(&'a mut Trace);
 
-impl Drop for CopiedBack<'_> {
+impl Drop for TraceGuard<'_> {
     fn drop(&mut self) {
         let _ = TRACE.try_with(|trace| *self.0 = *trace.borrow());
     }

@@ -16,15 +16,15 @@ use crate::{
     channel::{client, text},
     inbox::Inbox,
     link::Link,
-    shared::Shared,
+    shared::TransportShared,
 };
 
-/// The time limit of a call. Longer than a vote may take, see [`super::service::VOTE_WAIT`].
+/// The time limit of a call. Longer than a vote may take, see [`super::service::VOTE_TIMEOUT`].
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Starts a call for a vote request or a request to start an election. Returns `false` if it
 /// cannot be sent.
-pub(crate) fn send(shared: &Arc<Shared>, to: NodeId, message: Message) -> bool {
+pub(crate) fn send(shared: &Arc<TransportShared>, to: NodeId, message: Message) -> bool {
     let started = shared.started.load();
     let (Some(started), Some(link)) = (started.as_ref(), shared.link(to)) else { return false };
     let Some(channel) = link.control() else { return false };
@@ -45,7 +45,7 @@ pub(crate) fn send(shared: &Arc<Shared>, to: NodeId, message: Message) -> bool {
 }
 
 async fn call(
-    shared: &Shared,
+    shared: &TransportShared,
     inbox: &Arc<dyn Inbox>,
     to: NodeId,
     message: Message,
@@ -58,10 +58,11 @@ async fn call(
         }
         Message::TimeoutNow(order) => {
             let directory = &shared.directory;
-            let (identity, me) = (directory.identity(to), directory.node_id);
-            let order = wire::timeout_now_to_pb(identity, me, &order);
-            let answer = client(channel).timeout_now(order).await.map_err(|error| text(&error))?;
-            if !answer.into_inner().accepted {
+            let (identity, own_id) = (directory.identity(to), directory.node_id);
+            let order = wire::timeout_now_to_pb(identity, own_id, &order);
+            let response =
+                client(channel).timeout_now(order).await.map_err(|error| text(&error))?;
+            if !response.into_inner().accepted {
                 return Err("it does not start an election".to_owned());
             }
         }
@@ -71,7 +72,7 @@ async fn call(
 }
 
 async fn vote(
-    shared: &Shared,
+    shared: &TransportShared,
     to: NodeId,
     request: &VoteRequest,
     channel: Channel,
@@ -98,10 +99,10 @@ pub(crate) async fn node_status(
     let channel = link.control().ok_or_else(|| format!("no connection to node {peer}"))?;
     let request = NodeStatusRequest { identity: Some(directory.identity(peer)) };
     let mut client = client(channel);
-    let Ok(answer) = timeout_at(deadline, client.node_status(request)).await else {
+    let Ok(response) = timeout_at(deadline, client.node_status(request)).await else {
         return Err(format!("no response from node {peer} in time"));
     };
-    let answer = answer.map_err(|status| text(&status))?.into_inner();
-    NodeStatus::decode(answer.status)
+    let response = response.map_err(|status| text(&status))?.into_inner();
+    NodeStatus::decode(response.status)
         .map_err(|error| format!("malformed status from node {peer}: {error}"))
 }

@@ -31,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// An idle connection is probed after this time, and closed after the same time without a response.
 /// After a partition has healed, TCP alone would take much longer.
-const KEEP_ALIVE: Duration = Duration::from_secs(3);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connects to a peer's listener at `host:port`, with TLS if certificates are configured.
 ///
@@ -44,8 +44,8 @@ pub async fn connect(address: &str, tls: Option<&Arc<Tls>>) -> Result<Channel, S
         .tcp_nodelay(true)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE)
+        .http2_keep_alive_interval(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
     let connected = match tls {
         None => timeout(CONNECT_TIMEOUT * 2, tcp::connect(&endpoint)).await,
@@ -76,8 +76,8 @@ pub(crate) fn server_builder() -> Server {
     Server::builder()
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .http2_keepalive_interval(Some(KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE))
+        .http2_keepalive_interval(Some(KEEP_ALIVE_TIMEOUT))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
 }
 
 /// The backoff between attempts to connect: 25 to 50 ms at first, and later 0.5 to 1 s, so that the

@@ -23,14 +23,14 @@ pub(crate) const LEASE_MAX: Duration = Duration::from_secs(600);
 pub(crate) const DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum delay of a duplicate, and how long a message is held back for reordering.
-const SPREAD: Duration = Duration::from_millis(50);
+const REORDER_DELAY_MAX: Duration = Duration::from_millis(50);
 
-/// The resolution of [`Share`].
-const PARTS: u32 = 1_000_000;
+/// The resolution of [`Probability`].
+const PROBABILITY_SCALE: u32 = 1_000_000;
 
 /// The direction between this node and a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Way {
+pub(crate) enum Flow {
     /// From this node to the peer.
     To,
     /// From the peer to this node.
@@ -43,16 +43,16 @@ pub(crate) enum Kind {
     /// Handshakes and status requests.
     Control,
     Vote,
-    VoteAnswer,
+    VoteReply,
     Heartbeat,
-    HeartbeatAnswer,
+    HeartbeatReply,
     Append,
-    AppendAnswer,
+    AppendReply,
     Transfer,
     Forward,
-    ForwardAnswer,
+    ForwardReply,
     Snapshot,
-    SnapshotAnswer,
+    SnapshotReply,
 }
 
 impl Kind {
@@ -61,90 +61,90 @@ impl Kind {
         match self {
             Self::Control => MessageKind::Control,
             Self::Vote => MessageKind::Vote,
-            Self::VoteAnswer => MessageKind::VoteAnswer,
+            Self::VoteReply => MessageKind::VoteAnswer,
             Self::Heartbeat => MessageKind::Heartbeat,
-            Self::HeartbeatAnswer => MessageKind::HeartbeatAnswer,
+            Self::HeartbeatReply => MessageKind::HeartbeatAnswer,
             Self::Append => MessageKind::Append,
-            Self::AppendAnswer => MessageKind::AppendAnswer,
+            Self::AppendReply => MessageKind::AppendAnswer,
             Self::Transfer => MessageKind::Transfer,
             Self::Forward => MessageKind::Forward,
-            Self::ForwardAnswer => MessageKind::ForwardAnswer,
+            Self::ForwardReply => MessageKind::ForwardAnswer,
             Self::Snapshot => MessageKind::Snapshot,
-            Self::SnapshotAnswer => MessageKind::SnapshotAnswer,
+            Self::SnapshotReply => MessageKind::SnapshotAnswer,
         }
     }
 
     /// Whether this is a Raft message, which may arrive twice and out of order. A duplicated
     /// forward could apply a request twice, and snapshots and responses to forwards use ordered
     /// streams.
-    const fn is_of_raft(self) -> bool {
+    const fn is_raft_message(self) -> bool {
         match self {
             Self::Vote
-            | Self::VoteAnswer
+            | Self::VoteReply
             | Self::Heartbeat
-            | Self::HeartbeatAnswer
+            | Self::HeartbeatReply
             | Self::Append
-            | Self::AppendAnswer
+            | Self::AppendReply
             | Self::Transfer => true,
             Self::Control
             | Self::Forward
-            | Self::ForwardAnswer
+            | Self::ForwardReply
             | Self::Snapshot
-            | Self::SnapshotAnswer => false,
+            | Self::SnapshotReply => false,
         }
     }
 }
 
 /// One kind of message in one direction between this node and a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Line {
+pub(crate) struct MessagePath {
     pub(crate) peer: NodeId,
-    pub(crate) way: Way,
+    pub(crate) flow: Flow,
     pub(crate) kind: Kind,
 }
 
-impl Line {
+impl MessagePath {
     /// From this node to a peer.
     pub(crate) const fn to(peer: NodeId, kind: Kind) -> Self {
-        Self { peer, way: Way::To, kind }
+        Self { peer, flow: Flow::To, kind }
     }
 
     /// From a peer to this node.
     pub(crate) const fn from(peer: NodeId, kind: Kind) -> Self {
-        Self { peer, way: Way::From, kind }
+        Self { peer, flow: Flow::From, kind }
     }
 
     /// The sender and the receiver, if this node is `here`.
     pub(crate) const fn ends(self, here: NodeId) -> (NodeId, NodeId) {
-        match self.way {
-            Way::To => (here, self.peer),
-            Way::From => (self.peer, here),
+        match self.flow {
+            Flow::To => (here, self.peer),
+            Flow::From => (self.peer, here),
         }
     }
 }
 
 /// A probability.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Share(u32);
+pub(crate) struct Probability(u32);
 
-impl Share {
+impl Probability {
     /// Converts a number from 0 to 1; `None` for any other value.
     pub(crate) fn of(share: f64) -> Option<Self> {
         if !(0.0..=1.0).contains(&share) {
             return None;
         }
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0 to PARTS")]
-        let parts = (share * f64::from(PARTS)).round() as u32;
+        let parts = (share * f64::from(PROBABILITY_SCALE)).round() as u32;
         Some(Self(parts))
     }
 
     /// The probability as a number from 0 to 1.
     pub(crate) fn value(self) -> f64 {
-        f64::from(self.0) / f64::from(PARTS)
+        f64::from(self.0) / f64::from(PROBABILITY_SCALE)
     }
 
     fn hits(self, rng: &mut Rng) -> bool {
-        self.0 > 0 && rng.below(u64::from(PARTS)) < u64::from(self.0)
+        self.0 > 0 && rng.below(u64::from(PROBABILITY_SCALE)) < u64::from(self.0)
     }
 }
 
@@ -152,14 +152,14 @@ impl Share {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rule {
     pub(crate) peer: NodeId,
-    pub(crate) way: Way,
+    pub(crate) flow: Flow,
     /// The affected kinds; empty for all.
     pub(crate) kinds: BTreeSet<Kind>,
-    pub(crate) drop: Share,
+    pub(crate) drop: Probability,
     pub(crate) delay: Duration,
     pub(crate) jitter: Duration,
-    pub(crate) duplicate: Share,
-    pub(crate) reorder: Share,
+    pub(crate) duplicate: Probability,
+    pub(crate) reorder: Probability,
     /// Closes connections and rejects new ones.
     pub(crate) cut: bool,
     pub(crate) seed: u64,
@@ -171,7 +171,7 @@ impl Rule {
     /// # Errors
     /// The reason why the rule is invalid.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
-        let none = Share::default();
+        let none = Probability::default();
         let slower = !self.delay.is_zero() || !self.jitter.is_zero();
         let of_raft = self.duplicate != none || self.reorder != none;
         let other = self.drop != none || slower || of_raft;
@@ -188,16 +188,17 @@ impl Rule {
         if self.delay > DELAY_MAX || self.jitter > DELAY_MAX {
             return Err("delay and jitter must not be longer than 60 s");
         }
-        let bears = self.kinds.is_empty() || self.kinds.iter().any(|kind| kind.is_of_raft());
-        if of_raft && !bears {
+        let is_supported =
+            self.kinds.is_empty() || self.kinds.iter().any(|kind| kind.is_raft_message());
+        if of_raft && !is_supported {
             return Err("only Raft messages can be duplicated and reordered");
         }
         Ok(())
     }
 
-    fn concerns(&self, line: Line) -> bool {
-        let same = self.peer == line.peer && self.way == line.way;
-        same && (self.kinds.is_empty() || self.kinds.contains(&line.kind))
+    fn matches_path(&self, path: MessagePath) -> bool {
+        let same = self.peer == path.peer && self.flow == path.flow;
+        same && (self.kinds.is_empty() || self.kinds.contains(&path.kind))
     }
 }
 
@@ -205,7 +206,7 @@ impl Rule {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// The message is delivered immediately.
-    Passes,
+    Deliver,
     /// The message is dropped.
     Lost,
     /// The message is delivered at these times, one copy each. With `in_order`, the first copy must
@@ -224,7 +225,7 @@ pub(crate) struct Counts {
 }
 
 #[derive(Debug)]
-struct InForce {
+struct ActiveRule {
     rule: Rule,
     rng: Rng,
     until: Instant,
@@ -233,11 +234,11 @@ struct InForce {
 /// The active rules of a node, and their effects.
 #[derive(Debug, Default)]
 pub(crate) struct LinkFaults {
-    rules: BTreeMap<u64, InForce>,
+    rules: BTreeMap<u64, ActiveRule>,
     last: u64,
-    counts: BTreeMap<Line, Counts>,
+    counts: BTreeMap<MessagePath, Counts>,
     /// The delivery time of the latest message that must keep its order.
-    latest: BTreeMap<Line, Instant>,
+    latest: BTreeMap<MessagePath, Instant>,
 }
 
 impl LinkFaults {
@@ -249,7 +250,7 @@ impl LinkFaults {
         }
         self.last += 1;
         let rng = Rng::new(rule.seed);
-        self.rules.insert(self.last, InForce { rule, rng, until: now.after(lease) });
+        self.rules.insert(self.last, ActiveRule { rule, rng, until: now.after(lease) });
         Some(self.last)
     }
 
@@ -259,53 +260,53 @@ impl LinkFaults {
         let before = self.rules.len();
         self.rules.retain(|number, _| !numbers.is_empty() && !numbers.contains(number));
         let mut latest = core::mem::take(&mut self.latest);
-        latest.retain(|&line, _| self.delays(line));
+        latest.retain(|&path, _| self.delays(path));
         self.latest = latest;
         before - self.rules.len()
     }
 
     /// Whether a rule delays the messages of a path.
-    pub(crate) fn delays(&self, line: Line) -> bool {
-        self.rules.values().any(|InForce { rule, .. }| {
-            rule.concerns(line) && !(rule.delay + rule.jitter).is_zero()
+    pub(crate) fn delays(&self, path: MessagePath) -> bool {
+        self.rules.values().any(|ActiveRule { rule, .. }| {
+            rule.matches_path(path) && !(rule.delay + rule.jitter).is_zero()
         })
     }
 
     /// The active rules with their numbers and remaining time.
     pub(crate) fn rules(&mut self, now: Instant) -> Vec<(u64, Rule, Duration)> {
         self.expire(now);
-        let row = |(number, active): (&u64, &InForce)| {
+        let row = |(number, active): (&u64, &ActiveRule)| {
             (*number, active.rule.clone(), active.until.since(now))
         };
         self.rules.iter().map(row).collect()
     }
 
     /// The effects of all faults so far, including ended ones.
-    pub(crate) const fn counts(&self) -> &BTreeMap<Line, Counts> {
+    pub(crate) const fn counts(&self) -> &BTreeMap<MessagePath, Counts> {
         &self.counts
     }
 
     /// Whether connections in this direction are cut.
-    pub(crate) fn is_cut(&mut self, now: Instant, peer: NodeId, way: Way) -> bool {
+    pub(crate) fn is_cut(&mut self, now: Instant, peer: NodeId, flow: Flow) -> bool {
         self.expire(now);
-        let cuts = |active: &InForce| {
-            active.rule.cut && active.rule.peer == peer && active.rule.way == way
+        let cuts = |active: &ActiveRule| {
+            active.rule.cut && active.rule.peer == peer && active.rule.flow == flow
         };
         self.rules.values().any(cuts)
     }
 
     /// Counts a connection that was closed or rejected by a cut.
-    pub(crate) fn count_cut(&mut self, peer: NodeId, way: Way) {
-        self.counts.entry(Line { peer, way, kind: Kind::Control }).or_default().cut += 1;
+    pub(crate) fn count_cut(&mut self, peer: NodeId, flow: Flow) {
+        self.counts.entry(MessagePath { peer, flow, kind: Kind::Control }).or_default().cut += 1;
     }
 
     /// Decides what happens to a message that is sent or received now.
-    pub(crate) fn judge(&mut self, now: Instant, line: Line) -> Action {
+    pub(crate) fn decide(&mut self, now: Instant, path: MessagePath) -> Action {
         self.expire(now);
         let mut hit = Counts::default();
-        let (mut at, mut twin, mut held_back) = (now, None, None);
-        for InForce { rule, rng, until } in self.rules.values_mut() {
-            if !rule.concerns(line) {
+        let (mut at, mut duplicate_at, mut held_back) = (now, None, None);
+        for ActiveRule { rule, rng, until } in self.rules.values_mut() {
+            if !rule.matches_path(path) {
                 continue;
             }
             hit.cut += u64::from(rule.cut);
@@ -316,10 +317,10 @@ impl LinkFaults {
                 // Later messages queue behind this one, so it must not outlast the fault.
                 at = due.min(*until).max(at);
             }
-            if line.kind.is_of_raft() {
-                let spread = |rng: &mut Rng| rng.between(SPREAD / 50, SPREAD);
+            if path.kind.is_raft_message() {
+                let spread = |rng: &mut Rng| rng.between(REORDER_DELAY_MAX / 50, REORDER_DELAY_MAX);
                 if rule.duplicate.hits(rng) {
-                    twin = Some(spread(rng));
+                    duplicate_at = Some(spread(rng));
                 }
                 if rule.reorder.hits(rng) {
                     held_back = Some(spread(rng));
@@ -327,7 +328,7 @@ impl LinkFaults {
             }
         }
         if hit.cut + hit.dropped > 0 {
-            let counts = self.counts.entry(line).or_default();
+            let counts = self.counts.entry(path).or_default();
             if hit.cut > 0 {
                 counts.cut += 1;
             } else {
@@ -335,9 +336,10 @@ impl LinkFaults {
             }
             return Action::Lost;
         }
-        (hit.duplicated, hit.reordered) = (twin.is_some().into(), held_back.is_some().into());
+        (hit.duplicated, hit.reordered) =
+            (duplicate_at.is_some().into(), held_back.is_some().into());
         if hit != Counts::default() {
-            let counts = self.counts.entry(line).or_default();
+            let counts = self.counts.entry(path).or_default();
             counts.delayed += hit.delayed;
             counts.duplicated += hit.duplicated;
             counts.reordered += hit.reordered;
@@ -345,19 +347,19 @@ impl LinkFaults {
         let in_order = held_back.is_none();
         let first = match held_back {
             Some(span) => at.after(span),
-            None => self.in_turn(line, now, at),
+            None => self.ordered_delivery_time(path, now, at),
         };
         let copies: Vec<_> =
-            [Some(first), twin.map(|span| at.after(span))].into_iter().flatten().collect();
-        if copies == [now] { Action::Passes } else { Action::Held { copies, in_order } }
+            [Some(first), duplicate_at.map(|span| at.after(span))].into_iter().flatten().collect();
+        if copies == [now] { Action::Deliver } else { Action::Held { copies, in_order } }
     }
 
     /// The delivery time of a message due at `at`, after earlier messages of its path.
-    fn in_turn(&mut self, line: Line, now: Instant, at: Instant) -> Instant {
-        let latest = self.latest.remove(&line).unwrap_or(now);
+    fn ordered_delivery_time(&mut self, path: MessagePath, now: Instant, at: Instant) -> Instant {
+        let latest = self.latest.remove(&path).unwrap_or(now);
         let at = at.max(latest);
         if at > now {
-            self.latest.insert(line, at);
+            self.latest.insert(path, at);
         }
         at
     }
@@ -371,11 +373,11 @@ impl LinkFaults {
 pub(crate) const fn kind_of(message: &Message) -> Kind {
     match message {
         Message::VoteRequest(_) => Kind::Vote,
-        Message::VoteResponse(_) => Kind::VoteAnswer,
+        Message::VoteResponse(_) => Kind::VoteReply,
         Message::Heartbeat(_) => Kind::Heartbeat,
-        Message::HeartbeatResponse(_) => Kind::HeartbeatAnswer,
+        Message::HeartbeatResponse(_) => Kind::HeartbeatReply,
         Message::AppendRequest(_) => Kind::Append,
-        Message::AppendResponse(_) => Kind::AppendAnswer,
+        Message::AppendResponse(_) => Kind::AppendReply,
         Message::TimeoutNow(_) => Kind::Transfer,
     }
 }

@@ -38,22 +38,22 @@ use quorate_types::{Duration, KeyRange, NodeId};
 
 use crate::{
     channel::{MESSAGE_BYTES_MAX, text},
-    faults::{Kind, Line, Way},
-    shared::Shared,
+    faults::{Flow, Kind, MessagePath},
+    shared::TransportShared,
 };
 
 /// The time limit of one node before the next one is tried.
-const ATTEMPT_MAX: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time limit for connecting, including TLS.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The maximum number of concurrent forwarded reads; further ones wait, so that a cluster that is
 /// only slow does not have to process every read twice.
-const FORWARDED_MAX: usize = 64;
+const FORWARDED_READS_MAX: usize = 64;
 
 /// The delay before the local state is read again after an error.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The metadata key of a node's address for peers in its registration.
 const PEER_ADDRESS: &str = "peer_address";
@@ -63,16 +63,16 @@ const INSTANCE_PREFIX: &str = "node-";
 
 /// Forwards reads to the other nodes.
 pub(crate) struct Reads {
-    shared: Arc<Shared>,
+    shared: Arc<TransportShared>,
     node: Handle,
     balance: OnceLock<Balancer>,
-    places: Semaphore,
+    permits: Semaphore,
 }
 
 impl Reads {
-    pub(crate) const fn new(shared: Arc<Shared>, node: Handle) -> Self {
-        let places = Semaphore::const_new(FORWARDED_MAX);
-        Self { shared, node, balance: OnceLock::new(), places }
+    pub(crate) const fn new(shared: Arc<TransportShared>, node: Handle) -> Self {
+        let permits = Semaphore::const_new(FORWARDED_READS_MAX);
+        Self { shared, node, balance: OnceLock::new(), permits }
     }
 
     fn balance(&self) -> &Balancer {
@@ -93,31 +93,31 @@ impl Reads {
                 .connect(connect)
                 .backoff(backoff.validate().expect("they are in bounds"))
                 .outlier(outlier)
-                .resolve(OwnState { node: self.node.clone(), changes: None })
+                .resolve(LocalResolver { node: self.node.clone(), changes: None })
         })
     }
 
-    async fn ask_others(
+    async fn forward_to_others(
         &self,
         request: ServeReadRequest,
         deadline: Option<Instant>,
     ) -> Option<Result<Bytes, Refusal>> {
-        let _place = self.places.try_acquire().ok()?;
+        let _permit = self.permits.try_acquire().ok()?;
         let mut hints = Extensions::new();
         let mut asked = Avoid::default();
         loop {
-            let limit = Instant::now() + ATTEMPT_MAX;
+            let limit = Instant::now() + ATTEMPT_TIMEOUT;
             let until = deadline.map_or(limit, |deadline| deadline.min(limit));
             let picked = timeout_at(until, self.balance().pick(&hints)).await.ok()?.ok()?;
             let address: Arc<str> = picked.address().into();
             if asked.0.contains(&address) {
                 return None;
             }
-            let answer = timeout_at(until, self.ask_one(picked, &request, until)).await;
-            match answer.unwrap_or_else(|_| Err("no response in time".to_owned())) {
-                Ok(answer) => {
+            let response = timeout_at(until, self.forward_to_one(picked, &request, until)).await;
+            match response.unwrap_or_else(|_| Err("no response in time".to_owned())) {
+                Ok(response) => {
                     self.shared.options.metrics.record_read_forwarded();
-                    return Some(answer);
+                    return Some(response);
                 }
                 Err(reason) => {
                     tracing::debug!(%address, reason, "forwarded read failed");
@@ -132,7 +132,7 @@ impl Reads {
     ///
     /// # Errors
     /// Why there was no useful response; another node may have one.
-    async fn ask_one(
+    async fn forward_to_one(
         &self,
         picked: Picked,
         request: &ServeReadRequest,
@@ -140,7 +140,9 @@ impl Reads {
     ) -> Result<Result<Bytes, Refusal>, String> {
         let shared = &self.shared;
         let peer = node_of(picked.backend().endpoint().id()).ok_or("it is not a node")?;
-        if shared.rejects(peer, Way::To) || !shared.hold(Line::to(peer, Kind::Forward)).await {
+        if shared.rejects(peer, Flow::To)
+            || !shared.hold(MessagePath::to(peer, Kind::Forward)).await
+        {
             return Err("the lab dropped the read".to_owned());
         }
         let left = until.saturating_duration_since(Instant::now()).as_millis();
@@ -151,17 +153,18 @@ impl Reads {
         };
         let mut client = RaftServiceClient::new(picked);
         client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let answer = client.serve_read(request).await.map_err(|status| text(&status))?.into_inner();
-        shared.expect(peer, answer.identity.as_ref())?;
-        if !shared.hold(Line::from(peer, Kind::ForwardAnswer)).await {
+        let response =
+            client.serve_read(request).await.map_err(|status| text(&status))?.into_inner();
+        shared.expect(peer, response.identity.as_ref())?;
+        if !shared.hold(MessagePath::from(peer, Kind::ForwardReply)).await {
             return Err("the lab dropped the response".to_owned());
         }
-        match answer.answer.ok_or("the response is empty")? {
+        match response.answer.ok_or("the response is empty")? {
             Answer::Message(message) => Ok(Ok(message)),
             Answer::Refused(refused) => {
                 let code = Code::from_i32(refused.code);
                 let status = Status::with_details(code, refused.message, refused.details);
-                let refusal = to_refusal(&status).filter(|_| is_about_the_read(code));
+                let refusal = to_refusal(&status).filter(|_| is_request_error(code));
                 refusal.map(Err).ok_or_else(|| text(&status))
             }
         }
@@ -177,15 +180,15 @@ impl fmt::Debug for Reads {
 impl PeerReads for Reads {
     fn is_needed(&self) -> bool {
         let leader = self.node.leader();
-        let me = self.shared.directory.node_id;
+        let own_id = self.shared.directory.node_id;
         let reached = leader.is_some_and(|leader| {
             let open = |link: Arc<crate::link::Link>| link.forwards.is_open();
-            leader == me || self.shared.link(leader).is_some_and(open)
+            leader == own_id || self.shared.link(leader).is_some_and(open)
         });
         !reached
             || self.node.apply_lag() > LAG_ENTRIES_MAX
             || self.node.is_far_behind()
-            || self.shared.arrivals.is_busy()
+            || self.shared.incoming.is_busy()
     }
 
     fn ask(
@@ -202,12 +205,12 @@ impl PeerReads for Reads {
             Principal::Certificate(names) => request.identities = names.to_vec(),
             _ => {}
         }
-        Box::pin(self.ask_others(request, deadline))
+        Box::pin(self.forward_to_others(request, deadline))
     }
 }
 
 /// Whether a refusal concerns the read and not the node.
-const fn is_about_the_read(code: Code) -> bool {
+const fn is_request_error(code: Code) -> bool {
     matches!(
         code,
         Code::InvalidArgument
@@ -229,12 +232,12 @@ fn node_of(instance_id: &str) -> Option<NodeId> {
 /// The other nodes as registered in the local state. Needs no request, which a node that is cut
 /// off could not send.
 #[derive(Debug)]
-struct OwnState {
+struct LocalResolver {
     node: Handle,
     changes: Option<Cursor<Changes>>,
 }
 
-impl OwnState {
+impl LocalResolver {
     async fn wait_and_read(&mut self) -> Result<Vec<Endpoint>, Refusal> {
         match &mut self.changes {
             Some(changes) => drop(changes.next().await?),
@@ -251,21 +254,21 @@ impl OwnState {
                     Some(Cursor::caught_up(changes, head, ChangePosition::after(revision)));
             }
         }
-        let (view, me) = (self.node.view(), self.node.directory().node_id);
+        let (view, own_id) = (self.node.view(), self.node.directory().node_id);
         let read = quorate_runtime::blocking(move || instances(&view)).await;
         let instances = read.map_err(|error| refusal(Reason::Internal, error.to_string()))??;
         let others = instances.iter().filter_map(endpoint_of);
-        Ok(others.filter(|endpoint| node_of(endpoint.id()) != Some(me)).collect())
+        Ok(others.filter(|endpoint| node_of(endpoint.id()) != Some(own_id)).collect())
     }
 }
 
-impl Resolver for OwnState {
+impl Resolver for LocalResolver {
     async fn next(&mut self) -> Result<Vec<Endpoint>, Error> {
         match self.wait_and_read().await {
             Ok(endpoints) => Ok(endpoints),
             Err(refusal) => {
                 self.changes = None;
-                sleep_until(Instant::now() + AGAIN).await;
+                sleep_until(Instant::now() + RETRY_DELAY).await;
                 Err(Error::Unresolved(refusal.message))
             }
         }
@@ -324,12 +327,12 @@ mod tests {
     #[test]
     fn only_a_verdict_on_the_read_is_handed_to_the_client() {
         for verdict in [Code::InvalidArgument, Code::OutOfRange, Code::NotFound] {
-            assert!(is_about_the_read(verdict), "{verdict:?}");
+            assert!(is_request_error(verdict), "{verdict:?}");
         }
         for other in
             [Code::Unavailable, Code::DeadlineExceeded, Code::ResourceExhausted, Code::Internal]
         {
-            assert!(!is_about_the_read(other), "{other:?}");
+            assert!(!is_request_error(other), "{other:?}");
         }
     }
 }

@@ -7,10 +7,10 @@ use tonic::Streaming;
 use tracing::{debug, warn};
 
 use crate::{
-    faults::Way,
+    faults::Flow,
     inbox::Inbox,
-    responses::{AppendAnswer, Kind},
-    shared::Shared,
+    responses::{AppendResult, Kind},
+    shared::TransportShared,
 };
 use quorate_proto::raft::v1::{AppendEntriesRequest, ForwardRequest, ForwardResponse, Identity};
 use quorate_replica::wire::raft as wire;
@@ -18,30 +18,30 @@ use quorate_types::NodeId;
 
 /// The maximum number of queued responses per stream. Responses to appends are cumulative, so the
 /// next one makes up for a lost one.
-pub(crate) const ANSWERS_MAX: usize = 4096;
+pub(crate) const RESPONSES_MAX: usize = 4096;
 
 /// Reads one stream of appends or heartbeats until it ends. `named` is the node that opened it
 /// according to its metadata; only the lab uses it.
 pub(crate) async fn appends(
-    shared: Arc<Shared>,
+    shared: Arc<TransportShared>,
     inbox: Arc<dyn Inbox>,
     named: Option<NodeId>,
     mut requests: Streaming<AppendEntriesRequest>,
-    answers: mpsc::Sender<AppendAnswer>,
+    responses: mpsc::Sender<AppendResult>,
 ) {
     let Some(first) = next(&shared, named, &mut requests).await else { return };
     let from = match shared.directory.check(first.identity.as_ref()) {
         Ok(from) => from,
         Err(reason) => {
-            refuse(&shared, &*inbox, first.identity.as_ref(), reason, &answers).await;
+            refuse(&shared, &*inbox, first.identity.as_ref(), reason, &responses).await;
             return;
         }
     };
-    if shared.rejects(from, Way::From) {
+    if shared.rejects(from, Flow::From) {
         return;
     }
     let kind = if first.heartbeat { Kind::Heartbeats } else { Kind::Entries };
-    let number = shared.answers.open_append(from, kind, answers.clone());
+    let number = shared.response_streams.open_append(from, kind, responses.clone());
     let mut request = first;
     loop {
         let sender = request.identity.as_ref().map(|identity| identity.from_node);
@@ -53,7 +53,7 @@ pub(crate) async fn appends(
         match parsed {
             Ok(message) => shared.deliver(&inbox, from, message),
             Err(reason) => {
-                refuse(&shared, &*inbox, request.identity.as_ref(), reason, &answers).await;
+                refuse(&shared, &*inbox, request.identity.as_ref(), reason, &responses).await;
                 break;
             }
         }
@@ -62,41 +62,41 @@ pub(crate) async fn appends(
             None => break,
         }
     }
-    shared.answers.close_append(from, kind, number);
+    shared.response_streams.close_append(from, kind, number);
 }
 
 /// Sends the reason why this stream is no longer read; the stream then ends.
 async fn refuse(
-    shared: &Shared,
+    shared: &TransportShared,
     inbox: &dyn Inbox,
     identity: Option<&Identity>,
     reason: String,
-    answers: &mpsc::Sender<AppendAnswer>,
+    responses: &mpsc::Sender<AppendResult>,
 ) {
     let from = NodeId::new(identity.map_or(0, |identity| identity.from_node));
     // A successor listens at its predecessor's address, to which the leader still sends for a while.
     let (directory, peers) = (&shared.directory, shared.directory.peers());
     let meant = identity.map(|it| NodeId::new(it.to_node)).filter(|to| *to != directory.node_id);
     let was_here = |to| peers.get(&to).is_none_or(|it| it.peer_address == directory.peer_address);
-    if !meant.is_some_and(was_here) && shared.is_news(from.value(), &reason) {
+    if !meant.is_some_and(was_here) && shared.should_log(from.value(), &reason) {
         warn!(node = %shared.directory.node_id, peer = %from, reason, "append rejected");
     }
-    let mut answer = wire::append_refusal_to_pb(shared.directory.identity(from), reason);
-    answer.term = inbox.status().term;
+    let mut response = wire::append_refusal_to_pb(shared.directory.identity(from), reason);
+    response.term = inbox.status().term;
     // If the peer has already left, there is no receiver.
-    let _ = answers.send(Ok(answer)).await;
+    let _ = responses.send(Ok(response)).await;
 }
 
 /// Reads forwarded requests until the stream ends. The first message was already checked.
 pub(crate) async fn forwards(
-    shared: Arc<Shared>,
+    shared: Arc<TransportShared>,
     inbox: Arc<dyn Inbox>,
     from: NodeId,
     first: ForwardRequest,
     mut requests: Streaming<ForwardRequest>,
-    answers: mpsc::Sender<ForwardResponse>,
+    responses: mpsc::Sender<ForwardResponse>,
 ) {
-    let number = shared.answers.open_forward(from, answers);
+    let number = shared.response_streams.open_forward(from, responses);
     let mut request = first;
     loop {
         request.identity = None;
@@ -111,13 +111,13 @@ pub(crate) async fn forwards(
             None => break,
         }
     }
-    shared.answers.close_forward(from, number);
+    shared.response_streams.close_forward(from, number);
 }
 
 /// The next message; `None` if the stream ends or breaks, the transport stops, or the lab cuts the
 /// link to the sender.
 pub(crate) async fn next<T>(
-    shared: &Shared,
+    shared: &TransportShared,
     from: Option<NodeId>,
     requests: &mut Streaming<T>,
 ) -> Option<T> {
@@ -126,7 +126,7 @@ pub(crate) async fn next<T>(
             return Some(requests.message().await);
         };
         select! {
-            () = shared.cut(from, Way::From) => None,
+            () = shared.cut(from, Flow::From) => None,
             message = requests.message() => Some(message),
         }
     };

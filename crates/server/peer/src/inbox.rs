@@ -20,7 +20,7 @@ use quorate_replica::{Handle, Mailbox, NoSpace, SnapshotOffer, SnapshotSize, Sup
 use quorate_types::{Duration, LogIndex, NodeId};
 
 /// The time limit for committing a join; the caller then asks again.
-const JOIN_WAIT: Duration = Duration::from_secs(3);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The interface of a node to the transport: [`Mailbox`] and the node's status.
 #[tonic::async_trait]
@@ -132,7 +132,7 @@ impl Inbox for NodeInbox {
     }
 
     fn answered(&self, from: NodeId, response: ForwardResponse) {
-        self.count(from, Kind::ForwardAnswer);
+        self.count(from, Kind::ForwardReply);
         self.mailbox.answered(from, response);
     }
 
@@ -151,8 +151,8 @@ impl Inbox for NodeInbox {
     async fn join(&self, request: JoinRequest) -> Result<JoinResponse, Refusal> {
         let op = Op::Join(request);
         quorate_state_machine::validate(&op)?;
-        match self.handle.propose(op, Some(Instant::now() + JOIN_WAIT)).await?.result {
-            Some(outcome::Result::Join(answer)) => Ok(answer),
+        match self.handle.propose(op, Some(Instant::now() + JOIN_TIMEOUT)).await?.result {
+            Some(outcome::Result::Join(response)) => Ok(response),
             Some(outcome::Result::Refusal(refused)) => Err(refused),
             _ => Err(refusal(Reason::OutcomeUnknown, "unexpected result of a join")),
         }

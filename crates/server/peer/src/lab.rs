@@ -21,7 +21,7 @@ use quorate_raft::Message;
 use quorate_types::{Duration, Instant, NodeId};
 
 use crate::{
-    faults::{Action, Counts, Kind, Line, LinkFaults, Rule, Way, kind_of},
+    faults::{Action, Counts, Flow, Kind, LinkFaults, MessagePath, Rule, kind_of},
     inbox::Inbox,
     link::lock,
 };
@@ -32,7 +32,7 @@ const HELD_MAX: usize = 65_536;
 /// The faults of one node's links.
 pub struct LinkLab {
     epoch: Deadline,
-    state: Mutex<State>,
+    state: Mutex<LabState>,
     /// Signals a held message that may be due before all others.
     earlier: Notify,
     /// The rules changed.
@@ -40,16 +40,16 @@ pub struct LinkLab {
 }
 
 #[derive(Default)]
-struct State {
+struct LabState {
     faults: LinkFaults,
-    held: BTreeMap<(Instant, u64), Held>,
+    held: BTreeMap<(Instant, u64), HeldMessage>,
     /// The number of held messages that must keep their order, per path.
-    waiting: BTreeMap<Line, usize>,
+    waiting: BTreeMap<MessagePath, usize>,
     sequence: u64,
 }
 
-struct Held {
-    line: Line,
+struct HeldMessage {
+    path: MessagePath,
     in_order: bool,
     delivery: Arc<dyn Fn() + Send + Sync>,
 }
@@ -85,7 +85,7 @@ impl LinkLab {
         let now = self.now();
         let cleared = state.faults.clear(now, numbers);
         for ((due, sequence), held) in core::mem::take(&mut state.held) {
-            let due = if state.faults.delays(held.line) { due } else { due.min(now) };
+            let due = if state.faults.delays(held.path) { due } else { due.min(now) };
             state.held.insert((due, sequence), held);
         }
         drop(state);
@@ -100,7 +100,7 @@ impl LinkLab {
     }
 
     /// As [`LinkFaults::counts`].
-    pub(crate) fn counts(&self) -> BTreeMap<Line, Counts> {
+    pub(crate) fn counts(&self) -> BTreeMap<MessagePath, Counts> {
         self.state().faults.counts().clone()
     }
 
@@ -125,20 +125,20 @@ impl LinkLab {
 
     /// Delivers a message now, later, twice or never. Returns `true` if it was accepted, which is
     /// also what the sender of a dropped message sees.
-    pub(crate) fn carry(
+    pub(crate) fn transmit(
         &self,
-        line: Line,
+        path: MessagePath,
         delivery: impl Fn() -> bool + Send + Sync + 'static,
     ) -> bool {
         let mut state = self.state();
         let now = self.now();
-        let (copies, in_order) = match state.faults.judge(now, line) {
+        let (copies, in_order) = match state.faults.decide(now, path) {
             Action::Lost => return true,
-            Action::Passes if !state.waiting.contains_key(&line) => {
+            Action::Deliver if !state.waiting.contains_key(&path) => {
                 drop(state);
                 return delivery();
             }
-            Action::Passes => (vec![now], true),
+            Action::Deliver => (vec![now], true),
             Action::Held { copies, in_order } => (copies, in_order),
         };
         if state.held.len() >= HELD_MAX {
@@ -150,7 +150,7 @@ impl LinkLab {
         });
         let mut in_order = in_order;
         for due in copies {
-            state.hold(due, Held { line, in_order, delivery: Arc::clone(&delivery) });
+            state.hold(due, HeldMessage { path, in_order, delivery: Arc::clone(&delivery) });
             in_order = false;
         }
         drop(state);
@@ -159,14 +159,14 @@ impl LinkLab {
     }
 
     /// Waits for the delay of a message on a stream. Returns `false` if it is dropped.
-    pub(crate) async fn hold(&self, line: Line) -> bool {
-        match self.judge(line) {
-            Action::Passes => true,
+    pub(crate) async fn hold(&self, path: MessagePath) -> bool {
+        match self.decide(path) {
+            Action::Deliver => true,
             Action::Lost => false,
             Action::Held { copies, .. } => {
                 let mut changed = self.changed.subscribe();
                 let cleared = async {
-                    while self.state().faults.delays(line) && changed.changed().await.is_ok() {}
+                    while self.state().faults.delays(path) && changed.changed().await.is_ok() {}
                 };
                 let _or_due = timeout_at(self.deadline(copies[0]), cleared).await;
                 true
@@ -175,8 +175,8 @@ impl LinkLab {
     }
 
     /// Decides the action for a message that the caller itself delays; see [`LinkLab::deadline`].
-    pub(crate) fn judge(&self, line: Line) -> Action {
-        self.state().faults.judge(self.now(), line)
+    pub(crate) fn decide(&self, path: MessagePath) -> Action {
+        self.state().faults.decide(self.now(), path)
     }
 
     /// Converts the time of an [`Action`] to a deadline for sleeping.
@@ -185,19 +185,19 @@ impl LinkLab {
     }
 
     /// Whether connections in this direction are cut; counts the rejected connection if so.
-    pub(crate) fn rejects(&self, peer: NodeId, way: Way) -> bool {
+    pub(crate) fn rejects(&self, peer: NodeId, flow: Flow) -> bool {
         let mut state = self.state();
-        let cut = state.faults.is_cut(self.now(), peer, way);
+        let cut = state.faults.is_cut(self.now(), peer, flow);
         if cut {
-            state.faults.count_cut(peer, way);
+            state.faults.count_cut(peer, flow);
         }
         cut
     }
 
     /// Waits until connections in this direction are cut.
-    pub(crate) async fn cut(&self, peer: NodeId, way: Way) {
+    pub(crate) async fn cut(&self, peer: NodeId, flow: Flow) {
         let mut changed = self.changed.subscribe();
-        while !self.rejects(peer, way) {
+        while !self.rejects(peer, flow) {
             // The sender lives as long as `self`.
             let _ = changed.changed().await;
         }
@@ -205,8 +205,8 @@ impl LinkLab {
 
     /// Delivers a received Raft message.
     pub(crate) fn deliver(&self, inbox: &Arc<dyn Inbox>, from: NodeId, message: Message) {
-        let (line, inbox) = (Line::from(from, kind_of(&message)), Arc::clone(inbox));
-        self.carry(line, move || {
+        let (path, inbox) = (MessagePath::from(from, kind_of(&message)), Arc::clone(inbox));
+        self.transmit(path, move || {
             inbox.deliver(from, message.clone());
             true
         });
@@ -215,17 +215,17 @@ impl LinkLab {
     /// Delivers a forwarded request from a peer.
     pub(crate) fn forwarded(&self, inbox: &Arc<dyn Inbox>, from: NodeId, request: ForwardRequest) {
         let inbox = Arc::clone(inbox);
-        self.carry(Line::from(from, Kind::Forward), move || {
+        self.transmit(MessagePath::from(from, Kind::Forward), move || {
             inbox.forwarded(from, request.clone());
             true
         });
     }
 
     /// Delivers a response to a forwarded request.
-    pub(crate) fn answered(&self, inbox: &Arc<dyn Inbox>, from: NodeId, answer: ForwardResponse) {
+    pub(crate) fn answered(&self, inbox: &Arc<dyn Inbox>, from: NodeId, response: ForwardResponse) {
         let inbox = Arc::clone(inbox);
-        self.carry(Line::from(from, Kind::ForwardAnswer), move || {
-            inbox.answered(from, answer.clone());
+        self.transmit(MessagePath::from(from, Kind::ForwardReply), move || {
+            inbox.answered(from, response.clone());
             true
         });
     }
@@ -242,7 +242,7 @@ impl LinkLab {
             drop(state);
             (held.delivery)();
             if held.in_order {
-                self.state().left(held.line);
+                self.state().left(held.path);
             }
         }
     }
@@ -251,25 +251,25 @@ impl LinkLab {
         Instant::ZERO.after(self.epoch.elapsed())
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LabState> {
         lock(&self.state)
     }
 }
 
-impl State {
-    fn hold(&mut self, due: Instant, held: Held) {
+impl LabState {
+    fn hold(&mut self, due: Instant, held: HeldMessage) {
         if held.in_order {
-            *self.waiting.entry(held.line).or_default() += 1;
+            *self.waiting.entry(held.path).or_default() += 1;
         }
         self.sequence += 1;
         self.held.insert((due, self.sequence), held);
     }
 
-    fn left(&mut self, line: Line) {
-        if let Some(waiting) = self.waiting.get_mut(&line) {
+    fn left(&mut self, path: MessagePath) {
+        if let Some(waiting) = self.waiting.get_mut(&path) {
             *waiting -= 1;
             if *waiting == 0 {
-                self.waiting.remove(&line);
+                self.waiting.remove(&path);
             }
         }
     }
@@ -284,15 +284,17 @@ mod tests {
         for clears in [false, true] {
             let (lab, peer) = (LinkLab::default(), NodeId::new(2));
             let (kinds, drop, jitter, duplicate, reorder, cut, seed) = Default::default();
-            let (way, delay, lease) = (Way::To, Duration::from_secs(60), Duration::from_secs(3));
+            let (flow, delay, lease) = (Flow::To, Duration::from_secs(60), Duration::from_secs(3));
             lab.add(
-                Rule { peer, way, kinds, drop, delay, jitter, duplicate, reorder, cut, seed },
+                Rule { peer, flow, kinds, drop, delay, jitter, duplicate, reorder, cut, seed },
                 lease,
             );
             let (sender, arrived) = std::sync::mpsc::channel();
             let send = |number| {
                 let sender = sender.clone();
-                lab.carry(Line::to(peer, Kind::Append), move || sender.send(number).is_ok());
+                lab.transmit(MessagePath::to(peer, Kind::Append), move || {
+                    sender.send(number).is_ok()
+                });
                 lab.deliver_due();
                 Vec::<u32>::from_iter(arrived.try_iter())
             };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    faults::{Kind, LEASE_MAX, RULES_MAX, Rule, Share, Way},
+    faults::{Flow, Kind, LEASE_MAX, Probability, RULES_MAX, Rule},
     lab::LinkLab,
 };
 use quorate_proto::{
@@ -50,12 +50,12 @@ impl Lab {
     pub(crate) fn report(&self, into: &mut ObserveResponse) {
         into.lab = true;
         into.link_faults = self.link_faults();
-        into.messages.extend(self.links.counts().into_iter().map(|(line, counts)| {
-            let (from, to) = line.ends(self.node);
+        into.messages.extend(self.links.counts().into_iter().map(|(path, counts)| {
+            let (from, to) = path.ends(self.node);
             MessageCount {
                 from_id: from.value(),
                 to_id: to.value(),
-                kind: line.kind.wire().into(),
+                kind: path.kind.wire().into(),
                 lost: true,
                 count: counts.dropped + counts.cut,
             }
@@ -92,10 +92,10 @@ impl LabService for Lab {
         &self,
         _: Request<ListLinkFaultsRequest>,
     ) -> Result<Response<ListLinkFaultsResponse>, Status> {
-        let counts = self.links.counts().into_iter().map(|(line, counts)| LinkFaultCount {
-            peer_id: line.peer.value(),
-            direction: direction_of(line.way).into(),
-            kind: line.kind.wire().into(),
+        let counts = self.links.counts().into_iter().map(|(path, counts)| LinkFaultCount {
+            peer_id: path.peer.value(),
+            direction: direction_of(path.flow).into(),
+            kind: path.kind.wire().into(),
             dropped: counts.dropped,
             delayed: counts.delayed,
             duplicated: counts.duplicated,
@@ -169,14 +169,14 @@ fn too_many(max: usize) -> Status {
 
 fn rule_of(fault: &LinkFault) -> Result<Rule, String> {
     let share = |field: &str, value| {
-        Share::of(value).ok_or_else(|| format!("fault.{field} must be between 0 and 1"))
+        Probability::of(value).ok_or_else(|| format!("fault.{field} must be between 0 and 1"))
     };
     if fault.peer_id == 0 {
         return Err("fault.peer_id is required".to_owned());
     }
-    let way = match fault.direction() {
-        Direction::ToPeer => Way::To,
-        Direction::FromPeer => Way::From,
+    let flow = match fault.direction() {
+        Direction::ToPeer => Flow::To,
+        Direction::FromPeer => Flow::From,
         Direction::Unspecified => return Err("fault.direction is required".to_owned()),
     };
     let kinds = fault.kinds.iter().map(|kind| {
@@ -185,7 +185,7 @@ fn rule_of(fault: &LinkFault) -> Result<Rule, String> {
     });
     let rule = Rule {
         peer: NodeId::new(fault.peer_id),
-        way,
+        flow,
         kinds: kinds.collect::<Result<_, _>>()?,
         drop: share("drop", fault.drop)?,
         delay: span("fault.delay", fault.delay)?,
@@ -195,14 +195,14 @@ fn rule_of(fault: &LinkFault) -> Result<Rule, String> {
         cut: fault.cut,
         seed: fault.seed,
     };
-    rule.check().map_err(|why| format!("fault: {why}"))?;
+    rule.check().map_err(|reason| format!("fault: {reason}"))?;
     Ok(rule)
 }
 
 fn fault_of(rule: &Rule) -> LinkFault {
     LinkFault {
         peer_id: rule.peer.value(),
-        direction: direction_of(rule.way).into(),
+        direction: direction_of(rule.flow).into(),
         kinds: rule.kinds.iter().map(|kind| kind.wire().into()).collect(),
         drop: rule.drop.value(),
         delay: Some(proto(rule.delay)),
@@ -223,10 +223,10 @@ fn proto(span: Duration) -> prost_types::Duration {
     prost_types::Duration::try_from(span).expect("bounded by minutes")
 }
 
-const fn direction_of(way: Way) -> Direction {
-    match way {
-        Way::To => Direction::ToPeer,
-        Way::From => Direction::FromPeer,
+const fn direction_of(flow: Flow) -> Direction {
+    match flow {
+        Flow::To => Direction::ToPeer,
+        Flow::From => Direction::FromPeer,
     }
 }
 
@@ -235,16 +235,16 @@ const fn kind_of(kind: MessageKind) -> Option<Kind> {
         MessageKind::Unspecified => return None,
         MessageKind::Control => Kind::Control,
         MessageKind::Vote => Kind::Vote,
-        MessageKind::VoteAnswer => Kind::VoteAnswer,
+        MessageKind::VoteAnswer => Kind::VoteReply,
         MessageKind::Heartbeat => Kind::Heartbeat,
-        MessageKind::HeartbeatAnswer => Kind::HeartbeatAnswer,
+        MessageKind::HeartbeatAnswer => Kind::HeartbeatReply,
         MessageKind::Append => Kind::Append,
-        MessageKind::AppendAnswer => Kind::AppendAnswer,
+        MessageKind::AppendAnswer => Kind::AppendReply,
         MessageKind::Transfer => Kind::Transfer,
         MessageKind::Forward => Kind::Forward,
-        MessageKind::ForwardAnswer => Kind::ForwardAnswer,
+        MessageKind::ForwardAnswer => Kind::ForwardReply,
         MessageKind::Snapshot => Kind::Snapshot,
-        MessageKind::SnapshotAnswer => Kind::SnapshotAnswer,
+        MessageKind::SnapshotAnswer => Kind::SnapshotReply,
     })
 }
 

@@ -27,24 +27,24 @@ use quorate_types::{Duration, NodeId, Rng};
 use crate::{
     batch::Batches,
     channel::{backoff, client, connect, text},
-    faults::{Kind, Line, Way},
+    faults::{Flow, Kind, MessagePath},
     inbox::Inbox,
     link::{APPENDS_MAX, FORWARDS_MAX, HEARTBEATS_MAX, Link, lock},
     responses::numbers,
-    shared::Shared,
+    shared::TransportShared,
 };
 
 /// The time limit for a handshake and for opening a stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection that stayed open this long resets the backoff.
-const STEADY: Duration = Duration::from_secs(1);
+const STABLE_CONNECTION_TIME: Duration = Duration::from_secs(1);
 
 /// The metadata key in which a node names itself when it opens a stream.
 pub(crate) const NODE_METADATA: &str = "quorate-node";
 
 /// The error of a lane that the lab cut.
-const CUT: &str = "the lab cut the link";
+const LINK_CUT: &str = "the lab cut the link";
 
 /// A kind of traffic with a connection of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub(crate) enum Lane {
 
 /// One lane to one peer.
 pub(crate) struct LaneTask {
-    shared: Arc<Shared>,
+    shared: Arc<TransportShared>,
     inbox: Arc<dyn Inbox>,
     link: Arc<Link>,
     lane: Lane,
@@ -67,7 +67,7 @@ pub(crate) struct LaneTask {
 
 impl LaneTask {
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        shared: Arc<TransportShared>,
         inbox: Arc<dyn Inbox>,
         link: Arc<Link>,
         lane: Lane,
@@ -83,19 +83,19 @@ impl LaneTask {
             let ended = select! {
                 biased;
                 () = self.link.stop.cancelled() => None,
-                () = self.shared.cut(self.link.peer, Way::To) => Some(Err(CUT.to_owned())),
+                () = self.shared.cut(self.link.peer, Flow::To) => Some(Err(LINK_CUT.to_owned())),
                 ended = self.attempt(&mut up) => Some(ended),
             };
             self.close(up);
             let Some(ended) = ended else { return };
             self.log(up, ended.err().as_deref().unwrap_or("the peer closed the stream"));
-            if up && began.elapsed() >= STEADY {
+            if up && began.elapsed() >= STABLE_CONNECTION_TIME {
                 backoff.reset();
             }
             select! {
                 biased;
                 () = self.link.stop.cancelled() => return,
-                _ = timeout(backoff.next_pause(&mut rng), self.link.nudge.notified()) => {}
+                _ = timeout(backoff.next_pause(&mut rng), self.link.reconnect.notified()) => {}
             }
         }
     }
@@ -120,7 +120,7 @@ impl LaneTask {
         self.handshake(&mut client).await?;
         let (sender, queue) = mpsc::channel(HEARTBEATS_MAX);
         self.link.heartbeats.open(sender);
-        let answers = opened(client.append_entries(self.named(queue))).await?;
+        let responses = opened(client.append_entries(self.named(queue))).await?;
         self.link.set_control(Some(channel));
         *up = true;
         info!(node = %self.shared.directory.node_id, peer = %self.link.peer, "peer connected");
@@ -134,7 +134,7 @@ impl LaneTask {
         select! {
             biased;
             ended = announce => ended,
-            ended = self.deliver(answers) => ended,
+            ended = self.deliver(responses) => ended,
         }
     }
 
@@ -142,9 +142,9 @@ impl LaneTask {
         // The queue opens first, so that messages sent while the stream opens are not lost.
         let (sender, queue) = mpsc::channel(APPENDS_MAX);
         self.link.appends.open(sender);
-        let answers = opened(client(channel).append_entries(self.named(queue))).await?;
+        let responses = opened(client(channel).append_entries(self.named(queue))).await?;
         *up = true;
-        self.deliver(answers).await
+        self.deliver(responses).await
     }
 
     async fn forward(&self, channel: Channel, up: &mut bool) -> Result<(), String> {
@@ -152,14 +152,14 @@ impl LaneTask {
         let introduction = ForwardRequest { identity, ..Default::default() };
         let (sender, queue) = mpsc::channel(FORWARDS_MAX);
         let requests = tokio_stream::once(introduction).chain(Batches::new(queue));
-        let mut answers = opened(client(channel).forward(requests)).await?;
+        let mut responses = opened(client(channel).forward(requests)).await?;
         // The queue opens last, so that a request that is refused here was certainly not sent.
         self.link.forwards.open(sender);
         *up = true;
-        while let Some(answer) = answers.message().await.map_err(|status| text(&status))? {
+        while let Some(response) = responses.message().await.map_err(|status| text(&status))? {
             match &self.shared.options.lab {
-                None => self.inbox.answered(self.link.peer, answer),
-                Some(lab) => lab.answered(&self.inbox, self.link.peer, answer),
+                None => self.inbox.answered(self.link.peer, response),
+                Some(lab) => lab.answered(&self.inbox, self.link.peer, response),
             }
         }
         Ok(())
@@ -167,7 +167,7 @@ impl LaneTask {
 
     /// Introduces this node and checks the peer's identity.
     async fn handshake(&self, client: &mut RaftServiceClient<Channel>) -> Result<(), String> {
-        let heard = *lock(&self.link.announcements);
+        let announced_before = *lock(&self.link.announcements);
         let (directory, peer) = (&self.shared.directory, self.link.peer);
         let request = HandshakeRequest {
             identity: Some(directory.identity(peer)),
@@ -175,11 +175,11 @@ impl LaneTask {
             peer_address: directory.peer_address.clone(),
             levels: Some(self.inbox.levels()),
         };
-        if !self.shared.hold(Line::to(peer, Kind::Control)).await {
+        if !self.shared.hold(MessagePath::to(peer, Kind::Control)).await {
             return Err("the lab dropped the handshake".to_owned());
         }
-        let answer = match timeout(OPEN_TIMEOUT, client.handshake(request)).await {
-            Ok(Ok(answer)) => answer.into_inner(),
+        let response = match timeout(OPEN_TIMEOUT, client.handshake(request)).await {
+            Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {
                 if status.code() == Code::FailedPrecondition {
                     self.shared.identity_refused(peer, &status);
@@ -188,20 +188,20 @@ impl LaneTask {
             }
             Err(_) => return Err("no response to the handshake".to_owned()),
         };
-        if let Err(reason) = self.shared.expect(peer, answer.identity.as_ref()) {
-            if self.shared.is_news(peer.value(), &reason) {
+        if let Err(reason) = self.shared.expect(peer, response.identity.as_ref()) {
+            if self.shared.should_log(peer.value(), &reason) {
                 warn!(node = %directory.node_id, %peer, reason, "peer has a different identity");
             }
             return Err(reason);
         }
         // A handshake that the peer has sent meanwhile may be newer than this response.
         let announcements = lock(&self.link.announcements);
-        if *announcements == heard {
-            self.inbox.announced(peer, answer.levels.into());
+        if *announcements == announced_before {
+            self.inbox.announced(peer, response.levels.into());
         }
         drop(announcements);
         self.shared.identity_accepted(peer);
-        learn_client_address(&self.shared, peer, &answer.client_address);
+        learn_client_address(&self.shared, peer, &response.client_address);
         Ok(())
     }
 
@@ -212,8 +212,8 @@ impl LaneTask {
         queue: mpsc::Receiver<Message>,
     ) -> Request<impl Stream<Item = AppendEntriesRequest> + use<>> {
         let mut request = Request::new(self.requests(queue));
-        let me = self.shared.directory.node_id.value().into();
-        request.metadata_mut().insert(NODE_METADATA, me);
+        let own_id = self.shared.directory.node_id.value().into();
+        request.metadata_mut().insert(NODE_METADATA, own_id);
         request
     }
 
@@ -223,17 +223,18 @@ impl LaneTask {
         queue: mpsc::Receiver<Message>,
     ) -> impl Stream<Item = AppendEntriesRequest> + use<> {
         let (directory, peer) = (Arc::clone(&self.shared.directory), self.link.peer);
-        let me = directory.node_id;
+        let own_id = directory.node_id;
         let mut introduced = false;
         ReceiverStream::new(queue).filter_map(move |message| {
-            let identity = if introduced { numbers(me, peer) } else { directory.identity(peer) };
+            let identity =
+                if introduced { numbers(own_id, peer) } else { directory.identity(peer) };
             introduced = true;
             match &message {
                 Message::Heartbeat(heartbeat) => {
-                    Some(wire::heartbeat_to_pb(identity, me, heartbeat))
+                    Some(wire::heartbeat_to_pb(identity, own_id, heartbeat))
                 }
                 Message::AppendRequest(append) => {
-                    Some(wire::append_request_to_pb(identity, me, append))
+                    Some(wire::append_request_to_pb(identity, own_id, append))
                 }
                 _ => None,
             }
@@ -241,18 +242,18 @@ impl LaneTask {
     }
 
     /// Delivers responses until the stream ends.
-    async fn deliver(&self, mut answers: Streaming<AppendEntriesResponse>) -> Result<(), String> {
+    async fn deliver(&self, mut responses: Streaming<AppendEntriesResponse>) -> Result<(), String> {
         let peer = self.link.peer;
         let mut introduced = false;
-        while let Some(answer) = answers.message().await.map_err(|status| text(&status))? {
-            if !answer.reason.is_empty() {
-                return Err(format!("it rejects this node's messages: {}", answer.reason));
+        while let Some(response) = responses.message().await.map_err(|status| text(&status))? {
+            if !response.reason.is_empty() {
+                return Err(format!("it rejects this node's messages: {}", response.reason));
             }
             if !introduced {
-                self.shared.expect(peer, answer.identity.as_ref())?;
+                self.shared.expect(peer, response.identity.as_ref())?;
                 introduced = true;
             }
-            let message = wire::append_response_from_pb(&answer)?;
+            let message = wire::append_response_from_pb(&response)?;
             self.shared.deliver(&self.inbox, peer, message);
         }
         Ok(())
@@ -289,7 +290,7 @@ impl LaneTask {
 }
 
 /// Records the client address of a member whose identity was checked.
-pub(crate) fn learn_client_address(shared: &Shared, peer: NodeId, address: &str) {
+pub(crate) fn learn_client_address(shared: &TransportShared, peer: NodeId, address: &str) {
     let known = shared.directory.peers();
     let changed = known.get(&peer).is_none_or(|known| known.client_address != address);
     if changed && !address.is_empty() {

@@ -40,7 +40,7 @@ pub(crate) struct Link {
     /// The control connection, for unary calls.
     control: Mutex<Option<Channel>>,
     /// Ends the backoff between attempts, because the peer has contacted this node.
-    pub(crate) nudge: Notify,
+    pub(crate) reconnect: Notify,
     /// How many handshakes the peer has sent. It sends one after each change of its feature levels.
     pub(crate) announcements: Mutex<u64>,
     /// The permit for the one snapshot that can be sent to the peer at a time.
@@ -57,7 +57,7 @@ impl Link {
             forwards: Slot::default(),
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
             control: Mutex::default(),
-            nudge: Notify::new(),
+            reconnect: Notify::new(),
             announcements: Mutex::new(0),
             snapshot: Arc::new(Semaphore::new(1)),
         }
@@ -73,7 +73,7 @@ impl Link {
     }
 
     /// The permit to send a snapshot, unless one is already being sent.
-    pub(crate) fn snapshot_turn(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn snapshot_permit(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.snapshot).try_acquire_owned().ok()
     }
 }

@@ -33,10 +33,10 @@ pub(crate) fn is_removal(directory: &Directory, refusal: &Status) -> bool {
 }
 
 /// Runs the reader of a stream, and ends the stream once its sender has left.
-pub(crate) async fn until_left<T>(
+pub(crate) async fn run_until_removed<T>(
     directory: Arc<Directory>,
     sender: Option<NodeId>,
-    answers: mpsc::Sender<Result<T, Status>>,
+    responses: mpsc::Sender<Result<T, Status>>,
     reader: impl Future<Output = ()>,
 ) {
     let (mut reader, mut changes) = (pin!(reader), directory.watch());
@@ -46,6 +46,6 @@ pub(crate) async fn until_left<T>(
         _ = changes.wait_for(|()| sender.is_some_and(|node| directory.has_left(node))) => {}
     }
     // A peer that reads no responses loses its connection anyway.
-    let _ = answers.try_send(Err(Status::unavailable("the sender was removed")));
+    let _ = responses.try_send(Err(Status::unavailable("the sender was removed")));
     reader.await;
 }

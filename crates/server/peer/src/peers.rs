@@ -17,7 +17,11 @@ impl PeerTransport {
     /// Asks the other nodes for the request layer of this one.
     #[must_use]
     pub fn peers(self: &Arc<Self>, node: &Handle) -> Arc<dyn Peers> {
-        Arc::new(Others { transport: Arc::clone(self), node: node.clone(), lab: self.lab(node) })
+        Arc::new(OtherNodes {
+            transport: Arc::clone(self),
+            node: node.clone(),
+            lab: self.lab(node),
+        })
     }
 
     /// Forwards reads that this node cannot serve to other nodes.
@@ -35,13 +39,13 @@ impl PeerTransport {
 }
 
 #[derive(Debug)]
-struct Others {
+struct OtherNodes {
     transport: Arc<PeerTransport>,
     node: Handle,
     lab: Option<Lab>,
 }
 
-impl Peers for Others {
+impl Peers for OtherNodes {
     fn status(&self, node: NodeId, deadline: Instant) -> Pending<'_, Result<NodeStatus, String>> {
         Box::pin(self.transport.node_status(node, deadline))
     }

@@ -17,11 +17,11 @@ use quorate_raft::{AppendResponse, HeartbeatResponse, VoteResponse};
 use quorate_replica::{Directory, wire::raft as wire};
 use quorate_types::NodeId;
 
-pub(crate) type AppendAnswer = Result<AppendEntriesResponse, Status>;
+pub(crate) type AppendResult = Result<AppendEntriesResponse, Status>;
 
 /// The newest stream of each peer and kind, for responses.
 #[derive(Debug, Default)]
-pub(crate) struct Answers {
+pub(crate) struct ResponseStreams {
     streams: AtomicU64,
     appends: Mutex<BTreeMap<(NodeId, Kind), AppendStream>>,
     forwards: Mutex<BTreeMap<NodeId, (u64, mpsc::Sender<ForwardResponse>)>>,
@@ -38,19 +38,19 @@ pub(crate) enum Kind {
 struct AppendStream {
     number: u64,
     introduced: bool,
-    sender: mpsc::Sender<AppendAnswer>,
+    sender: mpsc::Sender<AppendResult>,
 }
 
-impl Answers {
+impl ResponseStreams {
     /// Responds to an append. Returns `false` if the response is lost.
     pub(crate) fn append(
         &self,
         directory: &Directory,
         to: NodeId,
-        answer: &AppendResponse,
+        response: &AppendResponse,
     ) -> bool {
         self.respond(directory, to, Kind::Entries, |identity| {
-            wire::append_response_to_pb(identity, answer)
+            wire::append_response_to_pb(identity, response)
         })
     }
 
@@ -59,16 +59,16 @@ impl Answers {
         &self,
         directory: &Directory,
         to: NodeId,
-        answer: &HeartbeatResponse,
+        response: &HeartbeatResponse,
     ) -> bool {
         self.respond(directory, to, Kind::Heartbeats, |identity| {
-            wire::heartbeat_response_to_pb(identity, answer)
+            wire::heartbeat_response_to_pb(identity, response)
         })
     }
 
     /// Responds to a forwarded request. Returns `false` if the response is lost.
-    pub(crate) fn forward(&self, to: NodeId, answer: ForwardResponse) -> bool {
-        lock(&self.forwards).get(&to).is_some_and(|(_, sender)| sender.try_send(answer).is_ok())
+    pub(crate) fn forward(&self, to: NodeId, response: ForwardResponse) -> bool {
+        lock(&self.forwards).get(&to).is_some_and(|(_, sender)| sender.try_send(response).is_ok())
     }
 
     fn respond(
@@ -91,7 +91,7 @@ impl Answers {
         &self,
         from: NodeId,
         kind: Kind,
-        sender: mpsc::Sender<AppendAnswer>,
+        sender: mpsc::Sender<AppendResult>,
     ) -> u64 {
         let number = self.streams.fetch_add(1, Ordering::Relaxed);
         let stream = AppendStream { number, introduced: false, sender };
@@ -135,10 +135,10 @@ pub(crate) struct Votes {
 impl Votes {
     /// Registers a waiting call. Dropping the result removes it.
     pub(crate) fn park(&self) -> ParkedVote<'_> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let call = self.calls.fetch_add(1, Ordering::Relaxed) + 1;
         lock(&self.waiting).insert(call, sender);
-        ParkedVote { votes: self, call, answer }
+        ParkedVote { votes: self, call, answer: response }
     }
 
     /// Completes the call that the vote names. Returns `false` if no call waits.

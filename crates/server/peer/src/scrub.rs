@@ -22,7 +22,7 @@ impl ScrubPeers for PeerTransport {
         let request =
             ScrubStepRequest { identity: Some(self.shared.directory.identity(node)), step };
         match client(channel).scrub_step(request).await {
-            Ok(answer) => Ok(answer.into_inner()),
+            Ok(response) => Ok(response.into_inner()),
             Err(status) if status.code() == Code::Unimplemented => {
                 Err("its version has no scrub".to_owned())
             }

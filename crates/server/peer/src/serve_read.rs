@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use crate::{channel::MESSAGE_BYTES_MAX, shared::Shared};
+use crate::{channel::MESSAGE_BYTES_MAX, shared::TransportShared};
 use quorate_api::Principal;
 use quorate_proto::raft::v1::{
     ServeReadRequest,
@@ -15,7 +15,7 @@ use quorate_types::{Duration, NodeId};
 
 /// The response for the client.
 pub(crate) async fn answer(
-    shared: &Shared,
+    shared: &TransportShared,
     from: NodeId,
     request: ServeReadRequest,
 ) -> Result<Answer, Status> {
@@ -43,7 +43,7 @@ pub(crate) async fn answer(
             return Err(Status::resource_exhausted(message));
         }
         Ok(message) => {
-            shared.options.metrics.record_read_for_another();
+            shared.options.metrics.record_read_for_peer();
             Answer::Message(message)
         }
         Err(status) => Answer::Refused(Refused {

@@ -28,27 +28,27 @@ use quorate_types::{Duration, NodeId};
 
 use crate::{
     batch::Batches,
-    faults::{Kind, Line, Way},
-    inbound::{self, ANSWERS_MAX},
+    faults::{Flow, Kind, MessagePath},
+    inbound::{self, RESPONSES_MAX},
     inbox::Inbox,
     lanes::{NODE_METADATA, learn_client_address},
     link::lock,
     members, serve_read,
-    shared::{CLUSTER_ID_METADATA, Shared},
+    shared::{CLUSTER_ID_METADATA, TransportShared},
     snapshot::receive,
 };
 
 /// How long a voter may take to write its vote to disk.
-pub(crate) const VOTE_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The server side of [`crate::PeerTransport`].
 #[derive(Clone, Debug)]
 pub(crate) struct PeerService {
-    shared: Arc<Shared>,
+    shared: Arc<TransportShared>,
 }
 
 impl PeerService {
-    pub(crate) const fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) const fn new(shared: Arc<TransportShared>) -> Self {
         Self { shared }
     }
 
@@ -98,13 +98,13 @@ impl PeerService {
                 });
             }
         };
-        if self.shared.rejects(from, Way::From) {
+        if self.shared.rejects(from, Flow::From) {
             return Err(cut());
         }
         self.shared.deliver(inbox, from, Message::VoteRequest(vote));
         let mut parked = parked;
-        let answer = timeout(VOTE_WAIT, &mut parked.answer);
-        match self.shared.stop.run_until_cancelled(answer).await {
+        let response = timeout(VOTE_TIMEOUT, &mut parked.answer);
+        match self.shared.stop.run_until_cancelled(response).await {
             Some(Ok(Ok(vote))) => Ok(wire::vote_response_to_pb(identity, &vote)),
             None => Err(Status::unavailable("the node is shutting down")),
             // Not a refusal: the vote may still be written to disk.
@@ -138,15 +138,15 @@ impl RaftService for PeerService {
         request: Request<Streaming<AppendEntriesRequest>>,
     ) -> Result<Response<Self::AppendEntriesStream>, Status> {
         let inbox = self.inbox()?;
-        let (sender, answers) = mpsc::channel(ANSWERS_MAX);
+        let (sender, responses) = mpsc::channel(RESPONSES_MAX);
         let shared = Arc::clone(&self.shared);
         let named = request.metadata().get(NODE_METADATA);
         let named = named.and_then(|id| id.to_str().ok()?.parse().ok()).map(NodeId::new);
         let requests = request.into_inner();
         let directory = Arc::clone(&shared.directory);
         let reader = inbound::appends(shared, inbox, named, requests, sender.clone());
-        self.shared.tasks.spawn(members::until_left(directory, named, sender, reader));
-        Ok(Response::new(ReceiverStream::new(answers)))
+        self.shared.tasks.spawn(members::run_until_removed(directory, named, sender, reader));
+        Ok(Response::new(ReceiverStream::new(responses)))
     }
 
     async fn install_snapshot(
@@ -154,11 +154,11 @@ impl RaftService for PeerService {
         request: Request<Streaming<InstallSnapshotRequest>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
         let inbox = self.inbox()?;
-        let (sender, answers) = mpsc::channel(receive::ANSWERS_MAX);
+        let (sender, responses) = mpsc::channel(receive::RESPONSES_MAX);
         let shared = Arc::clone(&self.shared);
         let chunks = request.into_inner();
         self.shared.tasks.spawn(receive::receive(shared, inbox, chunks, sender));
-        Ok(Response::new(ReceiverStream::new(answers)))
+        Ok(Response::new(ReceiverStream::new(responses)))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
@@ -198,7 +198,7 @@ impl RaftService for PeerService {
             checked.and_then(|from| wire::timeout_now_from_pb(request).map(|order| (from, order)));
         let accepted = match parsed {
             Ok((from, order)) => {
-                if self.shared.rejects(from, Way::From) {
+                if self.shared.rejects(from, Flow::From) {
                     return Err(cut());
                 }
                 self.shared.deliver(&inbox, from, Message::TimeoutNow(order));
@@ -238,7 +238,7 @@ impl RaftService for PeerService {
             checked => checked,
         };
         let from = checked.map_err(|reason| {
-            if self.shared.is_news(identity.from_node, &reason) {
+            if self.shared.should_log(identity.from_node, &reason) {
                 warn!(node = %me, peer = identity.from_node, reason, "handshake rejected");
             }
             let mut refusal = Status::failed_precondition(reason);
@@ -248,11 +248,11 @@ impl RaftService for PeerService {
             }
             refusal
         })?;
-        let kept = self.shared.hold(Line::from(from, Kind::Control)).await;
-        if !kept || self.shared.rejects(from, Way::From) {
+        let kept = self.shared.hold(MessagePath::from(from, Kind::Control)).await;
+        if !kept || self.shared.rejects(from, Flow::From) {
             return Err(cut());
         }
-        directory.heard_at(from, &request.peer_address);
+        directory.record_handshake_address(from, &request.peer_address);
         if let Some(link) = self.shared.link(from) {
             let mut announcements = lock(&link.announcements);
             *announcements += 1;
@@ -263,7 +263,7 @@ impl RaftService for PeerService {
         self.shared.meet(&identity).map_err(Status::unavailable)?;
         learn_client_address(&self.shared, from, &request.client_address);
         if let Some(link) = self.shared.link(from) {
-            link.nudge.notify_waiters();
+            link.reconnect.notify_waiters();
         }
         let client_address = directory.client_address.clone();
         let identity = Some(directory.identity(from));
@@ -286,14 +286,14 @@ impl RaftService for PeerService {
             .directory
             .check(first.identity.as_ref())
             .map_err(Status::failed_precondition)?;
-        if self.shared.rejects(from, Way::From) {
+        if self.shared.rejects(from, Flow::From) {
             return Err(cut());
         }
-        let (sender, answers) = mpsc::channel(ANSWERS_MAX);
+        let (sender, responses) = mpsc::channel(RESPONSES_MAX);
         let shared = Arc::clone(&self.shared);
         let reader = inbound::forwards(shared, inbox, from, first, requests, sender);
         self.shared.tasks.spawn(reader);
-        Ok(Response::new(Box::pin(Batches::new(answers).map(Ok))))
+        Ok(Response::new(Box::pin(Batches::new(responses).map(Ok))))
     }
 
     async fn scrub_step(
@@ -303,7 +303,7 @@ impl RaftService for PeerService {
         let ScrubStepRequest { identity, step } = request.into_inner();
         let from =
             self.shared.directory.check(identity.as_ref()).map_err(Status::failed_precondition)?;
-        if self.shared.rejects(from, Way::From) {
+        if self.shared.rejects(from, Flow::From) {
             return Err(cut());
         }
         let inbox = self.inbox()?;
@@ -316,7 +316,7 @@ impl RaftService for PeerService {
         request: Request<NodeStatusRequest>,
     ) -> Result<Response<NodeStatusResponse>, Status> {
         let from = request.get_ref().identity.as_ref().map_or(0, |identity| identity.from_node);
-        if !self.shared.hold(Line::from(NodeId::new(from), Kind::Control)).await {
+        if !self.shared.hold(MessagePath::from(NodeId::new(from), Kind::Control)).await {
             return Err(cut());
         }
         let status = self.inbox()?.status().encode_to_vec().into();
@@ -330,17 +330,18 @@ impl RaftService for PeerService {
         let (shared, request) = (&self.shared, request.into_inner());
         let checked = shared.directory.check(request.identity.as_ref());
         let from = checked.map_err(Status::failed_precondition)?;
-        let kept = shared.hold(Line::from(from, Kind::Forward)).await;
-        if !kept || shared.rejects(from, Way::From) {
+        let kept = shared.hold(MessagePath::from(from, Kind::Forward)).await;
+        if !kept || shared.rejects(from, Flow::From) {
             return Err(cut());
         }
-        let answer =
+        let response =
             shared.stop.run_until_cancelled(serve_read::answer(shared, from, request)).await;
-        let answer = answer.ok_or_else(|| Status::unavailable("the node is shutting down"))??;
-        if !shared.hold(Line::to(from, Kind::ForwardAnswer)).await {
+        let response =
+            response.ok_or_else(|| Status::unavailable("the node is shutting down"))??;
+        if !shared.hold(MessagePath::to(from, Kind::ForwardReply)).await {
             return Err(cut());
         }
         let identity = Some(shared.directory.identity(from));
-        Ok(Response::new(ServeReadResponse { identity, answer: Some(answer) }))
+        Ok(Response::new(ServeReadResponse { identity, answer: Some(response) }))
     }
 }

@@ -17,13 +17,13 @@ use tonic::Status;
 use tracing::{error, warn};
 
 use crate::{
-    faults::{Kind, Line, Way},
+    faults::{Flow, Kind, MessagePath},
     inbox::Inbox,
     lab::LinkLab,
     link::{Link, lock},
     members,
-    responses::{Answers, Votes},
-    shared::{incoming::Arrivals, pace::SnapshotPace},
+    responses::{ResponseStreams, Votes},
+    shared::{incoming::IncomingSnapshots, pace::SnapshotPace},
 };
 use quorate_api::{Activity, Api};
 use quorate_metrics::Metrics;
@@ -39,7 +39,7 @@ use quorate_types::{ClusterId, Duration, NodeId};
 pub(crate) const CLUSTER_ID_METADATA: &str = "quorate-cluster-id";
 
 /// The number of remembered refusals, so that each is logged only once.
-const REMEMBERED_MAX: usize = 64;
+const LOGGED_REFUSALS_MAX: usize = 64;
 
 /// The options of a transport.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ pub struct PeerOptions {
 
 /// The shared state of lanes, calls and the server side.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct TransportShared {
     pub(crate) directory: Arc<Directory>,
     pub(crate) options: PeerOptions,
     pub(crate) clock: Clock,
@@ -69,9 +69,9 @@ pub(crate) struct Shared {
     /// The rate limit of outgoing snapshots.
     pub(crate) snapshot_pace: ArcSwap<SnapshotPace>,
     /// The snapshot that is being received.
-    pub(crate) arrivals: Arrivals,
+    pub(crate) incoming: IncomingSnapshots,
     pub(crate) started: ArcSwapOption<Started>,
-    pub(crate) answers: Answers,
+    pub(crate) response_streams: ResponseStreams,
     pub(crate) votes: Votes,
     pub(crate) levels_changed: watch::Sender<()>,
     /// The peers that reject this node's identity.
@@ -100,7 +100,7 @@ impl fmt::Debug for Started {
     }
 }
 
-impl Shared {
+impl TransportShared {
     pub(crate) fn link(&self, peer: NodeId) -> Option<Arc<Link>> {
         self.started.load().as_ref()?.links.load().get(&peer).cloned()
     }
@@ -114,34 +114,34 @@ impl Shared {
     }
 
     /// Waits for the delay that the lab adds to a message. Returns `false` if the lab drops it.
-    pub(crate) async fn hold(&self, line: Line) -> bool {
+    pub(crate) async fn hold(&self, path: MessagePath) -> bool {
         let kept = match &self.options.lab {
             None => true,
-            Some(lab) => lab.hold(line).await,
+            Some(lab) => lab.hold(path).await,
         };
         // Control messages are not counted, because their sender may not be a member.
-        if kept && line.way == Way::From && line.kind != Kind::Control {
-            self.count(line, false);
+        if kept && path.flow == Flow::From && path.kind != Kind::Control {
+            self.count(path, false);
         }
         kept
     }
 
     /// Counts a message that has arrived or could not be sent. The lab counts those that it drops.
-    pub(crate) fn count(&self, line: Line, lost: bool) {
-        let (from, to) = line.ends(self.directory.node_id);
-        self.activity.message(from, to, line.kind.wire(), lost);
+    pub(crate) fn count(&self, path: MessagePath, lost: bool) {
+        let (from, to) = path.ends(self.directory.node_id);
+        self.activity.message(from, to, path.kind.wire(), lost);
     }
 
     /// Whether the lab rejects connections in this direction.
-    pub(crate) fn rejects(&self, peer: NodeId, way: Way) -> bool {
-        self.options.lab.as_ref().is_some_and(|lab| lab.rejects(peer, way))
+    pub(crate) fn rejects(&self, peer: NodeId, flow: Flow) -> bool {
+        self.options.lab.as_ref().is_some_and(|lab| lab.rejects(peer, flow))
     }
 
     /// Waits until the lab cuts the connections in this direction; never returns without a lab.
-    pub(crate) async fn cut(&self, peer: NodeId, way: Way) {
+    pub(crate) async fn cut(&self, peer: NodeId, flow: Flow) {
         match &self.options.lab {
             None => std::future::pending().await,
-            Some(lab) => lab.cut(peer, way).await,
+            Some(lab) => lab.cut(peer, flow).await,
         }
     }
 
@@ -164,9 +164,9 @@ impl Shared {
     }
 
     /// Whether this refusal should be logged: peers retry every second.
-    pub(crate) fn is_news(&self, peer: u64, reason: &str) -> bool {
+    pub(crate) fn should_log(&self, peer: u64, reason: &str) -> bool {
         let mut logged = lock(&self.logged);
-        if logged.len() >= REMEMBERED_MAX {
+        if logged.len() >= LOGGED_REFUSALS_MAX {
             logged.clear();
         }
         logged.insert((peer, reason.to_owned()))
@@ -224,7 +224,7 @@ impl Shared {
         let same_cluster = theirs.is_some() && (ours.is_none() || theirs == ours);
         let majority = refusing > self.directory.peers().len() / 2;
         let node = self.directory.node_id;
-        if self.is_news(peer.value(), reason) {
+        if self.should_log(peer.value(), reason) {
             error!(%node, %peer, reason, "peer rejects this node's identity");
         }
         if same_cluster || majority {

@@ -334,9 +334,9 @@ async fn each_lane_keeps_its_order_and_answers_come_back() {
         clock: CLOCK,
         damaged: false,
     });
-    for answer in [matched, alive] {
-        two.transport.send(ONE, answer.clone());
-        assert_eq!(one.message().await, (TWO, answer));
+    for response in [matched, alive] {
+        two.transport.send(ONE, response.clone());
+        assert_eq!(one.message().await, (TWO, response));
     }
 }
 
@@ -393,8 +393,8 @@ async fn a_vote_is_answered_when_the_voter_answers() {
         clock: CLOCK,
     };
     two.transport.send(ONE, Message::VoteResponse(vote.clone()));
-    let answer = Message::VoteResponse(VoteResponse { call: 41, ..vote });
-    assert_eq!(one.message().await, (TWO, answer));
+    let response = Message::VoteResponse(VoteResponse { call: 41, ..vote });
+    assert_eq!(one.message().await, (TWO, response));
 
     one.transport.send(TWO, Message::TimeoutNow(TimeoutNow { term: TERM }));
     assert_eq!(two.message().await, (ONE, Message::TimeoutNow(TimeoutNow { term: TERM })));
@@ -430,9 +430,9 @@ async fn a_stranger_is_answered_truthfully_and_changes_nothing() {
             candidate_id,
             ..Default::default()
         };
-        let answer = client.request_vote(vote).await.unwrap().into_inner();
-        assert!(!answer.vote_granted && !answer.reason.is_empty(), "{answer:?}");
-        assert_eq!(answer.term, TERM.value());
+        let response = client.request_vote(vote).await.unwrap().into_inner();
+        assert!(!response.vote_granted && !response.reason.is_empty(), "{response:?}");
+        assert_eq!(response.term, TERM.value());
 
         let append = AppendEntriesRequest {
             identity,
@@ -441,11 +441,11 @@ async fn a_stranger_is_answered_truthfully_and_changes_nothing() {
             ..Default::default()
         };
         let stream = tokio_stream::iter([append]);
-        let mut answers = client.append_entries(stream).await.unwrap().into_inner();
-        let answer = answers.message().await.unwrap().expect("one answer");
-        assert!(!answer.success && !answer.reason.is_empty(), "{answer:?}");
-        assert_eq!(answer.term, TERM.value());
-        assert_eq!(answers.message().await.unwrap(), None);
+        let mut responses = client.append_entries(stream).await.unwrap().into_inner();
+        let response = responses.message().await.unwrap().expect("one answer");
+        assert!(!response.success && !response.reason.is_empty(), "{response:?}");
+        assert_eq!(response.term, TERM.value());
+        assert_eq!(responses.message().await.unwrap(), None);
     }
     assert!(one.nothing_arrived());
 }
@@ -461,10 +461,10 @@ async fn a_stream_speaks_for_one_node_only() {
         ..Default::default()
     };
     let stream = tokio_stream::iter([request(2), request(3), request(2)]);
-    let mut answers = client.append_entries(stream).await.unwrap().into_inner();
-    let answer = answers.message().await.unwrap().expect("one answer");
-    assert!(answer.reason.contains("from another node"), "{answer:?}");
-    assert_eq!(answers.message().await.unwrap(), None);
+    let mut responses = client.append_entries(stream).await.unwrap().into_inner();
+    let response = responses.message().await.unwrap().expect("one answer");
+    assert!(response.reason.contains("from another node"), "{response:?}");
+    assert_eq!(responses.message().await.unwrap(), None);
     assert!(matches!(one.message().await, (TWO, Message::Heartbeat(_))));
     assert!(one.nothing_arrived());
 }
@@ -523,8 +523,8 @@ async fn a_handshake_that_went_astray_blames_neither_side() {
     let request = HandshakeRequest { identity, ..Default::default() };
     assert_eq!(client.handshake(request).await.unwrap_err().code(), Code::NotFound);
     let request = HandshakeRequest { identity: Some(identity_of_two()), ..Default::default() };
-    let answer = client.handshake(request).await.unwrap().into_inner();
-    assert_eq!(answer.client_address, "client-of-1:1");
+    let response = client.handshake(request).await.unwrap().into_inner();
+    assert_eq!(response.client_address, "client-of-1:1");
 }
 
 #[tokio::test]
@@ -555,13 +555,13 @@ async fn what_is_forwarded_arrives_once_and_is_answered() {
     assert_eq!(reads, proposals);
 
     let result = Some(answer::Result::ReadIndex(5));
-    let answers = vec![Answer { sequence: 3, result, expected_term: 1 }];
-    two.transport.answer(ONE, ForwardResponse { answers: answers.clone() });
+    let responses = vec![Answer { sequence: 3, result, expected_term: 1 }];
+    two.transport.answer(ONE, ForwardResponse { answers: responses.clone() });
     let is_answer = |event| match event {
         Event::Answered(response) => Some(response.answers),
         _ => None,
     };
-    assert_eq!(one.wait("answer", is_answer).await, answers);
+    assert_eq!(one.wait("answer", is_answer).await, responses);
 
     two.kill();
     one.wait("break", |event| matches!(event, Event::ForwardBroken(TWO)).then_some(())).await;

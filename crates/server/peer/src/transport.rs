@@ -19,12 +19,14 @@ use tracing::{debug, warn};
 use crate::{
     calls,
     channel::MESSAGE_BYTES_MAX,
-    faults::{Kind, Line, kind_of},
+    faults::{Kind, MessagePath, kind_of},
     inbox::{Inbox, NodeInbox},
     lanes::{Lane, LaneTask},
     link::{Link, lock},
     service::PeerService,
-    shared::{PeerOptions, Shared, Started, incoming::remove_leftovers, pace::SnapshotPace},
+    shared::{
+        PeerOptions, Started, TransportShared, incoming::remove_leftovers, pace::SnapshotPace,
+    },
     snapshot::send,
 };
 use quorate_api::{Activity, Api};
@@ -38,30 +40,30 @@ use quorate_runtime::Clock;
 use quorate_types::{Duration, NodeId, Rng};
 
 /// How long a shutdown waits for tasks, such as the installation of a snapshot.
-const SHUTDOWN_WAIT: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often a new node logs that it waits for other members.
-const STRANGERS_EVERY: Duration = Duration::from_secs(5);
+const UNCONFIRMED_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The connections between this node and its peers.
 #[derive(Debug)]
 pub struct PeerTransport {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<TransportShared>,
 }
 
 impl PeerTransport {
     /// An inactive transport: messages sent before [`PeerTransport::start`] are dropped.
     #[must_use]
     pub fn new(directory: Arc<Directory>, options: PeerOptions) -> Arc<Self> {
-        let shared = Shared {
+        let shared = TransportShared {
             directory,
             clock: Clock::start(),
             activity: Arc::default(),
             snapshot_pace: ArcSwap::from_pointee(SnapshotPace::new(options.snapshot_rate)),
-            arrivals: Default::default(),
+            incoming: Default::default(),
             options,
             started: ArcSwapOption::empty(),
-            answers: Default::default(),
+            response_streams: Default::default(),
             votes: Default::default(),
             levels_changed: watch::Sender::new(()),
             refusals: Mutex::default(),
@@ -102,7 +104,7 @@ impl PeerTransport {
         if let Some(lab) = &shared.options.lab {
             shared.tasks.spawn(Arc::clone(lab).run(shared.stop.clone()));
         }
-        shared.tasks.spawn(report_strangers(Arc::clone(shared)));
+        shared.tasks.spawn(log_unconfirmed_voters(Arc::clone(shared)));
         let runtime = runtime::Handle::current();
         let started = Arc::new(Started { links: ArcSwap::default(), inbox, runtime });
         let mut changes = shared.directory.watch();
@@ -136,7 +138,7 @@ impl PeerTransport {
         self.shared.stop.cancel();
         self.shared.started.store(None);
         self.shared.tasks.close();
-        if timeout(SHUTDOWN_WAIT, self.shared.tasks.wait()).await.is_err() {
+        if timeout(SHUTDOWN_TIMEOUT, self.shared.tasks.wait()).await.is_err() {
             warn!(node = %self.shared.directory.node_id, "peer tasks did not stop in time");
         }
     }
@@ -166,7 +168,7 @@ impl PeerTransport {
         deadline: Instant,
     ) -> Result<NodeStatus, String> {
         let link = self.shared.link(node).ok_or_else(|| format!("node {node} is not a peer"))?;
-        if !self.shared.hold(Line::to(node, Kind::Control)).await {
+        if !self.shared.hold(MessagePath::to(node, Kind::Control)).await {
             return Err("the lab dropped the request".to_owned());
         }
         calls::node_status(&self.shared.directory, &link, deadline).await
@@ -175,16 +177,16 @@ impl PeerTransport {
 
 impl Transport for PeerTransport {
     fn send(&self, to: NodeId, message: Message) {
-        let line = Line::to(to, kind_of(&message));
+        let path = MessagePath::to(to, kind_of(&message));
         let kept = match &self.shared.options.lab {
             None => self.shared.send(to, message),
             Some(lab) => {
                 let shared = Arc::clone(&self.shared);
-                lab.carry(line, move || shared.send(to, message.clone()))
+                lab.transmit(path, move || shared.send(to, message.clone()))
             }
         };
         if !kept {
-            self.shared.count(line, true);
+            self.shared.count(path, true);
             debug!(peer = %to, "message dropped");
         }
     }
@@ -194,34 +196,37 @@ impl Transport for PeerTransport {
     }
 
     fn forward(&self, to: NodeId, request: ForwardRequest) -> bool {
-        let offer = move |shared: &Shared, request| {
+        let offer = move |shared: &TransportShared, request| {
             shared.link(to).is_some_and(|link| link.forwards.offer(request))
         };
         match &self.shared.options.lab {
             None => offer(&self.shared, request),
             Some(lab) => {
                 let shared = Arc::clone(&self.shared);
-                lab.carry(Line::to(to, Kind::Forward), move || offer(&shared, request.clone()))
+                lab.transmit(MessagePath::to(to, Kind::Forward), move || {
+                    offer(&shared, request.clone())
+                })
             }
         }
     }
 
     fn answer(&self, to: NodeId, response: ForwardResponse) {
         let kept = match &self.shared.options.lab {
-            None => self.shared.answers.forward(to, response),
+            None => self.shared.response_streams.forward(to, response),
             Some(lab) => {
-                let (line, shared) = (Line::to(to, Kind::ForwardAnswer), Arc::clone(&self.shared));
-                lab.carry(line, move || shared.answers.forward(to, response.clone()))
+                let (path, shared) =
+                    (MessagePath::to(to, Kind::ForwardReply), Arc::clone(&self.shared));
+                lab.transmit(path, move || shared.response_streams.forward(to, response.clone()))
             }
         };
         if !kept {
-            self.shared.count(Line::to(to, Kind::ForwardAnswer), true);
+            self.shared.count(MessagePath::to(to, Kind::ForwardReply), true);
             debug!(peer = %to, "response dropped");
         }
     }
 }
 
-impl Shared {
+impl TransportShared {
     /// Opens links to new peers, and closes those to nodes that have left. A lane looks its peer's
     /// address up at each attempt, so a move needs no new link.
     fn update_links(self: &Arc<Self>, started: &Started) {
@@ -254,9 +259,11 @@ impl Shared {
     fn send(self: &Arc<Self>, to: NodeId, message: Message) -> bool {
         match message {
             Message::VoteResponse(vote) => self.votes.answer(vote),
-            Message::AppendResponse(answer) => self.answers.append(&self.directory, to, &answer),
-            Message::HeartbeatResponse(answer) => {
-                self.answers.heartbeat(&self.directory, to, &answer)
+            Message::AppendResponse(response) => {
+                self.response_streams.append(&self.directory, to, &response)
+            }
+            Message::HeartbeatResponse(response) => {
+                self.response_streams.heartbeat(&self.directory, to, &response)
             }
             Message::Heartbeat(_) => {
                 self.link(to).is_some_and(|link| link.heartbeats.offer(message))
@@ -271,14 +278,14 @@ impl Shared {
 }
 
 /// Logs which members a new cluster waits for.
-async fn report_strangers(shared: Arc<Shared>) {
+async fn log_unconfirmed_voters(shared: Arc<TransportShared>) {
     while !shared.directory.may_vote() {
-        if timeout(STRANGERS_EVERY, shared.stop.cancelled()).await.is_ok() {
+        if timeout(UNCONFIRMED_LOG_INTERVAL, shared.stop.cancelled()).await.is_ok() {
             return;
         }
         if !shared.directory.may_vote() {
             let missing: Vec<u64> =
-                shared.directory.strangers().iter().map(|node| node.value()).collect();
+                shared.directory.unconfirmed_voters().iter().map(|node| node.value()).collect();
             let node = shared.directory.node_id;
             warn!(%node, ?missing, "a new cluster waits for its first contact with these members");
         }

@@ -17,10 +17,10 @@ impl Raft {
         let Role::Leader(leading) = &self.role else { return };
         let durable = self.durable;
         plant!(OwnAppendCountedEarly => let durable = self.log.last_index());
-        let me = self.config.id;
+        let own_id = self.config.id;
         let matched = |id| {
             let other = || leading.progress.get(&id).map_or(LogIndex::ZERO, |p| p.matched);
-            if id == me { durable } else { other() }
+            if id == own_id { durable } else { other() }
         };
         let membership = &self.membership;
         plant!(LearnerVotes if !membership.is_joint() => let membership = &all_voting(membership));

@@ -16,9 +16,9 @@ use quorate_types::{Duration, plant};
 
 /// How long a pre-vote that depends on an unverified log waits for the voters that do not respond.
 /// Members that are started together come up within this time.
-const ABSENT_VOTER_WAIT: Duration = Duration::from_millis(1_500);
+const ABSENT_VOTER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The delay before a damaged leader retries a transfer. Writes wait during a transfer.
-const HAND_OVER_RETRY: Duration = Duration::from_secs(3);
+const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Raft {
     /// Whether this member may lack entries that it acknowledged before its restart.
@@ -46,11 +46,11 @@ impl Raft {
     /// Whether a pre-vote that has a quorum must wait (rule 34). If the quorum depends on an
     /// unverified log, any other voter may be the only one with a committed entry.
     pub(crate) fn awaits_other_voters(&mut self) -> bool {
-        let (me, is_unverified) = (self.config.id, self.is_unverified());
+        let (own_id, is_unverified) = (self.config.id, self.is_unverified());
         let Role::PreCandidate(campaign) = &mut self.role else { return false };
         let verified = |id| {
             let is_unverified =
-                if id == me { is_unverified } else { campaign.unverified.contains(&id) };
+                if id == own_id { is_unverified } else { campaign.unverified.contains(&id) };
             campaign.votes.get(&id).map(|&granted| granted && !is_unverified)
         };
         plant!(UnverifiedVoteTrusted => return false);
@@ -64,7 +64,7 @@ impl Raft {
         let mut voters = self.membership.voters.union(&self.membership.outgoing);
         let since = campaign.waits_since.get_or_insert(campaign.waited_since.unwrap_or(self.now));
         voters.any(|voter| !campaign.votes.contains_key(voter))
-            && self.now.since(*since) < ABSENT_VOTER_WAIT
+            && self.now.since(*since) < ABSENT_VOTER_TIMEOUT
     }
 
     /// Whether another member should lead, because this one's state is damaged or has stopped. The
@@ -75,10 +75,10 @@ impl Raft {
 
     /// A leader with damaged data cannot send a snapshot, so it hands over to an intact voter that has
     /// all committed entries (rule 35). Without one, it keeps leading.
-    pub(crate) fn leave_damaged_disk(&mut self, ready: &mut Ready) {
+    pub(crate) fn transfer_if_damaged(&mut self, ready: &mut Ready) {
         plant!(DamagedLeaderStays => return);
         let Role::Leader(leading) = &self.role else { return };
-        if !self.is_damaged() || leading.transfer.is_some() || self.now < self.hand_over_from {
+        if !self.is_damaged() || leading.transfer.is_some() || self.now < self.transfer_retry_at {
             return;
         }
         let fit = leading.progress.iter().filter(|(id, member)| {
@@ -89,7 +89,7 @@ impl Raft {
         });
         let best = fit.max_by_key(|(id, member)| (member.matched, member.contact, Reverse(**id)));
         let Some((&target, _)) = best else { return };
-        self.hand_over_from = self.now.after(HAND_OVER_RETRY);
+        self.transfer_retry_at = self.now.after(TRANSFER_RETRY_INTERVAL);
         if self.apply_failed {
             tracing::warn!(node = %self.config.id, to = %target, "this node cannot apply entries: transferring leadership");
         } else {

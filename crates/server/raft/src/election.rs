@@ -54,9 +54,9 @@ impl Raft {
         if timeout.term > self.hard.term {
             self.become_follower(timeout.term, Some(from), ready);
         }
-        let meant = timeout.term == self.hard.term && self.leader() == Some(from);
+        let is_from_leader = timeout.term == self.hard.term && self.leader() == Some(from);
         // The leader may count on entries that this member has lost. The leader repeats TimeoutNow.
-        if meant && !self.is_leader() && !self.is_unverified() && self.may_campaign() {
+        if is_from_leader && !self.is_leader() && !self.is_unverified() && self.may_campaign() {
             self.campaign(Campaign { transfer: true, ..Campaign::default() }, ready);
         }
     }
@@ -67,29 +67,29 @@ impl Raft {
         request: &VoteRequest,
         ready: &mut Ready,
     ) {
-        self.hear_commit(request.committed, ready);
-        if let Err(reason) = self.judge_before_term(request) {
-            self.answer_vote(from, request, Err(reason), ready);
+        self.learn_commit(request.committed, ready);
+        if let Err(reason) = self.check_before_term(request) {
+            self.respond_to_vote(from, request, Err(reason), ready);
             return;
         }
         if request.pre_vote {
-            let verdict = self.judge_log(request);
-            self.answer_vote(from, request, verdict, ready);
+            let decision = self.check_log_up_to_date(request);
+            self.respond_to_vote(from, request, decision, ready);
             return;
         }
         if request.term > self.hard.term {
             self.become_follower(request.term, None, ready);
         }
-        let verdict = match self.hard.vote {
+        let decision = match self.hard.vote {
             Some(vote) if vote != from => Err("already voted"),
             None if self.leader().is_some() => Err("a leader is elected"),
-            _ => self.judge_log(request),
+            _ => self.check_log_up_to_date(request),
         };
-        if verdict.is_ok() {
+        if decision.is_ok() {
             self.hard.vote = Some(from);
             self.await_own_vote();
         }
-        self.answer_vote(from, request, verdict, ready);
+        self.respond_to_vote(from, request, decision, ready);
     }
 
     pub(crate) fn on_vote_response(
@@ -102,7 +102,7 @@ impl Raft {
             return;
         }
         self.clocks.report(from, response.clock, self.now);
-        self.hear_commit(response.committed, ready);
+        self.learn_commit(response.committed, ready);
         let echo = response.pre_vote && response.granted;
         if response.term > self.hard.term && !echo {
             // A rejection carries the voter's term, even that of a pre-vote (rule 7).
@@ -125,14 +125,14 @@ impl Raft {
 
     /// Counts the votes of the current campaign, if there is one.
     pub(crate) fn tally(&mut self, ready: &mut Ready) {
-        let me = self.config.id;
+        let own_id = self.config.id;
         let durable = self.durable_hard >= self.hard_mark();
         let campaign = match &mut self.role {
             Role::PreCandidate(campaign) => campaign,
             Role::Candidate(campaign) if durable => campaign,
             _ => return,
         };
-        campaign.votes.insert(me, true);
+        campaign.votes.insert(own_id, true);
         let result = quorum::vote_result(&self.membership, |id| campaign.votes.get(&id).copied());
         let leader_lost = campaign.leader_lost;
         match (result, &self.role) {
@@ -217,7 +217,7 @@ impl Raft {
 
     /// Reasons to reject a request before its term is considered. Such a request changes no term.
     /// The membership is no reason: the candidate may know a later one (rule 4, thesis §4.1).
-    fn judge_before_term(&self, request: &VoteRequest) -> Result<(), &'static str> {
+    fn check_before_term(&self, request: &VoteRequest) -> Result<(), &'static str> {
         let refused = [
             (request.term < self.hard.term, "the term is old"),
             (request.pre_vote && request.term <= self.hard.term, "the term is old"),
@@ -228,7 +228,7 @@ impl Raft {
     }
 
     /// The candidate's log must be at least as up to date as this one (Raft §5.4.1).
-    fn judge_log(&self, request: &VoteRequest) -> Result<(), &'static str> {
+    fn check_log_up_to_date(&self, request: &VoteRequest) -> Result<(), &'static str> {
         let theirs = (request.last_term, request.last_index);
         let ours = (self.log.last_term(), self.log.last_index());
         if theirs >= ours { Ok(()) } else { Err("the log is behind") }
@@ -267,14 +267,14 @@ impl Raft {
             && !unapplied
     }
 
-    fn answer_vote(
+    fn respond_to_vote(
         &self,
         to: NodeId,
         request: &VoteRequest,
-        verdict: Result<(), &'static str>,
+        decision: Result<(), &'static str>,
         ready: &mut Ready,
     ) {
-        let granted = verdict.is_ok();
+        let granted = decision.is_ok();
         let echo = granted && request.pre_vote;
         let could_lead = self.membership.is_voter(self.config.id)
             && !self.stalled
@@ -283,9 +283,9 @@ impl Raft {
             term: if echo { request.term } else { self.hard.term },
             granted,
             pre_vote: request.pre_vote,
-            reason: verdict.err().unwrap_or_default(),
+            reason: decision.err().unwrap_or_default(),
             unverified: self.is_unverified(),
-            outranks: could_lead && self.judge_log(request).is_err(),
+            outranks: could_lead && self.check_log_up_to_date(request).is_err(),
             call: request.call,
             committed: self.last_committed(),
             clock: self.clocks.of(self.config.id, self.now),

@@ -45,7 +45,7 @@ impl Raft {
 
     /// Learns in an election that a membership is committed (rule 31). Without this, the member with
     /// the longest log may believe that it has no vote, while the others wait for its vote.
-    pub(crate) fn hear_commit(&mut self, (index, term): (LogIndex, Term), ready: &mut Ready) {
+    pub(crate) fn learn_commit(&mut self, (index, term): (LogIndex, Term), ready: &mut Ready) {
         if self.is_leader() || index <= self.hard.commit || self.log.term(index) != Some(term) {
             return;
         }
@@ -66,26 +66,26 @@ impl Raft {
         if let Some(Payload::Membership(membership)) = entry.map(|entry| entry.payload.clone()) {
             self.membership = membership;
             ready.role_changed = true;
-            self.follow_membership(ready);
+            self.sync_progress_with_membership(ready);
         }
     }
 
     /// A leader starts to replicate to members that joined and drops those that left. It hands over
     /// leadership if it no longer votes itself (rule 5).
-    fn follow_membership(&mut self, ready: &mut Ready) {
-        let me = self.config.id;
+    fn sync_progress_with_membership(&mut self, ready: &mut Ready) {
+        let own_id = self.config.id;
         let next = self.log.last_index().next();
         let campaigns = matches!(self.role, Role::PreCandidate(_) | Role::Candidate(_));
-        if campaigns && !self.membership.is_voter(me) {
+        if campaigns && !self.membership.is_voter(own_id) {
             self.become_follower(self.hard.term, None, ready);
         }
         let Role::Leader(leading) = &mut self.role else { return };
         leading.progress.retain(|&id, _| self.membership.contains(id));
-        for member in self.membership.members().into_iter().filter(|&member| member != me) {
+        for member in self.membership.members().into_iter().filter(|&member| member != own_id) {
             leading.progress.entry(member).or_insert_with(|| Progress::new(next, self.now));
         }
         self.abort_transfer_to_non_voter(ready);
-        if !self.membership.is_voter(me) {
+        if !self.membership.is_voter(own_id) {
             self.hand_over(ready);
         }
         // A smaller quorum may already have acknowledged more entries.

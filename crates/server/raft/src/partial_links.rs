@@ -13,7 +13,7 @@ use quorate_types::{Duration, NodeId};
 
 /// A leader steps down if it can replicate nothing for this long. The largest entry needs less on a
 /// link of 4 Mbit/s.
-const UNREPLICATED_MAX: Duration = Duration::from_secs(10);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout doubles after each such step-down, at most this many times. If all links are slow,
 /// no other leader would do better, and one must stay long enough.
@@ -30,35 +30,35 @@ impl Raft {
     /// heartbeats to elect a leader among themselves. Call it for each heartbeat.
     pub(crate) fn cannot_replicate(&mut self) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
-        let (me, commit) = (self.config.id, self.hard.commit);
+        let (own_id, commit) = (self.config.id, self.hard.commit);
         let is_quorum = |counts: &dyn Fn(NodeId) -> bool| {
             quorum::vote_result(&self.membership, |id| Some(counts(id))) == VoteResult::Won
         };
-        let answers = |id| leading.progress.get(&id).is_some_and(|it| self.is_recent(it.contact));
+        let responses = |id| leading.progress.get(&id).is_some_and(|it| self.is_recent(it.contact));
         let receives = |id| {
             leading.progress.get(&id).is_some_and(|member| {
                 member.matched > commit
-                    || member.advanced.is_some_and(|at| self.is_recent(at))
+                    || member.advanced_at.is_some_and(|at| self.is_recent(at))
                     || matches!(member.state, ProgressState::Snapshot { .. })
             })
         };
         let is_stuck = commit < self.log.last_index()
-            && !is_quorum(&|id| id == me || receives(id))
-            && is_quorum(&answers);
+            && !is_quorum(&|id| id == own_id || receives(id))
+            && is_quorum(&responses);
         let since = is_stuck.then(|| leading.unreplicated_since.unwrap_or(self.now));
         if let Role::Leader(leading) = &mut self.role {
             leading.unreplicated_since = since;
         }
-        let limit = UNREPLICATED_MAX.max(self.config.election_timeout_max.saturating_mul(3));
-        let limit = limit.saturating_mul(1 << self.leaderships_given_up.min(DOUBLINGS_MAX));
+        let limit = REPLICATION_TIMEOUT.max(self.config.election_timeout_max.saturating_mul(3));
+        let limit = limit.saturating_mul(1 << self.replication_step_downs.min(DOUBLINGS_MAX));
         since.is_some_and(|since| self.now.since(since) >= limit)
     }
 
     /// Steps down, and lets the others campaign first: this member's log is the longest, so it would
     /// win again.
-    pub(crate) fn give_up_leading(&mut self, ready: &mut Ready) {
+    pub(crate) fn step_down_for_replication(&mut self, ready: &mut Ready) {
         tracing::warn!(node = %self.config.id, "entries reach no quorum: stepping down");
-        self.leaderships_given_up = self.leaderships_given_up.saturating_add(1);
+        self.replication_step_downs = self.replication_step_downs.saturating_add(1);
         self.become_follower(self.hard.term, None, ready);
         self.deadline = self.now.after(self.config.election_timeout_max.saturating_mul(3));
     }

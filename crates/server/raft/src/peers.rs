@@ -42,7 +42,7 @@ impl Raft {
                 ProgressState::Replicate(_) => "replicate",
                 ProgressState::Snapshot { .. } => "snapshot",
             },
-            recent: progress.heard && self.is_recent(progress.contact),
+            recent: progress.has_responded && self.is_recent(progress.contact),
             intact: progress.intact,
         });
         peers.collect()

@@ -12,14 +12,14 @@ use quorate_types::{Duration, Instant, LogIndex, Term};
 
 /// How often a snapshot in flight is requested again, in case the report of its end was lost. The
 /// transport ignores the request while a transfer runs, so a snapshot may take any time.
-pub(crate) const SNAPSHOT_REMINDER: Duration = Duration::from_secs(600);
+pub(crate) const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(crate) struct Progress {
     /// The highest index known to match the leader's log and to be durable there.
     pub(crate) matched: LogIndex,
     /// The leader's round when `matched` last grew.
-    matched_in: u64,
+    matched_round: u64,
     /// Whether the member's last heartbeat response reported no damage.
     pub(crate) intact: bool,
     /// The next index to send.
@@ -31,11 +31,11 @@ pub(crate) struct Progress {
     /// When the member last responded in this term; initially, when the leader was elected.
     pub(crate) contact: Instant,
     /// Whether the member has responded in this term.
-    pub(crate) heard: bool,
+    pub(crate) has_responded: bool,
     /// The last index of the member's most recently installed snapshot.
     pub(crate) installed: LogIndex,
     /// When the member last acknowledged more entries or installed a snapshot.
-    pub(crate) advanced: Option<Instant>,
+    pub(crate) advanced_at: Option<Instant>,
     /// The first index of the read from disk that is in flight for the member.
     pub(crate) reading: Option<LogIndex>,
     /// What the leader currently sends.
@@ -60,22 +60,22 @@ pub(crate) struct Inflight {
     messages: VecDeque<(LogIndex, usize)>,
     bytes: usize,
     /// When the leader last sent into an empty window, received a response, or probed.
-    moved: Instant,
+    last_activity: Instant,
 }
 
 impl Progress {
     pub(crate) const fn new(next: LogIndex, now: Instant) -> Self {
         Self {
             matched: LogIndex::ZERO,
-            matched_in: 0,
+            matched_round: 0,
             intact: false,
             next,
             commit_sent: LogIndex::ZERO,
             round: 0,
             contact: now,
-            heard: false,
+            has_responded: false,
             installed: LogIndex::ZERO,
-            advanced: None,
+            advanced_at: None,
             reading: None,
             state: ProgressState::Probe { sent: None },
         }
@@ -89,8 +89,11 @@ impl Progress {
 
     pub(crate) fn become_replicate(&mut self, now: Instant) {
         self.next = self.matched.next();
-        self.state =
-            ProgressState::Replicate(Inflight { messages: VecDeque::new(), bytes: 0, moved: now });
+        self.state = ProgressState::Replicate(Inflight {
+            messages: VecDeque::new(),
+            bytes: 0,
+            last_activity: now,
+        });
     }
 
     pub(crate) fn become_snapshot(&mut self, until: Instant, through: LogIndex) {
@@ -105,13 +108,13 @@ impl Progress {
 
     /// The last index that the member has, or will have when the snapshot is installed: it needs
     /// the log after it. `None` if the member may never ask for more.
-    pub(crate) fn has(&self, now: Instant, config: &Config) -> Option<LogIndex> {
-        let answers = now.since(self.contact) < config.election_timeout_max;
+    pub(crate) fn last_held_index(&self, now: Instant, config: &Config) -> Option<LogIndex> {
+        let responses = now.since(self.contact) < config.election_timeout_max;
         match self.state {
             ProgressState::Snapshot { failed: false, through, .. } => Some(through),
             ProgressState::Snapshot { failed: true, .. } => None,
             ProgressState::Probe { .. } | ProgressState::Replicate(_) => {
-                (self.heard && answers).then_some(self.matched)
+                (self.has_responded && responses).then_some(self.matched)
             }
         }
     }
@@ -120,7 +123,7 @@ impl Progress {
     /// entries (rule 33). The rejection of an earlier append may only be late.
     pub(crate) fn has_lost(&self, rejected: LogIndex, round: u64) -> bool {
         let is_waiting = matches!(self.state, ProgressState::Snapshot { .. });
-        rejected <= self.matched && round > self.matched_in && !is_waiting
+        rejected <= self.matched && round > self.matched_round && !is_waiting
     }
 
     /// Forgets what the member has acknowledged, as if it had just been probed at `rejected`.
@@ -132,8 +135,8 @@ impl Progress {
     /// The member's log matches up to `index`; `round` is the leader's current one.
     pub(crate) fn on_matched(&mut self, index: LogIndex, round: u64, log: &Log, now: Instant) {
         if index > self.matched {
-            self.matched_in = round;
-            (self.matched, self.advanced) = (index, Some(now));
+            self.matched_round = round;
+            (self.matched, self.advanced_at) = (index, Some(now));
         }
         self.next = self.next.max(self.matched.next());
         match &mut self.state {
@@ -201,23 +204,24 @@ impl Progress {
     /// Ends a wait that has timed out. Returns whether to request the snapshot again, or to send an
     /// empty append: it costs no entries, and its response shows whether the member misses some.
     pub(crate) fn on_timer(&mut self, now: Instant, config: &Config) -> bool {
-        let patience = config.heartbeat_interval.saturating_mul(2);
+        let timeout = config.heartbeat_interval.saturating_mul(2);
         match &mut self.state {
             ProgressState::Probe { sent } => {
-                if sent.is_some_and(|sent| now.since(sent) >= patience) {
+                if sent.is_some_and(|sent| now.since(sent) >= timeout) {
                     *sent = None;
                 }
                 false
             }
             ProgressState::Replicate(inflight) => {
-                let ask = !inflight.messages.is_empty() && now.since(inflight.moved) >= patience;
+                let ask =
+                    !inflight.messages.is_empty() && now.since(inflight.last_activity) >= timeout;
                 if ask {
-                    inflight.moved = now;
+                    inflight.last_activity = now;
                 }
                 ask
             }
             ProgressState::Snapshot { until, failed: false, .. } if now >= *until => {
-                *until = now.after(SNAPSHOT_REMINDER);
+                *until = now.after(SNAPSHOT_RETRY_INTERVAL);
                 true
             }
             ProgressState::Snapshot { until, .. } => {
@@ -246,7 +250,7 @@ impl Inflight {
 
     pub(crate) fn push(&mut self, last: LogIndex, bytes: usize, now: Instant) {
         if self.messages.is_empty() {
-            self.moved = now;
+            self.last_activity = now;
         }
         self.messages.push_back((last, bytes));
         self.bytes += bytes;
@@ -258,7 +262,7 @@ impl Inflight {
         {
             self.messages.pop_front();
             self.bytes -= bytes;
-            self.moved = now;
+            self.last_activity = now;
         }
     }
 }

@@ -7,7 +7,7 @@
 use crate::{
     Raft, ReadOutcome, Ready, Ticket,
     quorum::{self, VoteResult},
-    state::{Joined, Role},
+    state::{ReadRound, Role},
 };
 use quorate_types::{NodeId, Term, plant, planted_helper};
 
@@ -57,7 +57,7 @@ impl Raft {
         let Role::Leader(leading) = &mut self.role else { return };
         if known && !leading.reads.waiting.is_empty() {
             let tickets = std::mem::take(&mut leading.reads.waiting);
-            let joined = Joined { round: self.round, index: self.hard.commit, tickets };
+            let joined = ReadRound { round: self.round, index: self.hard.commit, tickets };
             leading.reads.joined.push_back(joined);
         }
         self.send_heartbeats(ready);
@@ -67,11 +67,15 @@ impl Raft {
     /// Answers the reads of all rounds that a quorum has confirmed.
     pub(crate) fn confirm_rounds(&mut self, ready: &mut Ready) {
         let Role::Leader(leading) = &mut self.role else { return };
-        let (me, round) = (self.config.id, self.round);
+        let (own_id, round) = (self.config.id, self.round);
         let progress = &leading.progress;
         let answered = |id: NodeId| {
             plant!(ReadWithoutQuorum => return round);
-            if id == me { round } else { progress.get(&id).map_or(0, |progress| progress.round) }
+            if id == own_id {
+                round
+            } else {
+                progress.get(&id).map_or(0, |progress| progress.round)
+            }
         };
         let Some(confirmed) = quorum::reached(&self.membership, answered) else { return };
         let reads = &mut leading.reads;
@@ -97,7 +101,7 @@ impl Raft {
 }
 
 planted_helper! {
-    fn join_last_round(reads: &mut crate::state::Reads, ticket: Ticket) -> bool {
+    fn join_last_round(reads: &mut crate::state::PendingReads, ticket: Ticket) -> bool {
         reads.joined.back_mut().map(|joined| joined.tickets.push(ticket)).is_some()
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     HeartbeatResponse, LogMark, Message, Payload, ProposeOutcome, Raft, ReadLog, Ready,
     SendSnapshot, Ticket,
     log::{Log, cost_bytes},
-    progress::{Progress, ProgressState, SNAPSHOT_REMINDER},
+    progress::{Progress, ProgressState, SNAPSHOT_RETRY_INTERVAL},
     quorum::{self, VoteResult},
     state::Role,
 };
@@ -26,7 +26,7 @@ use quorate_types::{Instant, LogIndex, LogTime, NodeId, Term, plant};
 const PROBE_BYTES_MAX: usize = 64 << 10;
 
 /// What a leader needs to send appends to any member.
-struct Sender<'a> {
+struct AppendSender<'a> {
     config: &'a Config,
     log: &'a Log,
     lost: &'a BTreeMap<NodeId, Instant>,
@@ -71,8 +71,8 @@ impl Raft {
         }
         let term = self.hard.term;
         let first = self.log.last_index().next();
-        let accepted = commands.iter().enumerate().map(|(place, &(ticket, _))| {
-            (ticket, ProposeOutcome::Accepted { index: first.forward(place as u64), term })
+        let accepted = commands.iter().enumerate().map(|(offset, &(ticket, _))| {
+            (ticket, ProposeOutcome::Accepted { index: first.forward(offset as u64), term })
         });
         ready.proposals.extend(accepted);
         self.append_own(commands.into_iter().map(|(_, data)| (Payload::Command(data), time)));
@@ -96,9 +96,9 @@ impl Raft {
     }
 
     /// The sender and the members of a leader.
-    fn sender(&mut self) -> Option<(Sender<'_>, &mut BTreeMap<NodeId, Progress>)> {
+    fn sender(&mut self) -> Option<(AppendSender<'_>, &mut BTreeMap<NodeId, Progress>)> {
         let Role::Leader(leading) = &mut self.role else { return None };
-        let sender = Sender {
+        let sender = AppendSender {
             config: &self.config,
             log: &self.log,
             lost: &self.lost,
@@ -146,7 +146,7 @@ impl Raft {
         response: &AppendResponse,
         ready: &mut Ready,
     ) {
-        if !self.hear_member(from, response.term, response.round, ready) {
+        if !self.accept_member_response(from, response.term, response.round, ready) {
             return;
         }
         let Role::Leader(leading) = &mut self.role else { return };
@@ -171,7 +171,7 @@ impl Raft {
         }
         self.advance_commit(ready);
         self.confirm_rounds(ready);
-        self.press_transfer(ready);
+        self.send_timeout_now_if_ready(ready);
     }
 
     pub(crate) fn on_heartbeat_response(
@@ -180,7 +180,7 @@ impl Raft {
         response: &HeartbeatResponse,
         ready: &mut Ready,
     ) {
-        if self.hear_member(from, response.term, response.round, ready) {
+        if self.accept_member_response(from, response.term, response.round, ready) {
             self.clocks.report(from, response.clock, self.now);
             if let Role::Leader(leading) = &mut self.role {
                 leading.progress.entry(from).and_modify(|it| it.intact = !response.damaged);
@@ -191,24 +191,24 @@ impl Raft {
 
     /// Runs a leader's due timers: heartbeats, check-quorum, and probes of members that have not
     /// responded.
-    pub(crate) fn on_leader_time(&mut self, ready: &mut Ready) {
+    pub(crate) fn on_leader_deadlines(&mut self, ready: &mut Ready) {
         let Role::Leader(leading) = &mut self.role else { return };
         if self.now >= leading.heartbeat_due {
             leading.heartbeat_due = self.now.after(self.config.heartbeat_interval);
-            let hears_quorum = self.hears_quorum();
-            plant!(NoCheckQuorum => let hears_quorum = true);
-            if !hears_quorum {
+            let has_active_quorum = self.has_active_quorum();
+            plant!(NoCheckQuorum => let has_active_quorum = true);
+            if !has_active_quorum {
                 self.become_follower(self.hard.term, None, ready);
                 return;
             }
             if self.cannot_replicate() {
-                self.give_up_leading(ready);
+                self.step_down_for_replication(ready);
                 return;
             }
-            self.ask_again(ready);
+            self.probe_stalled_members(ready);
             self.repeat_timeout_now();
-            self.leave_damaged_disk(ready);
-            self.press_transfer(ready);
+            self.transfer_if_damaged(ready);
+            self.send_timeout_now_if_ready(ready);
             // A leader with a stalled disk stops its heartbeats, so that the others elect a new one
             // (rule 21).
             if !self.stalled {
@@ -239,7 +239,7 @@ impl Raft {
     }
 
     pub(crate) fn on_heartbeat(&mut self, from: NodeId, heartbeat: &Heartbeat, ready: &mut Ready) {
-        if self.hear_leader(from, heartbeat.term, ready) {
+        if self.accept_leader_message(from, heartbeat.term, ready) {
             self.known_commit = self.known_commit.max(heartbeat.known_commit);
             (self.needed, self.needed_at) = (heartbeat.needed, self.now);
             self.unheard = heartbeat.unheard;
@@ -269,10 +269,11 @@ impl Raft {
         ready: &mut Ready,
     ) {
         let AppendRequest { term, prev_index, prev_term, entries, commit, round } = request;
-        let answer = |term, result| Message::AppendResponse(AppendResponse { term, round, result });
-        if !self.hear_leader(from, term, ready) {
+        let response =
+            |term, result| Message::AppendResponse(AppendResponse { term, round, result });
+        if !self.accept_leader_message(from, term, ready) {
             if term < self.hard.term {
-                ready.messages.push((from, answer(self.hard.term, AppendResult::Stale)));
+                ready.messages.push((from, response(self.hard.term, AppendResult::Stale)));
             }
             return;
         }
@@ -284,10 +285,10 @@ impl Raft {
         if ready.diverged.is_some() {
             return;
         }
-        (self.lags, self.known_commit) = (true, self.known_commit.max(commit));
+        (self.is_lagging, self.known_commit) = (true, self.known_commit.max(commit));
         let Some(last) = self.accept(prev_index, prev_term, entries) else {
             let result = self.conflict_at(prev_index);
-            ready.messages.push((from, answer(term, result)));
+            ready.messages.push((from, response(term, result)));
             return;
         };
         // Committed entries are in the log of every later leader (Raft §5.4), so the response may
@@ -295,14 +296,14 @@ impl Raft {
         let match_index = last.max(self.hard.commit);
         self.accept_mark(LogMark { leader_term: term, index: match_index });
         self.commit_through(commit.min(last), ready);
-        self.lags = commit > last;
+        self.is_lagging = commit > last;
         self.verify_log();
         // While committed entries exceed the limit, the ones after them are kept but not
         // acknowledged yet. Uncommitted entries do not count: a new leader commits nothing before
         // its own first entry, which may be behind many of them.
         let fits = self.fits_through();
         let match_index = if fits < self.hard.commit { match_index.min(fits) } else { match_index };
-        let message = answer(term, AppendResult::Matched { match_index });
+        let message = response(term, AppendResult::Matched { match_index });
         plant!(AppendAcknowledgedEarly => return ready.messages.push((from, message)));
         let mark = LogMark { leader_term: term, index: match_index };
         self.send_when_durable(from, mark, message, ready);
@@ -347,13 +348,14 @@ impl Raft {
         if prev_index > committed && self.log.term(prev_index) != Some(prev_term) {
             return None;
         }
-        let mut news = entries.into_iter().filter(|entry| entry.index > committed).peekable();
+        let mut new_entries =
+            entries.into_iter().filter(|entry| entry.index > committed).peekable();
         let known = |entry: &Entry| {
             plant!(AppendTruncatesAlways => return false);
             self.log.term(entry.index) == Some(entry.term)
         };
-        while news.next_if(known).is_some() {}
-        if let Some(first) = news.peek()
+        while new_entries.next_if(known).is_some() {}
+        if let Some(first) = new_entries.peek()
             && first.index <= self.log.last_index()
         {
             self.log.truncate_from(first.index);
@@ -361,7 +363,7 @@ impl Raft {
             self.write.truncate_from = Some(first.index);
             self.durable = self.durable.min(first.index.previous());
         }
-        for entry in news {
+        for entry in new_entries {
             self.write.entries.push(entry.clone());
             self.log.append(entry);
         }
@@ -394,7 +396,12 @@ impl Raft {
 
     /// Handles a message from a leader: follows it, unless its term is old or another node leads in
     /// the same term.
-    pub(crate) fn hear_leader(&mut self, from: NodeId, term: Term, ready: &mut Ready) -> bool {
+    pub(crate) fn accept_leader_message(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        ready: &mut Ready,
+    ) -> bool {
         if term < self.hard.term {
             return false;
         }
@@ -420,7 +427,13 @@ impl Raft {
 
     /// Handles a response from a member. Steps down if its term is later, and ignores a response to
     /// an earlier term.
-    fn hear_member(&mut self, from: NodeId, term: Term, round: u64, ready: &mut Ready) -> bool {
+    fn accept_member_response(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        round: u64,
+        ready: &mut Ready,
+    ) -> bool {
         if term > self.hard.term && self.membership.contains(from) {
             self.become_follower(term, None, ready);
         }
@@ -430,23 +443,23 @@ impl Raft {
             return false;
         }
         progress.contact = self.now;
-        progress.heard = true;
+        progress.has_responded = true;
         progress.round = progress.round.max(round.min(self.round));
         true
     }
 
     /// Check-quorum: whether a quorum has responded within an election timeout (thesis §6.2).
-    fn hears_quorum(&self) -> bool {
+    fn has_active_quorum(&self) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
-        let me = self.config.id;
+        let own_id = self.config.id;
         let recent = |id| {
             let progress = leading.progress.get(&id);
-            id == me || progress.is_some_and(|progress| self.is_recent(progress.contact))
+            id == own_id || progress.is_some_and(|progress| self.is_recent(progress.contact))
         };
         quorum::vote_result(&self.membership, |id| Some(recent(id))) == VoteResult::Won
     }
 
-    fn ask_again(&mut self, ready: &mut Ready) {
+    fn probe_stalled_members(&mut self, ready: &mut Ready) {
         let Some((sender, members)) = self.sender() else { return };
         for (&to, progress) in members {
             if !progress.on_timer(sender.now, sender.config) {
@@ -461,7 +474,7 @@ impl Raft {
     }
 }
 
-impl Sender<'_> {
+impl AppendSender<'_> {
     fn send(&self, to: NodeId, progress: &mut Progress, ready: &mut Ready) {
         loop {
             if matches!(progress.state, ProgressState::Snapshot { .. }) {
@@ -551,9 +564,9 @@ impl Sender<'_> {
     /// respond gets no snapshot.
     fn send_snapshot(&self, to: NodeId, progress: &mut Progress, ready: &mut Ready) {
         let silence = self.now.since(progress.contact);
-        let reachable = progress.heard && !self.lost.contains_key(&to);
+        let reachable = progress.has_responded && !self.lost.contains_key(&to);
         if reachable && silence < self.config.election_timeout_max {
-            progress.become_snapshot(self.now.after(SNAPSHOT_REMINDER), self.applied);
+            progress.become_snapshot(self.now.after(SNAPSHOT_RETRY_INTERVAL), self.applied);
             ready.snapshots.push(SendSnapshot { to, term: self.term });
         }
     }

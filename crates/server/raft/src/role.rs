@@ -12,7 +12,7 @@
 use crate::{
     CampaignReason, Campaigned, LogMark, Payload, Raft, Ready, RoleKind,
     progress::Progress,
-    state::{Campaign, Following, Leading, Reads, Role, Verification},
+    state::{Campaign, FollowerState, LeaderState, PendingReads, Role, Verification},
 };
 use quorate_types::{NodeId, Term, plant};
 
@@ -72,19 +72,19 @@ impl Raft {
             self.hard.term = term;
             self.hard.vote = None;
         }
-        let following = Following { leader, contact: self.now };
+        let following = FollowerState { leader, contact: self.now };
         let before = std::mem::replace(&mut self.role, Role::Follower(following));
         ready.role_changed = true;
-        let patience = match leader {
+        let timeout = match leader {
             Some(_) => self.draw_election_timeout(),
             None => self.draw_campaign_timeout(),
         };
-        self.deadline = self.now.after(patience);
+        self.deadline = self.now.after(timeout);
         if let Role::Leader(leading) = before {
-            self.abdicate(*leading, leader, ready);
+            self.resolve_leader_requests(*leading, leader, ready);
         }
         if let Some(leader) = leader {
-            self.settle_handover(leader, ready);
+            self.complete_handover(leader, ready);
         }
     }
 
@@ -115,14 +115,14 @@ impl Raft {
         self.syncs.elected(self.now);
         self.verification = Verification::Done;
         let last = self.log.last_index();
-        let me = self.config.id;
-        let others = self.membership.members().into_iter().filter(|&member| member != me);
+        let own_id = self.config.id;
+        let others = self.membership.members().into_iter().filter(|&member| member != own_id);
         let progress = others.map(|member| (member, Progress::new(last.next(), self.now)));
-        self.role = Role::Leader(Box::new(Leading {
+        self.role = Role::Leader(Box::new(LeaderState {
             progress: progress.collect(),
             term_start: last.next(),
             heartbeat_due: self.now,
-            reads: Reads::new(self.round),
+            reads: PendingReads::new(self.round),
             transfer: None,
             uncommitted_bytes: 0,
             unreplicated_since: None,
@@ -132,6 +132,6 @@ impl Raft {
         self.recount_uncommitted();
         self.append_own([(Payload::Noop, self.log.last_time())]);
         ready.role_changed = true;
-        self.settle_handover(me, ready);
+        self.complete_handover(own_id, ready);
     }
 }

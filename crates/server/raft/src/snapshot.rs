@@ -12,9 +12,13 @@ impl Raft {
     /// to it. These members still need the log after it. `None` if no member does, or if this node
     /// does not lead.
     #[must_use]
-    pub fn wanted_after(&self) -> Option<LogIndex> {
+    pub fn retain_after(&self) -> Option<LogIndex> {
         let Role::Leader(leading) = &self.role else { return None };
-        leading.progress.values().filter_map(|member| member.has(self.now, &self.config)).min()
+        leading
+            .progress
+            .values()
+            .filter_map(|member| member.last_held_index(self.now, &self.config))
+            .min()
     }
 
     /// Sends a probe after the snapshot, or waits for an election timeout before the next attempt.
@@ -29,7 +33,7 @@ impl Raft {
         match installed {
             // The response to the probe, not this report, shows how far the member matches.
             Some(index) => {
-                (progress.installed, progress.advanced) = (index, Some(self.now));
+                (progress.installed, progress.advanced_at) = (index, Some(self.now));
                 progress.become_probe(index.min(last).next());
             }
             None => progress.fail_snapshot(retry),
@@ -47,7 +51,7 @@ impl Raft {
         membership: Membership,
         ready: &mut Ready,
     ) {
-        self.hear_leader(from, term, ready);
+        self.accept_leader_message(from, term, ready);
         if start.index <= self.hard.commit {
             let ours = self.log.term(start.index).filter(|ours| *ours != start.term);
             ready.diverged = ours.map(|term| Diverged {
@@ -81,7 +85,7 @@ impl Raft {
         self.membership = membership;
         // The snapshot covers everything handed out before, and also a batch that is not taken yet.
         self.applying.through = start.index;
-        self.applying.pieces.clear();
+        self.applying.batch_ends.clear();
         self.applying.installing = Some(start.index);
         ready.apply = None;
     }

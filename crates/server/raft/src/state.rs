@@ -41,14 +41,14 @@ pub struct Raft {
     /// Whether its state machine has stopped at an entry that it cannot apply.
     pub(crate) apply_failed: bool,
     /// A damaged leader does not retry a transfer before this time.
-    pub(crate) hand_over_from: Instant,
+    pub(crate) transfer_retry_at: Instant,
     pub(crate) verification: Verification,
     /// Whether the commit index in the last append was beyond its entries.
-    pub(crate) lags: bool,
+    pub(crate) is_lagging: bool,
     /// Whether the last heartbeat reported that this member's responses do not arrive.
     pub(crate) unheard: bool,
     /// How often this member has stepped down because its entries reached no quorum.
-    pub(crate) leaderships_given_up: u32,
+    pub(crate) replication_step_downs: u32,
     /// The highest commit index in a message of a leader.
     pub(crate) known_commit: LogIndex,
     /// What the members need according to the leader; on a leader, according to the one before it.
@@ -69,7 +69,7 @@ pub struct Raft {
     pub(crate) handover: Option<Handover>,
     pub(crate) applying: Applying,
     pub(crate) backlog: Backlog,
-    pub(crate) write: Write,
+    pub(crate) write: PendingWrite,
 }
 
 /// Whether the log is known to have all committed entries that this member ever acknowledged.
@@ -88,14 +88,14 @@ pub(crate) struct Applying {
     /// The last index handed out.
     pub(crate) through: LogIndex,
     /// The last index of each batch that is not yet reported as applied.
-    pub(crate) pieces: VecDeque<LogIndex>,
+    pub(crate) batch_ends: VecDeque<LogIndex>,
     /// The snapshot that is being installed.
     pub(crate) installing: Option<LogIndex>,
 }
 
 /// What this step has to write.
 #[derive(Debug, Default)]
-pub(crate) struct Write {
+pub(crate) struct PendingWrite {
     pub(crate) reset_to: Option<LogStart>,
     pub(crate) truncate_from: Option<LogIndex>,
     pub(crate) entries: Vec<Entry>,
@@ -108,14 +108,14 @@ pub(crate) struct Write {
 /// A member's role, with the data that only this role has.
 #[derive(Debug)]
 pub(crate) enum Role {
-    Follower(Following),
+    Follower(FollowerState),
     PreCandidate(Campaign),
     Candidate(Campaign),
-    Leader(Box<Leading>),
+    Leader(Box<LeaderState>),
 }
 
 #[derive(Debug)]
-pub(crate) struct Following {
+pub(crate) struct FollowerState {
     /// The leader, if known.
     pub(crate) leader: Option<NodeId>,
     /// When the last message from the leader arrived.
@@ -143,7 +143,7 @@ pub(crate) struct Campaign {
 }
 
 #[derive(Debug)]
-pub(crate) struct Leading {
+pub(crate) struct LeaderState {
     /// What is known of each other member.
     pub(crate) progress: BTreeMap<NodeId, Progress>,
     /// The index of this term's first entry.
@@ -151,7 +151,7 @@ pub(crate) struct Leading {
     /// When the next heartbeat is due.
     pub(crate) heartbeat_due: Instant,
     /// The waiting reads and the rounds that confirm them.
-    pub(crate) reads: Reads,
+    pub(crate) reads: PendingReads,
     /// The current leadership transfer.
     pub(crate) transfer: Option<Transfer>,
     /// The cost of the entries after the commit index.
@@ -161,24 +161,24 @@ pub(crate) struct Leading {
 }
 
 #[derive(Debug)]
-pub(crate) struct Reads {
+pub(crate) struct PendingReads {
     /// Reads that no round covers yet.
     pub(crate) waiting: Vec<Ticket>,
     /// Reads that a round covers, by round.
-    pub(crate) joined: VecDeque<Joined>,
+    pub(crate) joined: VecDeque<ReadRound>,
     /// The last round that a quorum confirmed.
     pub(crate) confirmed: u64,
 }
 
 /// Reads that a round covers.
 #[derive(Debug)]
-pub(crate) struct Joined {
+pub(crate) struct ReadRound {
     pub(crate) round: u64,
     pub(crate) index: LogIndex,
     pub(crate) tickets: Vec<Ticket>,
 }
 
-impl Reads {
+impl PendingReads {
     /// No reads are waiting, and no round is in flight.
     pub(crate) const fn new(round: u64) -> Self {
         Self { waiting: Vec::new(), joined: VecDeque::new(), confirmed: round }

@@ -11,13 +11,13 @@ use crate::{
     Raft, Ready, Restored, Status,
     log::{Log, backlog::Backlog},
     quorum,
-    state::{Applying, Following, Role, Verification, Write},
+    state::{Applying, FollowerState, PendingWrite, Role, Verification},
     timing::{clocks::Clocks, sync_times::SyncTimes},
 };
 use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, Rng, Term, plant};
 
 /// The most batches of committed entries that are handed out and not yet reported as applied.
-const APPLY_PIECES_MAX: usize = 4;
+const APPLY_BATCHES_MAX: usize = 4;
 
 impl Raft {
     /// Starts a member as a follower, with the state that the disk returned.
@@ -45,7 +45,7 @@ impl Raft {
             hard,
             applied: restored.applied,
             membership: restored.membership,
-            role: Role::Follower(Following { leader: None, contact: now }),
+            role: Role::Follower(FollowerState { leader: None, contact: now }),
             // The last entry came from the leader of its term, and so did everything before it.
             accepted: LogMark { leader_term: log.last_term(), index: last },
             durable: last,
@@ -55,15 +55,15 @@ impl Raft {
             stalled: false,
             damaged: false,
             apply_failed: false,
-            hand_over_from: now,
+            transfer_retry_at: now,
             verification: if restored.restarted {
                 Verification::AwaitsLeader
             } else {
                 Verification::Done
             },
-            lags: false,
+            is_lagging: false,
             unheard: false,
-            leaderships_given_up: 0,
+            replication_step_downs: 0,
             known_commit: LogIndex::ZERO,
             needed: Needed::default(),
             needed_at: now,
@@ -75,7 +75,7 @@ impl Raft {
             handover: None,
             applying: Applying { through: restored.applied, ..Applying::default() },
             backlog: Backlog::default(),
-            write: Write { hard: durable_hard, ..Write::default() },
+            write: PendingWrite { hard: durable_hard, ..PendingWrite::default() },
             log,
             config,
         }
@@ -114,11 +114,11 @@ impl Raft {
         }
         // Timeouts come after the input: a process that was paused handles the messages that
         // arrived in the meantime before it decides that the leader is silent.
-        self.on_time(ready);
+        self.on_deadlines(ready);
         self.finish_joint();
         self.replicate(ready);
-        self.hand_over_write(ready);
-        self.hand_out_committed(ready);
+        self.emit_write(ready);
+        self.emit_committed(ready);
     }
 
     /// The latest time for the next call of [`Raft::step`], with [`Input::Tick`] if there is no
@@ -217,7 +217,7 @@ impl Raft {
 
     /// Whether committed entries were handed out whose end is not yet reported as applied.
     pub fn is_applying(&self) -> bool {
-        !self.applying.pieces.is_empty()
+        !self.applying.batch_ends.is_empty()
     }
 
     fn on_message(&mut self, from: NodeId, message: Message, ready: &mut Ready) {
@@ -241,9 +241,9 @@ impl Raft {
     }
 
     /// Handles everything that is due.
-    fn on_time(&mut self, ready: &mut Ready) {
+    fn on_deadlines(&mut self, ready: &mut Ready) {
         if self.is_leader() {
-            self.on_leader_time(ready);
+            self.on_leader_deadlines(ready);
         } else if self.now >= self.deadline {
             self.on_election_timeout(ready);
         }
@@ -265,15 +265,15 @@ impl Raft {
         }
         self.tally(ready);
         self.advance_commit(ready);
-        self.leave_slow_disk(ready);
+        self.transfer_if_disk_slow(ready);
     }
 
     fn on_applied(&mut self, index: LogIndex, ready: &mut Ready) {
         let before = self.applied;
         self.applied = before.max(index.min(self.applying.through));
-        let Applying { pieces, installing, .. } = &mut self.applying;
-        while pieces.front().is_some_and(|&end| end <= index) {
-            pieces.pop_front();
+        let Applying { batch_ends, installing, .. } = &mut self.applying;
+        while batch_ends.front().is_some_and(|&end| end <= index) {
+            batch_ends.pop_front();
         }
         if installing.is_some_and(|snapshot| snapshot <= index) {
             *installing = None;
@@ -285,7 +285,7 @@ impl Raft {
 
     /// Hands out at most one write in each step. A changed term or vote is in the same write as the
     /// entries, so that everything passes through one queue (rule 16).
-    fn hand_over_write(&mut self, ready: &mut Ready) {
+    fn emit_write(&mut self, ready: &mut Ready) {
         let hard_mark = self.hard_mark();
         let write = &mut self.write;
         let log_changed =
@@ -295,7 +295,8 @@ impl Raft {
         }
         self.syncs.began(hard_mark, self.accepted, self.now);
         let entries = std::mem::take(&mut write.entries);
-        let write = std::mem::replace(write, Write { hard: hard_mark, ..Write::default() });
+        let write =
+            std::mem::replace(write, PendingWrite { hard: hard_mark, ..PendingWrite::default() });
         ready.appends.push(Append {
             hard: self.hard,
             reset_to: write.reset_to,
@@ -308,16 +309,16 @@ impl Raft {
 
     /// Hands out entries that are committed and durable here, one batch in each step. A state that
     /// is ahead of its own log could not be restored after a crash.
-    fn hand_out_committed(&mut self, ready: &mut Ready) {
-        let Applying { through, pieces, installing } = &mut self.applying;
+    fn emit_committed(&mut self, ready: &mut Ready) {
+        let Applying { through, batch_ends, installing } = &mut self.applying;
         let end = self.hard.commit.min(self.durable);
-        let blocked = installing.is_some() || pieces.len() >= APPLY_PIECES_MAX;
+        let blocked = installing.is_some() || batch_ends.len() >= APPLY_BATCHES_MAX;
         if blocked || ready.apply.is_some() || *through >= end {
             return;
         }
         let entries = self.log.slice(through.next(), end, self.config.apply_bytes_max, usize::MAX);
         *through = entries.last().expect("there is at least one").index;
-        pieces.push_back(*through);
+        batch_ends.push_back(*through);
         ready.apply = Some(Apply { entries });
     }
 

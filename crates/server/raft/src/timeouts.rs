@@ -24,9 +24,9 @@ impl Raft {
     /// each other's terms.
     pub(crate) fn draw_campaign_timeout(&mut self) -> Duration {
         plant!(EqualTimeouts => return self.config.election_timeout_min);
-        let least = self.config.election_timeout_min;
-        let election = self.syncs.lately().saturating_mul(SYNCS_PER_ELECTION);
-        self.rng.between(least, self.config.election_timeout_max.max(least + election))
+        let min = self.config.election_timeout_min;
+        let election = self.syncs.recent_sync_time().saturating_mul(SYNCS_PER_ELECTION);
+        self.rng.between(min, self.config.election_timeout_max.max(min + election))
     }
 
     /// This member voted, for itself or for another. The vote is sent only when it is durable, so
@@ -45,7 +45,7 @@ impl Raft {
     pub(crate) fn on_vote_durable(&mut self) {
         plant!(CandidateDeadlineKept => return);
         self.syncs.voted = Some(self.now);
-        let votes = self.syncs.lately().saturating_mul(SYNCS_PER_VOTE);
+        let votes = self.syncs.recent_sync_time().saturating_mul(SYNCS_PER_VOTE);
         self.deadline = self.now.after(votes + self.draw_campaign_timeout());
     }
 }

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 
 use crate::{
     Message, Raft, ReadOutcome, Ready, Ticket, TimeoutNow, TransferOutcome,
-    state::{Handover, Leading, Role, Transfer},
+    state::{Handover, LeaderState, Role, Transfer},
 };
 use quorate_types::{NodeId, plant};
 
@@ -24,7 +24,7 @@ impl Raft {
 
     /// A leader responds only after its own sync, so it hands over if its disk is much slower than
     /// those of a quorum. If all disks are slow, it stays.
-    pub(crate) fn leave_slow_disk(&mut self, ready: &mut Ready) {
+    pub(crate) fn transfer_if_disk_slow(&mut self, ready: &mut Ready) {
         plant!(SlowLeaderStays => return);
         if self.syncs.outpaced >= OUTPACED_SYNCS_MAX
             && let Some(target) = self.best_target(true)
@@ -40,7 +40,7 @@ impl Raft {
     pub fn is_fit_to_lead(&self) -> bool {
         !self.stalled
             && !self.is_damaged()
-            && !self.lags
+            && !self.is_lagging
             && self.accepted.leader_term == self.hard.term
     }
 
@@ -55,9 +55,9 @@ impl Raft {
             ready.transfers.push((ticket, outcome));
             return;
         }
-        let me = self.config.id;
-        if target == Some(me) {
-            ready.transfers.push((ticket, TransferOutcome::Done { leader: me }));
+        let own_id = self.config.id;
+        if target == Some(own_id) {
+            ready.transfers.push((ticket, TransferOutcome::Done { leader: own_id }));
             return;
         }
         let target = target.or_else(|| self.best_target(false));
@@ -102,11 +102,11 @@ impl Raft {
             transfer.tickets.extend(ticket);
             transfer.step_down |= step_down;
         }
-        self.press_transfer(ready);
+        self.send_timeout_now_if_ready(ready);
     }
 
     /// Sends TimeoutNow once the target has the whole log.
-    pub(crate) fn press_transfer(&mut self, ready: &mut Ready) {
+    pub(crate) fn send_timeout_now_if_ready(&mut self, ready: &mut Ready) {
         let last = self.log.last_index();
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(transfer) =
@@ -159,7 +159,12 @@ impl Raft {
 
     /// Refuses the pending reads of a leader that steps down, and keeps its transfer requests until
     /// their outcome is known.
-    pub(crate) fn abdicate(&mut self, leading: Leading, leader: Option<NodeId>, ready: &mut Ready) {
+    pub(crate) fn resolve_leader_requests(
+        &mut self,
+        leading: LeaderState,
+        leader: Option<NodeId>,
+        ready: &mut Ready,
+    ) {
         let outcome = ReadOutcome::NotLeader { leader };
         ready.reads.extend(leading.reads.into_tickets().map(|t| (t, outcome.clone())));
         let tickets = leading.transfer.map(|transfer| transfer.tickets).unwrap_or_default();
@@ -170,11 +175,14 @@ impl Raft {
     }
 
     /// Completes the transfer requests once a leader is known.
-    pub(crate) fn settle_handover(&mut self, leader: NodeId, ready: &mut Ready) {
+    pub(crate) fn complete_handover(&mut self, leader: NodeId, ready: &mut Ready) {
         let Some(handover) = self.handover.take() else { return };
-        let me = self.config.id;
-        let outcome =
-            if leader == me { TransferOutcome::TimedOut } else { TransferOutcome::Done { leader } };
+        let own_id = self.config.id;
+        let outcome = if leader == own_id {
+            TransferOutcome::TimedOut
+        } else {
+            TransferOutcome::Done { leader }
+        };
         ready.transfers.extend(handover.tickets.into_iter().map(|t| (t, outcome.clone())));
     }
 
@@ -192,7 +200,7 @@ impl Raft {
     fn best_target(&self, recent_only: bool) -> Option<NodeId> {
         let Role::Leader(leading) = &self.role else { return None };
         let voters = leading.progress.iter().filter(|(id, progress)| {
-            let recent = progress.heard && self.is_recent(progress.contact);
+            let recent = progress.has_responded && self.is_recent(progress.contact);
             self.membership.voters.contains(*id) && (recent || !recent_only)
         });
         voters

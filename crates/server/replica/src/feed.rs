@@ -61,17 +61,17 @@ impl Published {
         &'a self,
         filter: &'a ChangeFilter,
     ) -> impl Iterator<Item = &'a Change> {
-        let place = |at: &usize| (self.changes[*at].keyspace, &self.changes[*at].kv.key);
+        let index_of = |at: &usize| (self.changes[*at].keyspace, &self.changes[*at].kv.key);
         let (mut found, mut scanned) = (Vec::new(), &self.changes[..]);
         if scanned.len() > SCANNED_MAX {
             let sorted = self.by_key.get_or_init(|| {
                 let mut sorted = Vec::from_iter(0..scanned.len());
-                sorted.sort_unstable_by_key(place);
+                sorted.sort_unstable_by_key(index_of);
                 sorted
             });
             let start = (filter.keyspace, &filter.range.start);
-            let rest = &sorted[sorted.partition_point(|at| place(at) < start)..];
-            let count = rest.partition_point(|at| filter.matches(place(at).0, place(at).1));
+            let rest = &sorted[sorted.partition_point(|at| index_of(at) < start)..];
+            let count = rest.partition_point(|at| filter.matches(index_of(at).0, index_of(at).1));
             if count < scanned.len() / 8 {
                 (found, scanned) = (rest[..count].to_vec(), &[]);
                 found.sort_unstable();
@@ -341,7 +341,7 @@ mod tests {
         let sleepers = [sleep(b"a"), sleep(b"b")];
         let batch = Published { notices: 1, noticed: vec!["b".to_owned()], ..Published::default() };
         feed.publish(LogIndex::new(1), batch);
-        assert_eq!(sleepers.map(|sleeper| sleeper.quiet_through().1), [false, true]);
+        assert_eq!(sleepers.map(|sleeper| sleeper.unmatched_through().1), [false, true]);
     }
 
     #[test]

@@ -28,8 +28,8 @@ fn replica() -> Replica {
     let config = ReplicaConfig {
         raft: Config::new(NodeId::new(1)),
         boot: 1,
-        support: crate::Support::held_at(0),
-        patience: Duration::from_secs(2),
+        support: crate::Support::capped_at(0),
+        leader_timeout: Duration::from_secs(2),
         retained_log_bytes: 1 << 20,
         persist_bytes: 1 << 18,
         stored_log_bytes: None,

@@ -16,11 +16,11 @@ use crate::{
     calls::{
         Call, CallKind, Cancellation, Reply,
         grant::Grant,
-        pending::{Marks, Settled},
+        pending::{CallResult, StageTimes},
         stamps::{SentKind, SlotId},
     },
     replica::Event,
-    threads::shared::Shared,
+    threads::shared::NodeShared,
 };
 use quorate_metrics::{Metrics, ReadStage};
 use quorate_proto::{
@@ -32,15 +32,15 @@ use quorate_state_machine::{ApplyFailure, View, cancellation, may_wait, policy};
 use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, SessionId, Term};
 
 /// The timeout of one shared read.
-const CONFIRMATION_MAX: Duration = Duration::from_secs(5);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay before a failed read is retried.
-const CONFIRMATION_PAUSE: Duration = Duration::from_millis(100);
+const CONFIRMATION_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A running node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Handle {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<NodeShared>,
 }
 
 impl Handle {
@@ -74,9 +74,9 @@ impl Handle {
         shared.space.admit(&op)?;
         shared.admit_keys(&op)?;
         let mut open = if may_wait(&op) {
-            Open::begin(shared, &shared.waiters, tuning.waiters_max)?
+            OpenCall::begin(shared, &shared.waiters, tuning.waiters_max)?
         } else {
-            Open::begin(shared, &shared.open_calls, tuning.calls_max)?
+            OpenCall::begin(shared, &shared.open_calls, tuning.calls_max)?
         };
         open.cancellation = cancellation(&op, self.origin(open.sequence)).map(Box::new);
         let (sequence, cancellation) = (open.sequence, open.cancellation.clone());
@@ -89,8 +89,8 @@ impl Handle {
         let kind = CallKind::Propose { command, cancellation: cancellation.clone() };
         let began = Deadline::now();
         let outcome = match open.call(kind, deadline).await? {
-            Settled::Outcome(outcome) => outcome,
-            Settled::Reply(reply) => return Err(refused(reply)),
+            CallResult::Outcome(outcome) => outcome,
+            CallResult::Reply(reply) => return Err(refused(reply)),
         };
         if let Some(grant) = Grant::to_confirm(&outcome, &service, began.elapsed()) {
             let call = (sequence, cancellation);
@@ -103,17 +103,17 @@ impl Handle {
     /// A unique command without an effect, and a future that proposes it and waits until it is applied.
     pub(crate) fn marker(
         &self,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(bytes::Bytes, impl Future<Output = Result<(), Refusal>>), Refusal> {
         let open =
-            Open::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
+            OpenCall::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
         let command =
             self.encode(open.sequence, None, command::Op::AdvanceTime(Default::default()));
         let kind = CallKind::Propose { command: command.clone(), cancellation: None };
         Ok((command, async move {
-            match open.call(kind, Some(Deadline::now() + patience)).await? {
-                Settled::Outcome(_) => Ok(()),
-                Settled::Reply(reply) => Err(refused(reply)),
+            match open.call(kind, Some(Deadline::now() + timeout)).await? {
+                CallResult::Outcome(_) => Ok(()),
+                CallResult::Reply(reply) => Err(refused(reply)),
             }
         }))
     }
@@ -133,11 +133,11 @@ impl Handle {
     /// If no leader confirms it in time.
     pub async fn read_index(&self, deadline: Option<Deadline>) -> Result<LogIndex, Refusal> {
         let open =
-            Open::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
+            OpenCall::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
         match open.call(CallKind::Read, deadline).await? {
-            Settled::Reply(Reply::ReadIndex(index)) => Ok(index),
-            Settled::Reply(reply) => Err(refused(reply)),
-            Settled::Outcome(_) => Err(refusal(Reason::NoQuorum, "not an answer to a read")),
+            CallResult::Reply(Reply::ReadIndex(index)) => Ok(index),
+            CallResult::Reply(reply) => Err(refused(reply)),
+            CallResult::Outcome(_) => Err(refusal(Reason::NoQuorum, "not an answer to a read")),
         }
     }
 
@@ -175,13 +175,14 @@ impl Handle {
     /// called, however long that takes, and returns the feed's position then. On a node that is cut
     /// off, it does not return. Must be called inside a tokio runtime.
     pub async fn confirmed_head(&self) -> FeedHead {
-        let (mut answered, wanted, starts) = self.shared.confirmations.want();
+        let (mut answered, wanted, starts) = self.shared.confirmations.request_read();
         if starts {
             tokio::spawn(confirm_reads(Arc::downgrade(&self.shared)));
         }
-        let answer = answered.wait_for(|(question, _)| *question >= wanted).await.map(|of| of.1);
+        let response =
+            answered.wait_for(|(read_number, _)| *read_number >= wanted).await.map(|of| of.1);
         let mut head = self.feed().subscribe();
-        if let Ok(index) = answer
+        if let Ok(index) = response
             && let Ok(head) = head.wait_for(|head| head.index >= index).await
         {
             return *head;
@@ -206,7 +207,7 @@ impl Handle {
         session: SessionId,
         deadline: Option<Deadline>,
     ) -> Result<Duration, Refusal> {
-        self.ask_lessor(CallKind::Renew { session }, deadline).await
+        self.call_lessor(CallKind::Renew { session }, deadline).await
     }
 
     /// The time until a session expires, by the leader's timer. It does not renew the session.
@@ -218,20 +219,20 @@ impl Handle {
         session: SessionId,
         deadline: Option<Deadline>,
     ) -> Result<Duration, Refusal> {
-        self.ask_lessor(CallKind::TimeLeft { session }, deadline).await
+        self.call_lessor(CallKind::TimeLeft { session }, deadline).await
     }
 
-    async fn ask_lessor(
+    async fn call_lessor(
         &self,
         kind: CallKind,
         deadline: Option<Deadline>,
     ) -> Result<Duration, Refusal> {
         let open =
-            Open::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
+            OpenCall::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
         match open.call(kind, deadline).await? {
-            Settled::Reply(Reply::Renewed(ttl)) => Ok(ttl),
-            Settled::Reply(reply) => Err(refused(reply)),
-            Settled::Outcome(_) => Err(refusal(Reason::NoQuorum, "not an answer to a renewal")),
+            CallResult::Reply(Reply::Renewed(ttl)) => Ok(ttl),
+            CallResult::Reply(reply) => Err(refused(reply)),
+            CallResult::Outcome(_) => Err(refusal(Reason::NoQuorum, "not an answer to a renewal")),
         }
     }
 
@@ -245,11 +246,11 @@ impl Handle {
         deadline: Option<Deadline>,
     ) -> Result<(NodeId, Term), Refusal> {
         let open =
-            Open::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
+            OpenCall::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
         let leader = match open.call(CallKind::Transfer { target }, deadline).await? {
-            Settled::Reply(Reply::Transferred(leader)) => leader,
-            Settled::Reply(reply) => return Err(refused(reply)),
-            Settled::Outcome(_) => {
+            CallResult::Reply(Reply::Transferred(leader)) => leader,
+            CallResult::Reply(reply) => return Err(refused(reply)),
+            CallResult::Outcome(_) => {
                 return Err(refusal(Reason::TransferAborted, "not an answer to a transfer"));
             }
         };
@@ -376,7 +377,7 @@ impl Handle {
 
     /// Redirects the calls that wait for a lock to another node; those with a request id keep their
     /// positions in the queue. From now on, no call waits here.
-    pub fn send_waiters_away(&self) {
+    pub fn redirect_waiters(&self) {
         self.shared.send(Event::Leaving);
     }
 
@@ -404,7 +405,7 @@ impl Handle {
     /// must announce it afterwards.
     pub fn set_feature_level_max(&self, level: u32) {
         self.shared.feature_level_max.store(level, Ordering::Relaxed);
-        self.mailbox().announced(self.shared.directory.node_id, Support::held_at(level));
+        self.mailbox().announced(self.shared.directory.node_id, Support::capped_at(level));
     }
 
     /// Sets the memory of the index of keys from which new keys are rejected, in bytes; 0 is no limit.
@@ -424,23 +425,23 @@ impl Handle {
 }
 
 /// Sends reads until no stream waits for a response. Does not keep a stopped node alive.
-async fn confirm_reads(node: Weak<Shared>) {
+async fn confirm_reads(node: Weak<NodeShared>) {
     while let Some(shared) = node.upgrade() {
-        let Some(question) = shared.confirmations.next() else { return };
+        let Some(read_number) = shared.confirmations.next() else { return };
         let node = Handle { shared: Arc::clone(&shared) };
-        let index = node.read_index(Some(Deadline::now() + CONFIRMATION_MAX)).await;
+        let index = node.read_index(Some(Deadline::now() + CONFIRMATION_TIMEOUT)).await;
         if let Ok(index) = index {
-            shared.confirmations.answer(question, index);
+            shared.confirmations.complete(read_number, index);
             continue;
         }
         drop((node, shared));
-        tokio::time::sleep_until(Deadline::now() + CONFIRMATION_PAUSE).await;
+        tokio::time::sleep_until(Deadline::now() + CONFIRMATION_RETRY_DELAY).await;
     }
 }
 
 /// An open call. Dropping it cancels it.
-struct Open<'a> {
-    shared: &'a Shared,
+struct OpenCall<'a> {
+    shared: &'a NodeShared,
     counter: &'a AtomicUsize,
     sequence: u64,
     /// What to propose if it is dropped before its response arrives.
@@ -450,8 +451,12 @@ struct Open<'a> {
     settled: bool,
 }
 
-impl<'a> Open<'a> {
-    fn begin(shared: &'a Shared, counter: &'a AtomicUsize, max: usize) -> Result<Self, Refusal> {
+impl<'a> OpenCall<'a> {
+    fn begin(
+        shared: &'a NodeShared,
+        counter: &'a AtomicUsize,
+        max: usize,
+    ) -> Result<Self, Refusal> {
         if counter.fetch_add(1, Ordering::Relaxed) >= max {
             counter.fetch_sub(1, Ordering::Relaxed);
             return Err(overloaded(max));
@@ -472,7 +477,7 @@ impl<'a> Open<'a> {
         mut self,
         kind: CallKind,
         deadline: Option<Deadline>,
-    ) -> Result<Settled, Refusal> {
+    ) -> Result<CallResult, Refusal> {
         let receiver = self.shared.pending.open(self.sequence, None);
         let until = deadline.map_or(Instant::FAR, |at| self.shared.clock.of(at));
         let changes = matches!(kind, CallKind::Propose { .. } | CallKind::Transfer { .. });
@@ -489,7 +494,7 @@ impl<'a> Open<'a> {
         match within(deadline, receiver).await {
             Some(Ok((settled, marks))) => {
                 self.settled = true;
-                self.note(asked, marks);
+                self.record_stages(asked, marks);
                 Ok(settled)
             }
             Some(Err(_)) => Err(stopping()),
@@ -503,12 +508,12 @@ impl<'a> Open<'a> {
     }
 
     /// Adds the call's progress to the trace of its request.
-    fn note_sent(&self) -> Option<(Instant, NodeId)> {
+    fn trace_sent(&self) -> Option<(Instant, NodeId)> {
         let sent = self.shared.stamps.sent(self.slot);
-        let me = self.shared.directory.node_id;
+        let own_id = self.shared.directory.node_id;
         quorate_metrics::note(|trace| {
             trace.sent = sent.map(|(at, _)| at);
-            let leader = sent.map(|(_, leader)| leader).filter(|leader| *leader != me);
+            let leader = sent.map(|(_, leader)| leader).filter(|leader| *leader != own_id);
             trace.forwarded_to = leader.map_or(0, NodeId::value);
             trace.queue = sent.map(|(at, _)| at.since(self.taken));
         });
@@ -516,8 +521,8 @@ impl<'a> Open<'a> {
     }
 
     /// Records the stages of a completed call.
-    fn note(&self, asked: SentKind, marks: Marks) {
-        let sent = self.note_sent();
+    fn record_stages(&self, asked: SentKind, marks: StageTimes) {
+        let sent = self.trace_sent();
         let after = |later: Instant| sent.map(|(at, _)| later.since(at));
         if let (SentKind::Read, Some(confirm)) = (asked, after(marks.settled)) {
             self.shared.metrics.observe_read_stage(ReadStage::Confirm, confirm);
@@ -537,13 +542,13 @@ impl<'a> Open<'a> {
     }
 }
 
-impl Drop for Open<'_> {
+impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
         self.counter.fetch_sub(1, Ordering::Relaxed);
         if !self.settled {
-            self.note_sent();
+            self.trace_sent();
         }
-        self.shared.stamps.give_back(self.slot);
+        self.shared.stamps.release(self.slot);
         if !self.settled {
             self.shared.pending.forget(self.sequence);
             let cancellation = self.cancellation.take();

@@ -8,7 +8,7 @@ use crate::{
     Support,
     limits::snapshot_space::{Installation, NoSpace, SnapshotSize},
     replica::Event,
-    threads::shared::Shared,
+    threads::shared::NodeShared,
     transport::SnapshotOffer,
 };
 use quorate_proto::raft::v1::{
@@ -22,7 +22,7 @@ use quorate_types::{LogIndex, NodeId};
 /// is full, and Raft handles the loss. Events that must not be lost are queued separately.
 #[derive(Clone, Debug)]
 pub struct Mailbox {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<NodeShared>,
 }
 
 impl Mailbox {

@@ -12,7 +12,7 @@ use tokio::{sync::oneshot, time::timeout};
 
 use crate::{
     Handle, NodeFaults,
-    threads::shared::{DRIVER_QUEUE, DriverInput},
+    threads::shared::{DRIVER_QUEUE_MAX, DriverInput},
 };
 use quorate_metrics::Subject;
 use quorate_proto::{
@@ -24,7 +24,7 @@ use quorate_state_machine::policy;
 use quorate_types::Duration;
 
 /// How long an observation waits for the driver.
-const PATIENCE: Duration = Duration::from_millis(200);
+const DRIVER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Larger commands are not decoded, so that the work of an observation is bounded.
 const DECODED_BYTES_MAX: usize = 16 * 1024;
@@ -42,8 +42,8 @@ impl Handle {
         let mut status = self.status();
         let (reply, tail) = oneshot::channel();
         // A full queue drops the sender, which ends the wait.
-        shared.driver.offer(DriverInput::Tail(reply), DRIVER_QUEUE);
-        let tail = timeout(PATIENCE, tail).await.ok().and_then(Result::ok);
+        shared.driver.offer(DriverInput::Tail(reply), DRIVER_QUEUE_MAX);
+        let tail = timeout(DRIVER_TIMEOUT, tail).await.ok().and_then(Result::ok);
         // The log is newer than the status, so it contains every entry that the status reports as
         // committed.
         if let Some(last) = tail.iter().flatten().next() {

@@ -9,7 +9,7 @@ use crate::replica::Outage;
 use quorate_proto::command::v1::Refusal;
 
 /// The current outage and its refusal.
-pub(crate) type Notice = Option<(Outage, Refusal)>;
+pub(crate) type OutageNotice = Option<(Outage, Refusal)>;
 
 /// What a call that stays open needs from its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum Needs {
 }
 
 impl Needs {
-    fn refusal(self, notice: &Notice) -> Option<Refusal> {
+    fn refusal(self, notice: &OutageNotice) -> Option<Refusal> {
         match (self, notice.as_ref()?) {
             (Self::Nothing, _) | (Self::Leader, (Outage::Stalled, _)) => None,
             (_, (_, refusal)) => Some(refusal.clone()),
@@ -33,7 +33,7 @@ impl Needs {
 
 /// The outages of a node. The default has none. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Outages(pub(crate) Option<watch::Receiver<Notice>>);
+pub struct Outages(pub(crate) Option<watch::Receiver<OutageNotice>>);
 
 impl Outages {
     /// The refusal for a call with these needs, if the node cannot serve it now.

@@ -24,7 +24,7 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::{
-    calls::{Calls, Patience},
+    calls::{CallTimeouts, Calls},
     limits::{disk_space::Shortages, lag::Lag},
     members::levels::Levels,
     time::{lessor::Lessor, log_clock::LogClock},
@@ -37,8 +37,8 @@ pub use self::{
     state::{Outage, Replica},
 };
 use self::{
-    log_compactor::LogKeeper,
-    state::{Batch, Leaving, Members, Purge, Service},
+    log_compactor::LogCompactor,
+    state::{Batch, Members, OutageState, Purge, WaiterReservations},
     stored_log::StoredLog,
 };
 
@@ -47,8 +47,8 @@ impl Replica {
     #[must_use]
     pub fn new(config: ReplicaConfig, recovered: Recovered, now: Instant) -> Self {
         let applied = recovered.raft.applied;
-        let keeper =
-            LogKeeper::new(config.retained_log_bytes, config.persist_bytes, &recovered.raft);
+        let compactor =
+            LogCompactor::new(config.retained_log_bytes, config.persist_bytes, &recovered.raft);
         let stored = config.stored_log_bytes.map(|bytes| StoredLog::new(bytes, &recovered.raft));
         let persisted = (
             HardMark { term: recovered.raft.hard.term, vote: recovered.raft.hard.vote },
@@ -56,8 +56,8 @@ impl Replica {
         );
         let raft = Raft::new(config.raft.clone(), recovered.raft, now);
         // Queued calls are checked at least once per heartbeat interval.
-        let spare = config.raft.heartbeat_interval * 2;
-        let patience = Patience { leader: config.patience, spare };
+        let deadline_margin = config.raft.heartbeat_interval * 2;
+        let timeouts = CallTimeouts { leader: config.leader_timeout, deadline_margin };
         let mut lessor = Lessor::default();
         lessor.restore(recovered.sessions);
         let mut log_clock = LogClock::default();
@@ -67,7 +67,7 @@ impl Replica {
             raft,
             held: VecDeque::new(),
             persisted,
-            calls: Calls::of(config.boot, patience),
+            calls: Calls::of(config.boot, timeouts),
             routes: BTreeMap::new(),
             next_ticket: 0,
             batch: Batch::default(),
@@ -75,7 +75,7 @@ impl Replica {
             lessor,
             lead_from: None,
             applied,
-            keeper,
+            compactor,
             stored,
             log_clock,
             levels: Levels::new(config.raft.id, config.support, recovered.feature_level),
@@ -84,16 +84,16 @@ impl Replica {
             advanced_at: Instant::ZERO,
             founded: recovered.founded,
             registered: recovered.registered,
-            introduced_at: Instant::ZERO,
+            registration_proposed_at: Instant::ZERO,
             retry_at: Instant::FAR,
             shortages: Shortages::default(),
-            leaving: Leaving::default(),
-            service: Service::default(),
+            leaving: WaiterReservations::default(),
+            service: OutageState::default(),
             lag: Lag::default(),
             is_far_behind: false,
             members: Members { roster: recovered.roster, ..Members::default() },
             purge: Purge::default(),
-            applier_moved_at: now,
+            applier_progress_at: now,
             woken_at: now,
             config,
         }
@@ -133,14 +133,14 @@ impl Replica {
         events: impl IntoIterator<Item = Event>,
         jobs: &mut Jobs,
     ) {
-        self.notice_pause(now);
+        self.detect_pause(now);
         self.raft.set_clock(now, wall);
         for event in events {
             self.on_event(now, event, jobs);
         }
         self.step(now, Input::Tick, jobs);
-        let time = self.turn_log_clock(now);
-        self.perform_duties(now, time, jobs);
+        let time = self.advance_log_clock(now);
+        self.run_periodic_tasks(now, time, jobs);
         self.refuse_late(now, jobs);
         self.route_calls(now, time, jobs);
         self.propose_batch(now, time, jobs);
@@ -167,7 +167,7 @@ impl Replica {
         }
         if let (true, Some(timer)) = (self.lessor.leading(), self.next_timer) {
             let due = now.after(timer.since(self.log_time(now)));
-            next = next.min(due.max(self.advanced_at.after(periodic::ADVANCE_RETRY)));
+            next = next.min(due.max(self.advanced_at.after(periodic::ADVANCE_RETRY_INTERVAL)));
         }
         next
     }
@@ -179,7 +179,7 @@ impl Replica {
 
     /// The time for proposals. Only a leader knows it: what another member knows of the others'
     /// clocks may date from the last time when it led, and the clocks may have been set since.
-    fn turn_log_clock(&mut self, now: Instant) -> LogTime {
+    fn advance_log_clock(&mut self, now: Instant) -> LogTime {
         let last = self.raft.last_time();
         if self.status.role != RoleKind::Leader {
             self.log_clock.follow();
@@ -213,13 +213,15 @@ impl Replica {
                 self.on_abandoned(now, sequence, cancellation);
             }
             Event::Forwarded { from, request } => {
-                let time = self.turn_log_clock(now);
+                let time = self.advance_log_clock(now);
                 self.on_forwarded(now, time, from, request, jobs);
             }
-            Event::Answered { from, response } => self.on_answered(now, from, response, jobs),
+            Event::Answered { from, response } => {
+                self.on_forward_response(now, from, response, jobs)
+            }
             Event::NotForwarded { request } => self.on_not_forwarded(now, &request),
             Event::ForwardBroken { leader } => {
-                self.calls.doubt(now, leader);
+                self.calls.mark_uncertain(now, leader);
                 self.calls.leader_lost(now, |to, _| to == leader);
             }
             Event::Announced { node, support } => drop(self.levels.announced.insert(node, support)),
@@ -257,7 +259,7 @@ impl Replica {
         let mut ready = Ready::default();
         self.raft.step(now, input, &mut ready);
         for append in ready.appends {
-            self.keeper.appended(&append);
+            self.compactor.appended(&append);
             if let Some(stored) = &mut self.stored {
                 stored.appended(&append);
             }
@@ -297,7 +299,7 @@ impl Replica {
         let before = core::mem::replace(&mut self.status, self.raft.status());
         jobs.role_changed = true;
         let leads = self.status.role == RoleKind::Leader;
-        self.shortages.is_level |= leads;
+        self.shortages.is_caught_up |= leads;
         if !leads || before.term != self.status.term {
             self.lessor.follow();
             self.lead_from = None;
@@ -311,7 +313,7 @@ impl Replica {
         let (leader, term) = (self.status.leader, self.status.term);
         self.calls
             .leader_lost(now, |to, sent_in| sent_in < term || leader.is_some_and(|l| l != to));
-        self.settle_transfers(jobs);
+        self.complete_transfers(jobs);
     }
 
     fn is_durable(&self, held: &Held) -> bool {
@@ -333,8 +335,8 @@ impl Replica {
 
     fn on_applied(&mut self, now: Instant, report: AppliedReport, jobs: &mut Jobs) {
         self.applied = self.applied.max(report.index);
-        self.applier_moved_at = now;
-        self.keeper.applied(report.index);
+        self.applier_progress_at = now;
+        self.compactor.applied(report.index);
         self.levels.applied = report.feature_level;
         for effect in &report.sessions {
             self.lessor.apply(now, effect);
@@ -346,12 +348,12 @@ impl Replica {
             self.calls.park(sequence, session, now.after(periodic::PARKED_RENEWAL_INTERVAL));
         }
         for (sequence, cancellation) in report.undelivered {
-            if !self.leaving.is_left_to_retry(sequence) {
+            if !self.leaving.is_reserved_for_retry(sequence) {
                 self.call_own(now, cancellation);
             }
         }
-        self.send_waiters_away(now, jobs);
-        self.calls.resolve_older(now, report.term);
+        self.redirect_waiters(now, jobs);
+        self.calls.requeue_older_terms(now, report.term);
         if self.next_timer != report.next_timer || report.timers_left {
             self.next_timer = report.next_timer;
             // The due timers were handled, so an entry for the remaining ones can be proposed at
@@ -391,7 +393,7 @@ impl Replica {
         self.registered |= installed.registered;
         self.on_roster(installed.roster);
         self.applied = self.applied.max(installed.index);
-        self.keeper.reset(installed.index);
+        self.compactor.reset(installed.index);
         let received = Input::SnapshotReceived {
             from: installed.from,
             term: installed.term,
@@ -406,7 +408,7 @@ impl Replica {
     }
 
     fn on_state_persisted(&mut self, now: Instant, index: LogIndex, jobs: &mut Jobs) {
-        if let Some(through) = self.keeper.state_persisted(index, self.raft.wanted_after()) {
+        if let Some(through) = self.compactor.state_persisted(index, self.raft.retain_after()) {
             let input = if self.stored.is_some() {
                 Input::Evict { through }
             } else {
@@ -426,16 +428,16 @@ impl Replica {
 
     /// A process that was paused (SIGSTOP, a suspended machine) could not receive renewals, so all
     /// timers are extended by the pause. This can only delay an expiry.
-    fn notice_pause(&mut self, now: Instant) {
+    fn detect_pause(&mut self, now: Instant) {
         let silence = now.since(self.woken_at);
         if silence > periodic::PAUSE_MIN {
-            self.applier_moved_at = now;
-            self.service.unanswered_since = None;
+            self.applier_progress_at = now;
+            self.service.unrenewed_since = None;
             self.service.behind = self.service.behind.filter(|_| self.service.outage.is_some());
         }
         if silence > periodic::PAUSE_MIN && self.lessor.leading() {
             tracing::warn!(pause_ms = silence.as_millis(), "the process was paused");
-            self.lessor.forgive(silence);
+            self.lessor.extend_deadlines(silence);
         }
     }
 }

@@ -20,7 +20,7 @@ pub struct Tuning {
     /// The most calls of this node that wait in the state machine, as for a lock.
     pub waiters_max: usize,
     /// How long a call waits for a leader before it is rejected.
-    pub leader_patience: Duration,
+    pub leader_wait_timeout: Duration,
     /// How long a write to the log may take before this node stops leading.
     pub disk_stall_timeout: Duration,
     /// The cluster's feature level is not raised above this; 0 is no limit.
@@ -59,7 +59,7 @@ impl Default for Tuning {
             retained_log_bytes: 1 << 30,
             calls_max: 4_096,
             waiters_max: 16_384,
-            leader_patience: Duration::from_secs(2),
+            leader_wait_timeout: Duration::from_secs(2),
             disk_stall_timeout: Duration::from_secs(2),
             feature_level_max: 0,
             segment_bytes: 16 << 20,

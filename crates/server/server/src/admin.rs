@@ -47,10 +47,10 @@ use quorate_store::StoreError;
 use quorate_types::Duration;
 
 /// The most connections that are served.
-const SERVED_MAX: usize = 64;
+const SERVED_CONNECTIONS_MAX: usize = 64;
 
 /// The most sockets: those that are served, and those that are about to replace them.
-pub(crate) const CONNECTIONS_MAX: usize = 2 * SERVED_MAX;
+pub(crate) const CONNECTIONS_MAX: usize = 2 * SERVED_CONNECTIONS_MAX;
 
 /// The most bytes in the head of a request.
 const HEAD_BYTES_MAX: u32 = 16 << 10;
@@ -59,7 +59,7 @@ const HEAD_BYTES_MAX: u32 = 16 << 10;
 const STREAMS_MAX: u32 = 8;
 
 /// The time limit of a connection.
-const CONNECTION_LIMIT: Duration = Duration::from_secs(15);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The list of pages, for users who open the address.
 const PAGES: &str = "/livez    whether the process answers\n\
@@ -122,13 +122,13 @@ pub(crate) async fn serve(
     let mut served = VecDeque::<AbortOnDropHandle<()>>::new();
     while let Some(Ok(connection)) = incoming.next().await {
         served.retain(|task| !task.is_finished());
-        if served.len() == SERVED_MAX {
+        if served.len() == SERVED_CONNECTIONS_MAX {
             served.pop_front();
         }
         let (respond, caller) = (respond.clone(), connection.caller().clone());
         let service = service_fn(move |request| respond(request, caller.clone()));
         let answered = server.serve_connection(TokioIo::new(connection), service);
-        let answered = timeout(CONNECTION_LIMIT, answered.into_owned());
+        let answered = timeout(CONNECTION_TIMEOUT, answered.into_owned());
         served.push_back(AbortOnDropHandle::new(tokio::spawn(async { drop(answered.await) })));
     }
 }

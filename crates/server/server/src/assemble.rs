@@ -14,7 +14,7 @@ use crate::{
     health::NodeHealth,
     join::{self, advertised, join},
     listeners,
-    queries::Persistent,
+    queries::PersistentQueries,
     registration::Registration,
     settings::secure::dialled_hosts,
 };
@@ -42,7 +42,7 @@ pub struct Server {
     pub(super) health: NodeHealth,
     pub(super) spans: Spans,
     pub(super) registration: Registration,
-    pub(super) queries: Arc<Persistent>,
+    pub(super) queries: Arc<PersistentQueries>,
     pub(super) api: Arc<Api>,
     pub(super) reporters: Arc<Reporters>,
     /// Closed first: the node then no longer reports itself as healthy or renews its registration.
@@ -70,7 +70,7 @@ pub(crate) struct Certificates {
 }
 
 /// The sockets, bound before anything else happens.
-struct Bound {
+struct BoundSockets {
     client: TcpListener,
     peer: TcpListener,
     admin: TcpListener,
@@ -80,7 +80,7 @@ struct Bound {
 }
 
 /// A node that is open and does not serve clients yet.
-struct Opened {
+struct OpenedNode {
     running: Running,
     transport: Arc<PeerTransport>,
     registration: Registration,
@@ -118,9 +118,9 @@ impl Server {
         // Lock the directory before binding ports: if a node is started twice, that error is more
         // specific.
         let data = join::open(&mut config, certificates.peer.as_ref()).await?;
-        let consensus = Dedicated::start("consensus").map_err(|why| Error::Io {
+        let consensus = Dedicated::start("consensus").map_err(|reason| Error::Io {
             what: "cannot start the thread for consensus".to_owned(),
-            why,
+            why: reason,
         })?;
         let bound = bind(&config, &consensus).await?;
         if data.identity().node_id.is_zero() {
@@ -131,12 +131,12 @@ impl Server {
         let own = advertised(&config, bound.addresses).1;
         config.initial_cluster.retain(|id, address| *id == config.id || *address != own);
         let spans = Spans::open(&config.given.otlp_endpoint, config.id)
-            .map_err(|why| Error::Start(format!("--otlp-endpoint: {why}")))?;
+            .map_err(|reason| Error::Start(format!("--otlp-endpoint: {reason}")))?;
         let addresses = bound.addresses;
         let metrics = Metrics::new();
-        let pool = Pool::start(config.sql, metrics.clone()).map_err(|why| Error::Io {
+        let pool = Pool::start(config.sql, metrics.clone()).map_err(|reason| Error::Io {
             what: "cannot start the threads for SQL".to_owned(),
-            why,
+            why: reason,
         })?;
         let lab = config.given.lab.then(Arc::<LinkLab>::default);
         if lab.is_some() {
@@ -177,7 +177,7 @@ impl Server {
             http = addresses.http.map(tracing::field::display), "serving"
         );
         let registration = registration(&handle, addresses, &config);
-        let node = Opened {
+        let node = OpenedNode {
             running,
             transport,
             registration,
@@ -199,14 +199,19 @@ impl Server {
             "scrub",
             handle
                 .clone()
-                .scrub_regularly(Arc::clone(&server.transport), config.given.scrub_interval),
+                .scrub_periodically(Arc::clone(&server.transport), config.given.scrub_interval),
         );
         server.leaving.spawn("recovery", auth::serve_recoveries(handle, config.given.data_dir));
         Ok(server)
     }
 
-    fn serve(bound: Bound, node: Opened, limits: Limits, slow_request: Duration) -> Self {
-        let Opened {
+    fn serve(
+        bound: BoundSockets,
+        node: OpenedNode,
+        limits: Limits,
+        slow_request: Duration,
+    ) -> Self {
+        let OpenedNode {
             running,
             transport,
             registration,
@@ -290,10 +295,11 @@ impl Server {
         tasks.spawn("leader hint", grpc.follow_leader());
         let followed = health.clone();
         leaving.spawn_with("health", move |task| followed.follow(task));
-        leaving.spawn("registration", once_caught_up(&handle, registration.clone().keep()));
+        leaving
+            .spawn("registration", once_caught_up(&handle, registration.clone().keep_registered()));
         let share = probe_share(handle.clone(), registration.instance_id(), limits.probe_targets);
         leaving.spawn("probes", share);
-        let queries = Persistent::new(handle.clone(), limits.pool);
+        let queries = PersistentQueries::new(handle.clone(), limits.pool);
         leaving.spawn("queries", once_caught_up(&handle, Arc::clone(&queries).run()));
         let guard = auth::secure(
             health.clone(),
@@ -409,7 +415,7 @@ impl Certificates {
     }
 }
 
-async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<Bound, Error> {
+async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<BoundSockets, Error> {
     let (client, client_address) = listeners::bind(config.listen).await?;
     let peer = consensus.handle().spawn(listeners::bind(config.peer_listen)).await;
     let (peer, peer_address) = peer.map_err(|error| Error::Start(error.to_string()))??;
@@ -424,12 +430,12 @@ async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<Bound, Erro
     let dns = match config.discovery.dns_listen {
         Some(address) => {
             let bound = DnsSockets::bind(address, &config.discovery.dns_domain).await;
-            Some(bound.map_err(|why| Error::Listen { address, why })?)
+            Some(bound.map_err(|reason| Error::Listen { address, why: reason })?)
         }
         None => None,
     };
     addresses.dns = dns.as_ref().map(|dns| dns.address);
-    Ok(Bound { client, peer, admin, adapters, dns, addresses })
+    Ok(BoundSockets { client, peer, admin, adapters, dns, addresses })
 }
 
 /// Starts the node with its data directory. Blocks.

@@ -6,7 +6,7 @@ use crate::{Error, ValidConfig, admin, discovery};
 
 /// The descriptors for the log, the state, snapshots, certificates, runtimes and the connections
 /// that a node opens to its peers.
-const OWN: usize = 256;
+const RESERVED_DESCRIPTORS: usize = 256;
 
 /// The fewest descriptors for the listeners of clients and peers with which a node starts.
 const LISTENERS_MIN: usize = 192;
@@ -18,7 +18,7 @@ const LISTENERS_MIN: usize = 192;
 /// If too few descriptors are left for connections.
 pub(crate) fn reserve(config: &mut ValidConfig) -> Result<(), Error> {
     let dns = config.discovery.dns_listen.map_or(0, |_| discovery::DNS_CONNECTIONS_MAX);
-    let reserved = OWN + discovery::PROBES_MAX + admin::CONNECTIONS_MAX + dns;
+    let reserved = RESERVED_DESCRIPTORS + discovery::PROBES_MAX + admin::CONNECTIONS_MAX + dns;
     let limits = &mut config.connections;
     let wanted = (limits.connections_max, limits.peer_connections_max);
     let needed = reserved.saturating_add(wanted.0).saturating_add(wanted.1);

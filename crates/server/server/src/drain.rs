@@ -11,25 +11,25 @@ use quorate_proto::cluster::v1::Role;
 use quorate_types::Duration;
 
 /// The time limit for the whole shutdown.
-const LIMIT: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time limit for reporting this node as draining.
-const REPORT_LIMIT: Duration = Duration::from_secs(1);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The minimum time for clients to switch to other nodes after that.
-const NOTICE: Duration = Duration::from_millis(200);
+const NOTICE_PERIOD: Duration = Duration::from_millis(200);
 
 /// The time limit for removing the registration.
-const DEREGISTER_LIMIT: Duration = Duration::from_secs(1);
+const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time limit for the leadership transfer.
-const HANDOVER_LIMIT: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long requests may continue after the streams have ended.
-const REQUESTS_LIMIT: Duration = Duration::from_secs(3);
+const REQUESTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time limit for closing connections without requests.
-const CLOSE_LIMIT: Duration = Duration::from_millis(500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Whether other nodes keep running when this one stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl Server {
     /// Drains and stops the node, within 10 seconds. Returns whether everything completed; if not,
     /// the rest was aborted, as in a crash.
     pub fn stop(self, scope: Scope) -> Boxed<'static, bool> {
-        Box::pin(async move { timeout(LIMIT, self.drain(scope)).await.is_ok() })
+        Box::pin(async move { timeout(DRAIN_TIMEOUT, self.drain(scope)).await.is_ok() })
     }
 
     async fn drain(mut self, scope: Scope) {
@@ -68,27 +68,30 @@ impl Server {
         self.handle().set_draining();
         let _logged = mem::take(&mut self.leaving).close("node draining").await;
         if scope == Scope::Node {
-            tokio::join!(self.registration.drain(REPORT_LIMIT), self.queries.leave(REPORT_LIMIT));
-            let noticed = Instant::now() + NOTICE;
+            tokio::join!(
+                self.registration.drain(REPORT_TIMEOUT),
+                self.queries.leave(REPORT_TIMEOUT)
+            );
+            let noticed = Instant::now() + NOTICE_PERIOD;
             self.hand_over().await;
             sleep_until(noticed).await;
         }
 
-        self.handle().send_waiters_away();
+        self.handle().redirect_waiters();
         self.api.admission().drain().streams.cancel();
         self.closing.cancel();
-        if timeout(REQUESTS_LIMIT, self.clients_closed()).await.is_err() {
+        if timeout(REQUESTS_TIMEOUT, self.clients_closed()).await.is_err() {
             tracing::warn!("aborting unfinished requests, their outcome is unknown to clients");
             self.api.admission().drain().requests.cancel();
-            let _given_up = timeout(CLOSE_LIMIT, self.clients_closed()).await;
+            let _given_up = timeout(CLOSE_TIMEOUT, self.clients_closed()).await;
         }
 
         if scope == Scope::Node {
-            self.registration.remove(DEREGISTER_LIMIT).await;
+            self.registration.remove(DEREGISTER_TIMEOUT).await;
         }
         self.transport.shutdown().await;
         let _logged = self.tasks.close("node stopping").await;
-        let _given_up = timeout(CLOSE_LIMIT, &mut self.peers).await;
+        let _given_up = timeout(CLOSE_TIMEOUT, &mut self.peers).await;
         self.running.stop().await;
         self.spans.close().await;
         tracing::info!("stopped");
@@ -108,8 +111,8 @@ impl Server {
         if alone || handle.status().role() != Role::Leader {
             return;
         }
-        let deadline = Instant::now() + HANDOVER_LIMIT;
-        match timeout(HANDOVER_LIMIT, handle.transfer(None, Some(deadline))).await {
+        let deadline = Instant::now() + TRANSFER_TIMEOUT;
+        match timeout(TRANSFER_TIMEOUT, handle.transfer(None, Some(deadline))).await {
             Ok(Ok((leader, term))) => tracing::info!(%leader, %term, "leadership handed over"),
             Ok(Err(refused)) => tracing::warn!(
                 error = refused.message,

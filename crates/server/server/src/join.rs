@@ -31,10 +31,10 @@ use quorate_storage::{Bootstrap, DataDir, Identity};
 use quorate_types::{ClusterId, Duration, NodeId};
 
 /// The time limit for one address.
-const ATTEMPT: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node waits for the responses of the founders.
-const FOUNDERS_WAIT: Duration = Duration::from_secs(2);
+const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The delay after all addresses were tried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -46,7 +46,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const ADDRESSES_MAX: usize = 64;
 
 /// A member's response to a join, unless the request must be retried.
-enum Answer {
+enum JoinReply {
     Joined(JoinResponse),
     Refused(String),
     /// The address is one for clients, and these are for peers.
@@ -79,30 +79,30 @@ pub(crate) async fn open(
     let has_id = disk.is_some_and(|disk| !disk.node_id.is_zero());
     let is_new = disk.is_none_or(|disk| disk.cluster_id.is_none());
     let is_foreign = has_id && disk.is_some_and(|disk| disk.node_id != config.id);
-    let asks = is_new && (config.founds || config.join.is_empty());
-    let answer = match asks && (config.id.is_zero() || !is_foreign) {
-        true => ask_founders(config, disk, tls).await,
+    let checks_founders = is_new && (config.founds || config.join.is_empty());
+    let response = match checks_founders && (config.id.is_zero() || !is_foreign) {
+        true => query_founders(config, disk, tls).await,
         false => None,
     };
     config.id = expected_id(config);
-    let bootstrap = match answer {
+    let bootstrap = match response {
         Some((member, _)) if config.restore.is_some() => {
             return Err(Error::Start(format!(
                 "a cluster is running at {member}: stop it and restore again, or remove --restore"
             )));
         }
         // A disk with an id is discarded only if the cluster has another one in its place.
-        Some((member, answer)) if answer.reserved_id != 0 && (answer.taken || !has_id) => {
+        Some((member, response)) if response.reserved_id != 0 && (response.taken || !has_id) => {
             if has_id {
                 DataDir::discard_founding(&path)?;
             }
-            config.id = NodeId::new(answer.reserved_id);
+            config.id = NodeId::new(response.reserved_id);
             config.join.push(member);
             config.join.extend(config.initial_cluster.values().cloned());
             Bootstrap::Join
         }
-        Some((member, answer)) if answer.taken => {
-            let next = match answer.member_id {
+        Some((member, response)) if response.taken => {
+            let next = match response.member_id {
                 0 => "run `quorate cluster add` with its peer address".to_owned(),
                 id => format!("run `quorate cluster replace {id}`"),
             };
@@ -122,7 +122,7 @@ pub(crate) async fn open(
 
 /// The address and answer of a member that has reserved an id for this node, or else of one that
 /// knows another disk under its id.
-async fn ask_founders(
+async fn query_founders(
     config: &ValidConfig,
     disk: Option<Identity>,
     tls: Option<&Arc<Tls>>,
@@ -140,15 +140,15 @@ async fn ask_founders(
     let mut asked = JoinSet::new();
     for address in BTreeSet::from_iter(others) {
         let (address, request, tls) = (address.clone(), request.clone(), tls.cloned());
-        asked.spawn(timeout(FOUNDERS_WAIT, async move {
+        asked.spawn(timeout(FOUNDERS_TIMEOUT, async move {
             let channel = connect(&address, tls.as_ref()).await.ok()?;
-            let answer = RaftServiceClient::new(channel).check_founder(request).await.ok()?;
-            Some((address, answer.into_inner()))
+            let response = RaftServiceClient::new(channel).check_founder(request).await.ok()?;
+            Some((address, response.into_inner()))
         }));
     }
-    let answers = asked.join_all().await.into_iter().flatten().flatten();
-    let answers = answers.filter(|(_, answer)| answer.taken || answer.reserved_id != 0);
-    answers.max_by_key(|(_, answer)| (answer.reserved_id, answer.member_id))
+    let responses = asked.join_all().await.into_iter().flatten().flatten();
+    let responses = responses.filter(|(_, response)| response.taken || response.reserved_id != 0);
+    responses.max_by_key(|(_, response)| (response.reserved_id, response.member_id))
 }
 
 /// Asks the members in turn until the cluster accepts or refuses, and records the response.
@@ -175,10 +175,10 @@ pub(crate) async fn join(
         }
         let mut reasons = Vec::new();
         for address in addresses.clone() {
-            match timeout(ATTEMPT, ask(&address, &request, tls)).await {
-                Ok(Ok(Answer::Joined(answer))) => return record(data, answer),
-                Ok(Ok(Answer::Refused(why))) => return Err(Error::Refused(why)),
-                Ok(Ok(Answer::Peers(peers))) => {
+            match timeout(ATTEMPT_TIMEOUT, request_join(&address, &request, tls)).await {
+                Ok(Ok(JoinReply::Joined(response))) => return record(data, response),
+                Ok(Ok(JoinReply::Refused(why))) => return Err(Error::Refused(why)),
+                Ok(Ok(JoinReply::Peers(peers))) => {
                     let free = ADDRESSES_MAX.saturating_sub(addresses.len());
                     addresses.extend(peers.into_iter().filter(|it| !it.is_empty()).take(free));
                 }
@@ -198,27 +198,27 @@ pub(crate) async fn join(
     }
 }
 
-async fn ask(
+async fn request_join(
     address: &str,
     request: &JoinRequest,
     tls: Option<&Arc<Tls>>,
-) -> Result<Answer, String> {
+) -> Result<JoinReply, String> {
     let channel = connect(address, tls).await?;
     let status = match RaftServiceClient::new(channel.clone()).join(request.clone()).await {
-        Ok(answer) => return Ok(Answer::Joined(answer.into_inner())),
+        Ok(response) => return Ok(JoinReply::Joined(response.into_inner())),
         Err(status) => status,
     };
     if let Some(Reason::MemberExists | Reason::MembershipConflict | Reason::InvalidArgument) =
         reason(&status)
     {
-        return Ok(Answer::Refused(status.message().to_owned()));
+        return Ok(JoinReply::Refused(status.message().to_owned()));
     }
     if status.code() != Code::Unimplemented {
         return Err(format!("{address}: {}", text(&status)));
     }
     match ClusterServiceClient::new(channel).list_members(ListMembersRequest { stale: true }).await
     {
-        Ok(list) => Ok(Answer::Peers(
+        Ok(list) => Ok(JoinReply::Peers(
             list.into_inner().members.into_iter().map(|it| it.peer_address).collect(),
         )),
         Err(status) if status.code() == Code::Unimplemented => {
@@ -228,12 +228,12 @@ async fn ask(
     }
 }
 
-fn record(data: &DataDir, answer: JoinResponse) -> Result<(), Error> {
-    let node = NodeId::new(answer.node_id);
-    let cluster = ClusterId::parse(&answer.cluster_id).filter(|_| !node.is_zero());
+fn record(data: &DataDir, response: JoinResponse) -> Result<(), Error> {
+    let node = NodeId::new(response.node_id);
+    let cluster = ClusterId::parse(&response.cluster_id).filter(|_| !node.is_zero());
     let cluster =
         cluster.ok_or_else(|| Error::Start("the answer to --join is malformed".to_owned()))?;
-    let members = answer.members.into_iter().filter(|it| it.state() != MemberState::Reserved);
+    let members = response.members.into_iter().filter(|it| it.state() != MemberState::Reserved);
     data.join(
         node,
         cluster,

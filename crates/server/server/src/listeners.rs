@@ -12,7 +12,7 @@ const RAFT_SERVICE: &str = "quorate.raft.v1.RaftService";
 
 /// Binds an address.
 pub(crate) async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
-    let refuse = |why| Error::Listen { address, why };
+    let refuse = |reason| Error::Listen { address, why: reason };
     let listener = TcpListener::bind(address).await.map_err(refuse)?;
     let bound = listener.local_addr().map_err(refuse)?;
     Ok((listener, bound))

@@ -12,7 +12,7 @@ use quorate_types::Duration;
 
 /// How often log time is checked, and the time limit of a repair.
 const REPAIR_INTERVAL: Duration = Duration::from_millis(500);
-const REPAIR_LIMIT: Duration = Duration::from_secs(10);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Repairs log time after the clocks of a majority were ahead; never returns.
 ///
@@ -23,7 +23,7 @@ pub(crate) async fn repair_log_time(node: Handle) {
     let clock = Clock::start();
     loop {
         sleep_until(Instant::now() + REPAIR_INTERVAL).await;
-        let deadline = Some(Instant::now() + REPAIR_LIMIT);
+        let deadline = Some(Instant::now() + REPAIR_TIMEOUT);
         // The last entry of an idle log is old; the new one has the current log time.
         if node.status().alarms().any(|alarm| alarm == Alarm::LogTimeAhead)
             && node.propose(Op::AdvanceTime(AdvanceTime {}), deadline).await.is_ok()

@@ -32,14 +32,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between two renewals of the session.
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 /// The time limit of a proposal.
-const ATTEMPT: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a proposal has failed, as without a leader or with a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest delay after a commit.
-const REST_MAX: Duration = Duration::from_millis(250);
+const COMMIT_DELAY_MAX: Duration = Duration::from_millis(250);
 /// The delay after a commit is as long as the commit took. After a large commit in a busy log, it is
 /// this many times as long.
-const BUSY_REST_FACTOR: u32 = 9;
+const BUSY_DELAY_FACTOR: u32 = 9;
 /// The size from which a commit is large, in bytes.
 const LARGE_BYTES: usize = 16 << 10;
 /// The log is busy if it grows by more entries than this during a commit and the delay before it.
@@ -47,7 +47,7 @@ const BUSY_ENTRIES: u64 = 8;
 
 /// The persistent queries of a node.
 #[derive(Debug)]
-pub(crate) struct Persistent {
+pub(crate) struct PersistentQueries {
     node: Handle,
     pool: Pool,
     /// The session with which this process has offered itself; 0 if it has not.
@@ -56,7 +56,7 @@ pub(crate) struct Persistent {
     turn: Mutex<Instant>,
 }
 
-impl Persistent {
+impl PersistentQueries {
     pub(crate) fn new(node: Handle, pool: Pool) -> Arc<Self> {
         Arc::new(Self { node, pool, session: AtomicU64::new(0), turn: Mutex::new(Instant::now()) })
     }
@@ -70,9 +70,9 @@ impl Persistent {
             if index == seen {
                 continue;
             }
-            let (view, me) = (self.node.view(), self.node.directory().node_id);
+            let (view, own_id) = (self.node.view(), self.node.directory().node_id);
             let session = self.session();
-            let read = quorate_runtime::blocking(move || view.query_share(me, session));
+            let read = quorate_runtime::blocking(move || view.query_share(own_id, session));
             let Ok(Ok(share)) = read.await else { continue };
             self.node.metrics().set_sql_paused(share.paused);
             let renew = || AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).renew()));
@@ -81,7 +81,8 @@ impl Persistent {
             let mut before = mem::take(&mut owners);
             for query in share.queries {
                 let key = (query.id, query.epoch);
-                let start = || AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).own(query)));
+                let start =
+                    || AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).run_query(query)));
                 owners.insert(key, before.remove(&key).unwrap_or_else(start));
             }
             drop(before);
@@ -95,7 +96,7 @@ impl Persistent {
         }
     }
 
-    /// Passes the queries to the other nodes, after [`Persistent::run`] has ended.
+    /// Passes the queries to the other nodes, after [`PersistentQueries::run`] has ended.
     pub(crate) async fn leave(&self, limit: Duration) {
         let node_id = self.node.directory().node_id.value();
         let session_id = self.session().value();
@@ -112,7 +113,8 @@ impl Persistent {
     async fn offer(&self, assign: AssignQueries) -> Result<(), Refusal> {
         // A node that is behind must not take queries that it cannot run yet.
         self.node.read_barrier(Some(Instant::now() + OFFER_TTL / 2)).await?;
-        let offered = self.node.propose(Op::AssignQueries(assign), Some(Instant::now() + ATTEMPT));
+        let offered =
+            self.node.propose(Op::AssignQueries(assign), Some(Instant::now() + ATTEMPT_TIMEOUT));
         if let Some(outcome::Result::OpenSession(opened)) = offered.await?.result {
             self.session.store(opened.session_id, Relaxed);
         }
@@ -132,7 +134,7 @@ impl Persistent {
     }
 
     /// Runs a query for one epoch. Pauses it if this node cannot continue.
-    async fn own(self: Arc<Self>, query: Assignment) {
+    async fn run_query(self: Arc<Self>, query: Assignment) {
         tracing::info!(query = query.name, epoch = query.epoch, "running a query");
         let Err(refusal) = self.drive(&query).await else { return };
         let node = self.node.directory().node_id;
@@ -143,7 +145,7 @@ impl Persistent {
     async fn drive(&self, query: &Assignment) -> Result<(), Refusal> {
         let (started, lease) = (Instant::now(), self.pool.persistent());
         let owner = Box::new(Owner::new(query.clone(), EntrySize::default()).paced(lease.pace()));
-        let mut held = Held { owner: Some(owner), pool: &self.pool };
+        let mut held = OwnerGuard { owner: Some(owner), pool: &self.pool };
         let mut input = None;
         let mut next_read = started;
         loop {
@@ -212,11 +214,11 @@ impl Persistent {
         let pause = if let Op::PauseQuery(pause) = &op { Some(pause.clone()) } else { None };
         // A command without progress is a part of a larger commit, or appends its output.
         let is_part = matches!(&op, Op::CommitQuery(commit) if commit.progress.is_none());
-        let outcome = self.node.propose(op, Some(began + ATTEMPT)).await;
+        let outcome = self.node.propose(op, Some(began + ATTEMPT_TIMEOUT)).await;
         let yields = (is_part || bytes >= LARGE_BYTES) && index() > before + BUSY_ENTRIES;
-        let rest = began.elapsed() * if yields { BUSY_REST_FACTOR } else { 1 };
-        let rest = if outcome.is_ok() { rest.min(REST_MAX) } else { RETRY_INTERVAL };
-        *turn = Instant::now() + rest;
+        let delay = began.elapsed() * if yields { BUSY_DELAY_FACTOR } else { 1 };
+        let delay = if outcome.is_ok() { delay.min(COMMIT_DELAY_MAX) } else { RETRY_INTERVAL };
+        *turn = Instant::now() + delay;
         match (outcome.map(|outcome| outcome.result), pause) {
             (Ok(Some(outcome::Result::Refusal(refusal))), _) => return Err(refusal),
             (Ok(Some(outcome::Result::CatalogChanged(done))), Some(of)) if done.changed => {
@@ -235,12 +237,12 @@ impl Persistent {
 }
 
 /// Frees the state of an owner off the runtime, even if its task is aborted.
-struct Held<'a> {
+struct OwnerGuard<'a> {
     owner: Option<Box<Owner>>,
     pool: &'a Pool,
 }
 
-impl Drop for Held<'_> {
+impl Drop for OwnerGuard<'_> {
     fn drop(&mut self) {
         self.pool.discard(self.owner.take());
     }

@@ -35,7 +35,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time limit of an attempt.
-const ATTEMPT: Duration = Duration::from_secs(4);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// This node's registration.
 #[derive(Clone, Debug)]
@@ -57,12 +57,12 @@ impl Registration {
     }
 
     /// Registers the node again with this zone and weight.
-    pub(crate) fn place(&self, zone: &str, weight: u32) {
+    pub(crate) fn set_zone_and_weight(&self, zone: &str, weight: u32) {
         self.instance.send_modify(|own| (own.zone, own.weight) = (zone.to_owned(), weight));
     }
 
     /// Registers and renews as long as it is polled.
-    pub(crate) async fn keep(self) -> ! {
+    pub(crate) async fn keep_registered(self) -> ! {
         let mut session = None;
         let mut instance = self.instance.subscribe();
         loop {
@@ -92,7 +92,7 @@ impl Registration {
 
     async fn register(&self) -> Result<SessionId, Refusal> {
         let request = self.instance.borrow().clone();
-        let deadline = Instant::now() + ATTEMPT;
+        let deadline = Instant::now() + ATTEMPT_TIMEOUT;
         let outcome = self.handle.propose(Op::Register(request), Some(deadline)).await?;
         match outcome.result {
             Some(outcome::Result::Register(done)) => {
@@ -105,7 +105,7 @@ impl Registration {
     }
 
     async fn renew(&self, session: SessionId) -> Result<(), Refusal> {
-        self.handle.renew(session, Some(Instant::now() + ATTEMPT)).await?;
+        self.handle.renew(session, Some(Instant::now() + ATTEMPT_TIMEOUT)).await?;
         Ok(())
     }
 

@@ -31,7 +31,9 @@ fn setter(name: &str) -> Option<fn(&Server, &Config)> {
         "slow_request" => |server, new| server.reporters.set_slow_request(new.slow_request),
         "snapshot_rate" => |server, new| server.transport.set_snapshot_rate(new.snapshot_rate),
         "streams_max" => |server, new| server.api.admission().set_streams_max(new.streams_max),
-        "weight" | "zone" => |server, new| server.registration.place(&new.zone, new.weight),
+        "weight" | "zone" => {
+            |server, new| server.registration.set_zone_and_weight(&new.zone, new.weight)
+        }
         _ => return None,
     })
 }

@@ -48,7 +48,7 @@ pub fn check(sources: &Sources) -> Result<String, Error> {
             format!("continues as node {found}, if that was restored from {}", file.display())
         }
         (None, Some(file)) => {
-            let unusable = |why| Error::Start(format!("--restore: {why}"));
+            let unusable = |reason| Error::Start(format!("--restore: {reason}"));
             storage::backup::digest_of(file).map_err(unusable)?;
             format!("restores {} as node {wanted} of a new cluster", file.display())
         }
@@ -72,8 +72,9 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
     telemetry::init(config.log_format, &config.log_level)?;
     let mut config = config.validate()?;
     descriptors::reserve(&mut config)?;
-    let mut signals = Signals::take(config.given.stop_on_stdin_close)
-        .map_err(|why| Error::Io { what: "cannot install signal handlers".to_owned(), why })?;
+    let mut signals = Signals::take(config.given.stop_on_stdin_close).map_err(|reason| {
+        Error::Io { what: "cannot install signal handlers".to_owned(), why: reason }
+    })?;
     let mut server = tokio::select! {
         started = Server::start(config) => started?,
         _ = signals.stop() => return Ok(()),

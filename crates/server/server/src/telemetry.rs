@@ -40,9 +40,9 @@ pub(crate) fn set_level(level: &str) {
 }
 
 pub(crate) fn filter(level: &str) -> Result<EnvFilter, ConfigError> {
-    let invalid = |why: &dyn std::error::Error| ConfigError::Setting {
+    let invalid = |reason: &dyn std::error::Error| ConfigError::Setting {
         setting: "--log-level",
-        why: format!("`{level}`: {why}"),
+        why: format!("`{level}`: {reason}"),
     };
     if level.trim().is_empty() {
         return Err(ConfigError::Setting { setting: "--log-level", why: "is empty".into() });
@@ -50,14 +50,15 @@ pub(crate) fn filter(level: &str) -> Result<EnvFilter, ConfigError> {
     // A misspelt level would count as the name of a module, and silence all others.
     let mut libraries = "";
     for word in level.split(',').filter(|directive| !directive.contains(['=', '['])) {
-        let all =
-            word.parse::<tracing::level_filters::LevelFilter>().map_err(|why| invalid(&why))?;
+        let all = word
+            .parse::<tracing::level_filters::LevelFilter>()
+            .map_err(|reason| invalid(&reason))?;
         if all > tracing::Level::INFO {
             // These libraries log each frame. A later directive for one of them replaces this.
             libraries = "h2=info,hyper_util=info,tower=info,";
         }
     }
-    EnvFilter::try_new(format!("{libraries}{level}")).map_err(|why| invalid(&why))
+    EnvFilter::try_new(format!("{libraries}{level}")).map_err(|reason| invalid(&reason))
 }
 
 #[cfg(test)]

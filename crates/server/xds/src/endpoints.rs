@@ -87,23 +87,25 @@ pub(crate) fn localities(
     version: Option<&str>,
     zone: &str,
 ) -> Vec<pb::LocalityLbEndpoints> {
-    let usual = &policy.routes.last().expect("a policy has a route for all calls").split;
-    let is_usual = |it: &Target| usual.is_empty() || usual.iter().any(|part| part.0 == it.version);
+    let default_versions = &policy.routes.last().expect("a policy has a route for all calls").split;
+    let is_default_version = |it: &Target| {
+        default_versions.is_empty() || default_versions.iter().any(|part| part.0 == it.version)
+    };
     let (own, mut others): (Vec<&Target>, Vec<&Target>) =
         targets.iter().partition(|it| version.is_none_or(|version| version == it.version));
-    let mut preferred = own.iter().chain(others.iter().filter(|it| is_usual(it)));
+    let mut preferred = own.iter().chain(others.iter().filter(|it| is_default_version(it)));
     if preferred.any(|it| it.health != Health::Draining) {
-        others.retain(|it| is_usual(it));
+        others.retain(|it| is_default_version(it));
     }
     let mut tiers: [Vec<&Target>; TIERS.len()] = Default::default();
     for (first, group) in [(0, own), (3, others)] {
         // As in our own client: a few passing instances could not take the load of many others.
         let count = |health: Health| group.iter().filter(|it| it.health == health).count();
-        let spares_warning = count(Health::Warning) <= count(Health::Passing);
+        let excludes_warning = count(Health::Warning) <= count(Health::Passing);
         for target in group {
             let tier = match target.health {
                 Health::Draining => TIERS.len() - 1,
-                Health::Warning if spares_warning => first + 2,
+                Health::Warning if excludes_warning => first + 2,
                 _ if !zone.is_empty() && target.zone == zone => first,
                 _ => first + 1,
             };

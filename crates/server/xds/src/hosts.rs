@@ -18,10 +18,10 @@ use quorate_types::Duration;
 /// The most names of one service.
 const NAMES_MAX: usize = 1_000;
 /// How long an update of a service waits for new names. Slower ones follow in a later update.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after a successful lookup, and after a failed one.
-const REFRESH: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The most lookups of this process at the same time. Each uses a thread.
 static LOOKUPS: Semaphore = Semaphore::const_new(16);
@@ -49,7 +49,7 @@ impl Hosts {
                 self.0.insert(name.to_owned(), receiver);
             }
         }
-        let limit = Instant::now() + WAIT_MAX;
+        let limit = Instant::now() + LOOKUP_TIMEOUT;
         for mut receiver in new {
             let _ = timeout_at(limit, receiver.changed()).await;
         }
@@ -68,7 +68,10 @@ async fn refresh(host: &str, address: &watch::Sender<Option<IpAddr>>, changed: &
         if found.is_some() && found != before {
             changed.notify_one();
         }
-        sleep_until(Instant::now() + if found.is_some() { REFRESH } else { RETRY }).await;
+        sleep_until(
+            Instant::now() + if found.is_some() { REFRESH_INTERVAL } else { RETRY_INTERVAL },
+        )
+        .await;
     }
 }
 

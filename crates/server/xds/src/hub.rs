@@ -31,7 +31,7 @@ use quorate_proto::{command::v1::Reason, refusal};
 use quorate_types::Duration;
 
 /// The shortest delay after a read. A slow read is followed by a delay of its own length.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
+const READ_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// The most encoded resources that a snapshot keeps. Clients choose their names.
 const ENCODED_MAX: usize = 64;
 
@@ -92,13 +92,13 @@ impl Snapshot {
 /// The services that are followed.
 #[derive(Debug)]
 pub(crate) struct Hub {
-    services: Mutex<BTreeMap<String, Weak<Shared>>>,
+    services: Mutex<BTreeMap<String, Weak<SharedService>>>,
     pub(crate) reports: Reports,
 }
 
 /// What the subscriptions to one service share. Its task ends with it.
 #[derive(Debug)]
-struct Shared {
+struct SharedService {
     hub: Arc<Hub>,
     service: String,
     snapshot: watch::Receiver<Arc<Snapshot>>,
@@ -109,7 +109,7 @@ struct Shared {
     task: AbortHandle,
 }
 
-impl Drop for Shared {
+impl Drop for SharedService {
     fn drop(&mut self) {
         self.task.abort();
         let mut services = self.hub.services.lock().unwrap_or_else(PoisonError::into_inner);
@@ -125,7 +125,7 @@ impl Hub {
         Arc::new(Self { services: Mutex::default(), reports: Reports::new(metrics) })
     }
 
-    /// Subscribes to one of the subscriber's services. Call [`Subscription::reach`] next.
+    /// Subscribes to one of the subscriber's services. Call [`Subscription::wait_for_revision`] next.
     pub(crate) fn subscribe(self: &Arc<Self>, service: &str, by: &Subscriber) -> Subscription {
         let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
         let shared = services.get(service).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -138,7 +138,7 @@ impl Hub {
                 hosts: Hosts::default(),
                 omitted: 0,
             };
-            let shared = Arc::new(Shared {
+            let shared = Arc::new(SharedService {
                 hub: Arc::clone(self),
                 service: service.to_owned(),
                 snapshot: publisher.snapshot.subscribe(),
@@ -156,14 +156,14 @@ impl Hub {
 /// One stream's interest in a service.
 #[derive(Debug)]
 pub(crate) struct Subscription {
-    shared: Arc<Shared>,
+    shared: Arc<SharedService>,
     snapshot: watch::Receiver<Arc<Snapshot>>,
 }
 
 impl Subscription {
     /// Waits until the snapshot has all changes up to a revision that this node has applied. A client
     /// that comes from another node must not get an older state.
-    pub(crate) async fn reach(&self, revision: u64) -> Result<(), Refusal> {
+    pub(crate) async fn wait_for_revision(&self, revision: u64) -> Result<(), Refusal> {
         let mut reads = self.shared.read.clone();
         loop {
             let read = *reads.borrow_and_update();
@@ -217,7 +217,7 @@ impl Publisher {
                     return;
                 }
             };
-            let (revision, pause) = (state.revision, began.elapsed().max(PAUSE_MIN));
+            let (revision, pause) = (state.revision, began.elapsed().max(READ_INTERVAL_MIN));
             let names: BTreeSet<&str> =
                 state.instances.iter().filter_map(endpoints::host_name).collect();
             self.hosts.follow(names, &self.wake).await;

@@ -23,8 +23,8 @@ use crate::{
 use quorate_api::{Api, Class, Kind, Operation, Permission::Public};
 use quorate_health::Health;
 use quorate_listener::{
-    Answer, Handler, Listener, Protocol, Protos, Reporters, Requests, Responses, Services, parts,
-    rows, streamed,
+    Handler, Listener, Protocol, Protos, Reporters, Requests, ResponseFuture, Responses, Services,
+    parts, rows, streamed,
 };
 use quorate_net::Caller;
 use quorate_proto::status::from_refusal;
@@ -34,7 +34,7 @@ use quorate_types::Duration;
 pub const TOKEN_FIELD: &str = "quorate.token";
 
 /// How long a stream may be open without a request, and so without a credential.
-const FIRST_REQUEST_LIMIT: Duration = Duration::from_secs(10);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest request, in bytes.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
@@ -88,7 +88,7 @@ impl Handler for Frontend {
         false
     }
 
-    fn call(&self, connection: Caller, request: http::Request<Body>) -> Answer {
+    fn call(&self, connection: Caller, request: http::Request<Body>) -> ResponseFuture {
         self.requests.call(connection, request)
     }
 }
@@ -107,9 +107,9 @@ impl AggregatedDiscoveryService for Ads {
         request: Request<Streaming<DiscoveryRequest>>,
     ) -> Result<Response<Self::StreamAggregatedResourcesStream>, Status> {
         let (call, mut requests) = parts(request);
-        let first = timeout(FIRST_REQUEST_LIMIT, requests.message()).await.unwrap_or(Ok(None));
+        let first = timeout(FIRST_REQUEST_TIMEOUT, requests.message()).await.unwrap_or(Ok(None));
         let Some(mut first) = first? else {
-            let message = format!("the stream had no request within {FIRST_REQUEST_LIMIT:?}");
+            let message = format!("the stream had no request within {FIRST_REQUEST_TIMEOUT:?}");
             return Err(Status::deadline_exceeded(message));
         };
         let mut node = first.node.take().unwrap_or_default();

@@ -17,15 +17,15 @@ const TEXT_BYTES_MAX: usize = 1_000;
 #[derive(Debug)]
 pub(crate) struct Reports {
     metrics: Metrics,
-    rejections: Rate,
-    omissions: Rate,
+    rejections: LogRate,
+    omissions: LogRate,
 }
 
 /// The end of the period, and its lines so far.
 #[derive(Debug, Default)]
-struct Rate(Mutex<(Option<Instant>, u32)>);
+struct LogRate(Mutex<(Option<Instant>, u32)>);
 
-impl Rate {
+impl LogRate {
     fn admits(&self) -> bool {
         let now = Instant::now();
         let mut period = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -39,7 +39,7 @@ impl Rate {
 
 impl Reports {
     pub(crate) fn new(metrics: Metrics) -> Self {
-        Self { metrics, rejections: Rate::default(), omissions: Rate::default() }
+        Self { metrics, rejections: LogRate::default(), omissions: LogRate::default() }
     }
 
     /// A client has rejected a response.

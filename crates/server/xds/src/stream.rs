@@ -35,7 +35,7 @@ const RESPONSE_BYTES_MAX: usize = 3 << 20;
 /// After this many bytes, further assignments go into the next response.
 const ASSIGNMENTS_BYTES: usize = 512 << 10;
 /// How long new routes wait for a client to ask for their clusters.
-const SWITCH_LIMIT: Duration = Duration::from_secs(5);
+const ROUTE_SWITCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Session {
     subscriber: Subscriber,
@@ -135,7 +135,7 @@ impl Session {
             }
         }
         for subscription in self.services.values() {
-            subscription.reach(revision).await?;
+            subscription.wait_for_revision(revision).await?;
         }
         Ok(())
     }
@@ -161,7 +161,7 @@ impl Session {
             let has = |it: &Policy| cluster_names(&listener.service, it).iter().all(is_sent);
             let waits = !has(&next) && listener.policy.as_deref().is_some_and(has);
             let now = Instant::now();
-            if !waits || now >= *listener.switch_at.get_or_insert(now + SWITCH_LIMIT) {
+            if !waits || now >= *listener.switch_at.get_or_insert(now + ROUTE_SWITCH_TIMEOUT) {
                 (listener.policy, listener.switch_at, listener.serial) = (Some(next), None, 0);
             }
         }

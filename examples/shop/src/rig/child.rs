@@ -32,7 +32,7 @@ pub(crate) const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_AFTER: Duration = Duration::from_millis(300);
 
 /// The settings of a client that is meant to meet faults.
-pub(crate) fn impatient(client: &Client) -> CoordinatorBuilder {
+pub(crate) fn with_short_timeouts(client: &Client) -> CoordinatorBuilder {
     Coordinator::builder(client).ttl(TTL).statement_timeout(STATEMENT_TIMEOUT)
 }
 
@@ -61,7 +61,7 @@ pub async fn place(id: &str, item: &str, step: &str) -> Result<()> {
     let (client, orders, stock) = connect()?;
     let halt = Halt::at(step)?;
     // With one branch after the other, a halt between them finds the second untouched.
-    let builder = impatient(&client).sequential().on_step(move |step, id| halt.reach(step, id));
+    let builder = with_short_timeouts(&client).sequential().on_step(move |step, id| halt.reach(step, id));
     let shop = open(&client, builder.build(), orders, stock).await?;
     let result = shop.place(id.parse()?, item.parse()?).await;
     shop.coordinator.close().await;

@@ -14,8 +14,8 @@ use tokio::time::timeout;
 
 use super::{
     books::{Books, Outcome},
-    child::{ROUND_INTERVAL, STATEMENT_TIMEOUT, impatient},
-    process::{PATIENCE, Process, eventually, output, pause},
+    child::{ROUND_INTERVAL, STATEMENT_TIMEOUT, with_short_timeouts},
+    process::{WAIT_TIMEOUT, Process, eventually, output, pause},
     system::{Halted, System},
 };
 use crate::{
@@ -160,7 +160,7 @@ pub async fn matrix(selection: Selection) -> Result<()> {
 
 async fn run_all(system: &mut System, selection: &Selection) -> Result<()> {
     let books = Rc::clone(&system.books);
-    let shop = system.shop(impatient(&books.client).build()).await?;
+    let shop = system.shop(with_short_timeouts(&books.client).build()).await?;
     let mut report = Report::default();
     let pace = Cell::new(Some(PACE));
     let faults = async {
@@ -199,7 +199,7 @@ async fn load(shop: &Shop, books: &Books, pace: &Cell<Option<Duration>>) {
     while let Some(interval) = pace.get() {
         let (id, item) = books.ledger.next_order();
         // A statement can wait for the locks of a branch that a failed case has left prepared.
-        let outcome = match timeout(PATIENCE, shop.place(id, item)).await {
+        let outcome = match timeout(WAIT_TIMEOUT, shop.place(id, item)).await {
             Ok(Ok(())) => Outcome::Placed,
             Ok(Err(error)) if !is_unknown(&error) => Outcome::Aborted,
             _ => Outcome::Unknown,

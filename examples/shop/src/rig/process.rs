@@ -12,7 +12,7 @@ use tokio::{
 use crate::Result;
 
 /// The limit of each wait. It is long, because a busy machine must not fail a check.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time between two attempts of [`eventually`].
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -71,9 +71,9 @@ impl Process {
 
     /// The next line that the process prints.
     pub(crate) async fn receive(&mut self) -> Result<String> {
-        match timeout(PATIENCE, self.output.next_line()).await {
+        match timeout(WAIT_TIMEOUT, self.output.next_line()).await {
             Ok(line) => Ok(line?.ok_or("the process has ended without an answer")?),
-            Err(_) => Err(format!("the process printed nothing for {PATIENCE:?}").into()),
+            Err(_) => Err(format!("the process printed nothing for {WAIT_TIMEOUT:?}").into()),
         }
     }
 
@@ -88,8 +88,8 @@ impl Process {
 
 /// Runs a command to its end, and returns its standard output. It fails if the command does.
 pub(crate) async fn output(command: &mut Command) -> Result<String> {
-    let Ok(ended) = timeout(PATIENCE, command.kill_on_drop(true).output()).await else {
-        return Err(format!("{} did not end within {PATIENCE:?}", describe(command)).into());
+    let Ok(ended) = timeout(WAIT_TIMEOUT, command.kill_on_drop(true).output()).await else {
+        return Err(format!("{} did not end within {WAIT_TIMEOUT:?}", describe(command)).into());
     };
     let ended = ended.map_err(|error| cannot_start(command, &error))?;
     if !ended.status.success() {
@@ -110,9 +110,9 @@ fn describe(command: &Command) -> String {
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
-/// Repeats `attempt` until it succeeds. After [`PATIENCE`], it returns the last error.
+/// Repeats `attempt` until it succeeds. After [`WAIT_TIMEOUT`], it returns the last error.
 pub(crate) async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut last = String::from("no answer");
     while Instant::now() < deadline {
         match timeout_at(deadline, attempt()).await {
@@ -122,7 +122,7 @@ pub(crate) async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -
         }
         pause(POLL_INTERVAL).await;
     }
-    Err(format!("after {PATIENCE:?}: {last}").into())
+    Err(format!("after {WAIT_TIMEOUT:?}: {last}").into())
 }
 
 /// Lets time pass.

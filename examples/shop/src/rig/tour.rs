@@ -11,7 +11,7 @@ use tokio::{net::TcpListener, time::timeout};
 
 use super::{
     books::{Books, Outcome},
-    process::{PATIENCE, Process, eventually, output},
+    process::{WAIT_TIMEOUT, Process, eventually, output},
     system::{Halted, System},
 };
 use crate::{
@@ -101,8 +101,8 @@ async fn ship(system: &System, ids: &[i64]) -> Result<Vec<i64>> {
     let mut shipped = Vec::new();
     for &order in ids {
         let id = format!("ship-{order}");
-        let ended = timeout(PATIENCE, sagas.wait(&id)).await;
-        let ended = ended.map_err(|_| format!("saga {id} did not end within {PATIENCE:?}"))??;
+        let ended = timeout(WAIT_TIMEOUT, sagas.wait(&id)).await;
+        let ended = ended.map_err(|_| format!("saga {id} did not end within {WAIT_TIMEOUT:?}"))??;
         match (ended.state, is_deliverable(order)) {
             (quorate_saga::State::Completed, true) => shipped.push(order),
             (quorate_saga::State::Compensated, false) => {}

@@ -21,7 +21,7 @@ pub(super) struct Fetcher {
     /// How many deliveries `--limit` still allows.
     left: u64,
     /// The longest outage.
-    patience: Duration,
+    reconnect_timeout: Duration,
     is_established: bool,
 }
 
@@ -38,7 +38,7 @@ impl Fetcher {
             group: group.to_owned(),
             consumer: consumer.to_owned(),
             left: if limit == 0 { u64::MAX } else { limit },
-            patience: context.patient()?.patience(),
+            reconnect_timeout: context.waiting_client()?.patience(),
             is_established: false,
         })
     }
@@ -71,7 +71,7 @@ impl Fetcher {
                         say(&format!("cannot fetch events, retrying: {error}"));
                         Instant::now()
                     });
-                    if since.elapsed() > self.patience {
+                    if since.elapsed() > self.reconnect_timeout {
                         return Err(error.into());
                     }
                     sleep_until(Instant::now() + RETRY_INTERVAL).await;

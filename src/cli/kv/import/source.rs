@@ -154,7 +154,7 @@ pub(super) struct Source {
     /// The time limit of an attempt.
     timeout: Duration,
     /// How long a call is repeated once etcd has answered; a wrong address fails sooner.
-    patience: Duration,
+    reconnect_timeout: Duration,
     has_answered: Cell<bool>,
 }
 
@@ -182,7 +182,7 @@ impl Source {
             preferred: Cell::new(0),
             credential: RefCell::new(None),
             timeout: client.timeout(),
-            patience: client.patience(),
+            reconnect_timeout: client.patience(),
             has_answered: Cell::new(false),
         })
     }
@@ -273,7 +273,7 @@ impl Source {
                 return Err(error);
             }
             failures += 1;
-            let limit = if self.has_answered.get() { self.patience } else { self.timeout };
+            let limit = if self.has_answered.get() { self.reconnect_timeout } else { self.timeout };
             if failures >= self.addresses.len() && began.elapsed() >= limit {
                 return Err(error);
             }

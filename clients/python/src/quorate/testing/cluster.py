@@ -20,11 +20,11 @@ from ..errors import QuorateError
 
 T = TypeVar("T")
 
-_PATIENCE_SECONDS = 60
+_TIMEOUT_SECONDS = 60
 _CUT_SECONDS = 600
 
 
-def eventually(condition: Callable[[], T | None], timeout: float = _PATIENCE_SECONDS) -> T:
+def eventually(condition: Callable[[], T | None], timeout: float = _TIMEOUT_SECONDS) -> T:
     """Calls `condition` until its result is true, and returns that. Fails after `timeout` seconds."""
     deadline = time.monotonic() + timeout
     while not (result := condition()):
@@ -221,7 +221,7 @@ class Cluster:
             node.start()
             node.reconnect()
         for node in self.nodes:
-            with node.client(timeout=_PATIENCE_SECONDS) as client:
+            with node.client(timeout=_TIMEOUT_SECONDS) as client:
                 client.call(pb.kv.GetRetentionRequest())
 
     def _address(self) -> str:

@@ -124,9 +124,9 @@ impl Listener {
     }
 
     /// Checks the files a few times, so many days from now. Returns the results of the reloads.
-    fn look(&self, days: i64) -> Vec<bool> {
+    fn check_files(&self, days: i64) -> Vec<bool> {
         for _ in 0..4 {
-            self.tls.look(&self.seen, now() + Duration::days(days));
+            self.tls.check_files(&self.seen, now() + Duration::days(days));
         }
         std::mem::take(&mut self.seen.0.lock().unwrap().0)
     }
@@ -179,9 +179,13 @@ fn a_working_certificate_is_replaced_only_by_one_that_works() {
             let works = if kind == Kind::Peers { *for_peers } else { *for_clients };
             let listener = Listener::new(kind, &good, &top);
             let old = listener.tls.server();
-            assert_eq!(listener.write_pair(pair).look(0), [works], "{kind:?}: {what}");
+            assert_eq!(listener.write_pair(pair).check_files(0), [works], "{kind:?}: {what}");
             assert_eq!(Arc::ptr_eq(&listener.tls.server(), &old), !works, "{kind:?}: {what}");
-            assert_eq!(listener.write_pair(&leaf(|_| ())).look(0), [true], "{kind:?}: {what}");
+            assert_eq!(
+                listener.write_pair(&leaf(|_| ())).check_files(0),
+                [true],
+                "{kind:?}: {what}"
+            );
         }
     }
 }
@@ -199,7 +203,7 @@ fn a_certificate_for_a_load_balancer_is_renewed_but_keeps_a_name() {
         (|it| named(it, &[HOST]), true),
     ];
     for (index, (change, works)) in cases.into_iter().enumerate() {
-        assert_eq!(listener.write_pair(&sign(&ca, &[], change)).look(0), [works], "{index}");
+        assert_eq!(listener.write_pair(&sign(&ca, &[], change)).check_files(0), [works], "{index}");
     }
 }
 
@@ -219,7 +223,7 @@ fn working_cas_are_replaced_only_by_a_file_with_a_valid_ca() {
             ("torn", ca.pem() + &ca.pem()[..99], false),
         ] {
             let listener = Listener::new(kind, &pair, &ca);
-            assert_eq!(listener.write("ca", &text).look(0), [works], "{kind:?}: {what}");
+            assert_eq!(listener.write("ca", &text).check_files(0), [works], "{kind:?}: {what}");
         }
     }
 }
@@ -233,9 +237,13 @@ fn a_certificate_is_used_once_it_becomes_valid() {
     });
     for kind in KINDS {
         let listener = Listener::new(kind, &sign(&ca, &[], |_| ()), &ca);
-        assert_eq!(listener.write_pair(&early).look(0), [false], "{kind:?}: it is counted once");
+        assert_eq!(
+            listener.write_pair(&early).check_files(0),
+            [false],
+            "{kind:?}: it is counted once"
+        );
         assert_eq!(listener.years(), [4096, 4096]);
-        assert_eq!(listener.look(2), [true], "{kind:?}");
+        assert_eq!(listener.check_files(2), [true], "{kind:?}");
         assert_eq!(listener.years(), [3000, 4096]);
     }
 }
@@ -249,7 +257,7 @@ fn files_that_arrive_one_by_one_are_in_use_at_the_end() {
         for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
             let listener = Listener::new(kind, &sign(&old, &[], |_| ()), &old);
             for (file, text) in order.map(|index| &files[index]) {
-                listener.write(file, text).look(0);
+                listener.write(file, text).check_files(0);
             }
             assert_eq!(listener.years(), [3000, 3000], "{kind:?}: {order:?}");
         }
@@ -261,10 +269,10 @@ fn an_invalid_file_does_not_hold_back_a_valid_one() {
     let ca = root("root", |_| ());
     for kind in KINDS {
         let listener = Listener::new(kind, &sign(&ca, &[], |_| ()), &ca);
-        listener.write("ca", "spoilt").write_pair(&sign(&ca, &[], UNTIL_3000)).look(0);
+        listener.write("ca", "spoilt").write_pair(&sign(&ca, &[], UNTIL_3000)).check_files(0);
         assert_eq!(listener.years(), [3000, 4096], "{kind:?}");
         let both = ca.pem() + &root("new", UNTIL_3000).pem();
-        listener.write("key", "spoilt").write("ca", &both).look(0);
+        listener.write("key", "spoilt").write("ca", &both).check_files(0);
         assert_eq!(listener.years(), [3000, 3000], "{kind:?}");
     }
 }
@@ -275,11 +283,11 @@ fn a_ca_is_trusted_once_the_other_listener_has_dropped_it() {
     let peers = Listener::new(Kind::Peers, &sign(&first, &[], |_| ()), &first);
     let clients = Listener::new(Kind::Clients, &sign(&second, &[], |_| ()), &second);
     Tls::keep_apart(&peers.tls, &clients.tls).unwrap();
-    assert_eq!(clients.write("ca", &first.pem()).look(0), [false]);
+    assert_eq!(clients.write("ca", &first.pem()).check_files(0), [false]);
     let third = root("third", |_| ());
     assert_eq!(
-        peers.write("ca", &third.pem()).write_pair(&sign(&third, &[], |_| ())).look(0),
+        peers.write("ca", &third.pem()).write_pair(&sign(&third, &[], |_| ())).check_files(0),
         [true]
     );
-    assert_eq!((clients.look(0), clients.years()), (vec![true], [4096, 3000]));
+    assert_eq!((clients.check_files(0), clients.years()), (vec![true], [4096, 3000]));
 }

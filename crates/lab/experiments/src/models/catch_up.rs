@@ -84,7 +84,7 @@ impl CatchUp {
             scene.card(CLIENT, "client", "client", &[]);
             scene.chart("Applied", "index", &lines);
         }
-        let finding = judge(&mut scene, &leader.machine, &follower);
+        let finding = evaluate(&mut scene, &leader.machine, &follower);
         scene.conclude("replicas-agree", finding)
     }
 
@@ -132,7 +132,7 @@ fn install(mut delta: Delta, follower: &mut Machine) {
     *follower = Machine::open(store, MachineConfig::default()).expect(IN_MEMORY);
 }
 
-fn judge(scene: &mut Recorder, leader: &Machine, follower: &Machine) -> Finding {
+fn evaluate(scene: &mut Recorder, leader: &Machine, follower: &Machine) -> Finding {
     let (right, found) = (keys(leader), keys(follower));
     let (index, hashes) = (follower.head().index, [hash(leader), hash(follower)]);
     let differs = found.keys().chain(right.keys()).filter(|key| found.get(*key) != right.get(*key));

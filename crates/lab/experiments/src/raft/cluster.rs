@@ -135,8 +135,8 @@ impl<'a> Cluster<'a> {
         }
         let due: Vec<Packet> = self.packets.extract_if(.., |packet| packet.due <= now).collect();
         due.into_iter().for_each(|packet| self.arrive(packet));
-        let patience = self.settings.patience_ms;
-        self.clients.give_up(&mut self.scene, "timeout", |open| now - open.since >= patience);
+        let timeout_ms = self.settings.patience_ms;
+        self.clients.give_up(&mut self.scene, "timeout", |open| now - open.since >= timeout_ms);
         let Some(interval) = self.load_ms else { return };
         if now.is_multiple_of(interval) {
             let node = self.leader().or(self.members.keys().next().copied()).unwrap_or(1);

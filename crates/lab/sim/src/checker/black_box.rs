@@ -29,27 +29,27 @@ pub fn black_box(history: &History, budget: &mut Budget<'_>) -> Report {
         Ok(ops) => ops,
         Err(malformed) => return Report::malformed(malformed.line, malformed.message),
     };
-    let mut judged = Judged::default();
+    let mut results = Findings::default();
     let spent_before = budget.spent();
     for (name, part) in split(&ops) {
         match part.kind {
-            Kind::Register => judged.judge::<Register>(name, &part.ops, budget),
-            Kind::Keys => judged.judge::<Keys>(name, &part.ops, budget),
-            Kind::Lock => judged.judge::<Lock>(name, &part.ops, budget),
-            Kind::Guard => judged.judge::<Guard>(name, &part.ops, budget),
-            Kind::Queue => judged.judge::<Queue>(name, &part.ops, budget),
-            Kind::Service => judged.judge::<Service>(name, &part.ops, budget),
-            Kind::Stream => judged.judge::<Stream>(name, &part.ops, budget),
+            Kind::Register => results.check_part::<Register>(name, &part.ops, budget),
+            Kind::Keys => results.check_part::<Keys>(name, &part.ops, budget),
+            Kind::Lock => results.check_part::<Lock>(name, &part.ops, budget),
+            Kind::Guard => results.check_part::<Guard>(name, &part.ops, budget),
+            Kind::Queue => results.check_part::<Queue>(name, &part.ops, budget),
+            Kind::Service => results.check_part::<Service>(name, &part.ops, budget),
+            Kind::Stream => results.check_part::<Stream>(name, &part.ops, budget),
             Kind::AllStreams => {
                 let (model, entries) = Stream::read_by(&part.ops, true);
-                judged.search(name, &part.ops, &model, &entries, budget);
+                results.search(name, &part.ops, &model, &entries, budget);
             }
         }
     }
     let mut counts = Counts::of(&ops);
     counts.steps = budget.spent() - spent_before;
-    judged.findings.sort_by_key(|finding| finding.line);
-    Report::new(judged.findings, judged.parts, counts)
+    results.findings.sort_by_key(|finding| finding.line);
+    Report::new(results.findings, results.parts, counts)
 }
 
 impl Counts {
@@ -68,13 +68,13 @@ impl Counts {
 }
 
 #[derive(Default)]
-struct Judged {
+struct Findings {
     findings: Vec<Finding>,
     parts: Vec<Part>,
 }
 
-impl Judged {
-    fn judge<M: Model>(&mut self, name: String, ops: &[&Op<'_>], budget: &mut Budget<'_>) {
+impl Findings {
+    fn check_part<M: Model>(&mut self, name: String, ops: &[&Op<'_>], budget: &mut Budget<'_>) {
         let (model, entries) = M::read(ops);
         self.search(name, ops, &model, &entries, budget);
     }

@@ -478,7 +478,7 @@ fn histories_of_a_service_without_faults_are_legal() {
 }
 
 #[test]
-fn the_black_box_judges_many_clients_at_once_within_few_steps() {
+fn the_black_box_checks_many_clients_at_once_within_few_steps() {
     let history = legal_history(&[Family::Keys], 16, 800, 1);
     let searched = black_box(&history, &mut Budget::steps(2_000_000));
     assert_eq!(searched.verdict, Verdict::Legal, "{:#?}", searched.parts);

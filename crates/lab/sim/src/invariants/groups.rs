@@ -332,7 +332,7 @@ fn is_after(versions: &BTreeMap<String, u64>, event: &RecordedEvent) -> bool {
 
 impl Model {
     /// Whether the event is one of the group's, and is not settled.
-    fn owes(&self, event: &RecordedEvent) -> bool {
+    fn must_deliver(&self, event: &RecordedEvent) -> bool {
         let Group { stream, filters, .. } = &self.settings;
         let place = if stream.is_empty() { event.position } else { event.version };
         (stream.is_empty() || *stream == event.stream)
@@ -404,9 +404,11 @@ impl Model {
         for delivery in &given.deliveries {
             let (at, event) = (delivery.position, &log.events[&delivery.position]);
             let is_free = !self.is_held(at, now) && !self.is_parked(at, now);
-            require(self.owes(event) && log.is_kept(event) && is_free, "group-once", || {
-                format!("{name} delivers event {at} after {:?}", self.given.get(&at))
-            })?;
+            require(
+                self.must_deliver(event) && log.is_kept(event) && is_free,
+                "group-once",
+                || format!("{name} delivers event {at} after {:?}", self.given.get(&at)),
+            )?;
             let is_shared =
                 self.given.values().any(|last| last.due > Some(now) && last.consumer != consumer);
             require(
@@ -417,7 +419,7 @@ impl Model {
             // A replayed event waits for the current one of its key.
             let open = log.events.range(..at).find(|(position, earlier)| {
                 self.is_ordered(earlier, event)
-                    && self.owes(earlier)
+                    && self.must_deliver(earlier)
                     && log.is_kept(earlier)
                     && !self.is_parked(**position, now)
                     && !self.given.get(position).is_some_and(|last| last.was_replayed)
@@ -522,7 +524,7 @@ impl Model {
         let mut compacted = 0;
         // They are in flight, unless an erasure has made them missed.
         let mut erased = 0;
-        for (&at, event) in log.events.iter().filter(|(_, event)| self.owes(event)) {
+        for (&at, event) in log.events.iter().filter(|(_, event)| self.must_deliver(event)) {
             if log.is_compacted(at) && !self.is_held(at, now) {
                 compacted += 1;
             } else if !log.is_kept(event) && !self.is_held(at, now) {

@@ -30,7 +30,7 @@ macro_rules! planted {
 
 planted! {
     a_comparison_that_needs_no_grant: CompareNeedsNoGrant by "needs-cover-rows";
-    an_event_whose_stream_is_not_judged: EventStreamNotJudged by "needs-cover-rows";
+    an_event_whose_stream_is_not_authorized: EventStreamNotAuthorized by "needs-cover-rows";
     rights_that_outlive_their_revocation: RevokedRightsKept by "verdict-of-the-model" | "session-of-its-user" | "audit-once" | "usage-equals-recount";
     a_session_that_any_user_can_use: ForeignSessionUsable by "session-of-its-user";
     a_replaced_value_that_is_still_counted: ReplacedValueCounted by "usage-equals-recount";

@@ -34,7 +34,7 @@ use super::{
 };
 
 /// How long calls of a node wait for a leader.
-const PATIENCE: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum limit for unapplied entries, in bytes: about ten entries.
 const UNAPPLIED_BYTES_MIN: usize = 2_000;
 /// The pause before a process that could not start is started again.
@@ -332,7 +332,7 @@ fn replica_config(
         },
         boot: me.rng.next_u64(),
         support: me.support,
-        patience: PATIENCE,
+        leader_timeout: LEADER_TIMEOUT,
         retained_log_bytes: settings.retained_log_bytes,
         persist_bytes: settings.retained_log_bytes / 4,
         stored_log_bytes: settings.stored_log_bytes,

@@ -73,7 +73,7 @@ impl World {
                 }
             }
             Phase::Settling { since } => {
-                let open = self.open_ends();
+                let open = self.unfinished_calls();
                 let agree = self.agree();
                 let bound = if agree { self.bound_to_ended_sessions() } else { Vec::new() };
                 if agree && self.damaged_node_leads() {
@@ -194,11 +194,11 @@ impl World {
     }
 
     /// The calls that nodes have not answered.
-    fn open_ends(&self) -> Vec<String> {
+    fn unfinished_calls(&self) -> Vec<String> {
         let running = self.nodes.iter().enumerate();
         let running = running.filter_map(|(at, node)| Some((at, node.process.as_ref()?)));
         let ends = running.flat_map(|(at, process)| {
-            let ends = process.replica.open_ends().into_iter();
+            let ends = process.replica.unfinished_calls().into_iter();
             ends.map(move |end| format!("n{} has {end}", at + 1))
         });
         ends.collect()

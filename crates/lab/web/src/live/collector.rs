@@ -24,7 +24,7 @@ use quorate_proto::cluster::v1::{Member, ObserveRequest, ObserveResponse, Status
 use quorate_timeline::{Note, What};
 
 /// The time limit of a call.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long sampling continues without subscribers, so that a page that reloads keeps its history.
 const LINGER: Duration = Duration::from_secs(30);
@@ -84,7 +84,7 @@ fn into_interval(ms: f64) -> Duration {
 
 /// Samples the node at one address.
 async fn sample(shared: Arc<Shared>, address: String) {
-    let Ok(client) = shared.client.with_timeout(PATIENCE).at(&address) else { return };
+    let Ok(client) = shared.client.with_timeout(CALL_TIMEOUT).at(&address) else { return };
     let mut is_explained = shared.is_lab;
     let mut is_confirming = false;
     loop {

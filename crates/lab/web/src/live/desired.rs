@@ -51,7 +51,7 @@ pub(super) struct DesiredFaults {
     last: u64,
     entries: BTreeMap<u64, Entry>,
     /// The nodes that must be killed once, however short their fault is.
-    owed_kills: BTreeSet<u64>,
+    pending_kills: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl DesiredFaults {
             tags: quorate_runtime::seed(),
             last: 0,
             entries: BTreeMap::new(),
-            owed_kills: BTreeSet::new(),
+            pending_kills: BTreeSet::new(),
         }
     }
 
@@ -91,7 +91,7 @@ impl DesiredFaults {
             for_ms = for_ms.min(RESTART_MS);
         }
         if let FaultKind::Kill { node } | FaultKind::Restart { node } = kind {
-            self.owed_kills.insert(node);
+            self.pending_kills.insert(node);
         }
         Ok(self.begin(kind.shown(members), Some(kind), Duration::from_millis(for_ms)).shown.id)
     }
@@ -125,9 +125,9 @@ impl DesiredFaults {
 
     /// The processes that must not run now. The caller carries this out.
     pub(super) fn take_demands(&mut self) -> BTreeMap<u64, Process> {
-        let owed = std::mem::take(&mut self.owed_kills);
+        let pending = std::mem::take(&mut self.pending_kills);
         let mut demands: BTreeMap<_, _> =
-            owed.into_iter().map(|node| (node, Process::Killed)).collect();
+            pending.into_iter().map(|node| (node, Process::Killed)).collect();
         for (_, kind) in self.active() {
             let (node, state) = match kind {
                 FaultKind::Kill { node } | FaultKind::Restart { node } => (node, Process::Killed),

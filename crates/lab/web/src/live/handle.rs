@@ -21,7 +21,7 @@ use super::{
 use quorate_client::Client;
 
 /// How long a request waits for the nodes. They still follow it afterwards.
-const PATIENCE: Duration = Duration::from_secs(5);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a lab adds to observation.
 #[derive(Clone, Debug)]
@@ -94,9 +94,11 @@ impl Live {
         }
         let members = || lock(&self.shared.picture).members();
         // Just after the start, no node has been sampled yet.
-        let _ =
-            timeout(PATIENCE, self.shared.followed.subscribe().wait_for(|_| !members().is_empty()))
-                .await;
+        let _ = timeout(
+            APPLY_TIMEOUT,
+            self.shared.followed.subscribe().wait_for(|_| !members().is_empty()),
+        )
+        .await;
         let members = members();
         let id = lock(&self.shared.desired).add(request, &members)?;
         self.publish().await;
@@ -174,6 +176,6 @@ impl Live {
             let mut all = picture.responding().chain(self.has_processes.then_some(PROCESSES));
             all.all(|node| followed.get(&node) >= Some(&edition))
         });
-        let _ = timeout(PATIENCE, done).await;
+        let _ = timeout(APPLY_TIMEOUT, done).await;
     }
 }

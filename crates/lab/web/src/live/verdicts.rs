@@ -35,7 +35,7 @@ const fn guarantee(call: &Call) -> usize {
 
 /// What is known of one guarantee.
 #[derive(Debug, Default)]
-pub(super) struct Judged {
+pub(super) struct Checked {
     answered: u64,
     unknown: u64,
     pub(super) is_proven: bool,
@@ -44,8 +44,11 @@ pub(super) struct Judged {
 }
 
 /// Checks a round. `point_at` converts the number of an operation to its id on the page.
-pub(super) fn judge(mut history: History, point_at: impl Fn(&History, u64) -> u64) -> [Judged; 4] {
-    let mut judged: [Judged; 4] = Default::default();
+pub(super) fn check_round(
+    mut history: History,
+    point_at: impl Fn(&History, u64) -> u64,
+) -> [Checked; 4] {
+    let mut checked: [Checked; 4] = Default::default();
     let mut calls = BTreeMap::new();
     for line in &mut history.lines {
         match line {
@@ -53,11 +56,11 @@ pub(super) fn judge(mut history: History, point_at: impl Fn(&History, u64) -> u6
                 calls.insert(*id, guarantee(call));
             }
             Line::Return { id, outcome: Outcome::Ok(answer), .. } => {
-                judged[calls[id]].answered += 1;
+                checked[calls[id]].answered += 1;
                 count_positions_in_stream(answer);
             }
             Line::Return { id, outcome: Outcome::Unknown { .. }, .. } => {
-                judged[calls[id]].unknown += 1
+                checked[calls[id]].unknown += 1
             }
             _ => {}
         }
@@ -69,19 +72,19 @@ pub(super) fn judge(mut history: History, point_at: impl Fn(&History, u64) -> u6
             _ if finding.rule.starts_with("event") => 2,
             op => op.map_or(0, |op| calls[&op]),
         };
-        judged[at].violation.get_or_insert_with(|| {
+        checked[at].violation.get_or_insert_with(|| {
             (
                 format!("{} ({})", finding.message, finding.rule),
                 finding.op.map(|op| point_at(&history, op)),
             )
         });
     }
-    for (judged, (prefix, _)) in judged.iter_mut().zip(GUARANTEES) {
+    for (checked, (prefix, _)) in checked.iter_mut().zip(GUARANTEES) {
         let parts = report.parts.iter().filter(|part| part.name.starts_with(prefix));
         let worst = parts.map(|part| part.verdict).max();
-        judged.is_proven = judged.answered == 0 || worst == Some(checker::Verdict::Legal);
+        checked.is_proven = checked.answered == 0 || worst == Some(checker::Verdict::Legal);
     }
-    judged
+    checked
 }
 
 /// The checkers demand positions without gaps, but other clients and rounds append too. A round has
@@ -98,7 +101,7 @@ fn count_positions_in_stream(answer: &mut Answer) {
 #[derive(Debug)]
 pub(super) struct Verdicts {
     feed: Arc<Feed>,
-    totals: [Judged; 4],
+    totals: [Checked; 4],
     /// The number of rounds that wait for the cluster.
     waiting: usize,
     /// Whether no operation of the last round was answered.
@@ -108,7 +111,7 @@ pub(super) struct Verdicts {
 
 impl Verdicts {
     pub(super) fn new(feed: Arc<Feed>) -> Self {
-        let totals = GUARANTEES.map(|_| Judged { is_proven: true, ..Judged::default() });
+        let totals = GUARANTEES.map(|_| Checked { is_proven: true, ..Checked::default() });
         Self { feed, totals, waiting: 0, is_silent: false, shown: Default::default() }
     }
 
@@ -118,14 +121,14 @@ impl Verdicts {
         self.show();
     }
 
-    pub(super) fn add(&mut self, round: [Judged; 4], has_waited: bool) {
+    pub(super) fn add(&mut self, round: [Checked; 4], has_waited: bool) {
         self.waiting -= usize::from(has_waited);
-        self.is_silent = round.iter().all(|judged| judged.answered == 0);
-        for (total, judged) in self.totals.iter_mut().zip(round) {
-            total.answered += judged.answered;
-            total.unknown += judged.unknown;
-            total.is_proven &= judged.is_proven;
-            total.violation = total.violation.take().or(judged.violation);
+        self.is_silent = round.iter().all(|checked| checked.answered == 0);
+        for (total, checked) in self.totals.iter_mut().zip(round) {
+            total.answered += checked.answered;
+            total.unknown += checked.unknown;
+            total.is_proven &= checked.is_proven;
+            total.violation = total.violation.take().or(checked.violation);
         }
         self.show();
     }
@@ -133,7 +136,7 @@ impl Verdicts {
     /// Emits the verdicts that have changed.
     pub(super) fn show(&mut self) {
         for ((total, shown), (_, rule)) in self.totals.iter().zip(&mut self.shown).zip(GUARANTEES) {
-            let Judged { answered, unknown, is_proven, violation } = total;
+            let Checked { answered, unknown, is_proven, violation } = total;
             let (held, text) = match violation {
                 Some((text, _)) => (Some(false), text.clone()),
                 None if !is_proven => (None, "the checkers could not prove a round legal".into()),
@@ -161,9 +164,9 @@ impl Verdicts {
 mod tests {
     use super::*;
 
-    fn round(name: &str) -> [Judged; 4] {
+    fn round(name: &str) -> [Checked; 4] {
         let path = format!("{}/../../../tests/histories/{name}.jsonl", env!("CARGO_MANIFEST_DIR"));
-        judge(History::read(&std::fs::read(path).unwrap()[..]).unwrap(), |_, op| op)
+        check_round(History::read(&std::fs::read(path).unwrap()[..]).unwrap(), |_, op| op)
     }
 
     #[test]

@@ -21,7 +21,7 @@ use super::{
     feed::lock,
     round::{Clients, Round},
     shared::{INTERVAL, Shared},
-    verdicts::{Verdicts, judge},
+    verdicts::{Verdicts, check_round},
 };
 use quorate_client::{Client, Error};
 use quorate_proto::{
@@ -112,13 +112,13 @@ async fn play(round: Arc<Round>, verdicts: Arc<Mutex<Verdicts>>) {
     };
     let is_complete = round.read_back(waits).await;
     let history = round.take_history();
-    let judged = tokio::task::spawn_blocking(move || {
-        judge(history, |history, op| round.point_at(history, op))
+    let checked = tokio::task::spawn_blocking(move || {
+        check_round(history, |history, op| round.point_at(history, op))
     });
     // If a checker panics, the round is undecided.
-    let mut judged = judged.await.unwrap_or_default();
-    judged.iter_mut().for_each(|it| it.is_proven &= is_complete);
-    lock(&verdicts).add(judged, has_waited);
+    let mut checked = checked.await.unwrap_or_default();
+    checked.iter_mut().for_each(|it| it.is_proven &= is_complete);
+    lock(&verdicts).add(checked, has_waited);
 }
 
 /// Deletes the keys and streams of the rounds before `before`. Locks and instances expire.

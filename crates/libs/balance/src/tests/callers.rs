@@ -97,7 +97,7 @@ fn cases() -> impl Iterator<Item = (BalancerBuilder, bool)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_impatient_caller_costs_the_others_nothing() {
+async fn a_caller_with_a_short_deadline_costs_the_others_nothing() {
     use Waits::{Cancels, Deadline};
     let callers =
         [(FAST, Deadline(15)), (FAST, Deadline(0)), (FAST, Cancels(15)), (SLOW, Deadline(15))];

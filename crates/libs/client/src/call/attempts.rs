@@ -23,10 +23,12 @@ use tonic::Status;
 use crate::{
     Client, Error,
     call::{
-        outcome::{Cause, Verdict, decide, settles_both},
+        outcome::{Cause, RetryDecision, decide, decides_both},
         raw,
     },
-    client::stack::{JUDGED_MIN, Node, judged_after, leave, unjudged},
+    client::stack::{
+        BREAKER_TIME_MIN, Node, breaker_bypass_wait, failure_threshold, release_permit,
+    },
 };
 use quorate_balance::Picked;
 use quorate_net::Fault;
@@ -40,16 +42,16 @@ use quorate_resilience::{
 use quorate_types::{Duration, Rng};
 
 /// A node counts as silent after this fraction of the call's remaining time.
-const SILENT_SHARE: u32 = 4;
+const HEDGE_DELAY_DIVISOR: u32 = 4;
 
 /// In this last fraction of a change's time, no attempt is started that might not complete.
-const MARGIN_SHARE: u32 = 8;
+const MARGIN_DIVISOR: u32 = 8;
 
 /// A waiting call that lasted this long was established, and its next outage is a new one.
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
 
 /// Decodes a response. An error counts as one of the node that sent it.
-type Take<'a> = dyn FnMut(Bytes) -> Result<(), Status> + Send + 'a;
+type DecodeResponse<'a> = dyn FnMut(Bytes) -> Result<(), Status> + Send + 'a;
 
 /// Encodes the request for an attempt.
 type Encode<'a> = dyn FnMut() -> Bytes + Send + 'a;
@@ -58,7 +60,7 @@ type Encode<'a> = dyn FnMut() -> Bytes + Send + 'a;
 pub(crate) type Wait<Q> = fn(&mut Q) -> Option<&mut prost_types::Duration>;
 
 /// A callback that gets the request of each attempt before it is sent.
-pub(crate) type Sending<'a, Q> = dyn FnMut(&Q) + Send + 'a;
+pub(crate) type OnAttempt<'a, Q> = dyn FnMut(&Q) + Send + 'a;
 
 /// The time limit of a call.
 #[derive(Clone, Copy, Debug)]
@@ -102,7 +104,7 @@ impl Client {
         limit: Limit,
         request: &mut Q,
         wait: Wait<Q>,
-        sending: &mut Sending<'_, Q>,
+        sending: &mut OnAttempt<'_, Q>,
     ) -> Result<Q::Response, Error> {
         let mut sent_at = None;
         let mut encode = || {
@@ -124,14 +126,14 @@ impl Client {
         limit: Limit,
         request: &mut Encode<'_>,
     ) -> Result<R, Error> {
-        let mut answer = R::default();
+        let mut response = R::default();
         let mut take = |encoded: Bytes| {
-            answer = R::decode(encoded)
+            response = R::decode(encoded)
                 .map_err(|error| Status::internal(format!("malformed response: {error}")))?;
             Ok(())
         };
         self.exchange(limit, method, request, &mut take).await?;
-        Ok(answer)
+        Ok(response)
     }
 
     /// Sends an encoded request until `take` accepts an encoded response.
@@ -142,7 +144,7 @@ impl Client {
         limit: Limit,
         method: Method,
         request: &'a mut Encode<'a>,
-        take: &'a mut Take<'a>,
+        take: &'a mut DecodeResponse<'a>,
     ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>> {
         Box::pin(self.attempts(limit, method, request, take))
     }
@@ -152,13 +154,13 @@ impl Client {
         limit: Limit,
         method: Method,
         encode: &mut Encode<'_>,
-        take: &mut Take<'_>,
+        take: &mut DecodeResponse<'_>,
     ) -> Result<(), Error> {
         self.retries.called();
         let mut attempts = Attempts::new(self, method.effect, limit);
         loop {
             let began = Instant::now();
-            let (place, node) = match self.place_and_node(&attempts).await {
+            let (permit, node) = match self.permit_and_node(&attempts).await {
                 Ok(found) => found,
                 Err(error) => {
                     attempts.failed(None, began, error).await?;
@@ -168,33 +170,39 @@ impl Client {
             let (started, request) = (Instant::now(), encode());
             let send_to = |node: &Picked, attempts: &Attempts<'_>| {
                 let message = self.message(request.clone(), attempts);
-                raw::unary(attempts.through(node.clone()), method, message)
+                raw::unary(attempts.with_layers(node.clone()), method, message)
             };
             let first = send_to(&node, &attempts);
-            let (at, answer) = match attempts.silence_max() {
+            let (at, response) = match attempts.hedge_delay() {
                 None => (node, first.await),
                 Some(silence) => {
                     let mut first = pin!(first);
                     match timeout(silence, &mut first).await {
-                        Ok(answer) => (node, answer),
-                        Err(_) => match self.another(&node, &attempts) {
+                        Ok(response) => (node, response),
+                        Err(_) => match self.pick_hedge_node(&node, &attempts) {
                             None => (node, first.await),
                             Some(other) => {
-                                if silence >= JUDGED_MIN / 2 {
+                                if silence >= BREAKER_TIME_MIN / 2 {
                                     node.is_silent(silence);
                                 }
                                 let second = pin!(send_to(&other, &attempts));
-                                attempts.sooner((node, first), (other, second), silence).await
+                                attempts
+                                    .first_decisive_response(
+                                        (node, first),
+                                        (other, second),
+                                        silence,
+                                    )
+                                    .await
                             }
                         },
                     }
                 }
             };
-            leave(place, &answer);
-            match answer {
-                Ok(answer) => {
-                    self.router.heard(answer.metadata());
-                    match take(answer.into_inner()) {
+            release_permit(permit, &response);
+            match response {
+                Ok(response) => {
+                    self.router.record_leader(response.metadata());
+                    match take(response.into_inner()) {
                         Ok(()) => return Ok(()),
                         Err(status) => {
                             attempts.failed(Some(at.address()), started, status.into()).await?;
@@ -202,7 +210,7 @@ impl Client {
                     }
                 }
                 Err(status) => {
-                    self.router.heard(status.metadata());
+                    self.router.record_leader(status.metadata());
                     attempts.failed(Some(at.address()), started, status.into()).await?;
                 }
             }
@@ -210,15 +218,15 @@ impl Client {
     }
 
     /// The permit of an attempt in the concurrency limit, if it needs one, and its node.
-    async fn place_and_node(
+    async fn permit_and_node(
         &self,
         attempts: &Attempts<'_>,
     ) -> Result<(Option<Permit>, Picked), Error> {
-        let place = match attempts.limit {
-            Limit::Within(_) => self.stack.place(attempts.deadline).await?,
+        let permit = match attempts.limit {
+            Limit::Within(_) => self.stack.acquire_permit(attempts.deadline).await?,
             Limit::Waiting(_) | Limit::Outage { .. } => None,
         };
-        Ok((place, self.pick(attempts).await?))
+        Ok((permit, self.pick(attempts).await?))
     }
 
     fn message(&self, request: Bytes, attempts: &Attempts<'_>) -> tonic::Request<Bytes> {
@@ -229,8 +237,8 @@ impl Client {
         if let (Limit::Within(_), Some(left)) = (attempts.limit, attempts.left()) {
             // An attempt that is abandoned after this time without any response from its node counts
             // as a failure.
-            if left >= JUDGED_MIN {
-                let limit = judged_after(attempts.silence_max().unwrap_or(left));
+            if left >= BREAKER_TIME_MIN {
+                let limit = failure_threshold(attempts.hedge_delay().unwrap_or(left));
                 message.extensions_mut().insert(TimeLimit { limit, is_deadline: true });
             }
             // Only a read may outlast its caller, to find out whether its node hangs.
@@ -246,7 +254,7 @@ impl Client {
     }
 
     /// Another available node for a hedged attempt, if the budget allows it.
-    fn another(&self, node: &Picked, attempts: &Attempts<'_>) -> Option<Picked> {
+    fn pick_hedge_node(&self, node: &Picked, attempts: &Attempts<'_>) -> Option<Picked> {
         let mut avoid = self.stack.refusing();
         avoid.push(Arc::clone(node.shared_address()));
         let useless = avoid.len();
@@ -270,7 +278,7 @@ impl Client {
         }
         let picking = self.router.pick(attempts.effect, &avoid);
         let began = Instant::now();
-        let picked = timeout_at(attempts.gives_up_at(began), picking).await;
+        let picked = timeout_at(attempts.fails_at(began), picking).await;
         let picked = picked.map_err(|_| Error::connecting(began.elapsed()))?;
         let picked = picked?.intercepted(&self.interceptors);
         Ok(picked.for_attempt(attempts.failures.saturating_add(1)))
@@ -323,12 +331,12 @@ impl<'a> Attempts<'a> {
             failures_max,
             failed_at: Vec::new(),
             permanent_failures: 0,
-            pauses: new_pauses(client),
+            pauses: new_backoff(client),
         }
     }
 
     /// The time at which the call fails, or an outage that has lasted at least since `began`.
-    fn gives_up_at(&self, began: Instant) -> Instant {
+    fn fails_at(&self, began: Instant) -> Instant {
         match self.limit {
             Limit::Within(_) | Limit::Waiting(_) => {
                 self.deadline.expect("a call within a span has a deadline")
@@ -346,41 +354,41 @@ impl<'a> Attempts<'a> {
     }
 
     /// A chosen node, wrapped in the layers of this call.
-    fn through(&self, node: Picked) -> Node {
+    fn with_layers(&self, node: Picked) -> Node {
         match self.limit {
-            Limit::Within(_) => self.client.stack.judged(node, self.left()),
+            Limit::Within(_) => self.client.stack.with_breaker(node, self.left()),
             Limit::Waiting(_) | Limit::Outage { .. } => Node::Right(node),
         }
     }
 
     /// After how long without a response another node is asked too. `None` if that could do harm,
     /// or if the call is expected to wait.
-    fn silence_max(&self) -> Option<Duration> {
+    fn hedge_delay(&self) -> Option<Duration> {
         let may_repeat = matches!(self.limit, Limit::Within(_)) && self.effect != Effect::Once;
         let may_repeat = may_repeat && self.client.stack.hedges();
-        self.left().filter(|_| may_repeat).map(|left| left / SILENT_SHARE)
+        self.left().filter(|_| may_repeat).map(|left| left / HEDGE_DELAY_DIVISOR)
     }
 
     /// The first response that decides the call. If the first response does not, the other node has
     /// this much time left: it may stay silent until the end of the call, while further nodes could
     /// be asked.
-    async fn sooner<R>(
+    async fn first_decisive_response<R>(
         &mut self,
         (first_at, mut first): (Picked, Pin<&mut impl Future<Output = Result<R, Status>>>),
         (second_at, mut second): (Picked, Pin<&mut impl Future<Output = Result<R, Status>>>),
         silence: Duration,
     ) -> (Picked, Result<R, Status>) {
-        let (first_is_sooner, answer) = tokio::select! {
+        let (first_responded, answer) = tokio::select! {
             biased;
             answer = &mut first => (true, answer),
             answer = &mut second => (false, answer),
         };
         let (at, other_at) =
-            if first_is_sooner { (first_at, second_at) } else { (second_at, first_at) };
+            if first_responded { (first_at, second_at) } else { (second_at, first_at) };
         let Err(status) = answer else { return (at, answer) };
         let error = Error::from(status.clone());
-        if !settles_both(self.effect, &error) {
-            let other = async { if first_is_sooner { second.await } else { first.await } };
+        if !decides_both(self.effect, &error) {
+            let other = async { if first_responded { second.await } else { first.await } };
             if let Ok(answer) = timeout(silence, other).await {
                 self.in_doubt |= error.outcome_unknown();
                 return (other_at, answer);
@@ -405,13 +413,13 @@ impl<'a> Attempts<'a> {
         if self.client.has_newer_token(&error, started) {
             error = error.into_transient();
         }
-        let verdict = decide(self.effect, self.in_doubt, Cause::Failed, &error);
+        let decision = decide(self.effect, self.in_doubt, Cause::Failed, &error);
         self.in_doubt |= error.outcome_unknown();
-        match verdict {
-            Verdict::Retry => {}
-            Verdict::Fail => return Err(error),
-            Verdict::Unknown => return Err(error.into_unknown()),
-            Verdict::Expired => return Err(self.expired()),
+        match decision {
+            RetryDecision::Retry => {}
+            RetryDecision::Fail => return Err(error),
+            RetryDecision::Unknown => return Err(error.into_unknown()),
+            RetryDecision::Expired => return Err(self.expired()),
         }
         if at.is_none()
             && let Some(last) = &self.last
@@ -444,10 +452,10 @@ impl<'a> Attempts<'a> {
         // Attempts that were not sent cost the cluster nothing, and waiting calls reconnect one by
         // one.
         let counts = was_sent && matches!(self.limit, Limit::Within(_));
-        self.wait(pause, counts, margin, self.gives_up_at(outage_since)).await?;
+        self.wait(pause, counts, margin, self.fails_at(outage_since)).await?;
         if let Some(leader) = leader {
             // Otherwise the next attempt would go to a node that is not the leader.
-            router.reach(&leader).await;
+            router.await_connection(&leader).await;
         }
         Ok(())
     }
@@ -466,7 +474,7 @@ impl<'a> Attempts<'a> {
         if was_cut && lasted >= ESTABLISHED_AFTER {
             self.established = true;
             self.outage_since = None;
-            self.pauses = new_pauses(self.client);
+            self.pauses = new_backoff(self.client);
         }
     }
 
@@ -488,9 +496,10 @@ impl<'a> Attempts<'a> {
         match (is_circuit_open(error), all_tried) {
             (true, false) => Duration::ZERO,
             // Leave time for the attempt that ignores the breakers.
-            (true, true) => {
-                self.pauses.next_pause(requested).min(self.left().map_or(Duration::MAX, unjudged))
-            }
+            (true, true) => self
+                .pauses
+                .next_pause(requested)
+                .min(self.left().map_or(Duration::MAX, breaker_bypass_wait)),
             (false, _) => self.pauses.next_pause(requested),
         }
     }
@@ -500,7 +509,7 @@ impl<'a> Attempts<'a> {
     fn margin(&self, lasted: Duration) -> Duration {
         match self.limit {
             Limit::Within(span) if self.effect != Effect::Read && !self.in_doubt => {
-                (lasted * 2).min(span / MARGIN_SHARE)
+                (lasted * 2).min(span / MARGIN_DIVISOR)
             }
             _ => Duration::ZERO,
         }
@@ -541,10 +550,10 @@ impl<'a> Attempts<'a> {
         let last = self.last.clone().expect("set before a call is given up");
         let last = if self.effect == Effect::Read { last.of_read() } else { last };
         match decide(self.effect, self.in_doubt, cause, &last) {
-            Verdict::Expired => self.expired(),
-            Verdict::Unknown => last.into_unknown(),
-            Verdict::Fail if all_nodes => last.of_all(&self.client.router.addresses()),
-            Verdict::Fail | Verdict::Retry => last,
+            RetryDecision::Expired => self.expired(),
+            RetryDecision::Unknown => last.into_unknown(),
+            RetryDecision::Fail if all_nodes => last.of_all(&self.client.router.addresses()),
+            RetryDecision::Fail | RetryDecision::Retry => last,
         }
     }
 }
@@ -558,6 +567,6 @@ fn has_node_reason(error: &Error) -> bool {
     !error.reason_name().is_empty() && !is_circuit_open(error)
 }
 
-fn new_pauses(client: &Client) -> Pauses {
+fn new_backoff(client: &Client) -> Pauses {
     Pauses::new(client.stack.pauses(), Rng::new(quorate_runtime::seed()))
 }

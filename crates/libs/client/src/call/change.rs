@@ -4,7 +4,7 @@ use tokio::time::Instant;
 
 use crate::{
     Client, Error,
-    call::{Limit, Sending, Wait},
+    call::{Limit, OnAttempt, Wait},
 };
 use quorate_proto::Unary;
 use quorate_types::Duration;
@@ -25,7 +25,7 @@ impl Client {
         limit: Limit,
         mut request: Q,
         wait: Wait<Q>,
-        sending: &mut Sending<'_, Q>,
+        sending: &mut OnAttempt<'_, Q>,
     ) -> Result<Q::Response, Error> {
         if request.request_id_mut().is_none_or(|id| !id.is_empty()) {
             return self.call_waiting(limit, &mut request, wait, sending).await;
@@ -34,14 +34,14 @@ impl Client {
         let whole = wait(&mut request).and_then(|wait| Duration::try_from(*wait).ok());
         let mut drawn = 0;
         loop {
-            *request.request_id_mut().expect("it was checked above") = self.ids.draw();
+            *request.request_id_mut().expect("it was checked above") = self.ids.generate();
             drawn += 1;
             let left = limit.after(began.elapsed());
             if let (Some(wait), Some(whole), true) = (wait(&mut request), whole, drawn > 1) {
                 *wait = whole.saturating_sub(began.elapsed()).try_into().expect("it has not grown");
             }
             match self.call_waiting(left, &mut request, wait, sending).await {
-                Err(error) if self.ids.may_draw_again(&error) && drawn < IDS_MAX => {}
+                Err(error) if self.ids.may_retry_with_new_id(&error) && drawn < IDS_MAX => {}
                 settled => return settled,
             }
         }

@@ -8,5 +8,5 @@ pub(crate) mod reconcile;
 pub(crate) mod resume;
 pub(crate) mod withdraw;
 
-pub(crate) use attempts::{Attempts, Limit, Sending, Wait};
-pub(crate) use raw::ANSWER_BYTES_MAX;
+pub(crate) use attempts::{Attempts, Limit, OnAttempt, Wait};
+pub(crate) use raw::RESPONSE_BYTES_MAX;

@@ -24,7 +24,7 @@ pub(super) enum Cause {
 
 /// How a call continues or ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum RetryDecision {
     /// Another attempt may follow.
     Retry,
     /// The call fails with the error, which states what is known about the outcome.
@@ -37,23 +37,27 @@ pub(super) enum Verdict {
 
 /// The decision for a call whose last error is `error`. `in_doubt` is whether another attempt may
 /// have taken effect.
-pub(super) fn decide(effect: Effect, in_doubt: bool, cause: Cause, error: &Error) -> Verdict {
+pub(super) fn decide(effect: Effect, in_doubt: bool, cause: Cause, error: &Error) -> RetryDecision {
     let may_have_changed = effect != Effect::Read && (in_doubt || error.outcome_unknown());
     match cause {
-        Cause::Failed if error.code() == Code::DeadlineExceeded => Verdict::Expired,
+        Cause::Failed if error.code() == Code::DeadlineExceeded => RetryDecision::Expired,
         Cause::Failed if error.is_transient() => {
             let could_apply_twice = effect == Effect::Once && error.outcome_unknown();
-            if could_apply_twice { Verdict::Unknown } else { Verdict::Retry }
+            if could_apply_twice { RetryDecision::Unknown } else { RetryDecision::Retry }
         }
-        Cause::Failed if may_have_changed && !error.settles_earlier_attempts() => Verdict::Unknown,
-        Cause::OutOfAttempts if may_have_changed && !error.outcome_unknown() => Verdict::Unknown,
-        Cause::OutOfTime if may_have_changed => Verdict::Expired,
-        Cause::Failed | Cause::OutOfAttempts | Cause::OutOfTime => Verdict::Fail,
+        Cause::Failed if may_have_changed && !error.settles_earlier_attempts() => {
+            RetryDecision::Unknown
+        }
+        Cause::OutOfAttempts if may_have_changed && !error.outcome_unknown() => {
+            RetryDecision::Unknown
+        }
+        Cause::OutOfTime if may_have_changed => RetryDecision::Expired,
+        Cause::Failed | Cause::OutOfAttempts | Cause::OutOfTime => RetryDecision::Fail,
     }
 }
 
 /// Whether the error of one of two concurrent attempts makes the other's response needless.
-pub(super) fn settles_both(effect: Effect, error: &Error) -> bool {
+pub(super) fn decides_both(effect: Effect, error: &Error) -> bool {
     !error.is_transient() && (effect == Effect::Read || error.settles_earlier_attempts())
 }
 
@@ -64,7 +68,7 @@ mod tests {
 
     use super::{
         Cause::{Failed, OutOfAttempts, OutOfTime},
-        Verdict::{Expired, Fail, Retry, Unknown},
+        RetryDecision::{Expired, Fail, Retry, Unknown},
         *,
     };
 
@@ -144,7 +148,7 @@ mod tests {
         ];
         for (reason, expected) in table {
             let error = refused(reason);
-            let settled = [Effect::Read, Effect::Write].map(|effect| settles_both(effect, &error));
+            let settled = [Effect::Read, Effect::Write].map(|effect| decides_both(effect, &error));
             assert_eq!(settled, expected, "{reason:?}");
         }
     }

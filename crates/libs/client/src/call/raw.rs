@@ -13,7 +13,7 @@ use crate::client::stack::Node;
 use quorate_proto::Method;
 
 /// The maximum size of a response.
-pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Sends an encoded request to a node.
 pub(crate) async fn unary(
@@ -21,7 +21,7 @@ pub(crate) async fn unary(
     method: Method,
     mut request: tonic::Request<Bytes>,
 ) -> Result<tonic::Response<Bytes>, Status> {
-    let mut calls = Grpc::new(node).max_decoding_message_size(ANSWER_BYTES_MAX);
+    let mut calls = Grpc::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX);
     calls.ready().await?;
     request.extensions_mut().insert(GrpcMethod::new(method.service, method.name));
     calls.unary(request, PathAndQuery::from_static(method.path), Raw).await

@@ -13,7 +13,7 @@ use quorate_proto::command::v1::Reason;
 
 /// Whether a stream ended because its reader fell behind the stored history. The changes in
 /// between are lost, but the next snapshot contains their result.
-pub(crate) fn is_overtaken(error: &Error) -> bool {
+pub(crate) fn is_compacted(error: &Error) -> bool {
     error.reason() == Some(Reason::Compacted)
 }
 
@@ -79,7 +79,7 @@ impl<Q: Watched> Reconciling<Q> {
         let in_snapshot = self.missing.is_some();
         for event in std::mem::take(events) {
             let is_first = !self.known.contains_key(&event.name());
-            if !self.is_news(&event) {
+            if !self.is_new_information(&event) {
                 continue;
             }
             // A reader must see the former holders of a lock leave before the new one comes.
@@ -108,7 +108,7 @@ impl<Q: Watched> Reconciling<Q> {
         Disposition::Deliver
     }
 
-    fn is_news(&mut self, event: &Q::Event) -> bool {
+    fn is_new_information(&mut self, event: &Q::Event) -> bool {
         let name = event.name();
         if let Some(missing) = &mut self.missing {
             missing.remove(&name);

@@ -102,13 +102,13 @@ pub trait Resume: Clone + Send + Unpin + 'static {
 pub struct Resuming<Q: Resume> {
     client: Client,
     request: Q,
-    state: State<Q::Response>,
+    state: StreamState<Q::Response>,
     /// Whether the stream was connected before.
     opened: bool,
     breaks: u64,
 }
 
-enum State<R> {
+enum StreamState<R> {
     Disconnected,
     Connecting(BoxFuture<Result<Connected<R>, Error>>),
     Connected(Box<Connected<R>>),
@@ -126,7 +126,7 @@ type Broken = (Arc<str>, Instant, Error);
 
 impl<Q: Resume> Resuming<Q> {
     pub(crate) const fn new(client: Client, request: Q) -> Self {
-        Self { client, request, state: State::Disconnected, opened: false, breaks: 0 }
+        Self { client, request, state: StreamState::Disconnected, opened: false, breaks: 0 }
     }
 
     /// Takes over a stream that was opened at this address.
@@ -140,7 +140,7 @@ impl<Q: Resume> Resuming<Q> {
         Self {
             client,
             request,
-            state: State::Connected(Box::new(connected)),
+            state: StreamState::Connected(Box::new(connected)),
             opened: true,
             breaks: 0,
         }
@@ -165,7 +165,8 @@ impl<Q: Resume> Resuming<Q> {
 
     fn connect(&mut self, broken: Option<Broken>) {
         let (client, request) = (self.client.clone(), self.request.clone());
-        self.state = State::Connecting(Box::pin(connect(client, request, self.opened, broken)));
+        self.state =
+            StreamState::Connecting(Box::pin(connect(client, request, self.opened, broken)));
     }
 
     /// Handles the end of a connection: the stream is resumed, or ends with the error.
@@ -173,13 +174,13 @@ impl<Q: Resume> Resuming<Q> {
         let error = &broken.2;
         if self.request.begins_anew(error) {
             self.breaks += 1;
-            self.state = State::Disconnected;
+            self.state = StreamState::Disconnected;
             return Ok(());
         }
         let may_resume = error.is_transient() || self.client.has_newer_token(error, broken.1);
         // A stream that fails in the middle may fail at the same position repeatedly.
         if !may_resume || error.is_fault() || !self.request.survives(error) {
-            self.state = State::Ended;
+            self.state = StreamState::Ended;
             return Err(broken.2);
         }
         self.breaks += 1;
@@ -195,36 +196,38 @@ impl<Q: Resume> Stream for Resuming<Q> {
         let this = self.get_mut();
         loop {
             match &mut this.state {
-                State::Ended => return Poll::Ready(None),
-                State::Disconnected => this.connect(None),
-                State::Connecting(connecting) => match ready!(connecting.as_mut().poll(context)) {
-                    Ok(connected) => {
-                        if mem::replace(&mut this.opened, true) {
-                            this.request.reopened();
+                StreamState::Ended => return Poll::Ready(None),
+                StreamState::Disconnected => this.connect(None),
+                StreamState::Connecting(connecting) => {
+                    match ready!(connecting.as_mut().poll(context)) {
+                        Ok(connected) => {
+                            if mem::replace(&mut this.opened, true) {
+                                this.request.reopened();
+                            }
+                            this.state = StreamState::Connected(Box::new(connected));
                         }
-                        this.state = State::Connected(Box::new(connected));
+                        Err(error) if this.opened && this.request.is_complete(&error) => {
+                            this.state = StreamState::Ended;
+                        }
+                        Err(error) => {
+                            this.state = StreamState::Ended;
+                            return Poll::Ready(Some(Err(error)));
+                        }
                     }
-                    Err(error) if this.opened && this.request.is_complete(&error) => {
-                        this.state = State::Ended;
-                    }
-                    Err(error) => {
-                        this.state = State::Ended;
-                        return Poll::Ready(Some(Err(error)));
-                    }
-                },
-                State::Connected(connected) => {
+                }
+                StreamState::Connected(connected) => {
                     let responses = Pin::new(&mut connected.responses);
                     let error = match ready!(responses.poll_next(context)) {
                         Some(Ok(mut response)) => match this.request.advance(&mut response) {
                             Disposition::Skip => continue,
                             Disposition::Deliver => return Poll::Ready(Some(Ok(response))),
                             Disposition::Last => {
-                                this.state = State::Ended;
+                                this.state = StreamState::Ended;
                                 return Poll::Ready(Some(Ok(response)));
                             }
                         },
                         None if Q::ENDS => {
-                            this.state = State::Ended;
+                            this.state = StreamState::Ended;
                             continue;
                         }
                         None => Error::broken("the stream ended"),

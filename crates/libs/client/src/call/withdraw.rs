@@ -110,14 +110,14 @@ impl<Q: Withdraw> Drop for InFlight<'_, Q> {
 }
 
 /// A future that a background task continues if it is dropped, for requests that cannot be repeated.
-pub(crate) struct Continued<T: Send + 'static> {
+pub(crate) struct DetachOnDrop<T: Send + 'static> {
     work: Option<BoxFuture<T>>,
     limit: Duration,
     undo: Option<Box<dyn FnOnce(T) -> BoxFuture<()> + Send>>,
     runtime: Handle,
 }
 
-impl<T: Send + 'static> Continued<T> {
+impl<T: Send + 'static> DetachOnDrop<T> {
     /// The task continues `work` for at most `limit`, and passes its result to `undo`.
     pub(crate) fn new<Undone: Future<Output = ()> + Send + 'static>(
         work: impl Future<Output = T> + Send + 'static,
@@ -133,7 +133,7 @@ impl<T: Send + 'static> Continued<T> {
     }
 }
 
-impl<T: Send + 'static> Future for Continued<T> {
+impl<T: Send + 'static> Future for DetachOnDrop<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
@@ -145,7 +145,7 @@ impl<T: Send + 'static> Future for Continued<T> {
     }
 }
 
-impl<T: Send + 'static> Drop for Continued<T> {
+impl<T: Send + 'static> Drop for DetachOnDrop<T> {
     fn drop(&mut self) {
         let Some((work, undo)) = self.work.take().zip(self.undo.take()) else { return };
         let limit = self.limit;

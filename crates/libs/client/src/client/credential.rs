@@ -49,9 +49,9 @@ impl Credential {
     pub(crate) fn new(source: Source) -> Result<Self, Error> {
         let header = match &source {
             Source::Fixed(token) => header(token),
-            Source::File(path) => {
-                header(&Token::from_file(path).map_err(|why| Error::invalid(why.to_string()))?)
-            }
+            Source::File(path) => header(
+                &Token::from_file(path).map_err(|reason| Error::invalid(reason.to_string()))?,
+            ),
         };
         let current = Mutex::new(Current { header, read_at: Instant::now(), changed_at: None });
         Ok(Self { source, current })

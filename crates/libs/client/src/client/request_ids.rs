@@ -27,15 +27,15 @@ impl RequestIds {
         Self { clock: Clock::start(), cluster_began_ms: AtomicU64::new(0) }
     }
 
-    pub(crate) fn draw(&self) -> String {
+    pub(crate) fn generate(&self) -> String {
         let of_cluster = self.cluster_began_ms.load(Relaxed).saturating_add(self.running_ms());
         let time = self.clock.wall().as_millis().max(of_cluster);
         let random = quorate_runtime::random().into_bytes();
-        let mut chance = [0; 10];
+        let mut random_part = [0; 10];
         // The bytes in between contain the version and the variant, which are not random.
-        chance[..6].copy_from_slice(&random[..6]);
-        chance[6..].copy_from_slice(&random[12..]);
-        Builder::from_unix_timestamp_millis(time, &chance).into_uuid().to_string()
+        random_part[..6].copy_from_slice(&random[..6]);
+        random_part[6..].copy_from_slice(&random[12..]);
+        Builder::from_unix_timestamp_millis(time, &random_part).into_uuid().to_string()
     }
 
     /// How long `clock` has been running, in milliseconds.
@@ -45,7 +45,7 @@ impl RequestIds {
 
     /// Whether a refused change can be repeated with a new id: the grant of an earlier attempt has
     /// ended completely, or there was no earlier attempt and only the id's time was too old.
-    pub(crate) fn may_draw_again(&self, error: &Error) -> bool {
+    pub(crate) fn may_retry_with_new_id(&self, error: &Error) -> bool {
         if let Some(time) = error.fact("cluster_time_ms").and_then(|time| time.parse::<u64>().ok())
         {
             self.cluster_began_ms.fetch_max(time.saturating_sub(self.running_ms()), Relaxed);
@@ -78,8 +78,8 @@ mod tests {
     fn ids_carry_the_time_and_follow_the_clusters_where_this_clock_is_behind() {
         let ids = RequestIds::new();
         let now = ids.clock.wall().as_millis();
-        assert!(time(&ids.draw()) >= now);
-        assert_ne!(ids.draw(), ids.draw());
+        assert!(time(&ids.generate()) >= now);
+        assert_ne!(ids.generate(), ids.generate());
 
         let hour = 3_600_000;
         let reported = |reason: &str, cluster_time_ms: u64| {
@@ -87,10 +87,10 @@ mod tests {
             let details = ErrorDetails::with_error_info(reason, "quorate", facts);
             Error::from(Status::with_error_details(Code::FailedPrecondition, "no", details))
         };
-        assert!(ids.may_draw_again(&reported("REQUEST_FORGOTTEN", now + hour)));
-        assert!(time(&ids.draw()) >= now + hour);
+        assert!(ids.may_retry_with_new_id(&reported("REQUEST_FORGOTTEN", now + hour)));
+        assert!(time(&ids.generate()) >= now + hour);
         // A clock that is ahead is not corrected: its ids are new to the cluster.
-        assert!(!ids.may_draw_again(&reported("OUTCOME_UNKNOWN", now - hour)));
-        assert!(time(&ids.draw()) >= now + hour);
+        assert!(!ids.may_retry_with_new_id(&reported("OUTCOME_UNKNOWN", now - hour)));
+        assert!(time(&ids.generate()) >= now + hour);
     }
 }

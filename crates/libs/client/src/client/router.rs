@@ -19,7 +19,7 @@ use quorate_types::Duration;
 const NODES_MAX: usize = 64;
 
 /// How long a call waits for the connection to a leader that it has just learned about.
-const REACH_LIMIT: Duration = Duration::from_millis(100);
+const LEADER_CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Chooses the node for each call of a client and its clones.
 #[derive(Debug)]
@@ -27,20 +27,20 @@ pub(crate) struct Router {
     /// Created at the first call, which is within a runtime.
     balance: OnceLock<Balancer>,
     builder: BalancerBuilder,
-    known: RwLock<Known>,
+    known: RwLock<KnownNodes>,
     /// The endpoints of the balancer: all known nodes, each address once.
     list: watch::Sender<Vec<Endpoint>>,
     leader: ArcSwapOption<Arc<str>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct KnownNodes {
     /// Configured, or named in a refusal.
     configured: Vec<Endpoint>,
     registered: Vec<Endpoint>,
 }
 
-impl Known {
+impl KnownNodes {
     /// All known nodes, each address once. The data in the registry wins, and the address is the
     /// id, so that a node that is both configured and registered counts once.
     fn merged(&self) -> Vec<Endpoint> {
@@ -51,10 +51,10 @@ impl Known {
             }
         }
         // In the configured order, so that the first endpoint is tried first.
-        let place = |endpoint: &Endpoint| {
+        let rank = |endpoint: &Endpoint| {
             self.configured.iter().position(|configured| configured.address() == endpoint.address())
         };
-        merged.sort_by_key(|endpoint| place(endpoint).unwrap_or(usize::MAX));
+        merged.sort_by_key(|endpoint| rank(endpoint).unwrap_or(usize::MAX));
         merged
     }
 }
@@ -62,7 +62,7 @@ impl Known {
 impl Router {
     pub(crate) fn new(endpoints: Vec<Endpoint>, builder: BalancerBuilder) -> Self {
         assert!(!endpoints.is_empty(), "the builder refuses a client without endpoints");
-        let known = Known { configured: endpoints, registered: Vec::new() };
+        let known = KnownNodes { configured: endpoints, registered: Vec::new() };
         Self {
             balance: OnceLock::new(),
             builder,
@@ -111,7 +111,7 @@ impl Router {
     }
 
     /// Records the leader that a response names.
-    pub(crate) fn heard(&self, metadata: &MetadataMap) {
+    pub(crate) fn record_leader(&self, metadata: &MetadataMap) {
         let Some(address) = metadata.get(LEADER_KEY).and_then(|text| text.to_str().ok()) else {
             return;
         };
@@ -141,9 +141,9 @@ impl Router {
     }
 
     /// Waits a short time for the connection to a new node.
-    pub(crate) async fn reach(&self, address: &str) {
+    pub(crate) async fn await_connection(&self, address: &str) {
         // After the time limit, another node is used.
-        let _ = timeout(REACH_LIMIT, self.balance().settled(address)).await;
+        let _ = timeout(LEADER_CONNECT_TIMEOUT, self.balance().settled(address)).await;
     }
 
     /// Updates the nodes from the registry.
@@ -237,10 +237,10 @@ mod tests {
     fn the_leader_is_learnt_from_any_answer() {
         let router = router(&["a:1"]);
         let mut metadata = MetadataMap::new();
-        router.heard(&metadata);
+        router.record_leader(&metadata);
         assert!(router.leader.load().is_none());
         metadata.insert(LEADER_KEY, "b:2".parse().expect("it is ASCII"));
-        router.heard(&metadata);
+        router.record_leader(&metadata);
         assert_eq!(router.leader.load_full().map(|leader| leader.to_string()), Some("b:2".into()));
         assert_eq!(router.addresses(), ["a:1"], "a hint alone makes no node known");
     }

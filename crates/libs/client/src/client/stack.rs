@@ -3,7 +3,7 @@
 //! | calls | limit | breaker |
 //! |---|---|---|
 //! | unary calls | each attempt, together with its hedge, has one slot from before its node is chosen until the response | each attempt |
-//! | attempts with less than [`JUDGED_MIN`] left | as above | skipped |
+//! | attempts with less than [`BREAKER_TIME_MIN`] left | as above | skipped |
 //! | calls that wait for a lock, streams | skipped | skipped |
 //! | the renewals of guards | skipped | skipped |
 //!
@@ -47,21 +47,21 @@ use quorate_types::Duration;
 
 /// Attempts with less time left do not count in the breakers, because a healthy node may not
 /// respond that long during an election.
-pub(crate) const JUDGED_MIN: Duration = Duration::from_millis(500);
+pub(crate) const BREAKER_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// After how long without a response a node counts as failing, if another one was asked too.
-pub(crate) fn judged_after(silence: Duration) -> Duration {
-    silence.max(JUDGED_MIN)
+pub(crate) fn failure_threshold(silence: Duration) -> Duration {
+    silence.max(BREAKER_TIME_MIN)
 }
 
 /// How long a call with this much time left waits at most for an attempt that ignores the breakers.
-pub(crate) fn unjudged(left: Duration) -> Duration {
-    left.saturating_sub(JUDGED_MIN / 2)
+pub(crate) fn breaker_bypass_wait(left: Duration) -> Duration {
+    left.saturating_sub(BREAKER_TIME_MIN / 2)
 }
 
 /// The default maximum of calls in flight: as many as a node accepts in total and per connection
 /// (`calls_max`, `streams_per_connection_max`). A node rejects more.
-const LIMIT: usize = 4_096;
+const IN_FLIGHT_MAX: usize = 4_096;
 
 /// The default maximum number of queued calls.
 const QUEUE_MAX: usize = 65_536;
@@ -117,7 +117,7 @@ fn limit() -> concurrency_limit::Config {
     concurrency_limit::Config {
         queue_max: QUEUE_MAX,
         queue_wait_max: QUEUE_WAIT_MAX,
-        ..concurrency_limit::Config::fixed(LIMIT)
+        ..concurrency_limit::Config::fixed(IN_FLIGHT_MAX)
     }
 }
 
@@ -138,7 +138,7 @@ pub(crate) struct Stack {
     breakers: Option<Arc<Breakers>>,
     limit: Option<Arc<Entry>>,
     /// Whether attempts go through the breakers, instead of only avoiding open ones.
-    judges: bool,
+    uses_breakers: bool,
     retry: Option<retry::ValidConfig>,
     hedges: bool,
 }
@@ -150,7 +150,7 @@ impl Stack {
         Self {
             breakers: circuit_breaker.map(Breakers::new).map(Arc::new),
             limit: concurrency_limit.map(entry).map(Arc::new),
-            judges: true,
+            uses_breakers: true,
             retry,
             hedges: hedge,
         }
@@ -160,7 +160,7 @@ impl Stack {
     pub(crate) fn for_renewals(&self) -> Self {
         Self {
             breakers: self.breakers.clone(),
-            judges: false,
+            uses_breakers: false,
             ..Self::new(Settings {
                 circuit_breaker: None,
                 concurrency_limit: None,
@@ -180,8 +180,8 @@ impl Stack {
     }
 
     /// Whether attempts go through breakers.
-    pub(crate) const fn judges(&self) -> bool {
-        self.judges && self.breakers.is_some()
+    pub(crate) const fn uses_breakers(&self) -> bool {
+        self.uses_breakers && self.breakers.is_some()
     }
 
     pub(crate) const fn hedges(&self) -> bool {
@@ -193,21 +193,25 @@ impl Stack {
     ///
     /// # Errors
     /// RESOURCE_EXHAUSTED if the limit rejects the attempt. Nothing was sent then.
-    pub(crate) async fn place(&self, give_up_at: Option<Instant>) -> Result<Option<Permit>, Error> {
+    pub(crate) async fn acquire_permit(
+        &self,
+        give_up_at: Option<Instant>,
+    ) -> Result<Option<Permit>, Error> {
         let Some(limit) = &self.limit else { return Ok(None) };
         match limit.enter_until(0, give_up_at).await {
-            Ok(place) => Ok(Some(place)),
-            Err(why) => {
-                let answer = limit.answer(why);
-                Err(Status::from_header_map(answer.headers()).expect("a refusal has one").into())
+            Ok(permit) => Ok(Some(permit)),
+            Err(reason) => {
+                let response = limit.answer(reason);
+                Err(Status::from_header_map(response.headers()).expect("a refusal has one").into())
             }
         }
     }
 
     /// A node for one attempt with this much time left. Its breaker may reject the request.
-    pub(crate) fn judged(&self, picked: Picked, left: Option<Duration>) -> Node {
-        let judged = self.judges() && left.is_some_and(|left| left >= JUDGED_MIN);
-        match self.breakers.as_ref().filter(|_| judged) {
+    pub(crate) fn with_breaker(&self, picked: Picked, left: Option<Duration>) -> Node {
+        let uses_breaker =
+            self.uses_breakers() && left.is_some_and(|left| left >= BREAKER_TIME_MIN);
+        match self.breakers.as_ref().filter(|_| uses_breaker) {
             Some(breakers) => {
                 let address = Arc::clone(picked.shared_address());
                 Either::Left(breakers.layer.layer_for(&address, picked))
@@ -232,14 +236,16 @@ impl Stack {
 
 /// Reports the result of an attempt to the concurrency limit. An election shows nothing about the
 /// load, and neither does a short deadline.
-pub(crate) fn leave<R>(place: Option<Permit>, answer: &Result<R, Status>) {
-    let Some(place) = place else { return };
-    let ended = match answer.as_ref().map_or_else(Status::code, |_| Code::Ok) {
+pub(crate) fn release_permit<R>(permit: Option<Permit>, response: &Result<R, Status>) {
+    let Some(permit) = permit else { return };
+    let ended = match response.as_ref().map_or_else(Status::code, |_| Code::Ok) {
         Code::Unavailable => Ended::Ignored,
-        Code::DeadlineExceeded | Code::Cancelled if place.age() < JUDGED_MIN => Ended::Ignored,
-        code => sample_of(Outcome::Status(code), place.age()),
+        Code::DeadlineExceeded | Code::Cancelled if permit.age() < BREAKER_TIME_MIN => {
+            Ended::Ignored
+        }
+        code => sample_of(Outcome::Status(code), permit.age()),
     };
-    place.end(ended);
+    permit.end(ended);
 }
 
 /// The breakers of all nodes, by address.
@@ -249,7 +255,7 @@ struct Breakers {
     changes: Arc<AtomicU64>,
     /// The value of `changes` at which no breaker rejected calls: until the next change, no check
     /// is necessary.
-    calm_at: AtomicU64,
+    all_closed_at: AtomicU64,
 }
 
 impl Breakers {
@@ -257,18 +263,18 @@ impl Breakers {
         // A change must not continue after its caller has left.
         let hang = hang::Config { extends: false, ..hang::Config::default() };
         let hang = hang.validate().expect("the default limit is in range");
-        let layer = GrpcCircuitBreakerLayer::new(config).hang(hang).judge(verdict);
+        let layer = GrpcCircuitBreakerLayer::new(config).hang(hang).judge(classify);
         let changes = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&changes);
         layer.handle().observe(move |_, _| {
             counted.fetch_add(1, AcqRel);
         });
-        Self { layer, changes, calm_at: AtomicU64::new(0) }
+        Self { layer, changes, all_closed_at: AtomicU64::new(0) }
     }
 
     fn refusing(&self) -> Vec<Arc<str>> {
         let changes = self.changes.load(Acquire);
-        if self.calm_at.load(Relaxed) == changes {
+        if self.all_closed_at.load(Relaxed) == changes {
             return Vec::new();
         }
         let handle = self.layer.handle();
@@ -276,7 +282,7 @@ impl Breakers {
         // A breaker that is not open can only reject calls after another change.
         let settled = |state| !matches!(state, State::HalfOpen);
         if refusing.is_empty() && handle.states().iter().all(|(_, state)| settled(*state)) {
-            self.calm_at.store(changes, Relaxed);
+            self.all_closed_at.store(changes, Relaxed);
         }
         refusing
     }
@@ -290,7 +296,7 @@ impl fmt::Debug for Breakers {
 
 /// Classifies the result of an attempt for its node's breaker. A node that gives a reason works,
 /// even if it is not the leader, knows no leader, drains or is overloaded.
-fn verdict(outcome: Outcome, status: &HeaderMap) -> Verdict {
+fn classify(outcome: Outcome, status: &HeaderMap) -> Verdict {
     match outcome {
         Outcome::Cancelled | Outcome::Status(Code::Unimplemented) => Verdict::Neutral,
         Outcome::Broken => Verdict::Failure,
@@ -300,12 +306,12 @@ fn verdict(outcome: Outcome, status: &HeaderMap) -> Verdict {
             | Code::Internal
             | Code::Unavailable
             | Code::DataLoss,
-        ) if !gives_a_reason(status) => Verdict::Failure,
+        ) if !has_reason(status) => Verdict::Failure,
         Outcome::Status(_) => Verdict::Success,
     }
 }
 
-fn gives_a_reason(status: &HeaderMap) -> bool {
+fn has_reason(status: &HeaderMap) -> bool {
     let info = Status::from_header_map(status).and_then(|status| status.get_details_error_info());
     info.is_some_and(|info| !info.reason.is_empty())
 }
@@ -316,9 +322,9 @@ mod tests {
 
     use super::*;
 
-    fn verdict_on(status: Status) -> Verdict {
+    fn classification_of(status: Status) -> Verdict {
         let code = status.code();
-        verdict(Outcome::Status(code), status.into_http::<()>().headers())
+        classify(Outcome::Status(code), status.into_http::<()>().headers())
     }
 
     #[test]
@@ -326,22 +332,26 @@ mod tests {
         for code in [Code::Unavailable, Code::Unknown, Code::Internal, Code::DeadlineExceeded] {
             let details = ErrorDetails::with_error_info("NO_QUORUM", "quorate", []);
             let reported = Status::with_error_details(code, "a sentence", details);
-            assert_eq!(verdict_on(reported), Verdict::Success, "{code:?}");
-            assert_eq!(verdict_on(Status::new(code, "a sentence")), Verdict::Failure, "{code:?}");
+            assert_eq!(classification_of(reported), Verdict::Success, "{code:?}");
+            assert_eq!(
+                classification_of(Status::new(code, "a sentence")),
+                Verdict::Failure,
+                "{code:?}"
+            );
         }
-        assert_eq!(verdict_on(Status::not_found("no")), Verdict::Success);
-        assert_eq!(verdict_on(Status::resource_exhausted("full")), Verdict::Success);
-        assert_eq!(verdict_on(Status::unimplemented("older")), Verdict::Neutral);
+        assert_eq!(classification_of(Status::not_found("no")), Verdict::Success);
+        assert_eq!(classification_of(Status::resource_exhausted("full")), Verdict::Success);
+        assert_eq!(classification_of(Status::unimplemented("older")), Verdict::Neutral);
         let none = HeaderMap::new();
-        assert_eq!(verdict(Outcome::Broken, &none), Verdict::Failure);
-        assert_eq!(verdict(Outcome::Cancelled, &none), Verdict::Neutral);
+        assert_eq!(classify(Outcome::Broken, &none), Verdict::Failure);
+        assert_eq!(classify(Outcome::Cancelled, &none), Verdict::Neutral);
     }
 
     #[test]
     fn renewals_have_neither_limit_nor_switches() {
         let stack = Stack::new(Settings { retry: None, hedge: false, ..Settings::default() });
         let renewals = stack.for_renewals();
-        assert!(renewals.concurrency_limit().is_none() && !renewals.judges());
+        assert!(renewals.concurrency_limit().is_none() && !renewals.uses_breakers());
         assert!(renewals.retry().is_some() && renewals.hedges());
         assert!(renewals.breakers.is_some(), "they go around open ones");
     }

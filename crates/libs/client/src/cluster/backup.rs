@@ -16,7 +16,7 @@ use quorate_proto::cluster::v1::{
 use quorate_types::Duration;
 
 /// The time limit for the next part, after which the node counts as lost.
-const STALL_MAX: Duration = Duration::from_secs(60);
+const PART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The parts of a snapshot. A broken stream cannot be resumed, because another node's snapshot may
 /// differ.
@@ -64,7 +64,7 @@ impl SnapshotParts {
     /// # Errors
     /// If the node refuses, fails, or sends nothing for a minute.
     pub async fn next(&mut self) -> Result<Option<SaveSnapshotResponse>, Error> {
-        match timeout(STALL_MAX, self.0.message()).await {
+        match timeout(PART_TIMEOUT, self.0.message()).await {
             Ok(Ok(part)) => Ok(part),
             Ok(Err(status)) => Err(status.into()),
             Err(_) => Err(Error::broken("no data received for a minute")),

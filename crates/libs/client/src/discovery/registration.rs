@@ -25,7 +25,7 @@ use crate::{
     client::request_ids::to_proto,
     lease::{
         Lease, LostReason,
-        renewal::{Clock, Kept, Renewable, awaited, chance},
+        renewal::{Clock, KeptAlive, Renewable, awaited, new_rng},
     },
 };
 use quorate_proto::discovery::v1::{
@@ -240,13 +240,13 @@ pub struct Registration {
     answer: RegisterResponse,
     service: String,
     is_probed: bool,
-    standing: watch::Receiver<RegistrationState>,
-    shared: Arc<Shared>,
-    kept: Kept<Registered>,
+    state_watch: watch::Receiver<RegistrationState>,
+    shared: Arc<RegistrationShared>,
+    kept: KeptAlive<Registered>,
 }
 
 /// The shared state of the handle and its task.
-struct Shared {
+struct RegistrationShared {
     client: Client,
     /// The current registration. Locked during every change, so that registering it again and
     /// changing its state cannot overtake each other.
@@ -265,31 +265,31 @@ impl Registration {
         let clock = Clock::start();
         let sent = clock.now();
         let limit = Limit::Within(client.timeout);
-        let answer = client.change_or_withdraw(limit, request.clone()).await?;
-        request.registration_id = answer.registration_id;
+        let response = client.change_or_withdraw(limit, request.clone()).await?;
+        request.registration_id = response.registration_id;
         // Each new registration is a separate request.
         request.request_id.clear();
-        request.instance_id.clone_from(&answer.instance_id);
-        let ttl = answer.ttl.and_then(|ttl| Duration::try_from(ttl).ok());
+        request.instance_id.clone_from(&response.instance_id);
+        let ttl = response.ttl.and_then(|ttl| Duration::try_from(ttl).ok());
         let lease = if request.session_id == 0 {
-            Lease::confirmed_since(chance(), sent, ttl)
+            Lease::confirmed_since(new_rng(), sent, ttl)
         } else {
             // The session counts from its own last renewal, so the first renewal is due now.
-            Lease::unconfirmed(chance(), sent, ttl.unwrap_or(TTL_DEFAULT), sent)
+            Lease::unconfirmed(new_rng(), sent, ttl.unwrap_or(TTL_DEFAULT), sent)
         };
         let (service, is_probed) = (request.service.clone(), request.probe.is_some());
-        let shared = Arc::new(Shared { client, request: Mutex::new(request) });
-        let (publish, standing) = watch::channel(RegistrationState::Registered { again: 0 });
+        let shared = Arc::new(RegistrationShared { client, request: Mutex::new(request) });
+        let (publish, state_watch) = watch::channel(RegistrationState::Registered { again: 0 });
         let registered = Registered {
             service: service.clone(),
-            instance_id: answer.instance_id.clone(),
-            registration_id: answer.registration_id,
+            instance_id: response.instance_id.clone(),
+            registration_id: response.registration_id,
             shared: Arc::clone(&shared),
-            standing: publish,
+            state_watch: publish,
             again: AtomicU64::new(0),
         };
-        let kept = Kept::start(registered, lease.persistent(), clock);
-        Ok(Self { answer, service, is_probed, standing, shared, kept })
+        let kept = KeptAlive::start(registered, lease.persistent(), clock);
+        Ok(Self { answer: response, service, is_probed, state_watch, shared, kept })
     }
 
     /// The name of the service.
@@ -352,7 +352,7 @@ impl Registration {
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
         self.kept.claim().is_valid()
-            && !matches!(*self.standing.borrow(), RegistrationState::Missing(_))
+            && !matches!(*self.state_watch.borrow(), RegistrationState::Missing(_))
     }
 
     /// The state after the last renewal.
@@ -360,7 +360,7 @@ impl Registration {
     pub fn state(&self) -> RegistrationState {
         match self.kept.claim().loss() {
             Some(LostReason::Stopped(error)) => RegistrationState::Missing(error),
-            _ => self.standing.borrow().clone(),
+            _ => self.state_watch.borrow().clone(),
         }
     }
 
@@ -368,10 +368,10 @@ impl Registration {
     /// [lost](Registration::lost). Cancel-safe: if there were several changes in the meantime,
     /// returns the last one.
     pub async fn changed(&mut self) -> RegistrationState {
-        if self.standing.changed().await.is_err() {
+        if self.state_watch.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
-        self.standing.borrow_and_update().clone()
+        self.state_watch.borrow_and_update().clone()
     }
 
     /// Resolves with the reason when the instance is permanently gone: its session has ended, the
@@ -434,11 +434,11 @@ impl Registration {
             detail: detail.into(),
             ..Default::default()
         };
-        let answer = self.shared.client.discovery().set_instance_health(request).await;
-        if !answer.as_ref().is_err_and(|error| error.code() == Code::InvalidArgument) {
+        let response = self.shared.client.discovery().set_instance_health(request).await;
+        if !response.as_ref().is_err_and(|error| error.code() == Code::InvalidArgument) {
             registered.set_health(health);
         }
-        Ok(Revision::new(answer?.revision))
+        Ok(Revision::new(response?.revision))
     }
 
     async fn set_state(&self, state: InstanceState) -> Result<Revision, Error> {
@@ -451,8 +451,8 @@ impl Registration {
             state: state.into(),
             ..Default::default()
         };
-        let answer = self.shared.client.discovery().set_instance_state(request).await?;
-        Ok(Revision::new(answer.revision))
+        let response = self.shared.client.discovery().set_instance_state(request).await?;
+        Ok(Revision::new(response.revision))
     }
 
     /// Deregisters the instance, waits for the response, and returns the revision of the removal.
@@ -463,7 +463,7 @@ impl Registration {
     /// replaced it, which stays; other errors of [`Discovery::deregister`],
     /// after which the instance expires after its TTL.
     pub async fn deregister(self) -> Result<Revision, Error> {
-        self.kept.end().await.map(|answer| Revision::new(answer.revision))
+        self.kept.end().await.map(|response| Revision::new(response.revision))
     }
 }
 
@@ -472,7 +472,7 @@ impl fmt::Debug for Registration {
         f.debug_struct("Registration")
             .field("service", &self.service)
             .field("instance_id", &self.answer.instance_id)
-            .field("standing", &*self.standing.borrow())
+            .field("standing", &*self.state_watch.borrow())
             .finish_non_exhaustive()
     }
 }
@@ -482,21 +482,21 @@ struct Registered {
     service: String,
     instance_id: String,
     registration_id: u64,
-    shared: Arc<Shared>,
-    standing: watch::Sender<RegistrationState>,
+    shared: Arc<RegistrationShared>,
+    state_watch: watch::Sender<RegistrationState>,
     /// How often the instance was registered again.
     again: AtomicU64,
 }
 
 impl Registered {
-    fn publish(&self, standing: RegistrationState) {
+    fn publish(&self, state: RegistrationState) {
         let is_replaced = |state: &RegistrationState| match state {
             RegistrationState::Missing(error) => error.reason() == Some(Reason::InstanceReplaced),
             _ => false,
         };
         // A replacement is found again at each renewal.
-        if !(is_replaced(&standing) && is_replaced(&self.standing.borrow())) {
-            self.standing.send_replace(standing);
+        if !(is_replaced(&state) && is_replaced(&self.state_watch.borrow())) {
+            self.state_watch.send_replace(state);
         }
     }
 
@@ -504,12 +504,12 @@ impl Registered {
     fn confirm(&self, again: bool) {
         let before = self.again.fetch_add(u64::from(again), Ordering::Relaxed);
         let times = before + u64::from(again);
-        self.standing.send_if_modified(|standing| {
-            let news = again || !matches!(standing, RegistrationState::Registered { .. });
-            if news {
-                *standing = RegistrationState::Registered { again: times };
+        self.state_watch.send_if_modified(|state| {
+            let is_changed = again || !matches!(state, RegistrationState::Registered { .. });
+            if is_changed {
+                *state = RegistrationState::Registered { again: times };
             }
-            news
+            is_changed
         });
     }
 }
@@ -522,16 +522,16 @@ impl Renewable for Registered {
         let (service, instance_id) = (self.service.clone(), self.instance_id.clone());
         let request = RenewRequest { service, instance_id, registration_id: self.registration_id };
         let ttl = match discovery.renew(request).await {
-            Ok(answer) => {
+            Ok(response) => {
                 self.confirm(false);
-                answer.ttl
+                response.ttl
             }
             Err(error) if error.code() == Code::NotFound => {
                 let request = self.shared.request.lock().await;
-                let answer = discovery.register_instance(request.clone()).await;
-                let answer = answer
+                let response = discovery.register_instance(request.clone()).await;
+                let response = response
                     .inspect_err(|error| self.publish(RegistrationState::Missing(error.clone())));
-                let ttl = answer?.ttl;
+                let ttl = response?.ttl;
                 self.confirm(true);
                 ttl
             }

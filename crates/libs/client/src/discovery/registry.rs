@@ -18,7 +18,7 @@ use quorate_runtime::catch_panic_async;
 use quorate_types::Duration;
 
 /// The delay before a failed watch is started again.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Resolves the instances of a service by watching them.
 ///
@@ -65,11 +65,11 @@ impl Registry {
 
     fn endpoints(&self) -> Vec<Endpoint> {
         let count = |health| self.instances.values().filter(|it| it.health() == health).count();
-        let spares_warning = count(Health::Warning) <= count(Health::Passing);
+        let excludes_warning = count(Health::Warning) <= count(Health::Passing);
         let endpoint = |instance: &Instance| match instance.health() {
             Health::Critical | Health::Maintenance => None,
             Health::Draining if instance.checked_health() == Health::Critical => None,
-            Health::Warning => Some(endpoint_of(instance)?.draining(spares_warning)),
+            Health::Warning => Some(endpoint_of(instance)?.draining(excludes_warning)),
             Health::Passing | Health::Draining | Health::Unspecified => endpoint_of(instance),
         };
         self.instances.values().filter_map(endpoint).collect()
@@ -119,7 +119,7 @@ impl Registry {
         self.watch = None;
         self.complete = false;
         self.instances.clear();
-        self.pause_until = Some(Instant::now() + AGAIN);
+        self.pause_until = Some(Instant::now() + RETRY_DELAY);
     }
 }
 
@@ -137,7 +137,7 @@ fn endpoint_of(instance: &Instance) -> Option<Endpoint> {
 }
 
 /// The delay after a denial, which nodes log. A new token or mode may end the denial.
-const AGAIN_IF_DENIED: Duration = Duration::from_secs(30);
+const DENIED_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Updates the router with the registered nodes until the guard is dropped. `client` must not hold
 /// the guard itself.
@@ -160,7 +160,7 @@ pub(crate) fn follow_registry(client: Client) -> DropGuard {
                     tracing::debug!(%error, "registry of nodes unavailable");
                     router.registry_lost();
                     if error.is_denied() {
-                        sleep_until(Instant::now() + AGAIN_IF_DENIED).await;
+                        sleep_until(Instant::now() + DENIED_RETRY_DELAY).await;
                     }
                 }
             }

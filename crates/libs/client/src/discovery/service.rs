@@ -6,8 +6,8 @@ use tonic::{Status, Streaming};
 use crate::{
     Client, Error, Resuming,
     call::{
-        ANSWER_BYTES_MAX, Limit,
-        reconcile::{Entry, Reconciling, is_overtaken},
+        Limit, RESPONSE_BYTES_MAX,
+        reconcile::{Entry, Reconciling, is_compacted},
         resume::{Disposition, Resume},
         withdraw::Withdraw,
     },
@@ -191,7 +191,7 @@ impl Discovery {
 }
 
 fn stub(node: Node) -> DiscoveryServiceClient<Node> {
-    DiscoveryServiceClient::new(node).max_decoding_message_size(ANSWER_BYTES_MAX)
+    DiscoveryServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 impl Resume for Reconciling<WatchRequest> {
@@ -206,7 +206,7 @@ impl Resume for Reconciling<WatchRequest> {
     }
 
     fn begins_anew(&self, error: &Error) -> bool {
-        is_overtaken(error)
+        is_compacted(error)
     }
 
     fn advance(&mut self, response: &mut WatchResponse) -> Disposition {

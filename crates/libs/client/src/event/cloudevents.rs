@@ -34,7 +34,8 @@ const NATIVE_SOURCE: &str = "/quorate/streams/";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'/');
 
 /// The attributes that the cluster assigns, and the one for the remainder of a native event.
-const PLACE: [&str; 4] = ["quoratestream", "quorateversion", "quorateposition", "quoraterecorded"];
+const POSITION_ATTRIBUTES: [&str; 4] =
+    ["quoratestream", "quorateversion", "quorateposition", "quoraterecorded"];
 const REST: &str = "quoraterest";
 /// Further attributes that are not metadata.
 const FIELDS: [&str; 6] = ["specversion", "type", "time", "datacontenttype", "partitionkey", REST];
@@ -90,7 +91,7 @@ pub fn from_json(text: &str) -> Result<Event, Malformed> {
         if members[..n].iter().any(|(earlier, _)| earlier == name) {
             return Err(Malformed::new(name, "is given twice"));
         }
-        let text = || json::attribute(value).map_err(|why| Malformed::new(name, why));
+        let text = || json::attribute(value).map_err(|reason| Malformed::new(name, reason));
         match name.as_str() {
             "data" => data = Some(value.get()),
             _ if value.get() == "null" => {}
@@ -109,9 +110,9 @@ pub fn from_json(text: &str) -> Result<Event, Malformed> {
         (Some(json), None) if is_json(&attributes) => Some(json.into()),
         (None | Some("null"), None) => None,
         (Some(json), None) => {
-            let why = "must be a string, because `datacontenttype` is not JSON";
+            let reason = "must be a string, because `datacontenttype` is not JSON";
             let text = serde_json::from_str::<String>(json);
-            Some(text.map_err(|_| Malformed::new("data", why))?.into_bytes())
+            Some(text.map_err(|_| Malformed::new("data", reason))?.into_bytes())
         }
     };
     from_attributes(attributes, data.map(Bytes::from))
@@ -146,9 +147,9 @@ pub fn from_attributes(mut all: Attributes, data: Option<Bytes>) -> Result<Event
         }
     }
     for (name, value) in &all {
-        check(name, value).map_err(|why| Malformed::new(name, why))?;
+        check(name, value).map_err(|reason| Malformed::new(name, reason))?;
     }
-    let [stream, ..] = PLACE.map(|name| all.remove(name).unwrap_or_default());
+    let [stream, ..] = POSITION_ATTRIBUTES.map(|name| all.remove(name).unwrap_or_default());
     let [_, kind, time, content_type, key, rest] =
         FIELDS.map(|name| all.remove(name).unwrap_or_default());
     let mut rest = Event::decode(&*decoded(REST, &rest)?)
@@ -199,7 +200,7 @@ pub fn to_json(event: &RecordedEvent) -> String {
     }
     for (name, value) in &event.metadata {
         let is_taken = FIELDS.contains(&&**name)
-            || PLACE.contains(&&**name)
+            || POSITION_ATTRIBUTES.contains(&&**name)
             || (is_native && (name == "source" || name == "id"));
         if is_taken || !set(name, value) {
             rest.metadata.insert(name.clone(), value.clone());
@@ -224,7 +225,7 @@ pub fn to_json(event: &RecordedEvent) -> String {
     // An integer of CloudEvents has only 32 bits, so the numbers are strings.
     let (version, position) = (event.version.to_string(), event.position.to_string());
     let place = [stream, version, position, text(event.record_time)];
-    all.extend(PLACE.into_iter().map(str::to_owned).zip(place));
+    all.extend(POSITION_ATTRIBUTES.into_iter().map(str::to_owned).zip(place));
     (rest.tags, rest.headers) = (event.tags.clone(), event.headers.clone());
     if rest != Event::default() {
         all.insert(REST.to_owned(), BASE64.encode(rest.encode_to_vec()));

@@ -7,7 +7,7 @@
 use super::Groups;
 use crate::{
     Error,
-    call::{Limit, withdraw::Continued},
+    call::{Limit, withdraw::DetachOnDrop},
     client::bounded,
 };
 use quorate_proto::group::v1::{Action, FetchRequest, FetchResponse};
@@ -44,6 +44,6 @@ impl Groups {
         };
         // A call that waits only reads a response that has already arrived.
         let limit = if wait.is_zero() { Duration::MAX } else { Duration::ZERO };
-        Continued::new(call, limit, hand_back).await
+        DetachOnDrop::new(call, limit, hand_back).await
     }
 }

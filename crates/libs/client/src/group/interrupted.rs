@@ -16,7 +16,7 @@ use quorate_resilience::layers::BoxFuture;
 use quorate_types::Duration;
 
 /// How long a dropped fetch of a consumer is kept for its next one.
-const KEPT_FOR: Duration = Duration::from_millis(250);
+const RESUME_WINDOW: Duration = Duration::from_millis(250);
 
 type Fetch = BoxFuture<Result<Vec<Delivery>, Error>>;
 
@@ -54,7 +54,7 @@ struct Running<'a> {
 impl Drop for Running<'_> {
     fn drop(&mut self) {
         let Some(fetch) = self.fetch.take().filter(|_| !std::thread::panicking()) else { return };
-        let due = Instant::now() + KEPT_FOR;
+        let due = Instant::now() + RESUME_WINDOW;
         *self.owner.slot() = Some((due, fetch));
         let owner = Arc::downgrade(self.owner);
         self.runtime.spawn(async move {

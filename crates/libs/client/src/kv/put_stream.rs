@@ -92,13 +92,13 @@ pub struct PutAck {
 #[derive(Debug)]
 #[must_use = "what is not sent is dropped with the stream"]
 pub struct PutStream {
-    shared: Arc<Shared>,
+    shared: Arc<StreamShared>,
     progress: watch::Receiver<Progress>,
     task: JoinHandle<()>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct StreamShared {
     message_puts: usize,
     buffer: Mutex<Buffer>,
     /// Notified when the buffer has puts, or no more will come.
@@ -125,14 +125,14 @@ struct Progress {
 
 impl PutStream {
     pub(crate) fn new(client: Client, message_puts: Option<usize>) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(StreamShared {
             message_puts: message_puts.unwrap_or(MESSAGE_PUTS).clamp(1, MESSAGE_PUTS_MAX),
             buffer: Mutex::default(),
             filled: Notify::new(),
             capacity: Notify::new(),
         });
         let (sender, progress) = watch::channel(Progress::default());
-        let carrier = Carrier {
+        let stream_sender = StreamSender {
             client,
             shared: Arc::clone(&shared),
             progress: sender,
@@ -142,7 +142,7 @@ impl PutStream {
             unsent: 0,
             next: 1,
         };
-        Self { shared, progress, task: tokio::spawn(carrier.run()) }
+        Self { shared, progress, task: tokio::spawn(stream_sender.run()) }
     }
 
     /// Adds a put to the stream and returns its number; waits while too much is unacknowledged.
@@ -263,7 +263,7 @@ impl PutAcks {
     }
 }
 
-impl Shared {
+impl StreamShared {
     /// Adds a put and returns its number; returns the put if the buffer is full.
     fn offer(&self, put: StreamedPut) -> Result<Result<u64, StreamedPut>, Error> {
         let mut buffer = self.lock();
@@ -333,9 +333,9 @@ struct Message {
 }
 
 /// Sends a stream over one connection after another.
-struct Carrier {
+struct StreamSender {
     client: Client,
-    shared: Arc<Shared>,
+    shared: Arc<StreamShared>,
     progress: watch::Sender<Progress>,
     id: Uuid,
     messages: VecDeque<Message>,
@@ -346,9 +346,9 @@ struct Carrier {
     next: u64,
 }
 
-impl Carrier {
+impl StreamSender {
     async fn run(mut self) {
-        let ended = quorate_runtime::catch_panic_async(self.carry()).await;
+        let ended = quorate_runtime::catch_panic_async(self.send_all()).await;
         self.end(ended.unwrap_or_else(|panic| Err(Error::stopped(TASK, Some(&panic)))));
     }
 
@@ -362,7 +362,7 @@ impl Carrier {
         self.shared.capacity.notify_waiters();
     }
 
-    async fn carry(&mut self) -> Result<(), Error> {
+    async fn send_all(&mut self) -> Result<(), Error> {
         let client = self.client.clone();
         let mut outage = None;
         let mut limit = Limit::Outage { first: client.timeout, established: client.patience };
@@ -403,7 +403,7 @@ impl Carrier {
         let mut stub = KvServiceClient::new(node);
         let opened = timeout(self.client.timeout, stub.put_stream(ReceiverStream::new(requests)));
         let mut acks = match opened.await {
-            Ok(answer) => answer?.into_inner(),
+            Ok(response) => response?.into_inner(),
             Err(_) => return Err(Error::broken("no response")),
         };
         let shared = Arc::clone(&self.shared);
@@ -421,10 +421,10 @@ impl Carrier {
                     Some(ack) => self.acknowledge(&ack),
                     None => return Err(Error::broken("the stream ended")),
                 },
-                place = sender.reserve(), if open && self.unsent < self.messages.len() => {
+                slot = sender.reserve(), if open && self.unsent < self.messages.len() => {
                     // The stream's status has the reason why no more puts are accepted.
-                    match place {
-                        Ok(place) => place.send(self.request(mem::take(&mut opening))),
+                    match slot {
+                        Ok(slot) => slot.send(self.request(mem::take(&mut opening))),
                         Err(_) => open = false,
                     }
                 }
@@ -489,7 +489,7 @@ impl Carrier {
 }
 
 /// Writers would otherwise wait for space indefinitely after the runtime has ended.
-impl Drop for Carrier {
+impl Drop for StreamSender {
     fn drop(&mut self) {
         if self.progress.borrow().ended.is_none() {
             self.end(Err(stopped()));

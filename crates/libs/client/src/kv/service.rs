@@ -6,7 +6,7 @@ use tonic::{Status, Streaming};
 use crate::{
     Client, Delete, Error, Put, PutStream, Range, Resuming,
     call::{
-        ANSWER_BYTES_MAX,
+        RESPONSE_BYTES_MAX,
         resume::{Disposition, Resume},
     },
     client::stack::Node,
@@ -252,7 +252,7 @@ impl Kv {
 }
 
 fn stub(node: Node) -> KvServiceClient<Node> {
-    KvServiceClient::new(node).max_decoding_message_size(ANSWER_BYTES_MAX)
+    KvServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 /// A watch request, and the reader's progress within its start revision.

@@ -4,7 +4,7 @@
 
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, Kv, Range, call::withdraw::Continued, client::request_ids::to_proto};
+use crate::{Error, Kv, Range, call::withdraw::DetachOnDrop, client::request_ids::to_proto};
 use quorate_proto::{
     kv::v1::{PutRequest, PutResponse},
     session::v1::{CloseSessionRequest, DescribeRequest, OpenSessionRequest},
@@ -59,7 +59,7 @@ impl Kv {
         let (kv, caller) = (self.clone(), CancellationToken::new());
         let _leaves_if_dropped = caller.clone().drop_guard();
         let write = async move { kv.put_with_lease(request, open, &caller).await };
-        Continued::new(write, Duration::MAX, |_| async {}).await
+        DetachOnDrop::new(write, Duration::MAX, |_| async {}).await
     }
 
     async fn put_with_lease(

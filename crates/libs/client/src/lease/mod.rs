@@ -4,4 +4,4 @@ pub(crate) mod renewal;
 mod state;
 
 pub use state::LostReason;
-pub(crate) use state::{Lease, Next};
+pub(crate) use state::{Lease, LeaseAction};

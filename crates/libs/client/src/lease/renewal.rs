@@ -14,16 +14,16 @@ use tokio::{
 
 use crate::{
     Error,
-    lease::{Lease, LostReason, Next},
+    lease::{Lease, LeaseAction, LostReason},
 };
 use quorate_runtime::{Panic, catch_panic_async};
 use quorate_types::{Duration, Instant, Rng};
 
 /// The maximum delay for detecting a suspension of the machine.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const SUSPEND_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum duration of a timer: a year.
-const FAR_AHEAD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const TIMER_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Lets a request be awaited, which is the same as calling this method.
 macro_rules! awaited {
@@ -77,7 +77,7 @@ pub(crate) struct Clock {
 }
 
 /// The random numbers of a lease.
-pub(crate) fn chance() -> Rng {
+pub(crate) fn new_rng() -> Rng {
     Rng::new(quorate_runtime::seed())
 }
 
@@ -90,23 +90,23 @@ impl Clock {
         Self { origin: time::Instant::now(), suspended, suspended_before: suspended() }
     }
 
-    fn slept(self) -> Duration {
+    fn suspended_since_start(self) -> Duration {
         (self.suspended)().saturating_sub(self.suspended_before)
     }
 
     pub(crate) fn now(self) -> Instant {
-        Instant::ZERO.after(self.origin.elapsed() + self.slept())
+        Instant::ZERO.after(self.origin.elapsed() + self.suspended_since_start())
     }
 
     fn at(self, instant: Instant) -> time::Instant {
-        let awake = instant.since(Instant::ZERO).saturating_sub(self.slept());
-        self.origin + awake.min(self.origin.elapsed() + FAR_AHEAD)
+        let awake = instant.since(Instant::ZERO).saturating_sub(self.suspended_since_start());
+        self.origin + awake.min(self.origin.elapsed() + TIMER_MAX)
     }
 
     /// When to check the clock in order to notice `instant`: tokio's timers do not advance while
     /// the machine is suspended.
-    fn look_at(self, instant: Instant) -> time::Instant {
-        self.at(instant).min(time::Instant::now() + LOOK_INTERVAL)
+    fn next_check(self, instant: Instant) -> time::Instant {
+        self.at(instant).min(time::Instant::now() + SUSPEND_CHECK_INTERVAL)
     }
 }
 
@@ -158,7 +158,7 @@ async fn lost(mut changes: watch::Receiver<Lease>, clock: Clock) -> LostReason {
             if let Some(loss) = lease.loss(clock.now()) {
                 return loss;
             }
-            clock.look_at(lease.ends_at())
+            clock.next_check(lease.ends_at())
         };
         // If the handle and its task are gone, only the expiry remains.
         let _ = timeout_at(ends_at, async {
@@ -171,24 +171,24 @@ async fn lost(mut changes: watch::Receiver<Lease>, clock: Clock) -> LostReason {
 }
 
 /// A request to the task to release the lease and report the result, if a caller waits for it.
-type Order<T> = Option<oneshot::Sender<Result<T, Error>>>;
+type ReleaseOrder<T> = Option<oneshot::Sender<Result<T, Error>>>;
 
 /// A lease that is kept alive. Dropping it releases the lease in the background.
 #[derive(Debug)]
-pub(crate) struct Kept<R: Renewable> {
+pub(crate) struct KeptAlive<R: Renewable> {
     claim: Claim,
-    order: Option<oneshot::Sender<Order<R::Ended>>>,
+    order: Option<oneshot::Sender<ReleaseOrder<R::Ended>>>,
     /// Whether a drop leaves the lease to expire.
     pub(crate) expires_if_dropped: bool,
 }
 
-impl<R: Renewable> Kept<R> {
+impl<R: Renewable> KeptAlive<R> {
     /// Keeps `resource` alive according to `lease` and `clock`. Must be called within a tokio
     /// runtime.
-    pub(crate) fn start(thing: R, lease: Lease, clock: Clock) -> Self {
+    pub(crate) fn start(resource: R, lease: Lease, clock: Clock) -> Self {
         let claim = Claim { lease: watch::Sender::new(lease), clock };
         let (order, ordered) = oneshot::channel();
-        tokio::spawn(run(thing, Renewer(claim.clone()), ordered));
+        tokio::spawn(run(resource, Renewer(claim.clone()), ordered));
         Self { claim, order: Some(order), expires_if_dropped: false }
     }
 
@@ -201,16 +201,16 @@ impl<R: Renewable> Kept<R> {
     /// # Errors
     /// The error of the release, or of an earlier renewal.
     pub(crate) async fn end(mut self) -> Result<R::Ended, Error> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let order = self.order.take().expect("it is ended once");
         // If the task is gone, so is its end of `reply`.
         let _ = order.send(Some(reply));
         self.claim.change(|lease, _| lease.end(LostReason::Released));
-        answer.await.unwrap_or_else(|_| Err(Error::stopped("the release", None)))
+        response.await.unwrap_or_else(|_| Err(Error::stopped("the release", None)))
     }
 }
 
-impl<R: Renewable> Drop for Kept<R> {
+impl<R: Renewable> Drop for KeptAlive<R> {
     fn drop(&mut self) {
         self.claim.change(|lease, _| lease.end(LostReason::Released));
         if let Some(order) = self.order.take().filter(|_| !self.expires_if_dropped) {
@@ -237,14 +237,14 @@ impl Drop for Renewer {
 }
 
 async fn run<R: Renewable>(
-    thing: R,
+    resource: R,
     renewer: Renewer,
-    mut ordered: oneshot::Receiver<Order<R::Ended>>,
+    mut ordered: oneshot::Receiver<ReleaseOrder<R::Ended>>,
 ) {
     let order = tokio::select! {
         biased;
         order = &mut ordered => order,
-        renewed = catch_panic_async(renewals(&thing, &renewer.0)) => {
+        renewed = catch_panic_async(renewals(&resource, &renewer.0)) => {
             if let Err(panic) = renewed {
                 renewer.stop(Some(&panic));
             }
@@ -254,7 +254,7 @@ async fn run<R: Renewable>(
     let Ok(reply) = order else { return };
     let ended = match renewer.0.loss() {
         Some(LostReason::Refused(error)) => Err(error),
-        _ => catch_panic_async(thing.end(reply.is_some()))
+        _ => catch_panic_async(resource.end(reply.is_some()))
             .await
             .unwrap_or_else(|panic| Err(Error::stopped("the release", Some(&panic)))),
     };
@@ -267,18 +267,20 @@ async fn run<R: Renewable>(
 }
 
 /// Renews until the lease is lost.
-async fn renewals<R: Renewable>(thing: &R, claim: &Claim) {
+async fn renewals<R: Renewable>(resource: &R, claim: &Claim) {
     let clock = claim.clock;
     loop {
         let next = claim.lease.borrow().next(clock.now());
         match next {
-            Next::Over => break,
-            Next::Wait(until) => sleep_until(clock.look_at(until)).await,
-            Next::Renew { within } => {
+            LeaseAction::Over => break,
+            LeaseAction::Wait(until) => sleep_until(clock.next_check(until)).await,
+            LeaseAction::Renew { within } => {
                 let ends_at = clock.at(claim.lease.borrow().ends_at());
                 let sent = clock.now();
-                let Ok(answer) = timeout_at(ends_at, thing.renew(within)).await else { continue };
-                claim.change(|lease, now| match answer {
+                let Ok(response) = timeout_at(ends_at, resource.renew(within)).await else {
+                    continue;
+                };
+                claim.change(|lease, now| match response {
                     Ok(ttl) => lease.confirmed(now, sent, ttl),
                     Err(error) if R::is_gone(&error) || error.is_denied() => lease.refused(error),
                     Err(error) => lease.failed(now, sent, error),

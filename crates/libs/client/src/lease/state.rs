@@ -10,20 +10,20 @@ use quorate_types::{Duration, Instant, Rng};
 
 /// This fraction of a TTL, a twentieth, is subtracted as a safety margin: the clocks of client and
 /// node may differ in speed by that much.
-const DRIFT_SHARE: u32 = 20;
+const DRIFT_DIVISOR: u32 = 20;
 
 /// A renewal is due after this fraction of the confirmed time, a third, or slightly earlier, so
 /// that clients that started together do not renew together; an attempt may take as long.
-const RENEWAL_SHARE: u32 = 3;
-const RENEWAL_SHARE_EARLIEST: u32 = 4;
+const RENEWAL_DIVISOR: u32 = 3;
+const EARLIEST_RENEWAL_DIVISOR: u32 = 4;
 
 /// The minimum time limit of a renewal, if that much time is left.
-const ATTEMPT_MIN: Duration = Duration::from_millis(250);
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 
 /// The delay after a failed renewal is a tenth of the TTL, within these bounds.
-const PAUSE_SHARE: u32 = 10;
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const RETRY_DELAY_DIVISOR: u32 = 10;
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// Why a lease was lost.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ fn because(last: Option<&Error>) -> String {
 
 /// What to do next.
 #[derive(Clone, Debug)]
-pub(crate) enum Next {
+pub(crate) enum LeaseAction {
     /// Wait until this time.
     Wait(Instant),
     /// Send a renewal, with this time limit.
@@ -66,7 +66,7 @@ pub(crate) enum Next {
 /// A lease that must be renewed.
 #[derive(Clone, Debug)]
 pub(crate) struct Lease {
-    state: State,
+    state: LeaseState,
     /// Whether renewals continue if no confirmation arrives in time.
     persistent: bool,
     renew_at: Instant,
@@ -77,7 +77,7 @@ pub(crate) struct Lease {
 }
 
 #[derive(Clone, Debug)]
-enum State {
+enum LeaseState {
     /// Granted at an unknown time: the first renewal determines how long it is held.
     Unconfirmed {
         give_up_at: Instant,
@@ -92,7 +92,7 @@ impl Lease {
     /// A lease that is held for `ttl` from `sent` on, according to a response; without a TTL,
     /// indefinitely.
     pub(crate) fn confirmed_since(rng: Rng, sent: Instant, ttl: Option<Duration>) -> Self {
-        let mut lease = Self::unconfirmed(rng, sent, ttl.unwrap_or(PAUSE_MAX), Instant::FAR);
+        let mut lease = Self::unconfirmed(rng, sent, ttl.unwrap_or(RETRY_DELAY_MAX), Instant::FAR);
         lease.confirmed(sent, sent, ttl);
         lease
     }
@@ -105,7 +105,7 @@ impl Lease {
         ttl: Duration,
         give_up_at: Instant,
     ) -> Self {
-        let state = State::Unconfirmed { give_up_at };
+        let state = LeaseState::Unconfirmed { give_up_at };
         Self { state, persistent: false, renew_at: now, ttl, last: None, rng }
     }
 
@@ -118,25 +118,25 @@ impl Lease {
     /// The time from which on the lease is not claimed; `now` if it is not claimed at all.
     pub(crate) fn valid_until(&self, now: Instant) -> Instant {
         match self.state {
-            State::Held { valid_until } => valid_until,
-            State::Unconfirmed { .. } | State::Over(_) => now,
+            LeaseState::Held { valid_until } => valid_until,
+            LeaseState::Unconfirmed { .. } | LeaseState::Over(_) => now,
         }
     }
 
     /// Whether the lease can be claimed.
     pub(crate) fn is_valid(&self, now: Instant) -> bool {
-        matches!(self.state, State::Held { valid_until } if now < valid_until)
+        matches!(self.state, LeaseState::Held { valid_until } if now < valid_until)
     }
 
     /// Whether the first renewal is still pending.
     pub(crate) const fn is_unconfirmed(&self) -> bool {
-        matches!(self.state, State::Unconfirmed { .. })
+        matches!(self.state, LeaseState::Unconfirmed { .. })
     }
 
     /// Why the lease is lost, if it is.
     pub(crate) fn loss(&self, now: Instant) -> Option<LostReason> {
         match &self.state {
-            State::Over(loss) => Some(loss.clone()),
+            LeaseState::Over(loss) => Some(loss.clone()),
             _ if now >= self.ends_at() => Some(LostReason::Lapsed { last: self.last.clone() }),
             _ => None,
         }
@@ -146,47 +146,47 @@ impl Lease {
     pub(crate) const fn ends_at(&self) -> Instant {
         match self.state {
             _ if self.persistent => Instant::FAR,
-            State::Unconfirmed { give_up_at } => give_up_at,
-            State::Held { valid_until } => valid_until,
-            State::Over(_) => Instant::ZERO,
+            LeaseState::Unconfirmed { give_up_at } => give_up_at,
+            LeaseState::Held { valid_until } => valid_until,
+            LeaseState::Over(_) => Instant::ZERO,
         }
     }
 
     /// The next action.
-    pub(crate) fn next(&self, now: Instant) -> Next {
+    pub(crate) fn next(&self, now: Instant) -> LeaseAction {
         if self.loss(now).is_some() {
-            return Next::Over;
+            return LeaseAction::Over;
         }
         if now < self.renew_at {
-            return Next::Wait(self.renew_at.min(self.ends_at()));
+            return LeaseAction::Wait(self.renew_at.min(self.ends_at()));
         }
-        let attempt = (self.ttl / RENEWAL_SHARE).max(ATTEMPT_MIN);
-        Next::Renew { within: attempt.min(self.ends_at().since(now)) }
+        let attempt = (self.ttl / RENEWAL_DIVISOR).max(ATTEMPT_TIMEOUT_MIN);
+        LeaseAction::Renew { within: attempt.min(self.ends_at().since(now)) }
     }
 
     /// Records that a renewal sent at `sent` is confirmed for `ttl`; without a TTL, indefinitely.
     /// A late confirmation changes nothing, because callers may have seen the loss.
     pub(crate) fn confirmed(&mut self, now: Instant, sent: Instant, ttl: Option<Duration>) {
         if let Some(loss) = self.loss(now) {
-            self.state = State::Over(loss);
+            self.state = LeaseState::Over(loss);
             return;
         }
         // Only a part of a long TTL may be confirmed; what was confirmed before remains valid.
-        let mut valid_until = ttl.map_or(Instant::FAR, |ttl| sent.after(ttl - ttl / DRIFT_SHARE));
-        if let State::Held { valid_until: before } = self.state {
+        let mut valid_until = ttl.map_or(Instant::FAR, |ttl| sent.after(ttl - ttl / DRIFT_DIVISOR));
+        if let LeaseState::Held { valid_until: before } = self.state {
             valid_until = valid_until.max(before);
         }
         self.ttl = ttl.unwrap_or(self.ttl);
-        let (first, last) = (self.ttl / RENEWAL_SHARE_EARLIEST, self.ttl / RENEWAL_SHARE);
-        self.renew_at = sent.after(self.rng.between(first, last).max(PAUSE_MIN));
-        self.state = State::Held { valid_until };
+        let (first, last) = (self.ttl / EARLIEST_RENEWAL_DIVISOR, self.ttl / RENEWAL_DIVISOR);
+        self.renew_at = sent.after(self.rng.between(first, last).max(RETRY_DELAY_MIN));
+        self.state = LeaseState::Held { valid_until };
         self.last = None;
     }
 
     /// Records that a renewal sent at `sent` failed, and that it is unknown whether the lease is
     /// held.
     pub(crate) fn failed(&mut self, now: Instant, sent: Instant, error: Error) {
-        let pause = (self.ttl / PAUSE_SHARE).clamp(PAUSE_MIN, PAUSE_MAX);
+        let pause = (self.ttl / RETRY_DELAY_DIVISOR).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         self.renew_at = sent.after(self.rng.between(pause / 2, pause)).max(now);
         self.last = Some(error);
     }
@@ -205,8 +205,8 @@ impl Lease {
 
     /// Stops claiming the lease. The first reason is kept.
     pub(crate) fn end(&mut self, loss: LostReason) {
-        if !matches!(self.state, State::Over(_)) {
-            self.state = State::Over(loss);
+        if !matches!(self.state, LeaseState::Over(_)) {
+            self.state = LeaseState::Over(loss);
         }
     }
 }
@@ -236,14 +236,14 @@ mod tests {
     #[test]
     fn it_is_renewed_after_a_third_and_claimed_for_the_ttl_less_the_drift() {
         let lease = held();
-        let Next::Wait(until) = lease.next(at(0)) else { panic!("nothing is due") };
+        let LeaseAction::Wait(until) = lease.next(at(0)) else { panic!("nothing is due") };
         assert!(until >= at(0).after(TTL / 4) && until <= at(0).after(TTL / 3), "{until:?}");
-        assert!(matches!(lease.next(at(3_334)), Next::Renew { within } if within > TTL / 4));
+        assert!(matches!(lease.next(at(3_334)), LeaseAction::Renew { within } if within > TTL / 4));
         assert_eq!(lease.valid_until(at(0)), at(9_500));
         assert!(lease.is_valid(at(9_499)) && !lease.is_valid(at(9_500)));
         assert!(lease.loss(at(9_499)).is_none());
         assert!(matches!(lease.loss(at(9_500)), Some(LostReason::Lapsed { last: None })));
-        assert!(matches!(lease.next(at(9_500)), Next::Over));
+        assert!(matches!(lease.next(at(9_500)), LeaseAction::Over));
     }
 
     #[test]
@@ -251,7 +251,7 @@ mod tests {
         let mut lease = held();
         lease.confirmed(at(9_000), at(4_000), Some(TTL));
         assert_eq!(lease.valid_until(at(9_000)), at(13_500));
-        assert!(matches!(lease.next(at(9_000)), Next::Renew { .. }), "a third has passed");
+        assert!(matches!(lease.next(at(9_000)), LeaseAction::Renew { .. }), "a third has passed");
     }
 
     #[test]
@@ -266,7 +266,7 @@ mod tests {
     fn a_refusal_ends_it_at_once_and_the_first_reason_stays() {
         let mut lease = held();
         lease.refused(fault());
-        assert!(!lease.is_valid(at(1)) && matches!(lease.next(at(1)), Next::Over));
+        assert!(!lease.is_valid(at(1)) && matches!(lease.next(at(1)), LeaseAction::Over));
         lease.end(LostReason::Released);
         assert!(matches!(lease.loss(at(1)), Some(LostReason::Refused(_))));
     }
@@ -276,10 +276,10 @@ mod tests {
         let mut lease = held();
         lease.failed(at(3_400), at(3_334), fault());
         assert!(
-            matches!(lease.next(at(3_400)), Next::Wait(until) if until >= at(3_834) && until <= at(4_334))
+            matches!(lease.next(at(3_400)), LeaseAction::Wait(until) if until >= at(3_834) && until <= at(4_334))
         );
         lease.failed(at(6_000), at(4_334), fault());
-        assert!(matches!(lease.next(at(6_000)), Next::Renew { .. }), "it took long enough");
+        assert!(matches!(lease.next(at(6_000)), LeaseAction::Renew { .. }), "it took long enough");
         let lost = lease.loss(at(9_500)).expect("nothing was confirmed");
         assert_eq!(lost.to_string(), "it was not renewed in time: no answer");
     }
@@ -288,7 +288,7 @@ mod tests {
     fn what_is_not_confirmed_is_not_claimed() {
         let mut lease = Lease::unconfirmed(Rng::new(7), at(100), TTL, at(5_100));
         assert!(!lease.is_valid(at(100)) && lease.is_unconfirmed());
-        assert!(matches!(lease.next(at(100)), Next::Renew { .. }));
+        assert!(matches!(lease.next(at(100)), LeaseAction::Renew { .. }));
         assert!(lease.clone().loss(at(5_100)).is_some());
         lease.confirmed(at(110), at(100), Some(TTL));
         assert!(lease.is_valid(at(110)) && !lease.is_unconfirmed());
@@ -298,7 +298,9 @@ mod tests {
     fn what_persists_is_not_claimed_when_its_time_is_up_but_still_renewed() {
         let mut lease = held().persistent();
         assert!(!lease.is_valid(at(60_000)) && lease.loss(at(60_000)).is_none());
-        assert!(matches!(lease.next(at(60_000)), Next::Renew { within } if within == TTL / 3));
+        assert!(
+            matches!(lease.next(at(60_000)), LeaseAction::Renew { within } if within == TTL / 3)
+        );
         lease.confirmed(at(60_010), at(60_000), Some(TTL));
         assert!(lease.is_valid(at(60_010)));
     }
@@ -308,7 +310,7 @@ mod tests {
         let mut lease = held();
         lease.confirmed(at(3_400), at(3_334), Some(Duration::from_secs(1)));
         assert_eq!(lease.valid_until(at(3_400)), at(9_500));
-        assert!(matches!(lease.next(at(3_700)), Next::Renew { .. }), "the whole comes soon");
+        assert!(matches!(lease.next(at(3_700)), LeaseAction::Renew { .. }), "the whole comes soon");
     }
 
     #[derive(Clone, Copy, Debug)]
@@ -337,8 +339,8 @@ mod tests {
         ) {
             let mut lease = Lease::confirmed_since(Rng::new(seed), at(0), Some(TTL));
             // How long the cluster holds it, seen on a clock that is slower by a twentieth.
-            let least = |ttl: Duration| ttl * (DRIFT_SHARE - 1) / DRIFT_SHARE;
-            let promise = |sent: Instant, ttl: Duration| sent.after(least(ttl));
+            let min = |ttl: Duration| ttl * (DRIFT_DIVISOR - 1) / DRIFT_DIVISOR;
+            let promise = |sent: Instant, ttl: Duration| sent.after(min(ttl));
             let mut promised = promise(at(0), TTL);
             let (mut now, mut lost) = (at(0), false);
             for (idle, flight, answer) in steps {
@@ -348,13 +350,13 @@ mod tests {
                 prop_assert!(!lost || lease.loss(now).is_some());
                 lost = lease.loss(now).is_some();
                 match lease.next(now) {
-                    Next::Over => prop_assert!(lost),
-                    Next::Wait(until) => {
+                    LeaseAction::Over => prop_assert!(lost),
+                    LeaseAction::Wait(until) => {
                         prop_assert!(until > now && until <= lease.ends_at());
                         now = until;
                         continue;
                     }
-                    Next::Renew { within } => prop_assert!(now.after(within) <= lease.ends_at()),
+                    LeaseAction::Renew { within } => prop_assert!(now.after(within) <= lease.ends_at()),
                 }
                 let sent = now;
                 now = now.after(Duration::from_millis(flight));

@@ -11,10 +11,10 @@ use tonic::Code;
 
 use crate::{
     Client, Error, Locks,
-    client::{LONGEST, request_ids::to_proto},
+    client::{DURATION_MAX, request_ids::to_proto},
     lease::{
         Lease, LostReason,
-        renewal::{Clock, Kept, Renewable, awaited, chance},
+        renewal::{Clock, KeptAlive, Renewable, awaited, new_rng},
     },
 };
 use quorate_proto::{
@@ -115,7 +115,7 @@ impl LockRequest {
     /// Waits for the lock for at most this long; zero tries once. Default, and from 100 years on:
     /// as long as the future lives.
     pub const fn wait(mut self, wait: Duration) -> Self {
-        self.wait = if wait.as_secs() < LONGEST.as_secs() { Some(wait) } else { None };
+        self.wait = if wait.as_secs() < DURATION_MAX.as_secs() { Some(wait) } else { None };
         self
     }
 
@@ -203,7 +203,7 @@ awaited!(LockRequest, acquire -> LockGuard);
 #[must_use = "the lock is released when its guard is dropped"]
 pub struct LockGuard {
     grant: AcquireResponse,
-    kept: Kept<Held>,
+    kept: KeptAlive<HeldGrant>,
 }
 
 impl LockGuard {
@@ -218,7 +218,7 @@ impl LockGuard {
         let grant = client.locks().acquire(request).await?;
         let granted = clock.now();
         let ttl = grant.ttl.and_then(|ttl| Duration::try_from(ttl).ok()).unwrap_or(TTL_DEFAULT);
-        let held = Held {
+        let held = HeldGrant {
             name: grant.name.clone(),
             fencing_token: grant.fencing_token,
             client: client.clone(),
@@ -226,11 +226,11 @@ impl LockGuard {
         // After waiting in the queue, the time of the grant is unknown, and a session counts from
         // its own last renewal. Then only a renewal determines how long the lock is held.
         let lease = if fresh && !in_session && granted.since(asked) < ttl / 3 {
-            Lease::confirmed_since(chance(), asked, Some(ttl))
+            Lease::confirmed_since(new_rng(), asked, Some(ttl))
         } else {
-            Lease::unconfirmed(chance(), granted, ttl, granted.after(client.timeout()))
+            Lease::unconfirmed(new_rng(), granted, ttl, granted.after(client.timeout()))
         };
-        let mut guard = Self { grant, kept: Kept::start(held, lease, clock) };
+        let mut guard = Self { grant, kept: KeptAlive::start(held, lease, clock) };
         match guard.kept.claim().confirmed().await {
             Ok(()) => {
                 // From here on a drop may cut off work, which is what the lock delay is for.
@@ -321,7 +321,7 @@ impl LockGuard {
     /// FAILED_PRECONDITION (WRONG_FENCING_TOKEN) if the lock had been lost before; other errors of
     /// [`Locks::release`], after which the lock expires after its TTL.
     pub async fn release(self) -> Result<Revision, Error> {
-        self.kept.end().await.map(|answer| Revision::new(answer.revision))
+        self.kept.end().await.map(|response| Revision::new(response.revision))
     }
 }
 
@@ -337,19 +337,20 @@ impl fmt::Debug for LockGuard {
 }
 
 /// A grant, as needed for renewals and the release.
-struct Held {
+struct HeldGrant {
     client: Client,
     name: String,
     fencing_token: u64,
 }
 
-impl Renewable for Held {
+impl Renewable for HeldGrant {
     type Ended = ReleaseResponse;
 
     async fn renew(&self, within: Duration) -> Result<Option<Duration>, Error> {
         let request = RenewRequest { name: self.name.clone(), fencing_token: self.fencing_token };
-        let answer = self.client.for_renewals().with_timeout(within).locks().renew(request).await?;
-        Ok(answer.ttl.and_then(|ttl| Duration::try_from(ttl).ok()))
+        let response =
+            self.client.for_renewals().with_timeout(within).locks().renew(request).await?;
+        Ok(response.ttl.and_then(|ttl| Duration::try_from(ttl).ok()))
     }
 
     fn is_gone(error: &Error) -> bool {

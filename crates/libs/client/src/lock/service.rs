@@ -7,7 +7,7 @@ use crate::{
     Client, Error, Resuming,
     call::{
         Limit, Wait,
-        reconcile::{Entry, Reconciling, is_overtaken},
+        reconcile::{Entry, Reconciling, is_compacted},
         resume::{Disposition, Resume},
         withdraw::Withdraw,
     },
@@ -175,7 +175,7 @@ impl Resume for Reconciling<WatchRequest> {
     }
 
     fn begins_anew(&self, error: &Error) -> bool {
-        is_overtaken(error)
+        is_compacted(error)
     }
 
     fn advance(&mut self, response: &mut WatchResponse) -> Disposition {

@@ -13,7 +13,7 @@ use crate::{
     client::request_ids::to_proto,
     lease::{
         Lease, LostReason,
-        renewal::{Clock, Kept, Renewable, awaited, chance},
+        renewal::{Clock, KeptAlive, Renewable, awaited, new_rng},
     },
 };
 use quorate_proto::{
@@ -99,7 +99,7 @@ awaited!(SessionRequest, open -> SessionGuard);
 #[must_use = "the session is closed when its guard is dropped"]
 pub struct SessionGuard {
     id: SessionId,
-    kept: Kept<Open>,
+    kept: KeptAlive<OpenSession>,
 }
 
 impl SessionGuard {
@@ -133,8 +133,8 @@ impl SessionGuard {
         let sent = clock.now();
         let (id, ttl) = confirm.await?;
         let ttl = ttl.and_then(|ttl| Duration::try_from(ttl).ok()).unwrap_or(TTL_DEFAULT);
-        let lease = Lease::confirmed_since(chance(), sent, Some(ttl));
-        Ok(Self { id, kept: Kept::start(Open { client, id }, lease, clock) })
+        let lease = Lease::confirmed_since(new_rng(), sent, Some(ttl));
+        Ok(Self { id, kept: KeptAlive::start(OpenSession { client, id }, lease, clock) })
     }
 
     /// The session's id, for binding something to it.
@@ -173,7 +173,7 @@ impl SessionGuard {
     /// NOT_FOUND if the session had been lost before; other errors of [`Sessions::close`], after
     /// which the session expires after its TTL.
     pub async fn close(self) -> Result<Revision, Error> {
-        self.kept.end().await.map(|answer| Revision::new(answer.revision))
+        self.kept.end().await.map(|response| Revision::new(response.revision))
     }
 }
 
@@ -187,18 +187,18 @@ impl fmt::Debug for SessionGuard {
 }
 
 /// A session, as needed for renewals and closing it.
-struct Open {
+struct OpenSession {
     client: Client,
     id: SessionId,
 }
 
-impl Renewable for Open {
+impl Renewable for OpenSession {
     type Ended = CloseSessionResponse;
 
     async fn renew(&self, within: Duration) -> Result<Option<Duration>, Error> {
-        let answer =
+        let response =
             self.client.for_renewals().with_timeout(within).sessions().keep_alive(self.id).await?;
-        Ok(answer.ttl.and_then(|ttl| Duration::try_from(ttl).ok()))
+        Ok(response.ttl.and_then(|ttl| Duration::try_from(ttl).ok()))
     }
 
     fn is_gone(error: &Error) -> bool {

@@ -73,14 +73,14 @@ impl Sessions {
         let request = KeepAliveRequest { session_id: session.value() };
         let limit = Limit::Within(self.client.timeout());
         // A stream with one renewal looks like a unary call.
-        let answer: KeepAliveResponse =
+        let response: KeepAliveResponse =
             self.client.call_method(KeepAliveRequest::METHOD, limit, &request).await?;
-        if answer.expired {
+        if response.expired {
             let message = format!("session {session} has expired or was closed; open a new one");
             let gone = refusal(Reason::SessionNotFound, message).with("session_id", session);
             return Err(from_refusal(gone).into());
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Closes a session and releases everything bound to it.

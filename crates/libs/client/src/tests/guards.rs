@@ -74,10 +74,10 @@ impl Node {
         self.mood.store(mood, Ordering::SeqCst);
     }
 
-    async fn answer<T>(&self, call: &'static str, answer: T) -> Result<Response<T>, Status> {
+    async fn answer<T>(&self, call: &'static str, response: T) -> Result<Response<T>, Status> {
         let _ = self.calls.send(call);
         match self.mood.load(Ordering::SeqCst) {
-            ANSWERS => Ok(Response::new(answer)),
+            ANSWERS => Ok(Response::new(response)),
             REFUSES => Err(Status::failed_precondition("it is not held")),
             _ => std::future::pending().await,
         }
@@ -92,8 +92,8 @@ impl LockService for Node {
     ) -> Result<Response<AcquireResponse>, Status> {
         let AcquireRequest { name, session_id, .. } = request.into_inner();
         let ttl = self.ttl.try_into().ok();
-        let answer = AcquireResponse { name, fencing_token: 7, ttl, session_id, revision: 7 };
-        Ok(Response::new(answer))
+        let response = AcquireResponse { name, fencing_token: 7, ttl, session_id, revision: 7 };
+        Ok(Response::new(response))
     }
 
     async fn renew(

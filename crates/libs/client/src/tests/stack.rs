@@ -193,8 +193,8 @@ async fn long_pauses_leave_time_for_the_attempt_that_no_breaker_stops() {
 async fn what_lives_and_says_why_not_opens_no_circuit() {
     let node = Node::start(always(Turn::Refuse(unavailable("NO_QUORUM", None)))).await;
     let (client, breakers) = built(builder(&[&node], LIMIT).retry(Some(thrice())));
-    for answer in put_at_once(&client, 16).await {
-        assert_eq!(answer.expect_err("there is no leader").reason_name(), "NO_QUORUM");
+    for response in put_at_once(&client, 16).await {
+        assert_eq!(response.expect_err("there is no leader").reason_name(), "NO_QUORUM");
     }
     let stats = breakers.stats();
     assert_eq!((stats.successes, stats.failures), (48, 0), "{stats:?}");
@@ -205,8 +205,8 @@ async fn connections_that_are_cut_with_many_calls_open_no_circuit() {
     let turns = std::iter::repeat_n(Turn::Hang, 15).chain([Turn::Break]);
     let node = Node::start(turns).await;
     let (client, breakers) = built(builder(&[&node], LIMIT));
-    for answer in put_at_once(&client, 16).await {
-        answer.expect("it is sent again");
+    for response in put_at_once(&client, 16).await {
+        response.expect("it is sent again");
     }
     let stats = breakers.stats();
     assert!(stats.failures >= 16 && stats.opened == 0, "{stats:?}");
@@ -261,8 +261,8 @@ async fn what_finds_no_place_is_refused_for_certain_and_streams_need_none() {
 async fn a_call_waits_for_its_place_within_its_own_limit() {
     let node = Node::start([]).await;
     let client = limited(&node, 2, 100);
-    for answer in put_at_once(&client, 50).await {
-        answer.expect("its turn came");
+    for response in put_at_once(&client, 50).await {
+        response.expect("its turn came");
     }
     node.script().turns.extend([Turn::Hang, Turn::Hang]);
     let hurried = client.with_timeout(Duration::from_millis(300));
@@ -416,8 +416,8 @@ async fn one_restart_leaves_no_node_out() {
     let turns = std::iter::repeat_n(Turn::Hang, 15).chain([Turn::Break]);
     let node = Node::start(turns).await;
     let client = builder(&[&node], LIMIT).build().expect("well formed");
-    for answer in put_at_once(&client, 16).await {
-        answer.expect("it is sent again");
+    for response in put_at_once(&client, 16).await {
+        response.expect("it is sent again");
     }
     assert!(client.view().endpoints.iter().all(|endpoint| endpoint.ejections == 0));
 }

@@ -48,7 +48,7 @@ struct Verdict {
     applications: usize,
     violations: BTreeMap<String, Number>,
     expected: String,
-    is_misjudged: bool,
+    is_inexact: bool,
 }
 
 /// The verdicts by the address of their subschema, and by keyword.
@@ -86,25 +86,25 @@ impl Verdicts {
                 ("a multiple of", exact.is_multiple_of(&exact_bound), seems)
             }
         };
-        verdict.is_misjudged |= holds != seems;
+        verdict.is_inexact |= holds != seems;
         if !holds {
             verdict.violations.insert(number.to_string(), number.clone());
             verdict.expected = format!("{relation} {bound}");
         }
     }
 
-    fn misjudged(&self) -> impl Iterator<Item = &Verdict> {
-        self.0.values().flat_map(BTreeMap::values).filter(|verdict| verdict.is_misjudged)
+    fn inexact(&self) -> impl Iterator<Item = &Verdict> {
+        self.0.values().flat_map(BTreeMap::values).filter(|verdict| verdict.is_inexact)
     }
 
     /// The comparisons that the replacements add to the validation.
     pub(super) fn work(&self) -> usize {
-        self.misjudged().map(|verdict| verdict.applications * verdict.violations.len()).sum()
+        self.inexact().map(|verdict| verdict.applications * verdict.violations.len()).sum()
     }
 
     /// The schema that was recorded, with replacements; `None` if it needs none.
     pub(super) fn corrected(&self, root: &Value) -> Option<Value> {
-        self.misjudged().next().map(|_| self.copy(root))
+        self.inexact().next().map(|_| self.copy(root))
     }
 
     fn copy(&self, schema: &Value) -> Value {
@@ -116,7 +116,7 @@ impl Verdicts {
             scalar => return scalar.clone(),
         };
         let verdicts = self.0.get(&std::ptr::from_ref(schema)).into_iter().flatten();
-        for (keyword, verdict) in verdicts.filter(|(_, verdict)| verdict.is_misjudged) {
+        for (keyword, verdict) in verdicts.filter(|(_, verdict)| verdict.is_inexact) {
             table.remove(keyword);
             table.retain(|key, value| key != flag(keyword) || !value.is_boolean());
             let numbers: Vec<_> = verdict.violations.values().collect();

@@ -18,7 +18,7 @@ use quorate_eventsourcing::{
 };
 
 use crate::{
-    PATIENCE,
+    WAIT_TIMEOUT,
     bank::{self, Account, Command},
 };
 
@@ -39,7 +39,7 @@ impl Site {
                 ticks.tick().await;
             }
         };
-        tokio::time::timeout(PATIENCE, has_level_2).await.expect("the level rises");
+        tokio::time::timeout(WAIT_TIMEOUT, has_level_2).await.expect("the level rises");
         Self { repository: Repository::new(client.clone()), cluster, client }
     }
 
@@ -207,7 +207,7 @@ impl Projection<BTreeMap<String, u64>> for Sum {
 }
 
 async fn in_time<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, work).await.expect("it ends in time")
+    tokio::time::timeout(WAIT_TIMEOUT, work).await.expect("it ends in time")
 }
 
 async fn until(holds: impl AsyncFn() -> bool) {

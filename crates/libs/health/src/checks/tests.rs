@@ -38,7 +38,7 @@ async fn http(response: &str) -> Outcome {
 }
 
 #[tokio::test]
-async fn http_judges_the_status_alone_and_follows_no_redirect() {
+async fn http_checks_the_status_alone_and_follows_no_redirect() {
     for (code, outcome) in [
         (200, Outcome::passing()),
         (429, Outcome::degraded("HTTP 429 Too Many Requests")),

@@ -213,7 +213,7 @@ impl Breaker {
         }
         let transition = match core.state {
             State::Closed => self.count(&mut core, permit.started, verdict, slow, now),
-            State::HalfOpen => self.judge_probe(&mut core, permit.probe, verdict, slow, now),
+            State::HalfOpen => self.record_probe(&mut core, permit.probe, verdict, slow, now),
             State::Open { .. } | State::ForcedOpen | State::ForcedClosed => None,
         };
         drop(core);
@@ -396,7 +396,7 @@ impl Breaker {
     }
 
     /// Processes a result in the half-open state.
-    fn judge_probe(
+    fn record_probe(
         &self,
         core: &mut Core,
         probe: u64,

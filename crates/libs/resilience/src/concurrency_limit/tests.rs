@@ -185,7 +185,7 @@ fn a_call_that_says_nothing_changes_nothing() {
 }
 
 #[test]
-fn a_window_is_judged_once_when_it_is_old_and_full_enough() {
+fn a_window_is_evaluated_once_when_it_is_old_and_full_enough() {
     let algorithm = Algorithm::Aimd(Aimd { latency_max: ms(50), ..Aimd::default() });
     let config = Config { algorithm, initial: 20, ..Config::default() };
     let mut limit = Limit::new(config.validate().expect("the figures work"), Rng::new(7));

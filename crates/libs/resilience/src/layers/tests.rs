@@ -32,7 +32,7 @@ const BURST: u64 = 4;
 const EVERY: Duration = Duration::from_millis(20);
 
 /// The maximum time that a caller waits.
-const PATIENCE: u64 = 2_000;
+const CALLER_TIMEOUT: u64 = 2_000;
 
 /// How much earlier than its callers the service must end, plus the precision of timers.
 const MARGIN: Duration = Duration::from_millis(10);
@@ -76,7 +76,7 @@ fn plans() -> impl Strategy<Value = Vec<Plan>> {
         1 => Just(End::Broken),
         1 => Just(End::Never),
     ];
-    let leaves = prop_oneof![4 => Just(PATIENCE), 1 => 0..PATIENCE];
+    let leaves = prop_oneof![4 => Just(CALLER_TIMEOUT), 1 => 0..CALLER_TIMEOUT];
     let times = (0_u64..1_500, 0_u64..200, 0_u64..200);
     let plan = (times, 0_usize..3, end, leaves, prop::option::of(1_u64..400)).prop_map(
         |((at, begins, ends), method, end, leaves, allowed)| Plan {
@@ -315,8 +315,8 @@ proptest! {
         let ended = breakers.successes + breakers.failures + breakers.neutral;
         prop_assert_eq!(breakers.permitted, ended);
         let shed = stack.shed.handle().stats();
-        let judged: u64 = shed.admitted.iter().chain(&shed.shed).sum();
-        prop_assert!(judged <= plans.len() as u64, "each is judged once, if it is sent at all");
+        let decided: u64 = shed.admitted.iter().chain(&shed.shed).sum();
+        prop_assert!(decided <= plans.len() as u64, "each is judged once, if it is sent at all");
         let reached = breakers.permitted + breakers.refused;
         prop_assert!(reached <= shed.admitted.iter().sum::<u64>());
     }

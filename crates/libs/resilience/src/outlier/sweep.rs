@@ -17,46 +17,46 @@ impl Counts {
 
 /// A50, "Success rate algorithm", steps 1 to 3.3 without the random decision.
 pub(super) fn by_success_rate(rule: &SuccessRate, counts: &[Counts]) -> Vec<usize> {
-    let judged = with_volume(rule.request_volume, rule.minimum_hosts, counts);
-    if judged.is_empty() {
-        return judged;
+    let eligible = with_volume(rule.request_volume, rule.minimum_hosts, counts);
+    if eligible.is_empty() {
+        return eligible;
     }
-    let size = judged.len() as f64;
+    let size = eligible.len() as f64;
     let share = |place: &usize| counts[*place].success_share();
-    let mean = judged.iter().map(share).sum::<f64>() / size;
+    let mean = eligible.iter().map(share).sum::<f64>() / size;
     // The variance of all hosts, not of a sample, as in Envoy.
-    let variance = judged.iter().map(|place| (share(place) - mean).powi(2)).sum::<f64>() / size;
+    let variance = eligible.iter().map(|place| (share(place) - mean).powi(2)).sum::<f64>() / size;
     let least = mean - variance.sqrt() * (f64::from(rule.stdev_factor) / 1_000.0);
-    worst_first(judged, counts, |counts| counts.success_share() < least)
+    worst_first(eligible, counts, |counts| counts.success_share() < least)
 }
 
 /// A50, "Failure percentage algorithm", steps 1 to 2.3 without the random decision. A percentage
 /// equal to the threshold does not exceed it: this follows A50's algorithm, which contradicts its
 /// table of parameters.
 pub(super) fn by_failure_percentage(rule: &FailurePercentage, counts: &[Counts]) -> Vec<usize> {
-    let judged = with_volume(rule.request_volume, rule.minimum_hosts, counts);
+    let eligible = with_volume(rule.request_volume, rule.minimum_hosts, counts);
     let above = |counts: Counts| {
         u128::from(counts.failures) * 100 > u128::from(rule.threshold) * u128::from(counts.total())
     };
-    worst_first(judged, counts, above)
+    worst_first(eligible, counts, above)
 }
 
 /// The hosts with enough calls; none if there are too few such hosts.
 fn with_volume(request_volume: u32, minimum_hosts: u32, counts: &[Counts]) -> Vec<usize> {
     let enough = |place: &usize| counts[*place].total() >= u64::from(request_volume);
-    let judged: Vec<_> = (0..counts.len()).filter(enough).collect();
-    if judged.len() < minimum_hosts as usize { Vec::new() } else { judged }
+    let eligible: Vec<_> = (0..counts.len()).filter(enough).collect();
+    if eligible.len() < minimum_hosts as usize { Vec::new() } else { eligible }
 }
 
 fn worst_first(
-    mut judged: Vec<usize>,
+    mut eligible: Vec<usize>,
     counts: &[Counts],
     is_outlier: impl Fn(Counts) -> bool,
 ) -> Vec<usize> {
-    judged.retain(|place| is_outlier(counts[*place]));
+    eligible.retain(|place| is_outlier(counts[*place]));
     let share = |place: &usize| counts[*place].success_share();
-    judged.sort_by(|left, right| share(left).total_cmp(&share(right)));
-    judged
+    eligible.sort_by(|left, right| share(left).total_cmp(&share(right)));
+    eligible
 }
 
 #[cfg(test)]
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_with_few_calls_are_not_judged_and_too_few_hosts_neither() {
+    fn hosts_with_few_calls_are_not_evaluated_and_too_few_hosts_neither() {
         let rule = SuccessRate::default();
         let thin = counts(&[(100, 0), (100, 0), (49, 50), (100, 0), (100, 0)]);
         assert_eq!(by_success_rate(&rule, &thin), [0; 0], "only four have the volume");

@@ -174,16 +174,16 @@ async fn the_response_timeout_ejects_a_hanging_endpoint() {
 }
 
 #[tokio::test]
-async fn an_impatient_caller_does_not_shut_out_the_others() {
+async fn a_caller_with_a_short_deadline_does_not_shut_out_the_others() {
     let backend = Backend::start(layer()).await;
     let channel = channel(Channel::builder(), &[&backend]);
     call(&channel, "Slow").await.unwrap();
     for _ in 0..5 {
-        let impatient = async || {
+        let call_briefly = async || {
             let due = tokio::time::Instant::now() + Duration::from_millis(15);
             crate::resilience::layers::Due::at(due).scope(call(&channel, "Slow")).await
         };
-        assert!(join_all((0..20).map(|_| impatient())).await.iter().all(Result::is_err));
+        assert!(join_all((0..20).map(|_| call_briefly())).await.iter().all(Result::is_err));
         call(&channel, "Slow").await.unwrap();
     }
     assert_eq!(channel.circuit_breaker().stats().opened, 0);
@@ -229,8 +229,11 @@ async fn the_streams_of_a_lost_endpoint_do_not_open_the_breaker() {
 
 #[tokio::test]
 async fn a_drain_fails_no_call_and_does_not_wait_for_health_watches() {
-    let patient = || layer().drain_timeout(Duration::MAX);
-    let [leaving, staying] = [Backend::start(patient()).await, Backend::start(patient()).await];
+    let without_drain_timeout = || layer().drain_timeout(Duration::MAX);
+    let [leaving, staying] = [
+        Backend::start(without_drain_timeout()).await,
+        Backend::start(without_drain_timeout()).await,
+    ];
     let channel = channel(Channel::builder(), &[&leaving, &staying]);
     let callers = join_all((0..8).map(async |_| {
         loop {

@@ -260,7 +260,7 @@ fn watch_response(update: Update<Changes>) -> WatchResponse {
     });
     WatchResponse {
         events: events.collect(),
-        revision: update.place.whole().value(),
+        revision: update.read_position.whole().value(),
         caught_up: update.caught_up,
         fell_behind: update.fell_behind,
     }

@@ -172,7 +172,7 @@ fn watch_response(update: Update<Changes>) -> WatchResponse {
     });
     WatchResponse {
         events: events.collect(),
-        revision: update.place.whole().value(),
+        revision: update.read_position.whole().value(),
         caught_up: update.caught_up,
         fell_behind: update.fell_behind,
     }
@@ -217,7 +217,7 @@ mod tests {
                 change(ChangeKind::Put, 3, instance.encode_to_vec().into()),
                 change(ChangeKind::Delete, 4, Default::default()),
             ],
-            place: ChangePosition::after(Revision::new(4)),
+            read_position: ChangePosition::after(Revision::new(4)),
             caught_up: true,
             fell_behind: false,
             fragment: false,

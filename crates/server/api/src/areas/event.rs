@@ -23,7 +23,7 @@ use quorate_proto::{
 use quorate_replica::{
     from_store_error,
     streaming::{
-        Delivered, EventPlace, Events, Queue, Subscription, SubscriptionPlace, Update, Updates,
+        Delivered, EventPlace, Events, Queue, Subscription, SubscriptionPosition, Update, Updates,
         follow, updates,
     },
 };
@@ -172,13 +172,15 @@ impl Watch for SubscribeRequest {
             },
             false => EventPlace::before(&self.stream, from),
         };
-        let place = SubscriptionPlace { events, next_notice: first_notice(&view, &self, from)? };
+        let read_position =
+            SubscriptionPosition { events, next_notice: first_notice(&view, &self, from)? };
         let source = Events::new(api.node.clone(), &self.stream, self.filters);
-        let cursor = Subscription::cursor(source, place, self.from_end);
+        let cursor = Subscription::cursor(source, read_position, self.from_end);
         let cluster_id = Cell::new(cluster_id);
         let respond = move |update| subscribe_response(update, cluster_id.take());
         let (items, caught_up) = (Vec::new(), true);
-        let registered = Update { items, place, caught_up, fell_behind: false, fragment: false };
+        let registered =
+            Update { items, read_position, caught_up, fell_behind: false, fragment: false };
         let opening = Vec::from_iter(self.from_end.then(|| respond(registered)));
         Ok(follow(api.scope(call), opening, cursor, respond))
     }
@@ -347,13 +349,13 @@ fn subscribe_response(
     let Delivered { events, notices } = update.items.pop().unwrap_or_default();
     let rest = SubscribeResponse {
         events: Vec::new(),
-        position: update.place.events.position.value(),
+        position: update.read_position.events.position.value(),
         caught_up: update.caught_up,
         fell_behind: update.fell_behind,
-        version: update.place.events.version,
+        version: update.read_position.events.version,
         cluster_id,
         deletions: notices,
-        next_deletion: update.place.next_notice,
+        next_deletion: update.read_position.next_notice,
     };
     WithEvents { events, rest }
 }

@@ -90,7 +90,7 @@ impl Watch for WatchRequest {
 fn watch_response(update: Update<Changes>) -> WatchResponse {
     WatchResponse {
         events: update.items.iter().map(machine::lock_event).collect(),
-        revision: update.place.whole().value(),
+        revision: update.read_position.whole().value(),
         caught_up: update.caught_up,
         fell_behind: update.fell_behind,
     }
@@ -129,7 +129,7 @@ mod tests {
                 change(ChangeKind::Put, 7, lock.encode_to_vec().into()),
                 change(ChangeKind::Delete, 8, Default::default()),
             ],
-            place: ChangePosition::after(Revision::new(9)),
+            read_position: ChangePosition::after(Revision::new(9)),
             caught_up: false,
             fell_behind: false,
             fragment: false,

@@ -47,7 +47,7 @@ impl Watch for WatchRequest {
 fn watch_response(update: Update<Changes>) -> WatchResponse {
     WatchResponse {
         events: update.items.iter().filter_map(shard_event).collect(),
-        revision: update.place.whole().value(),
+        revision: update.read_position.whole().value(),
         caught_up: update.caught_up,
         fell_behind: update.fell_behind,
     }

@@ -15,7 +15,7 @@ use super::{
     routes::{describe, rpc_at},
 };
 use crate::protocol::{Calls, ETCD};
-use quorate_listener::Answer;
+use quorate_listener::ResponseFuture;
 use quorate_net::Caller;
 use quorate_proto::TRACEPARENT;
 
@@ -23,11 +23,15 @@ use quorate_proto::TRACEPARENT;
 const METADATA: [&str; 3] = ["authorization", "grpc-timeout", TRACEPARENT];
 
 /// Answers a request for a path of the gateway.
-pub(crate) fn call(calls: &Calls, connection: Caller, request: Request<Body>) -> Answer {
+pub(crate) fn call(calls: &Calls, connection: Caller, request: Request<Body>) -> ResponseFuture {
     start(calls, connection, request).unwrap_or_else(|status| Box::pin(ready(Ok(error(&status)))))
 }
 
-fn start(calls: &Calls, connection: Caller, request: Request<Body>) -> Result<Answer, Status> {
+fn start(
+    calls: &Calls,
+    connection: Caller,
+    request: Request<Body>,
+) -> Result<ResponseFuture, Status> {
     let (head, body) = request.into_parts();
     if head.headers.contains_key(ORIGIN) {
         return Err(Status::permission_denied("requests from web pages are refused"));
@@ -42,10 +46,10 @@ fn start(calls: &Calls, connection: Caller, request: Request<Body>) -> Result<An
     let mut call = Request::new(messages(body, &rpc, memory.clone()));
     *call.uri_mut() = Uri::from_static(path);
     *call.headers_mut() = metadata(&head.headers);
-    let answer = calls.call(connection, call);
+    let response = calls.call(connection, call);
     Ok(Box::pin(async move {
-        let Ok(answer) = answer.await;
-        Ok(respond(answer, rpc, memory).await)
+        let Ok(response) = response.await;
+        Ok(respond(response, rpc, memory).await)
     }))
 }
 

@@ -173,8 +173,8 @@ impl Object {
     }
 }
 
-fn invalid(sentence: impl Into<String>) -> Refusal {
-    refusal(Reason::InvalidArgument, sentence)
+fn invalid(message: impl Into<String>) -> Refusal {
+    refusal(Reason::InvalidArgument, message)
 }
 
 fn body_error(refusal: Refusal) -> Status {

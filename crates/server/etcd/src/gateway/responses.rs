@@ -33,11 +33,11 @@ use quorate_proto::{command::v1::Reason, refusal};
 /// The HTTP response for the response of an RPC. It waits for the first message, because a refusal in
 /// its place decides the status code.
 pub(super) async fn respond(
-    answer: Response<Body>,
+    response: Response<Body>,
     rpc: MethodDescriptor,
     memory: Memory,
 ) -> Response<Body> {
-    let (head, body) = answer.into_parts();
+    let (head, body) = response.into_parts();
     let refused = outcome(&head.headers).err();
     let reader = Reader { refused, body, rest: Bytes::new(), response: rpc.output(), memory };
     if !rpc.is_server_streaming() {

@@ -178,22 +178,22 @@ fn each_response_is_written_as_reflection_would_write_it() {
 
 #[tokio::test]
 async fn responses_and_refusals_have_the_forms_of_grpc_gateway() {
-    let answer = async |path: &str, grpc: Response<Body>| {
+    let response = async |path: &str, grpc: Response<Body>| {
         let (rpc, memory) = rpc(path);
         chunks(respond(grpc, rpc, memory).await).await
     };
     let sent = |bytes: &[u8], status| Response::new(body(bytes, 4, Some(status)));
     let deleted = framed(&[pb::DeleteRangeResponse { deleted: 2, ..Default::default() }]);
-    let unary = answer("/v3/kv/deleterange", sent(&deleted, Status::ok(""))).await;
+    let unary = response("/v3/kv/deleterange", sent(&deleted, Status::ok(""))).await;
     assert_eq!(unary, (200, vec![r#"{"deleted":"2"}"#.to_owned()]));
-    let cut = answer("/v3/kv/deleterange", sent(&deleted[..6], Status::out_of_range("no"))).await;
+    let cut = response("/v3/kv/deleterange", sent(&deleted[..6], Status::out_of_range("no"))).await;
     assert_eq!(cut, (400, vec![r#"{"code":11,"message":"no"}"#.to_owned()]));
 
     let error = "{\"error\":{\"code\":14,\"message\":\"no\"}}\n".to_owned();
-    let refused = answer("/v3/watch", Status::unavailable("no").into_http()).await;
+    let refused = response("/v3/watch", Status::unavailable("no").into_http()).await;
     assert_eq!(refused, (503, vec![error.clone()]));
     let created = [true, false].map(|created| pb::WatchResponse { created, ..Default::default() });
-    let ended = answer("/v3/watch", sent(&framed(&created), Status::unavailable("no"))).await;
+    let ended = response("/v3/watch", sent(&framed(&created), Status::unavailable("no"))).await;
     let lines = ["{\"result\":{\"created\":true}}\n", "{\"result\":{}}\n", error.as_str()];
     assert_eq!(ended, (200, lines.map(str::to_owned).to_vec()));
 }
@@ -201,18 +201,18 @@ async fn responses_and_refusals_have_the_forms_of_grpc_gateway() {
 #[tokio::test]
 async fn a_response_counts_against_the_memory_until_it_is_read() {
     let (rpc, memory) = rpc("/v3/kv/range");
-    let answer = async |bytes: usize| {
+    let response = async |bytes: usize| {
         let kvs = vec![KeyValue { value: vec![0; bytes].into(), ..Default::default() }];
         let range = framed(&[pb::RangeResponse { kvs, ..Default::default() }]);
         let grpc = Response::new(body(&range, 16 << 10, Some(Status::ok(""))));
         respond(grpc, rpc.clone(), memory.clone()).await
     };
-    let unread = answer(200_000).await;
+    let unread = response(200_000).await;
     assert_eq!(unread.status(), 200, "one may be larger than the connection's share");
-    assert_eq!(answer(10_000).await.status(), 429);
+    assert_eq!(response(10_000).await.status(), 429);
     drop(unread);
-    assert_eq!(answer(10_000).await.status(), 200);
-    assert_eq!(answer(500_000).await.status(), 429, "it fits, but not with its JSON");
+    assert_eq!(response(10_000).await.status(), 200);
+    assert_eq!(response(500_000).await.status(), 429, "it fits, but not with its JSON");
 }
 
 #[tokio::test]

@@ -36,7 +36,7 @@ impl Auth for Translator {
                 token: token.to_owned(),
             })),
             Err(refusal) if refusal.reason() != Reason::Unauthenticated => Err(status(refusal)),
-            Err(refusal) if is_confidential => Err(AUTH_FAILED.because(&refusal.message)),
+            Err(refusal) if is_confidential => Err(AUTH_FAILED.with_message(&refusal.message)),
             // The user must learn that the token is exposed, and few clients show trailers.
             Err(refusal) => Err(Status::failed_precondition(refusal.message)),
         }

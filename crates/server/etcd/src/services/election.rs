@@ -37,7 +37,7 @@ impl Election for Translator {
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
         let (call, CampaignRequest { name, lease, value }) = parts(request);
-        let turn = Queue::new(&self.api, &name).take_turn(lease, value, call).await;
+        let turn = Queue::new(&self.api, &name).wait_until_first(lease, value, call).await;
         let (entry, _) = turn.map_err(refused)?.ok_or_else(not_leader)?;
         let (header, rev) = (self.header(entry.written), entry.created.cast_signed());
         let leader = LeaderKey { name, key: entry.key, rev, lease: entry.lease };

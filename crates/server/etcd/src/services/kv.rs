@@ -93,7 +93,7 @@ impl Kv for Translator {
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
         let (call, request) = parts(request);
-        let size = if only_reads(&request) { Ok(()) } else { check_size(&request) };
+        let size = if is_read_only(&request) { Ok(()) } else { check_size(&request) };
         let request = convert::txn(request)?;
         size?;
         let done = self.api.change_retried(request, call).await.map_err(refused)?;
@@ -118,11 +118,11 @@ fn check_size(request: &impl Message) -> Result<(), Status> {
         return Ok(());
     }
     Err(TOO_LARGE
-        .because(&format!("the request has {bytes} bytes; the limit is {WRITE_BYTES_MAX}")))
+        .with_message(&format!("the request has {bytes} bytes; the limit is {WRITE_BYTES_MAX}")))
 }
 
 /// Whether etcd answers a transaction without a log entry.
-fn only_reads(request: &pb::TxnRequest) -> bool {
+fn is_read_only(request: &pb::TxnRequest) -> bool {
     let mut operations = request.success.iter().chain(&request.failure);
     operations.all(|op| matches!(op.request, Some(request_op::Request::RequestRange(_))))
 }

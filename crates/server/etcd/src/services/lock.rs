@@ -17,7 +17,7 @@ use quorate_proto::kv::v1::DeleteRangeRequest;
 impl Lock for Translator {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let (call, LockRequest { name, lease }) = parts(request);
-        let turn = Queue::new(&self.api, &name).take_turn(lease, Bytes::new(), call).await;
+        let turn = Queue::new(&self.api, &name).wait_until_first(lease, Bytes::new(), call).await;
         let (entry, revision) =
             turn.map_err(refused)?.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
         Ok(Response::new(LockResponse { header: self.header(revision), key: entry.key }))

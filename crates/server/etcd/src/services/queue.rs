@@ -31,7 +31,7 @@ use quorate_types::{Duration, KeyRange};
 const DEFAULT_TTL: Duration = Duration::from_secs(60);
 
 /// The delay before a removal is repeated.
-const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
+const REMOVAL_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The queue of a name.
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ pub(super) struct Entry {
 }
 
 /// An entry and a revision at which it is the first; `None` if its key was deleted before that.
-type Turn = Result<Option<(Entry, u64)>, Refusal>;
+type QueueOutcome = Result<Option<(Entry, u64)>, Refusal>;
 
 impl Queue {
     pub(super) fn new(api: &Arc<Api>, name: &[u8]) -> Self {
@@ -67,7 +67,12 @@ impl Queue {
 
     /// Joins the queue and waits until the entry is first. A call that fails or is dropped leaves
     /// the queue.
-    pub(super) async fn take_turn(self, lease: i64, value: Bytes, mut call: Call) -> Turn {
+    pub(super) async fn wait_until_first(
+        self,
+        lease: i64,
+        value: Bytes,
+        mut call: Call,
+    ) -> QueueOutcome {
         let mut waiting = call.clone().into_waiting()?;
         let (mut caller, turn) = oneshot::channel();
         // The task outlives the call, because only the outcome of the put shows what to remove.
@@ -100,7 +105,7 @@ impl Queue {
             if !is_transient || self.api.admission().drain().requests.is_cancelled() {
                 return tracing::debug!(reason = %refusal.message, "cannot remove a waiter");
             }
-            sleep_until(Instant::now() + REMOVAL_PAUSE).await;
+            sleep_until(Instant::now() + REMOVAL_RETRY_DELAY).await;
         }
     }
 
@@ -142,7 +147,12 @@ impl Queue {
     }
 
     /// Waits for the entries before this one, the last one first, so that a deletion wakes one waiter.
-    async fn wait(&self, entry: &Entry, call: &Call, caller: &mut oneshot::Sender<Turn>) -> Turn {
+    async fn wait(
+        &self,
+        entry: &Entry,
+        call: &Call,
+        caller: &mut oneshot::Sender<QueueOutcome>,
+    ) -> QueueOutcome {
         let whole = WholeRange {
             sort_by: SortBy::CreateRevision.into(),
             descending: true,

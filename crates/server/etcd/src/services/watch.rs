@@ -46,7 +46,7 @@ use quorate_proto::{
 use quorate_types::Duration;
 
 /// How long changes wait for a progress notice.
-const HOLD_MAX: Duration = Duration::from_millis(100);
+const HOLD_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[tonic::async_trait]
 impl Watch for Translator {
@@ -165,7 +165,7 @@ impl Watches {
             let update = source.next().await;
             return self.update(update, source);
         }
-        let timer = || Box::pin(sleep_until(Instant::now() + HOLD_MAX));
+        let timer = || Box::pin(sleep_until(Instant::now() + HOLD_TIMEOUT));
         self.hold = self.multiplexer.is_holding().then(|| self.hold.take().unwrap_or_else(timer));
         // The sources are exempt from the task's budget. With that used up, each ready one would be
         // polled in vain and lose its place in the queue.
@@ -196,7 +196,7 @@ impl Watches {
             Some(RequestUnion::CancelRequest(cancel)) => {
                 self.multiplexer.cancel(cancel.watch_id, String::new(), revision);
             }
-            Some(RequestUnion::ProgressRequest(_)) => self.multiplexer.ask_for_progress(),
+            Some(RequestUnion::ProgressRequest(_)) => self.multiplexer.request_progress(),
             None => {}
         }
         Ok(())
@@ -210,7 +210,7 @@ impl Watches {
         if create.key.is_empty() {
             create.key = Bytes::from_static(&[0]);
         }
-        if let Some(reason) = self.multiplexer.objection(&create) {
+        if let Some(reason) = self.multiplexer.rejection_reason(&create) {
             self.multiplexer.refuse(reason.to_owned(), revision);
             return Ok(());
         }

@@ -106,7 +106,7 @@ impl Certificates {
         else {
             return false;
         };
-        self.names.iter().all(|name| net::is_good_for(&ca, (&cert, &key), name, now() + LEFT_MIN))
+        self.names.iter().all(|name| net::is_valid_for(&ca, (&cert, &key), name, now() + LEFT_MIN))
     }
 
     fn make(&self, nodes: u8) -> io::Result<()> {
@@ -219,7 +219,7 @@ mod tests {
         let files = made.of_node(1);
         let read = |file: &Path| fs::read(file).expect("there");
         let (ca, cert, key) = (read(&files.ca), read(&files.cert), read(&files.key));
-        let good = |name: &str, at: Duration| net::is_good_for(&ca, (&cert, &key), name, at);
+        let good = |name: &str, at: Duration| net::is_valid_for(&ca, (&cert, &key), name, at);
         assert!(good("localhost", now() + VALID / 2));
         assert!(!good("localhost", now() + VALID + LEFT_MIN));
         assert!(!good("example.org", now()));

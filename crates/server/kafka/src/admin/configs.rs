@@ -14,7 +14,7 @@ const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 
 /// Sources of values.
-const OF_TOPIC: i8 = 1;
+const SOURCE_TOPIC: i8 = 1;
 const DEFAULT: i8 = 5;
 
 /// A topic, by its full name.
@@ -24,9 +24,9 @@ pub(super) async fn find(context: &Context, name: &str) -> Result<TopicInfo, Fai
 }
 
 /// Executes a command, or only checks that the caller may.
-pub(super) async fn execute(context: &Context, op: Op, only_checks: bool) -> Result<(), Failure> {
+pub(super) async fn execute(context: &Context, op: Op, validate_only: bool) -> Result<(), Failure> {
     let call = context.call()?;
-    if only_checks {
+    if validate_only {
         context.api.check_call(&call, &op)?;
     } else {
         context.api.execute_retried(op, call).await?;
@@ -75,7 +75,7 @@ pub(crate) async fn describe(
             response.string(value);
             // Read-only, the source, sensitive, and the synonyms.
             response.bool(false);
-            response.i8(if is_default { DEFAULT } else { OF_TOPIC });
+            response.i8(if is_default { DEFAULT } else { SOURCE_TOPIC });
             response.bool(false);
             response.count(0);
         });
@@ -87,13 +87,13 @@ async fn alter_one(
     context: &Context,
     name: Result<String, Failure>,
     edits: &[Edit<'_>],
-    only_checks: bool,
+    validate_only: bool,
 ) -> Result<(), Failure> {
     let name = name?;
     check_replicas(edits, context.api.kafka().majority()?)?;
     let (limits, configs) = Settings::alter(&find(context, &name).await?, edits)?;
     let request = AlterTopicRequest { name, limits: Some(limits), configs, ..Default::default() };
-    execute(context, Op::AlterTopic(request), only_checks).await
+    execute(context, Op::AlterTopic(request), validate_only).await
 }
 
 /// The type and the name of a resource, and its edits.
@@ -111,11 +111,11 @@ pub(crate) async fn alter(
     response: &mut Writer,
 ) -> Decoded<()> {
     let resources = request.array(edited_resource)?;
-    let only_checks = request.bool()?;
+    let validate_only = request.bool()?;
     response.throttle();
     response.count(resources.len());
     for (kind, name, edits) in resources {
-        let altered = alter_one(context, topic(context, kind, name), &edits, only_checks).await;
+        let altered = alter_one(context, topic(context, kind, name), &edits, validate_only).await;
         response.outcome(&altered);
         response.i8(kind);
         response.string(name);

@@ -45,7 +45,7 @@ fn for_controller(mut failure: Failure) -> Failure {
 async fn create_one(
     context: &Context,
     new: &NewTopic<'_>,
-    only_checks: bool,
+    validate_only: bool,
 ) -> Result<(), Failure> {
     let name = context.topic(new.name)?;
     let partitions = if new.partitions == -1 { 1 } else { new.partitions.cast_unsigned() };
@@ -63,7 +63,7 @@ async fn create_one(
     }
     check_replicas(&new.edits, context.api.kafka().majority()?)?;
     let (limits, configs) = Settings::default().change(&new.edits)?;
-    if only_checks {
+    if validate_only {
         match find(context, &name).await {
             Ok(_) => {
                 let message = format!("topic {:?} exists: use it, or delete it first", new.name);
@@ -77,8 +77,8 @@ async fn create_one(
     let (limits, request_id) = (Some(limits), String::new());
     let request =
         CreateTopicRequest { name: name.clone(), partitions, limits, configs, request_id };
-    execute(context, Op::CreateTopic(request), only_checks).await?;
-    if may_inherit && !only_checks { exempt(context, name, &new.edits).await } else { Ok(()) }
+    execute(context, Op::CreateTopic(request), validate_only).await?;
+    if may_inherit && !validate_only { exempt(context, name, &new.edits).await } else { Ok(()) }
 }
 
 /// Overrides the limits of a new topic's prefix if they contradict its settings, such as
@@ -99,11 +99,11 @@ pub(crate) async fn create(
     response: &mut Writer,
 ) -> Decoded<()> {
     let (topics, _timeout) = (request.array(new_topic)?, request.i32()?);
-    let only_checks = request.bool()?;
+    let validate_only = request.bool()?;
     response.throttle();
     response.count(topics.len());
     for topic in &topics {
-        let created = create_one(context, topic, only_checks).await;
+        let created = create_one(context, topic, validate_only).await;
         response.string(topic.name);
         response.outcome(&created.map_err(for_controller));
     }

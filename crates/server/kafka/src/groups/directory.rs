@@ -144,14 +144,14 @@ pub(crate) async fn list(
         filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(value))
     };
     let listed = listed(context).await;
-    let (mut shown, mut verdicts) = (Vec::new(), BTreeMap::new());
+    let (mut shown, mut matches_by_state) = (Vec::new(), BTreeMap::new());
     for group in listed.iter().flatten() {
         let is_rebalancing = groups.is_rebalancing(&group.name).unwrap_or(false);
         let state = state(is_rebalancing, group.has_members, group.assigned);
         // The filters may be long, so each state is matched once.
-        let judge = || passes(&states, state) && passes(&types, "classic");
-        if *verdicts.entry(state).or_insert_with(judge) {
-            shown.extend(context.shown(&group.name).map(|name| (name, group, state)));
+        let matches_filters = || passes(&states, state) && passes(&types, "classic");
+        if *matches_by_state.entry(state).or_insert_with(matches_filters) {
+            shown.extend(context.visible_name(&group.name).map(|name| (name, group, state)));
         }
     }
     if version >= 1 {

@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{
-    coordinator::{Answer, Coordinator, Input},
+    coordinator::{Coordinator, GroupResponse, Input},
     shares::Shares,
 };
 use crate::errors::Code;
@@ -37,16 +37,16 @@ const QUEUED_MAX: usize = 1_024;
 /// How often a node without requests checks whether it coordinates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-type Reply = oneshot::Sender<Result<Answer, Code>>;
+type Reply = oneshot::Sender<Result<GroupResponse, Code>>;
 type Message = Box<(Input, Call, Reply)>;
 
 /// The groups that this node coordinates.
 pub(crate) struct Groups {
-    shared: Arc<Shared>,
+    shared: Arc<GroupsShared>,
     resuming: JoinHandle<()>,
 }
 
-struct Shared {
+struct GroupsShared {
     api: Arc<Api>,
     table: Mutex<Table>,
     shares: Mutex<Shares>,
@@ -67,20 +67,26 @@ struct Entry {
 
 impl Groups {
     pub(crate) fn new(api: Arc<Api>) -> Self {
-        let shared = Arc::new(Shared { api, table: Mutex::default(), shares: Mutex::default() });
+        let shared =
+            Arc::new(GroupsShared { api, table: Mutex::default(), shares: Mutex::default() });
         Self { resuming: tokio::spawn(resume(Arc::clone(&shared))), shared }
     }
 
     /// Passes a request of an admitted member to its group, and waits for the response.
-    pub(super) async fn ask(&self, group: &str, input: Input, call: Call) -> Result<Answer, Code> {
-        let (reply, answer) = oneshot::channel();
+    pub(super) async fn send_to_coordinator(
+        &self,
+        group: &str,
+        input: Input,
+        call: Call,
+    ) -> Result<GroupResponse, Code> {
+        let (reply, response) = oneshot::channel();
         {
             let mut table = self.shared.current()?;
             let queue = &table.task(&self.shared, group)?.queue;
             let sent = queue.try_send(Box::new((input, call, reply)));
             sent.map_err(|_| Code::COORDINATOR_NOT_AVAILABLE)?;
         }
-        answer.await.unwrap_or(Err(Code::NOT_COORDINATOR))
+        response.await.unwrap_or(Err(Code::NOT_COORDINATOR))
     }
 
     /// Whether a group waits for joins, which its stored generation does not show.
@@ -97,7 +103,7 @@ impl Drop for Groups {
     }
 }
 
-impl Shared {
+impl GroupsShared {
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -115,13 +121,13 @@ impl Shared {
 
 impl Table {
     /// The task of a group, which it starts if necessary.
-    fn task(&mut self, shared: &Arc<Shared>, name: &str) -> Result<&Entry, Code> {
+    fn task(&mut self, shared: &Arc<GroupsShared>, name: &str) -> Result<&Entry, Code> {
         if self.tasks.get(name).is_none_or(|task| task.queue.is_closed()) {
             if self.tasks.len() >= GROUPS_MAX {
                 return Err(Code::GROUP_MAX_SIZE_REACHED);
             }
             let ((queue, requests), is_rebalancing) = (mpsc::channel(QUEUED_MAX), Arc::default());
-            let task = Task {
+            let task = GroupTask {
                 shared: Arc::clone(shared),
                 name: name.to_owned(),
                 requests,
@@ -137,7 +143,7 @@ impl Table {
 }
 
 /// Starts the tasks of the stored groups with members, whenever some may be missing.
-async fn resume(shared: Arc<Shared>) {
+async fn resume(shared: Arc<GroupsShared>) {
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -155,18 +161,18 @@ async fn resume(shared: Arc<Shared>) {
     }
 }
 
-struct Task {
-    shared: Arc<Shared>,
+struct GroupTask {
+    shared: Arc<GroupsShared>,
     name: String,
     requests: mpsc::Receiver<Message>,
     /// The requests that the coordinator has not answered yet, by ticket.
     waiting: BTreeMap<u64, Reply>,
     is_rebalancing: Arc<AtomicBool>,
-    /// Its part of [`Shared::shares`], in bytes.
+    /// Its part of [`GroupsShared::shares`], in bytes.
     bytes: usize,
 }
 
-impl Task {
+impl GroupTask {
     async fn run(mut self) {
         let ended = self.coordinate().await;
         self.requests.close();
@@ -222,9 +228,9 @@ impl Task {
                 coordinator.saved(api.kafka().save_group(save, call.as_ref()).await?);
             }
             self.is_rebalancing.store(coordinator.is_rebalancing(), Relaxed);
-            for (ticket, answer) in ready.answers {
+            for (ticket, response) in ready.answers {
                 let reply = self.waiting.remove(&ticket).expect("a request is answered once");
-                let _disconnected = reply.send(Ok(answer));
+                let _disconnected = reply.send(Ok(response));
             }
         }
         Ok(())

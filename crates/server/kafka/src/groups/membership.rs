@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{
-    coordinator::{Answer, Identity, Input, Join, Joined, Rejection},
+    coordinator::{GroupResponse, Identity, Input, Join, Joined, Rejection},
     driver::Groups,
 };
 use crate::{
@@ -42,12 +42,12 @@ const fn code(rejection: &Rejection) -> Code {
 }
 
 /// Asks the coordinator, and writes what all four responses begin with.
-async fn ask(
+async fn send_to_coordinator(
     (groups, context): (&Groups, &Context),
     (group, input): (&str, Input),
     is_throttled: bool,
     response: &mut Writer,
-) -> Option<Answer> {
+) -> Option<GroupResponse> {
     let asked = async {
         let refused = |refusal| Code::of_coordinator(&refusal);
         let (group, mut call) = (context.group(group)?, context.call().map_err(refused)?);
@@ -56,14 +56,14 @@ async fn ask(
             call = call.into_waiting().map_err(refused)?;
         }
         // The original holds the permit for waiting.
-        groups.ask(&group, input, call.clone()).await
+        groups.send_to_coordinator(&group, input, call.clone()).await
     };
-    let answer: Result<Answer, Code> = asked.await;
+    let answer: Result<GroupResponse, Code> = asked.await;
     if is_throttled {
         response.throttle();
     }
     response.code(match &answer {
-        Ok(Answer::Rejected(rejection)) => code(rejection),
+        Ok(GroupResponse::Rejected(rejection)) => code(rejection),
         Ok(_) => Code::NONE,
         Err(code) => *code,
     });
@@ -98,12 +98,18 @@ pub(crate) async fn join(
     (join.client_id, join.client_host) = (context.client_id.clone(), context.client_host());
     let own_id = join.identity.member_id.clone();
     let refused = |member_id| Joined { generation: u32::MAX, member_id, ..Joined::default() };
-    let joined =
-        match ask((groups, context), (group, Input::Join(join)), version >= 2, response).await {
-            Some(Answer::Joined(joined)) => joined,
-            Some(Answer::Rejected(Rejection::MemberIdRequired(id))) => refused(id),
-            _ => refused(own_id),
-        };
+    let joined = match send_to_coordinator(
+        (groups, context),
+        (group, Input::Join(join)),
+        version >= 2,
+        response,
+    )
+    .await
+    {
+        Some(GroupResponse::Joined(joined)) => joined,
+        Some(GroupResponse::Rejected(Rejection::MemberIdRequired(id))) => refused(id),
+        _ => refused(own_id),
+    };
     response.i32(joined.generation.cast_signed());
     for text in [&joined.protocol, &joined.leader, &joined.member_id] {
         response.string(text);
@@ -128,8 +134,10 @@ pub(crate) async fn sync(
     let (group, generation) = (request.string()?, request.i32()?.cast_unsigned());
     let identity = identity(&mut request, context.version >= 3)?;
     let input = Input::Sync { identity, generation, assignments: named_bytes(&mut request)? };
-    match ask((groups, context), (group, input), context.version >= 1, response).await {
-        Some(Answer::Synced(assignment)) => response.bytes(&assignment),
+    match send_to_coordinator((groups, context), (group, input), context.version >= 1, response)
+        .await
+    {
+        Some(GroupResponse::Synced(assignment)) => response.bytes(&assignment),
         _ => response.bytes(&[]),
     }
     Ok(())
@@ -145,7 +153,7 @@ pub(crate) async fn heartbeat(
     let (group, generation) = (request.string()?, request.i32()?.cast_unsigned());
     let identity = identity(&mut request, context.version >= 3)?;
     let input = Input::Heartbeat { identity, generation };
-    ask((groups, context), (group, input), context.version >= 1, response).await;
+    send_to_coordinator((groups, context), (group, input), context.version >= 1, response).await;
     Ok(())
 }
 
@@ -163,8 +171,15 @@ pub(crate) async fn leave(
         vec![identity(&mut request, false)?]
     };
     let input = Input::Leave(members.clone());
-    let left = match ask((groups, context), (group, input), context.version >= 1, response).await {
-        Some(Answer::Left(left)) => left,
+    let left = match send_to_coordinator(
+        (groups, context),
+        (group, input),
+        context.version >= 1,
+        response,
+    )
+    .await
+    {
+        Some(GroupResponse::Left(left)) => left,
         _ => Vec::new(),
     };
     if has_list {

@@ -119,7 +119,7 @@ pub(crate) async fn fetch(
     let committed = committed(context, group).await;
     let code = committed.as_ref().err().copied().unwrap_or(Code::NONE);
     let found: BTreeMap<(&str, i32), &Offset> = (committed.iter().flatten())
-        .filter_map(|it| Some(((context.shown(&it.topic)?, it.partition.cast_signed()), it)))
+        .filter_map(|it| Some(((context.visible_name(&it.topic)?, it.partition.cast_signed()), it)))
         .collect();
     let all = || found.keys().map(|(topic, partition)| (*topic, vec![*partition])).collect();
     let mut topics: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();

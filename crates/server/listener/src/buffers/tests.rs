@@ -60,8 +60,8 @@ impl Node {
     }
 }
 
-async fn next(answer: &mut Outgoing) -> Option<Frame<Bytes>> {
-    let next = poll_fn(|context| answer.poll_frame(context));
+async fn next(response: &mut Outgoing) -> Option<Frame<Bytes>> {
+    let next = poll_fn(|context| response.poll_frame(context));
     let next = timeout(Duration::from_secs(3_600), next).await.expect("it continues");
     next.map(|frame| frame.expect("no error"))
 }
@@ -126,8 +126,8 @@ async fn a_call_steps_aside_before_a_large_message_is_decoded_and_before_its_han
 #[tokio::test(start_paused = true)]
 async fn the_unread_part_of_a_response_is_freed_at_its_deadline() {
     let node = Node::new();
-    let mut answer = node.answer(RANGE, 200_000);
-    let first = next(&mut answer).await.expect("a piece");
+    let mut response = node.answer(RANGE, 200_000);
+    let first = next(&mut response).await.expect("a piece");
     assert_eq!(first.data_ref().map(Bytes::len), Some(PIECE_BYTES));
     assert_eq!(node.buffered(), 200_000);
     let freed = async {
@@ -137,7 +137,7 @@ async fn the_unread_part_of_a_response_is_freed_at_its_deadline() {
     };
     timeout(Duration::from_secs(60), freed).await.expect("its deadline passes");
     assert_eq!(node.buffered(), PIECE_BYTES, "what was handed over is still held");
-    assert_eq!(status(next(&mut answer).await).code(), Code::DeadlineExceeded);
+    assert_eq!(status(next(&mut response).await).code(), Code::DeadlineExceeded);
     drop(first);
     assert_eq!(node.buffered(), 0);
 }
@@ -148,8 +148,8 @@ async fn an_answer_comes_whole_in_pieces_and_a_small_one_as_it_is() {
     for size in
         [1, Memory::UNCOUNTED_MAX, Memory::UNCOUNTED_MAX + 1, PIECE_BYTES, PIECE_BYTES + 1, 200_000]
     {
-        let (mut answer, mut read) = (node.answer(RANGE, size), Vec::new());
-        while let Some(frame) = next(&mut answer).await {
+        let (mut response, mut read) = (node.answer(RANGE, size), Vec::new());
+        while let Some(frame) = next(&mut response).await {
             let data = frame.into_data().expect("data");
             assert!(data.len() <= PIECE_BYTES);
             read.extend_from_slice(&data);

@@ -10,7 +10,7 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use http_body::Body as _;
 use tonic::{Code, body::Body};
 
-use super::{Open, Requests};
+use super::{OpenRequest, Requests};
 use crate::{buffers::counted, protocol::too_large};
 use quorate_api::{Api, Arrival, Call, Memory, Principal, Refusal};
 use quorate_metrics::traced;
@@ -44,7 +44,7 @@ impl Requests {
             timeout: timeout_in(headers),
         });
         let parent = headers.get(TRACEPARENT).and_then(|text| text.to_str().ok()?.parse().ok());
-        let mut open = Open::new(&self.reporters, measured, &request, parent);
+        let mut open = OpenRequest::new(&self.reporters, measured, &request, parent);
         let (head, body) = request.into_parts();
         let answer = async move {
             let (admitted, mut ticket) = admitted?;

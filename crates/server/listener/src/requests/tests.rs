@@ -18,7 +18,7 @@ use quorate_proto::{command::v1::Reason, status::reason};
 type Request = http::Request<Body>;
 type Response = http::Response<Body>;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The front end of a node, with one handler for all services.
 struct Node {
@@ -65,8 +65,8 @@ impl Node {
     /// A call without a socket. It is admitted before this returns.
     fn call(&self, path: &str) -> impl Future<Output = Response> + use<> {
         let request = http::Request::post(path).body(Body::empty()).unwrap();
-        let answer = self.requests.call(Caller::default(), request);
-        async { answer.await.unwrap() }
+        let response = self.requests.call(Caller::default(), request);
+        async { response.await.unwrap() }
     }
 }
 
@@ -104,7 +104,7 @@ async fn call(requests: &SendRequest<Bytes>, path: &str, timeout: &str) -> (Code
     let (response, mut body) = requests.send_request(request.body(()).unwrap(), false).unwrap();
     // The handler may have responded before; then the body is not read.
     let _ = body.send_data(Bytes::from_static(&[0; 5]), true);
-    let response = tokio::time::timeout(PATIENCE, response).await.expect("an answer").unwrap();
+    let response = tokio::time::timeout(WAIT_TIMEOUT, response).await.expect("an answer").unwrap();
     let header = |name| response.headers().get(name).map_or("", |value| value.to_str().unwrap());
     let code = Code::from_bytes(header("grpc-status").as_bytes());
     (code, header("grpc-message").replace("%20", " "))
@@ -187,7 +187,7 @@ async fn refuse_by_kind(overload_control: OverloadControl) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, held).await.expect("the calls arrive");
+    tokio::time::timeout(WAIT_TIMEOUT, held).await.expect("the calls arrive");
     for path in [PUT, RANGE, WATCH] {
         assert_eq!(call(&server, path, "").await.0, Code::ResourceExhausted, "{path}");
     }

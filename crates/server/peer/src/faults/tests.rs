@@ -3,30 +3,30 @@
 use super::*;
 
 const PEER: NodeId = NodeId::new(2);
-const APPEND: Line = Line::to(PEER, Kind::Append);
-const FORWARD: Line = Line::to(PEER, Kind::Forward);
+const APPEND: MessagePath = MessagePath::to(PEER, Kind::Append);
+const FORWARD: MessagePath = MessagePath::to(PEER, Kind::Forward);
 
 fn rule() -> Rule {
     Rule {
         peer: PEER,
-        way: Way::To,
+        flow: Flow::To,
         kinds: BTreeSet::new(),
-        drop: Share::default(),
+        drop: Probability::default(),
         delay: Duration::ZERO,
         jitter: Duration::ZERO,
-        duplicate: Share::default(),
-        reorder: Share::default(),
+        duplicate: Probability::default(),
+        reorder: Probability::default(),
         cut: false,
         seed: 7,
     }
 }
 
-fn half() -> Share {
-    Share::of(0.5).expect("a share")
+fn half() -> Probability {
+    Probability::of(0.5).expect("a share")
 }
 
-fn all() -> Share {
-    Share::of(1.0).expect("a share")
+fn all() -> Probability {
+    Probability::of(1.0).expect("a share")
 }
 
 fn at(millis: u64) -> Instant {
@@ -45,7 +45,7 @@ fn with(rules: impl IntoIterator<Item = Rule>) -> LinkFaults {
 #[test]
 fn without_a_rule_everything_passes() {
     let mut faults = with([]);
-    assert_eq!(faults.judge(at(1), APPEND), Action::Passes);
+    assert_eq!(faults.decide(at(1), APPEND), Action::Deliver);
     assert!(faults.counts().is_empty());
 }
 
@@ -53,14 +53,14 @@ fn without_a_rule_everything_passes() {
 fn a_rule_concerns_its_peer_its_way_and_its_kinds() {
     let kinds = BTreeSet::from([Kind::Append]);
     let mut faults = with([Rule { drop: all(), kinds, ..rule() }]);
-    assert_eq!(faults.judge(at(1), APPEND), Action::Lost);
+    assert_eq!(faults.decide(at(1), APPEND), Action::Lost);
     let others = [
-        Line::to(PEER, Kind::Heartbeat),
-        Line::from(PEER, Kind::Append),
-        Line::to(NodeId::new(3), Kind::Append),
+        MessagePath::to(PEER, Kind::Heartbeat),
+        MessagePath::from(PEER, Kind::Append),
+        MessagePath::to(NodeId::new(3), Kind::Append),
     ];
-    for line in others {
-        assert_eq!(faults.judge(at(1), line), Action::Passes, "{line:?}");
+    for path in others {
+        assert_eq!(faults.decide(at(1), path), Action::Deliver, "{path:?}");
     }
     assert_eq!(faults.counts()[&APPEND].dropped, 1);
     assert_eq!(faults.counts().len(), 1);
@@ -69,9 +69,9 @@ fn a_rule_concerns_its_peer_its_way_and_its_kinds() {
 #[test]
 fn a_rule_ends_with_its_lease_and_its_counts_stay() {
     let mut faults = with([Rule { drop: all(), ..rule() }]);
-    assert_eq!(faults.judge(at(999), APPEND), Action::Lost);
+    assert_eq!(faults.decide(at(999), APPEND), Action::Lost);
     assert_eq!(faults.rules(at(999))[0].2, Duration::from_millis(1));
-    assert_eq!(faults.judge(at(1_000), APPEND), Action::Passes);
+    assert_eq!(faults.decide(at(1_000), APPEND), Action::Deliver);
     assert!(faults.rules(at(1_000)).is_empty());
     assert_eq!(faults.counts()[&APPEND].dropped, 1);
 }
@@ -80,7 +80,7 @@ fn a_rule_ends_with_its_lease_and_its_counts_stay() {
 fn a_share_of_messages_is_lost_the_same_ones_for_one_seed() {
     let actions = |seed| {
         let mut faults = with([Rule { drop: half(), seed, ..rule() }]);
-        (0..1_000).map(|_| faults.judge(at(1), APPEND) == Action::Lost).collect::<Vec<_>>()
+        (0..1_000).map(|_| faults.decide(at(1), APPEND) == Action::Lost).collect::<Vec<_>>()
     };
     let lost = actions(1).into_iter().filter(|lost| *lost).count();
     assert!((400..600).contains(&lost), "{lost} of 1000");
@@ -94,7 +94,7 @@ fn late_messages_keep_their_order() {
     let mut faults = with([Rule { delay, jitter, ..rule() }]);
     let mut last = at(0);
     for now in 1..200 {
-        let Action::Held { copies, in_order: true } = faults.judge(at(now), FORWARD) else {
+        let Action::Held { copies, in_order: true } = faults.decide(at(now), FORWARD) else {
             panic!("it was not held");
         };
         assert_eq!(copies.len(), 1);
@@ -109,14 +109,14 @@ fn late_messages_keep_their_order() {
 fn late_messages_are_due_when_their_rule_ends() {
     let mut faults = with([Rule { delay: Duration::from_secs(2), ..rule() }]);
     assert_eq!(
-        faults.judge(at(1), FORWARD),
+        faults.decide(at(1), FORWARD),
         Action::Held { copies: vec![at(1_000)], in_order: true }
     );
     assert_eq!(
-        faults.judge(at(999), FORWARD),
+        faults.decide(at(999), FORWARD),
         Action::Held { copies: vec![at(1_000)], in_order: true }
     );
-    assert_eq!(faults.judge(at(1_000), FORWARD), Action::Passes);
+    assert_eq!(faults.decide(at(1_000), FORWARD), Action::Deliver);
 }
 
 #[test]
@@ -124,13 +124,13 @@ fn only_messages_of_raft_come_twice_and_out_of_order() {
     let mut faults = with([Rule { duplicate: all(), reorder: half(), ..rule() }]);
     let (mut twice, mut overtaken) = (0, 0);
     for now in 1..100 {
-        assert_eq!(faults.judge(at(now), FORWARD), Action::Passes);
-        let Action::Held { copies, in_order } = faults.judge(at(now), APPEND) else {
+        assert_eq!(faults.decide(at(now), FORWARD), Action::Deliver);
+        let Action::Held { copies, in_order } = faults.decide(at(now), APPEND) else {
             panic!("it was not held");
         };
         twice += usize::from(copies.len() == 2);
         overtaken += usize::from(!in_order);
-        assert!(copies.iter().all(|due| *due <= at(now).after(SPREAD)), "{copies:?}");
+        assert!(copies.iter().all(|due| *due <= at(now).after(REORDER_DELAY_MAX)), "{copies:?}");
     }
     assert_eq!(twice, 99);
     assert!((20..80).contains(&overtaken), "{overtaken} of 99");
@@ -142,13 +142,13 @@ fn only_messages_of_raft_come_twice_and_out_of_order() {
 #[test]
 fn a_cut_lets_nothing_through_and_is_seen_as_one() {
     let mut faults = with([Rule { cut: true, ..rule() }]);
-    assert!(faults.is_cut(at(1), PEER, Way::To));
-    assert!(!faults.is_cut(at(1), PEER, Way::From));
-    assert_eq!(faults.judge(at(1), FORWARD), Action::Lost);
+    assert!(faults.is_cut(at(1), PEER, Flow::To));
+    assert!(!faults.is_cut(at(1), PEER, Flow::From));
+    assert_eq!(faults.decide(at(1), FORWARD), Action::Lost);
     assert_eq!((faults.counts()[&FORWARD].cut, faults.counts()[&FORWARD].dropped), (1, 0));
-    faults.count_cut(PEER, Way::To);
-    assert_eq!(faults.counts()[&Line::to(PEER, Kind::Control)].cut, 1);
-    assert!(!faults.is_cut(at(1_000), PEER, Way::To), "its lease is over");
+    faults.count_cut(PEER, Flow::To);
+    assert_eq!(faults.counts()[&MessagePath::to(PEER, Kind::Control)].cut, 1);
+    assert!(!faults.is_cut(at(1_000), PEER, Flow::To), "its lease is over");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn rules_are_cleared_by_number_or_all_at_once() {
     let left: Vec<_> = faults.rules(at(1)).into_iter().map(|(number, ..)| number).collect();
     assert_eq!(left, [1, 3]);
     assert_eq!(faults.clear(at(1), &[]), 2);
-    assert_eq!(faults.judge(at(1), APPEND), Action::Passes);
+    assert_eq!(faults.decide(at(1), APPEND), Action::Deliver);
 }
 
 #[test]
@@ -187,6 +187,6 @@ fn a_rule_that_does_nothing_or_two_things_at_once_is_refused() {
         assert!(rule.check().is_err(), "{rule:?}");
     }
     for share in [-0.1, 1.1, f64::NAN, f64::INFINITY] {
-        assert_eq!(Share::of(share), None, "{share}");
+        assert_eq!(Probability::of(share), None, "{share}");
     }
 }

@@ -21,22 +21,22 @@ use crate::link::lock;
 use quorate_types::{Duration, LogIndex, NodeId, Term};
 
 /// A transfer without a chunk for this long is replaced by another node's.
-const STALLED_AFTER: Duration = Duration::from_secs(20);
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The file extension of incomplete snapshots.
 const EXTENSION: &str = quorate_storage::DataDir::INCOMING_EXTENSION;
 
 /// Why a transfer cannot begin.
-pub(crate) enum NotEntered {
+pub(crate) enum BeginError {
     /// Another node's snapshot is in progress.
-    Busy(Key),
+    Busy(SnapshotKey),
     /// Its file cannot be created.
     Io(io::Error),
 }
 
 /// Identifies a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Key {
+pub(crate) struct SnapshotKey {
     pub(crate) index: LogIndex,
     pub(crate) last_term: Term,
     pub(crate) from: NodeId,
@@ -46,56 +46,56 @@ pub(crate) struct Key {
 /// The snapshot that is being received, if any. There is at most one: an old and a new leader may
 /// both send one, and one is enough.
 #[derive(Debug, Default)]
-pub(crate) struct Arrivals(Mutex<Option<Arc<Arrival>>>);
+pub(crate) struct IncomingSnapshots(Mutex<Option<Arc<IncomingSnapshot>>>);
 
-impl Arrivals {
+impl IncomingSnapshots {
     /// Whether a snapshot is being received or installed.
     pub(crate) fn is_busy(&self) -> bool {
-        lock(&self.0).as_ref().is_some_and(|arrival| arrival.is_busy())
+        lock(&self.0).as_ref().is_some_and(|transfer| transfer.is_busy())
     }
 
     /// The transfer of this snapshot, including stored chunks; aborts a transfer that it replaces.
     pub(crate) fn enter(
         &self,
-        key: Key,
+        key: SnapshotKey,
         term: Term,
         dir: &Path,
-    ) -> Result<Arc<Arrival>, NotEntered> {
+    ) -> Result<Arc<IncomingSnapshot>, BeginError> {
         let mut current = lock(&self.0);
-        if let Some(arrival) = &*current {
-            if arrival.key == key {
-                return Ok(Arc::clone(arrival));
+        if let Some(transfer) = &*current {
+            if transfer.key == key {
+                return Ok(Arc::clone(transfer));
             }
             // Between snapshots of one sender, the newest request wins. If that of a new leader won
             // too, no snapshot could take longer than a term.
-            let moves = arrival.outcome.borrow().is_some()
-                || lock(&arrival.moved).elapsed() < STALLED_AFTER;
-            if arrival.key.from != key.from && arrival.is_busy() && moves {
-                return Err(NotEntered::Busy(arrival.key));
+            let moves = transfer.outcome.borrow().is_some()
+                || lock(&transfer.progress_at).elapsed() < STALL_TIMEOUT;
+            if transfer.key.from != key.from && transfer.is_busy() && moves {
+                return Err(BeginError::Busy(transfer.key));
             }
-            lock(&arrival.turn).cancel();
+            lock(&transfer.turn).cancel();
         }
-        let file = Incoming::new(dir).map_err(NotEntered::Io)?;
-        let arrival = Arc::new(Arrival {
+        let file = SpoolFile::new(dir).map_err(BeginError::Io)?;
+        let transfer = Arc::new(IncomingSnapshot {
             key,
             term,
             file,
             spool: AsyncMutex::default(),
-            turns: AtomicU64::new(0),
+            stream_count: AtomicU64::new(0),
             turn: Mutex::default(),
-            moved: Mutex::new(Instant::now()),
+            progress_at: Mutex::new(Instant::now()),
             outcome: watch::Sender::new(None),
         });
-        let replaced = current.replace(Arc::clone(&arrival));
+        let replaced = current.replace(Arc::clone(&transfer));
         // Its file is deleted without the lock.
         drop(current);
         drop(replaced);
-        Ok(arrival)
+        Ok(transfer)
     }
 
-    pub(crate) fn leave(&self, arrival: &Arc<Arrival>) {
+    pub(crate) fn leave(&self, transfer: &Arc<IncomingSnapshot>) {
         let mut current = lock(&self.0);
-        if current.as_ref().is_some_and(|other| Arc::ptr_eq(other, arrival)) {
+        if current.as_ref().is_some_and(|other| Arc::ptr_eq(other, transfer)) {
             *current = None;
         }
     }
@@ -103,17 +103,17 @@ impl Arrivals {
 
 /// The transfer of a snapshot over one or more streams.
 #[derive(Debug)]
-pub(crate) struct Arrival {
-    pub(crate) key: Key,
+pub(crate) struct IncomingSnapshot {
+    pub(crate) key: SnapshotKey,
     pub(crate) term: Term,
     /// Held by the active stream. Dropped before `file`, so that deleting frees the disk space.
     pub(crate) spool: AsyncMutex<Spool>,
-    pub(crate) file: Incoming,
-    pub(crate) turns: AtomicU64,
+    pub(crate) file: SpoolFile,
+    pub(crate) stream_count: AtomicU64,
     /// Cancels the active stream when the next one takes over.
     turn: Mutex<CancellationToken>,
     /// When the transfer began or last stored a chunk.
-    pub(crate) moved: Mutex<Instant>,
+    pub(crate) progress_at: Mutex<Instant>,
     /// The result of the installation; `Some(None)` while it is in progress.
     pub(crate) outcome: watch::Sender<Option<Option<Result<(), String>>>>,
 }
@@ -127,13 +127,13 @@ pub(crate) struct Spool {
     pub(crate) whole: bool,
 }
 
-impl Arrival {
+impl IncomingSnapshot {
     /// Cancels the previous stream; returns the number of the new one and its cancellation token.
-    pub(crate) fn next_turn(&self) -> (u64, CancellationToken) {
+    pub(crate) fn take_over(&self) -> (u64, CancellationToken) {
         let mut turn = lock(&self.turn);
         turn.cancel();
         *turn = CancellationToken::new();
-        (self.turns.fetch_add(1, Ordering::AcqRel) + 1, turn.clone())
+        (self.stream_count.fetch_add(1, Ordering::AcqRel) + 1, turn.clone())
     }
 
     fn is_busy(&self) -> bool {
@@ -143,16 +143,16 @@ impl Arrival {
 
 /// A file that is deleted when its transfer ends.
 #[derive(Debug)]
-pub(crate) struct Incoming(pub(crate) PathBuf);
+pub(crate) struct SpoolFile(pub(crate) PathBuf);
 
-impl Incoming {
+impl SpoolFile {
     fn new(dir: &Path) -> std::io::Result<Self> {
         fs::create_dir_all(dir)?;
         Ok(Self(dir.join(format!("{}.{EXTENSION}", quorate_runtime::random()))))
     }
 }
 
-impl Drop for Incoming {
+impl Drop for SpoolFile {
     fn drop(&mut self) {
         // Freeing gigabytes takes long. If it cannot be deleted now, the next start does it.
         let _ = quorate_runtime::aside(|| fs::remove_file(&self.0));

@@ -58,8 +58,8 @@ mod tests {
                 now = now.after(pace.take(now, CHUNK));
                 sent += CHUNK as u64;
             }
-            let most = 10 * rate + (rate / BURSTS_PER_SECOND).max(BURST_BYTES_MIN) + CHUNK as u64;
-            assert!((10 * rate / 100 * 99..=most).contains(&sent), "{sent} bytes at {rate}");
+            let max = 10 * rate + (rate / BURSTS_PER_SECOND).max(BURST_BYTES_MIN) + CHUNK as u64;
+            assert!((10 * rate / 100 * 99..=max).contains(&sent), "{sent} bytes at {rate}");
         }
     }
 

@@ -19,10 +19,10 @@ use quorate_types::Duration;
 const CHUNKS_AHEAD: usize = 4;
 
 /// The interval of empty chunks, which keep the stream alive while equal rows are compared.
-const BEAT: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The time limit for one summary, including retries.
-const SUMMARY_MAX: Duration = Duration::from_secs(60);
+const SUMMARY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A chunk, and whether it is the last one.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub(crate) struct Chunk {
     pub(crate) last: bool,
 }
 
-pub(crate) type Made = mpsc::Receiver<Result<Chunk, String>>;
+pub(crate) type ChunkReceiver = mpsc::Receiver<Result<Chunk, String>>;
 type Queue = mpsc::Sender<Result<Chunk, String>>;
 
 /// Requests the receiver's summaries.
@@ -44,7 +44,11 @@ pub(crate) trait Summaries: Send + 'static {
 }
 
 /// Makes chunks until the last one, or until the queue is dropped.
-pub(crate) fn make(tasks: &TaskTracker, receiver: impl Summaries, source: &SnapshotSource) -> Made {
+pub(crate) fn make(
+    tasks: &TaskTracker,
+    receiver: impl Summaries,
+    source: &SnapshotSource,
+) -> ChunkReceiver {
     let (queue, made) = mpsc::channel(CHUNKS_AHEAD);
     let full = (source.chunks)();
     let Some(state) = source.state.clone() else {
@@ -85,9 +89,9 @@ async fn make_delta(
 ) -> Result<(), String> {
     let (mut summary, mut begun, mut sent_at) = (None, false, Instant::now());
     loop {
-        let answer = summary.take();
+        let response = summary.take();
         let stepped = quorate_runtime::blocking(move || {
-            answer.iter().try_for_each(|summary| writer.compare(summary))?;
+            response.iter().try_for_each(|summary| writer.compare(summary))?;
             Ok::<_, SnapshotError>((writer.step()?, writer))
         });
         let stepped = stepped.await.map_err(|error| error.to_string())?;
@@ -97,9 +101,9 @@ async fn make_delta(
             DeltaStep::Chunk(data) => (data, false),
             DeltaStep::Last(data) => (data, true),
             DeltaStep::Ask(request) => {
-                let answer = timeout(SUMMARY_MAX, receiver.ask(request)).await;
-                match answer.map_err(|_| "no summary of its state arrived".to_owned())? {
-                    Ok(answer) => summary = Some(answer),
+                let response = timeout(SUMMARY_TIMEOUT, receiver.ask(request)).await;
+                match response.map_err(|_| "no summary of its state arrived".to_owned())? {
+                    Ok(response) => summary = Some(response),
                     Err(reason) if begun => return Err(reason),
                     Err(reason) => {
                         info!(reason, "sending the whole state");
@@ -107,7 +111,7 @@ async fn make_delta(
                         return Ok(());
                     }
                 }
-                if sent_at.elapsed() < BEAT {
+                if sent_at.elapsed() < KEEP_ALIVE_INTERVAL {
                     continue;
                 }
                 (Bytes::new(), false)

@@ -27,78 +27,81 @@ use quorate_types::{Duration, LogIndex, NodeId, Term};
 
 use crate::{
     channel::text,
-    faults::{Kind, Line, Way},
+    faults::{Flow, Kind, MessagePath},
     inbound,
     inbox::Inbox,
     link::lock,
     shared::{
-        Shared,
-        incoming::{Arrival, Key, NotEntered},
+        TransportShared,
+        incoming::{BeginError, IncomingSnapshot, SnapshotKey},
     },
 };
 
 /// The maximum number of queued responses. They are cumulative, so the next one makes up for a
 /// lost one.
-pub(crate) const ANSWERS_MAX: usize = 16;
+pub(crate) const RESPONSES_MAX: usize = 16;
 
 /// How long chunks are kept after the sender has left; longer than it retries.
-const KEPT_MAX: Duration = Duration::from_secs(90);
+const CHUNKS_TTL: Duration = Duration::from_secs(90);
 
 /// The interval at which the sender is notified that the installation is in progress.
-const BEAT: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-type Answers = mpsc::Sender<Result<InstallSnapshotResponse, Status>>;
+type ResponseSender = mpsc::Sender<Result<InstallSnapshotResponse, Status>>;
 
 /// Receives a snapshot, or continues one, and waits until the node has installed it. If it was
 /// refused, the last response has the reason; if another stream can continue it, this stream ends
 /// with an error.
 pub(crate) async fn receive(
-    shared: Arc<Shared>,
+    shared: Arc<TransportShared>,
     inbox: Arc<dyn Inbox>,
     mut chunks: Streaming<InstallSnapshotRequest>,
-    answers: Answers,
+    responses: ResponseSender,
 ) {
     let head = inbound::next(&shared, None, &mut chunks).await.unwrap_or_default();
     let from = head.identity.as_ref().map_or(0, |identity| identity.from_node);
-    let back = Back { shared: &shared, inbox: &*inbox, to: NodeId::new(from), answers: &answers };
-    let outcome = take(&back, Arc::clone(&inbox), &head, &mut chunks).await;
+    let responder =
+        Responder { shared: &shared, inbox: &*inbox, to: NodeId::new(from), responses: &responses };
+    let outcome = take(&responder, Arc::clone(&inbox), &head, &mut chunks).await;
     let last = match outcome {
-        Ok(()) => Ok(InstallSnapshotResponse { installed: true, done: true, ..back.answer(0) }),
-        Err(End::Refused(reason)) => {
-            warn!(node = %shared.directory.node_id, peer = from, reason, "snapshot rejected");
-            Ok(InstallSnapshotResponse { reason, done: true, ..back.answer(0) })
+        Ok(()) => {
+            Ok(InstallSnapshotResponse { installed: true, done: true, ..responder.response_for(0) })
         }
-        Err(End::NoSpace(lack)) => Ok(InstallSnapshotResponse {
+        Err(ReceiveEnd::Refused(reason)) => {
+            warn!(node = %shared.directory.node_id, peer = from, reason, "snapshot rejected");
+            Ok(InstallSnapshotResponse { reason, done: true, ..responder.response_for(0) })
+        }
+        Err(ReceiveEnd::NoSpace(lack)) => Ok(InstallSnapshotResponse {
             reason: lack.to_string(),
             done: true,
             no_space: true,
             wants_size: lack.wants_size,
-            ..back.answer(0)
+            ..responder.response_for(0)
         }),
-        Err(End::Busy(Key { index, from, .. })) => Ok(InstallSnapshotResponse {
+        Err(ReceiveEnd::Busy(SnapshotKey { index, from, .. })) => Ok(InstallSnapshotResponse {
             reason: format!("already receiving a snapshot up to index {index} from node {from}"),
             done: true,
             receiving_index: index.value(),
-            ..back.answer(0)
+            ..responder.response_for(0)
         }),
-        Err(End::Broken(status)) => Err(status),
+        Err(ReceiveEnd::Broken(status)) => Err(status),
     };
-    if shared.hold(Line::to(NodeId::new(from), Kind::SnapshotAnswer)).await {
+    if shared.hold(MessagePath::to(NodeId::new(from), Kind::SnapshotReply)).await {
         // If the sender has already left, there is no receiver.
-        let _ = answers.send(last).await;
+        let _ = responses.send(last).await;
     }
 }
 
 /// Sends responses to the sender.
-struct Back<'a> {
-    shared: &'a Arc<Shared>,
+struct Responder<'a> {
+    shared: &'a Arc<TransportShared>,
     inbox: &'a dyn Inbox,
     to: NodeId,
-    answers: &'a Answers,
+    responses: &'a ResponseSender,
 }
 
-impl Back<'_> {
-    fn answer(&self, next_sequence: u64) -> InstallSnapshotResponse {
+impl Responder<'_> {
+    fn response_for(&self, next_sequence: u64) -> InstallSnapshotResponse {
         InstallSnapshotResponse {
             identity: Some(self.shared.directory.identity(self.to)),
             term: self.inbox.status().term,
@@ -108,52 +111,52 @@ impl Back<'_> {
     }
 
     /// Requests the next chunk. Never waits.
-    fn want(&self, sequence: u64) {
-        let answer = self.answer(sequence);
+    fn request_chunk(&self, sequence: u64) {
+        let response = self.response_for(sequence);
         match &self.shared.options.lab {
             None => {
-                let _ = self.answers.try_send(Ok(answer));
+                let _ = self.responses.try_send(Ok(response));
             }
             Some(lab) => {
-                let (line, answers) =
-                    (Line::to(self.to, Kind::SnapshotAnswer), self.answers.clone());
-                lab.carry(line, move || answers.try_send(Ok(answer.clone())).is_ok());
+                let (path, responses) =
+                    (MessagePath::to(self.to, Kind::SnapshotReply), self.responses.clone());
+                lab.transmit(path, move || responses.try_send(Ok(response.clone())).is_ok());
             }
         }
     }
 }
 
 /// Why a stream ends without an installed snapshot.
-enum End {
+enum ReceiveEnd {
     /// The snapshot was refused permanently.
     Refused(String),
     /// The snapshot does not fit on the disk.
     NoSpace(NoSpace),
     /// Another node's snapshot is in progress.
-    Busy(Key),
+    Busy(SnapshotKey),
     /// Another stream may continue.
     Broken(Status),
 }
 
-impl From<String> for End {
+impl From<String> for ReceiveEnd {
     fn from(reason: String) -> Self {
         Self::Refused(reason)
     }
 }
 
 async fn take(
-    back: &Back<'_>,
+    responder: &Responder<'_>,
     inbox: Arc<dyn Inbox>,
     head: &InstallSnapshotRequest,
     chunks: &mut Streaming<InstallSnapshotRequest>,
-) -> Result<(), End> {
-    let shared = back.shared;
+) -> Result<(), ReceiveEnd> {
+    let shared = responder.shared;
     let from = shared.directory.check(head.identity.as_ref())?;
     if head.leader_id != from.value() {
         let reason = format!("node {from} sent a snapshot on behalf of node {}", head.leader_id);
         return Err(reason.into());
     }
-    let key = Key {
+    let key = SnapshotKey {
         index: LogIndex::new(head.last_included_index),
         last_term: Term::new(head.last_included_term),
         from,
@@ -163,59 +166,61 @@ async fn take(
         return Ok(()); // Not needed, or installed after the last stream broke.
     }
     let dir = &shared.options.incoming_dir;
-    let arrival =
-        shared.arrivals.enter(key, Term::new(head.term), dir).map_err(|why| match why {
-            NotEntered::Busy(key) => End::Busy(key),
-            NotEntered::Io(error) => End::Refused(error.to_string()),
+    let transfer =
+        shared.incoming.enter(key, Term::new(head.term), dir).map_err(|why| match why {
+            BeginError::Busy(key) => ReceiveEnd::Busy(key),
+            BeginError::Io(error) => ReceiveEnd::Refused(error.to_string()),
         })?;
-    let (turn, ended) = arrival.next_turn();
-    let kept = keep_chunks(back, &arrival, &ended, head.size_bytes, chunks);
+    let (turn, ended) = transfer.take_over();
+    let kept = store_chunks(responder, &transfer, &ended, head.size_bytes, chunks);
     let kept = shared.stop.run_until_cancelled(kept).await;
-    match kept.unwrap_or_else(|| Err(End::Broken(Status::unavailable("the node is shutting down"))))
-    {
+    match kept.unwrap_or_else(|| {
+        Err(ReceiveEnd::Broken(Status::unavailable("the node is shutting down")))
+    }) {
         Ok(()) => {}
-        Err(End::Broken(status)) => {
-            forget_later(shared, &arrival, turn);
-            return Err(End::Broken(status));
+        Err(ReceiveEnd::Broken(status)) => {
+            delete_if_abandoned(shared, &transfer, turn);
+            return Err(ReceiveEnd::Broken(status));
         }
-        refused @ Err(End::Refused(_) | End::Busy(_) | End::NoSpace(_)) => {
-            shared.arrivals.leave(&arrival);
+        refused @ Err(ReceiveEnd::Refused(_) | ReceiveEnd::Busy(_) | ReceiveEnd::NoSpace(_)) => {
+            shared.incoming.leave(&transfer);
             return refused;
         }
     }
-    arrival.install_once(shared, inbox);
-    arrival.installed(back).await
+    transfer.install_once(shared, inbox);
+    transfer.installed(responder).await
 }
 
 /// Receives chunks, starting where the previous stream ended, until the file is complete.
-async fn keep_chunks(
-    back: &Back<'_>,
-    arrival: &Arrival,
+async fn store_chunks(
+    responder: &Responder<'_>,
+    transfer: &IncomingSnapshot,
     ended: &CancellationToken,
     total: u64,
     chunks: &mut Streaming<InstallSnapshotRequest>,
-) -> Result<(), End> {
-    let path = &arrival.file.0;
+) -> Result<(), ReceiveEnd> {
+    let path = &transfer.file.0;
     let on_disk = |error: std::io::Error| format!("cannot write {}: {error}", path.display());
     // The previous stream releases this lock between two chunks.
-    let mut spool = arrival.spool.lock().await;
-    let admit = |stored| back.inbox.admit_snapshot(SnapshotSize { stored, total });
+    let mut spool = transfer.spool.lock().await;
+    let admit = |stored| responder.inbox.admit_snapshot(SnapshotSize { stored, total });
     if spool.file.is_none() && !spool.whole {
-        admit(0).map_err(End::NoSpace)?;
+        admit(0).map_err(ReceiveEnd::NoSpace)?;
         spool.file = Some(BufWriter::new(File::create(path).await.map_err(on_disk)?));
     }
-    back.want(spool.next);
+    responder.request_chunk(spool.next);
     while !spool.whole {
-        let chunk = match ended.run_until_cancelled(next_chunk(back, chunks)).await {
+        let chunk = match ended.run_until_cancelled(next_chunk(responder, chunks)).await {
             Some(Ok(Some(chunk))) => chunk,
             Some(Ok(None)) => {
-                let words = format!("the stream ended before chunk {}", spool.next);
-                return Err(End::Broken(Status::aborted(words)));
+                let reason_text = format!("the stream ended before chunk {}", spool.next);
+                return Err(ReceiveEnd::Broken(Status::aborted(reason_text)));
             }
-            Some(Err(status)) => return Err(End::Broken(Status::aborted(text(&status)))),
-            None => return Err(End::Broken(Status::aborted("replaced by another stream"))),
+            Some(Err(status)) => return Err(ReceiveEnd::Broken(Status::aborted(text(&status)))),
+            None => return Err(ReceiveEnd::Broken(Status::aborted("replaced by another stream"))),
         };
-        check(&chunk, spool.next).map_err(|words| End::Broken(Status::data_loss(words)))?;
+        check(&chunk, spool.next)
+            .map_err(|reason_text| ReceiveEnd::Broken(Status::data_loss(reason_text)))?;
         let length = u32::try_from(chunk.data.len()).expect("messages are far smaller");
         // This write must not be interrupted: the file and its number of chunks must stay
         // consistent.
@@ -230,28 +235,30 @@ async fn keep_chunks(
             spool.file = None;
         }
         spool.next += 1;
-        *lock(&arrival.moved) = Instant::now();
+        *lock(&transfer.progress_at) = Instant::now();
         spool.bytes += u64::from(length);
-        admit(spool.bytes).map_err(End::NoSpace)?;
-        back.shared.options.metrics.record_snapshot_chunk_received(chunk.data.len());
-        back.want(spool.next);
+        admit(spool.bytes).map_err(ReceiveEnd::NoSpace)?;
+        responder.shared.options.metrics.record_snapshot_chunk_received(chunk.data.len());
+        responder.request_chunk(spool.next);
     }
     Ok(())
 }
 
 /// The sender's next chunk that is not dropped by a lab.
 async fn next_chunk(
-    back: &Back<'_>,
+    responder: &Responder<'_>,
     chunks: &mut Streaming<InstallSnapshotRequest>,
 ) -> Result<Option<InstallSnapshotRequest>, Status> {
     loop {
         let chunk = select! {
-            () = back.shared.cut(back.to, Way::From) => {
+            () = responder.shared.cut(responder.to, Flow::From) => {
                 return Err(Status::unavailable("the lab cut the link"));
             }
             chunk = chunks.message() => chunk?,
         };
-        if chunk.is_none() || back.shared.hold(Line::from(back.to, Kind::Snapshot)).await {
+        if chunk.is_none()
+            || responder.shared.hold(MessagePath::from(responder.to, Kind::Snapshot)).await
+        {
             return Ok(chunk);
         }
     }
@@ -268,27 +275,27 @@ fn check(chunk: &InstallSnapshotRequest, due: u64) -> Result<(), String> {
 }
 
 /// Deletes the chunks if no other stream continues in time.
-fn forget_later(shared: &Arc<Shared>, arrival: &Arc<Arrival>, turn: u64) {
-    let (context, arrival) = (Arc::clone(shared), Arc::downgrade(arrival));
-    let until = Instant::now() + KEPT_MAX;
+fn delete_if_abandoned(shared: &Arc<TransportShared>, transfer: &Arc<IncomingSnapshot>, turn: u64) {
+    let (context, transfer) = (Arc::clone(shared), Arc::downgrade(transfer));
+    let until = Instant::now() + CHUNKS_TTL;
     let forget = async move {
         if context.stop.run_until_cancelled(sleep_until(until)).await.is_none() {
             return;
         }
-        if let Some(arrival) = arrival.upgrade()
-            && arrival.turns.load(Ordering::Acquire) == turn
+        if let Some(transfer) = transfer.upgrade()
+            && transfer.stream_count.load(Ordering::Acquire) == turn
         {
             info!(node = %context.directory.node_id, "snapshot transfer abandoned by its sender");
-            context.arrivals.leave(&arrival);
+            context.incoming.leave(&transfer);
         }
     };
     shared.tasks.spawn(forget);
 }
 
-impl Arrival {
+impl IncomingSnapshot {
     /// Passes the complete snapshot to the node, in a separate task: the file is kept until the
     /// node has read it, even if the stream breaks.
-    fn install_once(self: &Arc<Self>, shared: &Arc<Shared>, inbox: Arc<dyn Inbox>) {
+    fn install_once(self: &Arc<Self>, shared: &Arc<TransportShared>, inbox: Arc<dyn Inbox>) {
         let begun = self.outcome.send_if_modified(|outcome| {
             let first = outcome.is_none();
             outcome.get_or_insert(None);
@@ -305,7 +312,7 @@ impl Arrival {
             file: self.file.0.clone(),
         };
         let installing = Installing {
-            arrival: Arc::clone(self),
+            transfer: Arc::clone(self),
             shared: Arc::clone(shared),
             outcome: Err("the installation was aborted".to_owned()),
         };
@@ -313,19 +320,26 @@ impl Arrival {
     }
 
     /// Waits for the installation, and notifies the sender regularly that it is in progress.
-    async fn installed(&self, back: &Back<'_>) -> Result<(), End> {
+    async fn installed(&self, responder: &Responder<'_>) -> Result<(), ReceiveEnd> {
         let chunks = self.spool.lock().await.next;
         let mut outcome = self.outcome.subscribe();
         loop {
-            let done = timeout(BEAT, outcome.wait_for(|outcome| matches!(outcome, Some(Some(_)))));
-            match back.shared.stop.run_until_cancelled(done).await {
+            let done = timeout(
+                KEEP_ALIVE_INTERVAL,
+                outcome.wait_for(|outcome| matches!(outcome, Some(Some(_)))),
+            );
+            match responder.shared.stop.run_until_cancelled(done).await {
                 Some(Ok(Ok(outcome))) => {
                     let outcome = outcome.clone().flatten().expect("it was waited for");
-                    return outcome.map_err(End::Refused);
+                    return outcome.map_err(ReceiveEnd::Refused);
                 }
                 Some(Ok(Err(_))) => return Err("the installation failed".to_owned().into()),
-                Some(Err(_)) => back.want(chunks),
-                None => return Err(End::Broken(Status::unavailable("the node is shutting down"))),
+                Some(Err(_)) => responder.request_chunk(chunks),
+                None => {
+                    return Err(ReceiveEnd::Broken(Status::unavailable(
+                        "the node is shutting down",
+                    )));
+                }
             }
         }
     }
@@ -333,8 +347,8 @@ impl Arrival {
 
 /// Reports the result of the installation when dropped, even after a panic.
 struct Installing {
-    arrival: Arc<Arrival>,
-    shared: Arc<Shared>,
+    transfer: Arc<IncomingSnapshot>,
+    shared: Arc<TransportShared>,
     outcome: Result<(), String>,
 }
 
@@ -346,21 +360,21 @@ impl Installing {
 
 impl Drop for Installing {
     fn drop(&mut self) {
-        self.shared.arrivals.leave(&self.arrival);
+        self.shared.incoming.leave(&self.transfer);
         let outcome = std::mem::replace(&mut self.outcome, Ok(()));
-        self.arrival.outcome.send_replace(Some(Some(outcome)));
+        self.transfer.outcome.send_replace(Some(Some(outcome)));
     }
 }
 
 /// Handles `SummarizeState`.
 pub(crate) async fn summarize(
-    shared: &Shared,
+    shared: &TransportShared,
     inbox: Arc<dyn Inbox>,
     request: SummarizeStateRequest,
 ) -> Result<SummarizeStateResponse, Status> {
     let from = shared.directory.check(request.identity.as_ref());
     let from = from.map_err(Status::failed_precondition)?;
-    if !shared.hold(Line::from(from, Kind::Control)).await {
+    if !shared.hold(MessagePath::from(from, Kind::Control)).await {
         return Err(Status::unavailable("the lab dropped the request"));
     }
     let asked = request.encoded_len();

@@ -25,27 +25,27 @@ use quorate_types::{Duration, LogIndex, NodeId, Rng};
 
 use crate::{
     channel::{backoff, client, connect, text},
-    faults::{Action, Kind, Line, Way},
-    shared::Shared,
-    snapshot::chunks::{Chunk, Made, Summaries, make},
+    faults::{Action, Flow, Kind, MessagePath},
+    shared::TransportShared,
+    snapshot::chunks::{Chunk, ChunkReceiver, Summaries, make},
 };
 
 /// The maximum number of unacknowledged chunks; they are kept in memory, up to 8 MiB.
-const WINDOW: usize = 32;
+const WINDOW_CHUNKS: usize = 32;
 
 /// The time limit for the receiver's next response.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long an interrupted transfer is retried without progress. The view of the state is kept as
 /// long, and with it all pages of the store that were replaced since.
-const RESUME_MAX: Duration = Duration::from_secs(60);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The delay before a receiver that is busy or has no disk space is offered another snapshot.
-const OFFER_PAUSE: Duration = Duration::from_secs(3);
+const OFFER_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Sends a snapshot and reports the result. If one is already being sent to the same peer, the new
 /// one is dropped; the result of the first tells the Raft core how to continue.
-pub(crate) fn start(shared: &Arc<Shared>, to: NodeId, source: SnapshotSource) {
+pub(crate) fn start(shared: &Arc<TransportShared>, to: NodeId, source: SnapshotSource) {
     let started = shared.started.load();
     let Some(started) = started.as_ref() else { return };
     let Some(link) = shared.link(to) else {
@@ -53,14 +53,14 @@ pub(crate) fn start(shared: &Arc<Shared>, to: NodeId, source: SnapshotSource) {
         return;
     };
     let node = shared.directory.node_id;
-    let Some(turn) = link.snapshot_turn() else {
+    let Some(turn) = link.snapshot_permit() else {
         info!(%node, peer = %to, index = %source.index, "sending snapshot");
         return;
     };
     let (inbox, context) = (Arc::clone(&started.inbox), Arc::clone(shared));
     let task = async move {
         let index = source.index;
-        let outcome = Outgoing::new(&context, to, source).run().await;
+        let outcome = OutgoingSnapshot::new(&context, to, source).run().await;
         // The permit is released before the report, because the response to it may be another
         // snapshot.
         drop(turn);
@@ -84,9 +84,9 @@ pub(crate) fn start(shared: &Arc<Shared>, to: NodeId, source: SnapshotSource) {
 }
 
 /// Why an attempt ended.
-enum End {
+enum AttemptEnd {
     /// The receiver has reported the final result.
-    Answered(Result<(), String>),
+    Finished(Result<(), String>),
     /// The receiver has too little disk space.
     NoSpace { reason: String, wants_size: bool },
     /// The receiver is busy with another node's snapshot up to this index.
@@ -95,39 +95,39 @@ enum End {
     Broken(String),
 }
 
-impl From<String> for End {
+impl From<String> for AttemptEnd {
     fn from(reason: String) -> Self {
         Self::Broken(reason)
     }
 }
 
 /// A snapshot that is being sent.
-struct Outgoing<'a> {
-    shared: &'a Arc<Shared>,
+struct OutgoingSnapshot<'a> {
+    shared: &'a Arc<TransportShared>,
     to: NodeId,
     head: InstallSnapshotRequest,
     /// `None` once the receiver has all chunks: the installation must not hold the view.
     source: Option<SnapshotSource>,
     /// `None` until the first chunk is needed.
-    made: Option<Made>,
-    made_bytes: u64,
+    chunk_queue: Option<ChunkReceiver>,
+    read_bytes: u64,
     /// The unacknowledged chunks; the first has the number `confirmed`.
-    kept: VecDeque<Chunk>,
+    unacknowledged: VecDeque<Chunk>,
     confirmed: u64,
     /// The number of the next chunk to send.
     next: u64,
     /// Whether all chunks have been read.
-    all_made: bool,
+    all_read: bool,
     /// When the rate limit allows the next chunk.
     due: Option<Instant>,
     /// Whether the lab drops the next chunk.
     lost: bool,
     /// Since when an interrupted transfer has made no progress.
-    stuck_since: Option<Instant>,
+    stalled_since: Option<Instant>,
 }
 
-impl<'a> Outgoing<'a> {
-    fn new(shared: &'a Arc<Shared>, to: NodeId, source: SnapshotSource) -> Self {
+impl<'a> OutgoingSnapshot<'a> {
+    fn new(shared: &'a Arc<TransportShared>, to: NodeId, source: SnapshotSource) -> Self {
         let head = InstallSnapshotRequest {
             identity: Some(shared.directory.identity(to)),
             term: source.term.value(),
@@ -141,16 +141,16 @@ impl<'a> Outgoing<'a> {
             shared,
             to,
             head,
-            made: None,
-            made_bytes: 0,
+            chunk_queue: None,
+            read_bytes: 0,
             source: Some(source),
-            kept: VecDeque::new(),
+            unacknowledged: VecDeque::new(),
             confirmed: 0,
             next: 0,
-            all_made: false,
+            all_read: false,
             due: None,
             lost: false,
-            stuck_since: None,
+            stalled_since: None,
         }
     }
 
@@ -163,31 +163,31 @@ impl<'a> Outgoing<'a> {
         let (mut backoff, mut rng) = (backoff(), Rng::new(self.head.snapshot_id));
         loop {
             let reason = match self.attempt().await {
-                Err(End::Answered(outcome)) => return outcome.map(|()| None),
-                Err(End::Busy(index)) => {
+                Err(AttemptEnd::Finished(outcome)) => return outcome.map(|()| None),
+                Err(AttemptEnd::Busy(index)) => {
                     drop(self);
-                    sleep_until(Instant::now() + OFFER_PAUSE).await;
+                    sleep_until(Instant::now() + OFFER_RETRY_DELAY).await;
                     return Ok(Some(index));
                 }
-                Err(End::Broken(reason)) => reason,
-                Err(End::NoSpace { wants_size: true, .. }) if self.head.size_bytes == 0 => {
-                    while !self.all_made {
-                        self.make_next().await?;
+                Err(AttemptEnd::Broken(reason)) => reason,
+                Err(AttemptEnd::NoSpace { wants_size: true, .. }) if self.head.size_bytes == 0 => {
+                    while !self.all_read {
+                        self.read_next().await?;
                     }
-                    self.head.size_bytes = self.made_bytes;
+                    self.head.size_bytes = self.read_bytes;
                     self.rewind();
                     continue;
                 }
-                Err(End::NoSpace { reason, .. }) => {
+                Err(AttemptEnd::NoSpace { reason, .. }) => {
                     // The view would keep the store from reusing its pages.
                     drop(self);
-                    sleep_until(Instant::now() + OFFER_PAUSE).await;
+                    sleep_until(Instant::now() + OFFER_RETRY_DELAY).await;
                     return Err(reason);
                 }
                 Ok(never) => match never {},
             };
-            let since = *self.stuck_since.get_or_insert_with(Instant::now);
-            if since.elapsed() >= RESUME_MAX {
+            let since = *self.stalled_since.get_or_insert_with(Instant::now);
+            if since.elapsed() >= RESUME_TIMEOUT {
                 return Err(format!("gave up at chunk {}: {reason}", self.confirmed));
             }
             info!(
@@ -199,63 +199,63 @@ impl<'a> Outgoing<'a> {
     }
 
     /// Sends on one connection until the receiver ends the transfer or the connection breaks.
-    async fn attempt(&mut self) -> Result<std::convert::Infallible, End> {
+    async fn attempt(&mut self) -> Result<std::convert::Infallible, AttemptEnd> {
         let channel = dial(self.shared, self.to).await?;
         let (stream, requests) = mpsc::channel(1);
         // The queue has space for one message.
         let _ = stream.try_send(self.head.clone());
         let call = async {
             let mut client = client(channel);
-            let answers = client.install_snapshot(ReceiverStream::new(requests)).await;
-            Ok(answers.map_err(|status| text(&status))?.into_inner())
+            let responses = client.install_snapshot(ReceiverStream::new(requests)).await;
+            Ok(responses.map_err(|status| text(&status))?.into_inner())
         };
-        let mut answers = patient(call).await?;
-        let first = next_answer(self.shared, self.to, &mut answers).await?;
+        let mut responses = with_response_timeout(call).await?;
+        let first = next_response(self.shared, self.to, &mut responses).await?;
         self.resume(&first)?;
         loop {
             let may_send = self.may_send();
             select! {
                 biased;
-                answer = next_answer(self.shared, self.to, &mut answers) => self.confirm(&answer?)?,
+                response = next_response(self.shared, self.to, &mut responses) => self.confirm(&response?)?,
                 sent = self.send_next(&stream), if may_send => sent?,
             }
         }
     }
 
     /// Waits for the next new chunk. Cancel safe.
-    async fn make_next(&mut self) -> Result<Chunk, String> {
+    async fn read_next(&mut self) -> Result<Chunk, String> {
         let source = self.source.as_ref().ok_or("it has lost the complete snapshot")?;
-        let made = self.made.get_or_insert_with(|| {
+        let chunk_queue = self.chunk_queue.get_or_insert_with(|| {
             let receiver = Receiver { shared: Arc::clone(self.shared), id: self.to, channel: None };
             make(&self.shared.tasks, receiver, source)
         });
-        let chunk = made.recv().await.ok_or("cannot read the snapshot")??;
-        self.all_made = chunk.last;
-        self.made_bytes += chunk.data.len() as u64;
+        let chunk = chunk_queue.recv().await.ok_or("cannot read the snapshot")??;
+        self.all_read = chunk.last;
+        self.read_bytes += chunk.data.len() as u64;
         Ok(chunk)
     }
 
     /// Starts again at the first chunk.
     fn rewind(&mut self) {
-        self.kept.clear();
-        (self.made, self.made_bytes, self.confirmed, self.all_made) = (None, 0, 0, false);
+        self.unacknowledged.clear();
+        (self.chunk_queue, self.read_bytes, self.confirmed, self.all_read) = (None, 0, 0, false);
     }
 
     /// Moves to the chunk that the receiver needs.
-    fn resume(&mut self, answer: &InstallSnapshotResponse) -> Result<(), End> {
-        ended(answer)?;
-        let wanted = answer.next_sequence;
-        let kept = self.confirmed..=self.confirmed + self.kept.len() as u64;
-        if !kept.contains(&wanted) {
+    fn resume(&mut self, response: &InstallSnapshotResponse) -> Result<(), AttemptEnd> {
+        ended(response)?;
+        let wanted = response.next_sequence;
+        let unacknowledged = self.confirmed..=self.confirmed + self.unacknowledged.len() as u64;
+        if !unacknowledged.contains(&wanted) {
             if wanted != 0 {
                 let reason = format!("it requests chunk {wanted}, which is no longer kept");
-                return Err(End::Answered(Err(reason)));
+                return Err(AttemptEnd::Finished(Err(reason)));
             }
             // The receiver has restarted and lost its chunks. The view is still the same.
             self.rewind();
         }
         self.next = wanted;
-        self.confirm(answer)?;
+        self.confirm(response)?;
         if wanted > 0 {
             self.shared.options.metrics.record_snapshot_resumed();
         }
@@ -265,30 +265,30 @@ impl<'a> Outgoing<'a> {
     }
 
     /// Drops the chunks that the receiver has stored.
-    fn confirm(&mut self, answer: &InstallSnapshotResponse) -> Result<(), End> {
-        ended(answer)?;
-        let wanted = answer.next_sequence;
+    fn confirm(&mut self, response: &InstallSnapshotResponse) -> Result<(), AttemptEnd> {
+        ended(response)?;
+        let wanted = response.next_sequence;
         if wanted > self.next {
             let reason = format!("it acknowledges chunk {wanted}, which was not sent");
-            return Err(End::Answered(Err(reason)));
+            return Err(AttemptEnd::Finished(Err(reason)));
         }
         // The installation is progress too.
-        if wanted > self.confirmed || (self.all_made && self.kept.is_empty()) {
-            self.stuck_since = None;
+        if wanted > self.confirmed || (self.all_read && self.unacknowledged.is_empty()) {
+            self.stalled_since = None;
         }
         while self.confirmed < wanted {
-            self.kept.pop_front();
+            self.unacknowledged.pop_front();
             self.confirmed += 1;
         }
-        if self.all_made && self.kept.is_empty() {
+        if self.all_read && self.unacknowledged.is_empty() {
             self.source = None;
         }
         Ok(())
     }
 
     fn may_send(&self) -> bool {
-        let unsent = self.next < self.confirmed + self.kept.len() as u64;
-        unsent || (!self.all_made && self.kept.len() < WINDOW)
+        let unsent = self.next < self.confirmed + self.unacknowledged.len() as u64;
+        unsent || (!self.all_read && self.unacknowledged.len() < WINDOW_CHUNKS)
     }
 
     /// Sends the next chunk when the rate limit and the stream allow it. Cancel safe: no chunk is
@@ -296,27 +296,28 @@ impl<'a> Outgoing<'a> {
     async fn send_next(
         &mut self,
         stream: &mpsc::Sender<InstallSnapshotRequest>,
-    ) -> Result<(), End> {
+    ) -> Result<(), AttemptEnd> {
         let at = usize::try_from(self.next - self.confirmed).expect("a window fits");
-        if at == self.kept.len() {
-            let chunk = self.make_next().await.map_err(|reason| End::Answered(Err(reason)))?;
-            self.kept.push_back(chunk);
+        if at == self.unacknowledged.len() {
+            let chunk =
+                self.read_next().await.map_err(|reason| AttemptEnd::Finished(Err(reason)))?;
+            self.unacknowledged.push_back(chunk);
         }
-        let Chunk { data, last } = self.kept[at].clone();
+        let Chunk { data, last } = self.unacknowledged[at].clone();
         if self.due.is_none() {
             self.due = Some(Instant::now() + self.shared.pace_snapshot(data.len()));
-            self.judge_next();
+            self.apply_fault_to_next();
         }
         if let Some(due) = self.due {
             sleep_until(due).await;
         }
-        let Ok(place) = stream.reserve().await else {
+        let Ok(slot) = stream.reserve().await else {
             // The responses have the reason.
             return std::future::pending().await;
         };
         if !self.lost {
             self.shared.options.metrics.record_snapshot_chunk_sent(data.len());
-            place.send(InstallSnapshotRequest {
+            slot.send(InstallSnapshotRequest {
                 sequence: self.next,
                 crc32c: crc32c::crc32c(&data),
                 data,
@@ -330,11 +331,11 @@ impl<'a> Outgoing<'a> {
     }
 
     /// Lets a lab delay or drop the next chunk.
-    fn judge_next(&mut self) {
+    fn apply_fault_to_next(&mut self) {
         self.lost = false;
         let Some(lab) = &self.shared.options.lab else { return };
-        match lab.judge(Line::to(self.to, Kind::Snapshot)) {
-            Action::Passes => {}
+        match lab.decide(MessagePath::to(self.to, Kind::Snapshot)) {
+            Action::Deliver => {}
             Action::Lost => self.lost = true,
             Action::Held { copies, .. } => self.due = self.due.max(Some(lab.deadline(copies[0]))),
         }
@@ -342,34 +343,36 @@ impl<'a> Outgoing<'a> {
 }
 
 /// Ends an attempt if the receiver has ended the transfer.
-fn ended(answer: &InstallSnapshotResponse) -> Result<(), End> {
-    match answer {
+fn ended(response: &InstallSnapshotResponse) -> Result<(), AttemptEnd> {
+    match response {
         InstallSnapshotResponse { done: false, .. } => Ok(()),
-        InstallSnapshotResponse { installed: true, .. } => Err(End::Answered(Ok(()))),
+        InstallSnapshotResponse { installed: true, .. } => Err(AttemptEnd::Finished(Ok(()))),
         InstallSnapshotResponse { no_space: true, wants_size, reason, .. } => {
-            Err(End::NoSpace { reason: reason.clone(), wants_size: *wants_size })
+            Err(AttemptEnd::NoSpace { reason: reason.clone(), wants_size: *wants_size })
         }
-        busy if busy.receiving_index > 0 => Err(End::Busy(LogIndex::new(busy.receiving_index))),
-        refused => Err(End::Answered(Err(refused.reason.clone()))),
+        busy if busy.receiving_index > 0 => {
+            Err(AttemptEnd::Busy(LogIndex::new(busy.receiving_index)))
+        }
+        refused => Err(AttemptEnd::Finished(Err(refused.reason.clone()))),
     }
 }
 
 /// The receiver's next response that is not dropped by a lab.
-async fn next_answer(
-    shared: &Shared,
+async fn next_response(
+    shared: &TransportShared,
     from: NodeId,
-    answers: &mut Streaming<InstallSnapshotResponse>,
+    responses: &mut Streaming<InstallSnapshotResponse>,
 ) -> Result<InstallSnapshotResponse, String> {
-    let answer = async {
+    let response = async {
         loop {
             let message = select! {
-                () = shared.cut(from, Way::To) => return Err("the lab cut the link".to_owned()),
-                message = answers.message() => message,
+                () = shared.cut(from, Flow::To) => return Err("the lab cut the link".to_owned()),
+                message = responses.message() => message,
             };
             match message {
-                Ok(Some(answer)) => {
-                    if shared.hold(Line::from(from, Kind::SnapshotAnswer)).await {
-                        return Ok(answer);
+                Ok(Some(response)) => {
+                    if shared.hold(MessagePath::from(from, Kind::SnapshotReply)).await {
+                        return Ok(response);
                     }
                 }
                 Ok(None) => return Err("the stream ended".to_owned()),
@@ -377,15 +380,17 @@ async fn next_answer(
             }
         }
     };
-    patient(answer).await
+    with_response_timeout(response).await
 }
 
-async fn patient<T>(answer: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    timeout(SILENCE_MAX, answer).await.unwrap_or_else(|_| Err("no response".to_owned()))
+async fn with_response_timeout<T>(
+    response: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    timeout(RESPONSE_TIMEOUT, response).await.unwrap_or_else(|_| Err("no response".to_owned()))
 }
 
 /// Opens a connection to a peer for a snapshot.
-async fn dial(shared: &Shared, to: NodeId) -> Result<Channel, String> {
+async fn dial(shared: &TransportShared, to: NodeId) -> Result<Channel, String> {
     let peers = shared.directory.peers();
     let peer = peers.get(&to).ok_or_else(|| "its address is unknown".to_owned())?;
     connect(&peer.peer_address, shared.options.tls.as_ref()).await
@@ -393,7 +398,7 @@ async fn dial(shared: &Shared, to: NodeId) -> Result<Channel, String> {
 
 /// The member whose state is compared.
 struct Receiver {
-    shared: Arc<Shared>,
+    shared: Arc<TransportShared>,
     id: NodeId,
     channel: Option<Channel>,
 }
@@ -410,7 +415,7 @@ impl Summaries for Receiver {
                 self.channel = dial(&self.shared, self.id).await.ok();
             }
             if let Some(channel) = self.channel.clone()
-                && self.shared.hold(Line::to(self.id, Kind::Control)).await
+                && self.shared.hold(MessagePath::to(self.id, Kind::Control)).await
             {
                 match client(channel).summarize_state(request.clone()).await {
                     Ok(summary) => return Ok(summary.into_inner()),

@@ -6,28 +6,28 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::*;
-use crate::faults::{Kind, Line, Rule, Share, Way};
+use crate::faults::{Flow, Kind, MessagePath, Probability, Rule};
 use quorate_replica::SnapshotSource;
 
 const LONG: Duration = Duration::from_secs(60);
 
-fn rule(peer: NodeId, way: Way, kinds: &[Kind]) -> Rule {
+fn rule(peer: NodeId, flow: Flow, kinds: &[Kind]) -> Rule {
     Rule {
         peer,
-        way,
+        flow,
         kinds: kinds.iter().copied().collect::<BTreeSet<_>>(),
-        drop: Share::default(),
+        drop: Probability::default(),
         delay: Duration::ZERO,
         jitter: Duration::ZERO,
-        duplicate: Share::default(),
-        reorder: Share::default(),
+        duplicate: Probability::default(),
+        reorder: Probability::default(),
         cut: false,
         seed: 3,
     }
 }
 
-fn all() -> Share {
-    Share::of(1.0).expect("it is a share")
+fn all() -> Probability {
+    Probability::of(1.0).expect("it is a share")
 }
 
 fn heartbeat(round: u64) -> Message {
@@ -75,16 +75,16 @@ impl Node {
 async fn a_lost_kind_vanishes_in_its_direction_only() {
     for at_the_sender in [true, false] {
         let (mut one, mut two) = lab_pair().await;
-        let (lossy, line) = match at_the_sender {
-            true => (&one, Line::to(TWO, Kind::Heartbeat)),
-            false => (&two, Line::from(ONE, Kind::Heartbeat)),
+        let (lossy, path) = match at_the_sender {
+            true => (&one, MessagePath::to(TWO, Kind::Heartbeat)),
+            false => (&two, MessagePath::from(ONE, Kind::Heartbeat)),
         };
-        lossy.breaks(Rule { drop: all(), ..rule(line.peer, line.way, &[line.kind]) }, LONG);
+        lossy.breaks(Rule { drop: all(), ..rule(path.peer, path.flow, &[path.kind]) }, LONG);
         until("loss", || {
             // On a busy machine, one may be lost before it gets this far.
             one.transport.send(TWO, heartbeat(1));
             let lossy = if at_the_sender { &one } else { &two };
-            lossy.lab().counts().get(&line).is_some_and(|counts| counts.dropped > 0)
+            lossy.lab().counts().get(&path).is_some_and(|counts| counts.dropped > 0)
         })
         .await;
         one.transport.send(TWO, append(5));
@@ -98,7 +98,7 @@ async fn a_lost_kind_vanishes_in_its_direction_only() {
 async fn late_messages_arrive_in_their_order_and_forwards_once() {
     let (one, mut two) = lab_pair().await;
     let (delay, jitter) = (Duration::from_millis(5), Duration::from_millis(20));
-    let slow = Rule { delay, jitter, duplicate: all(), ..rule(TWO, Way::To, &[]) };
+    let slow = Rule { delay, jitter, duplicate: all(), ..rule(TWO, Flow::To, &[]) };
     until("forward lane", || one.transport.forward(TWO, forward(0))).await;
     assert_eq!(two.forwarded_reads().await, [0]);
     one.breaks(slow, LONG);
@@ -112,25 +112,25 @@ async fn late_messages_arrive_in_their_order_and_forwards_once() {
         arrived.append(&mut two.forwarded_reads().await);
     }
     assert_eq!(arrived, sent);
-    let counts = one.lab().counts()[&Line::to(TWO, Kind::Forward)];
+    let counts = one.lab().counts()[&MessagePath::to(TWO, Kind::Forward)];
     assert_eq!((counts.delayed, counts.duplicated), (50, 0));
 }
 
 #[tokio::test]
 async fn messages_of_raft_come_twice() {
     let (one, mut two) = lab_pair().await;
-    one.breaks(Rule { duplicate: all(), ..rule(TWO, Way::To, &[Kind::Append]) }, LONG);
+    one.breaks(Rule { duplicate: all(), ..rule(TWO, Flow::To, &[Kind::Append]) }, LONG);
     one.transport.send(TWO, append(1));
     assert_eq!(two.message().await, (ONE, append(1)));
     assert_eq!(two.message().await, (ONE, append(1)));
-    assert_eq!(one.lab().counts()[&Line::to(TWO, Kind::Append)].duplicated, 1);
+    assert_eq!(one.lab().counts()[&MessagePath::to(TWO, Kind::Append)].duplicated, 1);
 }
 
 #[tokio::test]
 async fn messages_of_raft_overtake_each_other_and_none_is_lost() {
     let (one, mut two) = lab_pair().await;
-    let half = Share::of(0.5).expect("it is a share");
-    two.breaks(Rule { reorder: half, ..rule(ONE, Way::From, &[Kind::Append]) }, LONG);
+    let half = Probability::of(0.5).expect("it is a share");
+    two.breaks(Rule { reorder: half, ..rule(ONE, Flow::From, &[Kind::Append]) }, LONG);
     let sent: Vec<u64> = (1..=100).collect();
     for round in &sent {
         one.transport.send(TWO, append(*round));
@@ -145,7 +145,7 @@ async fn messages_of_raft_overtake_each_other_and_none_is_lost() {
     assert_ne!(arrived, sent, "nothing was overtaken");
     arrived.sort_unstable();
     assert_eq!(arrived, sent);
-    assert!(two.lab().counts()[&Line::from(ONE, Kind::Append)].reordered > 0);
+    assert!(two.lab().counts()[&MessagePath::from(ONE, Kind::Append)].reordered > 0);
 }
 
 #[tokio::test]
@@ -162,21 +162,21 @@ async fn votes_are_lost_at_either_end() {
         call: 0,
     };
     let ask = || one.transport.send(TWO, Message::VoteRequest(request.clone()));
-    let lost = Rule { drop: all(), ..rule(TWO, Way::To, &[Kind::Vote]) };
+    let lost = Rule { drop: all(), ..rule(TWO, Flow::To, &[Kind::Vote]) };
     let number = one.breaks(lost, LONG);
     ask();
-    assert_eq!(one.lab().counts()[&Line::to(TWO, Kind::Vote)].dropped, 1);
+    assert_eq!(one.lab().counts()[&MessagePath::to(TWO, Kind::Vote)].dropped, 1);
     one.lab().clear(&[number]);
-    two.breaks(Rule { drop: all(), ..rule(ONE, Way::From, &[Kind::Vote]) }, LONG);
+    two.breaks(Rule { drop: all(), ..rule(ONE, Flow::From, &[Kind::Vote]) }, LONG);
     ask();
-    until("loss", || two.lab().counts().contains_key(&Line::from(ONE, Kind::Vote))).await;
+    until("loss", || two.lab().counts().contains_key(&MessagePath::from(ONE, Kind::Vote))).await;
     assert!(two.nothing_arrived());
 }
 
 #[tokio::test]
 async fn a_cut_breaks_what_stands_and_ends_with_its_lease() {
     let (mut one, mut two) = lab_pair().await;
-    let number = one.breaks(Rule { cut: true, ..rule(TWO, Way::To, &[]) }, LONG);
+    let number = one.breaks(Rule { cut: true, ..rule(TWO, Flow::To, &[]) }, LONG);
     one.disconnected(TWO).await;
     assert!(
         !one.transport.shared.link(TWO).expect("they are peers").heartbeats.offer(heartbeat(1))
@@ -186,20 +186,20 @@ async fn a_cut_breaks_what_stands_and_ends_with_its_lease() {
     one.lab().clear(&[number]);
     one.connected(TWO).await;
 
-    two.breaks(Rule { cut: true, ..rule(ONE, Way::From, &[]) }, Duration::from_secs(2));
+    two.breaks(Rule { cut: true, ..rule(ONE, Flow::From, &[]) }, Duration::from_secs(2));
     one.disconnected(TWO).await;
     one.connected(TWO).await;
     one.append_lane_stands(&mut two).await;
-    assert!(one.lab().counts()[&Line::to(TWO, Kind::Control)].cut > 0);
-    assert!(two.lab().counts()[&Line::from(ONE, Kind::Control)].cut > 0);
+    assert!(one.lab().counts()[&MessagePath::to(TWO, Kind::Control)].cut > 0);
+    assert!(two.lab().counts()[&MessagePath::from(ONE, Kind::Control)].cut > 0);
 }
 
 #[tokio::test]
 async fn a_snapshot_gets_over_a_lost_chunk_and_a_late_answer() {
     let (mut one, two) = lab_pair().await;
-    let lost = one.breaks(Rule { drop: all(), ..rule(TWO, Way::To, &[Kind::Snapshot]) }, LONG);
+    let lost = one.breaks(Rule { drop: all(), ..rule(TWO, Flow::To, &[Kind::Snapshot]) }, LONG);
     let late = Duration::from_millis(10);
-    two.breaks(Rule { delay: late, ..rule(ONE, Way::To, &[Kind::SnapshotAnswer]) }, LONG);
+    two.breaks(Rule { delay: late, ..rule(ONE, Flow::To, &[Kind::SnapshotReply]) }, LONG);
     let (made, chunks) = std::sync::mpsc::channel::<Bytes>();
     let chunks = Arc::new(Mutex::new(chunks));
     let source = SnapshotSource {
@@ -218,8 +218,8 @@ async fn a_snapshot_gets_over_a_lost_chunk_and_a_late_answer() {
     // The next chunk is read ahead, because the sender must know which one is the last.
     made.send(Bytes::from_static(b"lost")).expect("it is accepted");
     made.send(Bytes::from_static(b"kept")).expect("it is accepted");
-    let line = Line::to(TWO, Kind::Snapshot);
-    until("loss", || one.lab().counts().get(&line).is_some_and(|c| c.dropped >= 1)).await;
+    let path = MessagePath::to(TWO, Kind::Snapshot);
+    until("loss", || one.lab().counts().get(&path).is_some_and(|c| c.dropped >= 1)).await;
     one.lab().clear(&[lost]);
     drop(made);
     let end = one.wait("end of the snapshot", |event| match event {
@@ -230,5 +230,5 @@ async fn a_snapshot_gets_over_a_lost_chunk_and_a_late_answer() {
     let (_, content) =
         two.recorder.snapshots.lock().expect("not poisoned").pop().expect("one snapshot");
     assert_eq!(content, b"\x04\0\0\0lost\x04\0\0\0kept");
-    assert!(two.lab().counts()[&Line::to(ONE, Kind::SnapshotAnswer)].delayed > 0);
+    assert!(two.lab().counts()[&MessagePath::to(ONE, Kind::SnapshotReply)].delayed > 0);
 }

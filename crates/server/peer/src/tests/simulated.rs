@@ -17,7 +17,7 @@ use quorate_runtime::tcp;
 const PORT: u16 = 7402;
 
 /// How long a silent connection counts as alive: a probe after 3 s, closed after another 3 s.
-const SILENCE_MAX: Duration = Duration::from_millis(6_500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(6_500);
 
 /// The maximum time until two nodes are connected again: the pause between two attempts, the
 /// attempt, and the other lanes.
@@ -250,7 +250,7 @@ fn a_cut_link_is_noticed_in_time_and_mended_without_stale_messages() {
                 })
                 .await;
             }
-            assert!(cut.elapsed() <= SILENCE_MAX, "noticed after {:?}", cut.elapsed());
+            assert!(cut.elapsed() <= RESPONSE_TIMEOUT, "noticed after {:?}", cut.elapsed());
             let refused = !one.transport().forward(TWO, ForwardRequest::default());
             assert!(refused, "it is certainly not sent");
             pause(Duration::from_secs(4)).await;
@@ -341,14 +341,14 @@ fn votes_and_what_is_forwarded_are_answered_and_a_lost_vote_is_no_refusal() {
         let is_forward = |event| matches!(event, Event::Forwarded(ONE, _)).then_some(());
         two.wait("forward", is_forward).await;
         let result = Some(answer::Result::ReadIndex(5));
-        let answers = vec![Answer { sequence, result, expected_term: 1 }];
-        two.transport().answer(ONE, ForwardResponse { answers: answers.clone() });
+        let responses = vec![Answer { sequence, result, expected_term: 1 }];
+        two.transport().answer(ONE, ForwardResponse { answers: responses.clone() });
         let answered = one.wait("answer", |event| match event {
             Event::Answered(response) => Some(response.answers),
             Event::Message(_, Message::VoteResponse(vote)) => panic!("it was lost: {vote:?}"),
             _ => None,
         });
-        assert_eq!(answered.await, answers);
+        assert_eq!(answered.await, responses);
     });
 }
 

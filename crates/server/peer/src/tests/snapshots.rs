@@ -59,8 +59,8 @@ fn file_of<'a>(chunks: impl IntoIterator<Item = &'a Bytes>) -> Vec<u8> {
 fn counter(node: &Node, name: &str) -> u64 {
     let text = node.transport.shared.options.metrics.encode();
     let start = format!("quorate_snapshot_{name}_total ");
-    let line = text.lines().find_map(|line| line.strip_prefix(&start));
-    line.unwrap_or_else(|| panic!("no {name}")).parse().unwrap()
+    let path = text.lines().find_map(|path| path.strip_prefix(&start));
+    path.unwrap_or_else(|| panic!("no {name}")).parse().unwrap()
 }
 
 #[tokio::test]
@@ -288,11 +288,12 @@ async fn offer(
     messages: Vec<InstallSnapshotRequest>,
 ) -> (u64, Result<InstallSnapshotResponse, Status>) {
     let mut client = client(connect(&one.address.to_string(), None).await.unwrap());
-    let answers = client.install_snapshot(tokio_stream::iter(messages)).await.unwrap();
-    let answers: Vec<_> = timeout(DEADLINE, answers.into_inner().collect()).await.expect("an end");
-    let wanted = answers.iter().flatten().find(|answer| !answer.done);
-    let wanted = wanted.map_or(0, |answer| answer.next_sequence);
-    (wanted, answers.into_iter().next_back().expect("an answer"))
+    let responses = client.install_snapshot(tokio_stream::iter(messages)).await.unwrap();
+    let responses: Vec<_> =
+        timeout(DEADLINE, responses.into_inner().collect()).await.expect("an end");
+    let wanted = responses.iter().flatten().find(|response| !response.done);
+    let wanted = wanted.map_or(0, |response| response.next_sequence);
+    (wanted, responses.into_iter().next_back().expect("an answer"))
 }
 
 #[tokio::test]
@@ -331,9 +332,9 @@ async fn another_view_starts_anew_and_a_stranger_is_refused() {
         (InstallSnapshotRequest { leader_id: 3, ..head() }, "on behalf of node 3"),
     ] {
         let (_, end) = offer(&one, vec![stranger, chunk(0)]).await;
-        let answer = end.expect("an answer");
-        assert!(!answer.installed && answer.reason.contains(words), "{answer:?}");
-        assert_eq!(answer.term, TERM.value());
+        let response = end.expect("an answer");
+        assert!(!response.installed && response.reason.contains(words), "{response:?}");
+        assert_eq!(response.term, TERM.value());
     }
     until("removal", || is_empty(one.incoming_dir.path())).await;
 }

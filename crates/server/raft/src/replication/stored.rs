@@ -6,12 +6,12 @@
 use crate::{
     Entry, Needed, Raft, ReadLog, Ready,
     progress::{Progress, ProgressState},
-    state::{Leading, Role},
+    state::{LeaderState, Role},
 };
 use quorate_types::{Duration, LogIndex};
 
 /// A member counts as catching up for this long after it last made progress.
-const PROGRESS_PATIENCE: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a member needs old entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,12 +54,12 @@ impl Raft {
         .map(|(first, need)| (first.previous(), need))
     }
 
-    fn needs_of(&self, leading: &Leading) -> impl Iterator<Item = (LogIndex, Need)> {
+    fn needs_of(&self, leading: &LeaderState) -> impl Iterator<Item = (LogIndex, Need)> {
         let origin = self.log.origin().index;
-        let is_recent = |at| self.now.since(at) < PROGRESS_PATIENCE;
+        let is_recent = |at| self.now.since(at) < CATCH_UP_TIMEOUT;
         let need = move |member: &Progress| {
             let has = member.matched.max(member.installed);
-            match (&member.state, member.advanced) {
+            match (&member.state, member.advanced_at) {
                 // The member has just reported a snapshot that an earlier leader is still sending.
                 (ProgressState::Snapshot { failed: false, .. }, Some(at))
                     if is_recent(at) && has > member.matched && has >= origin =>
@@ -76,7 +76,8 @@ impl Raft {
         };
         // Until a member reports progress, it may continue what the previous leader began.
         let members = leading.progress.values();
-        let inherits = is_recent(self.needed_at) && members.clone().any(|it| it.advanced.is_none());
+        let inherits =
+            is_recent(self.needed_at) && members.clone().any(|it| it.advanced_at.is_none());
         let inherited = self.announced().filter(move |_| inherits);
         members.map(need).chain(inherited).filter(move |&(after, _)| after >= origin)
     }

@@ -6,9 +6,9 @@ use quorate_types::{Duration, Instant, LogIndex};
 /// Slower syncs count as this long. At about this time the driver reports the disk as stalled.
 const SYNC_MAX: Duration = Duration::from_secs(2);
 /// A sync of this length is slow.
-const SYNC_SLOW: Duration = Duration::from_millis(250);
+const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(250);
 /// A disk is outpaced if a quorum of the others is this many times as fast.
-const OUTPACED_BY: u32 = 4;
+const OUTPACED_FACTOR: u32 = 4;
 /// How many syncs a vote takes at a voter: it may have to wait for the sync before it.
 pub(crate) const SYNCS_PER_VOTE: u32 = 2;
 
@@ -16,7 +16,7 @@ pub(crate) const SYNCS_PER_VOTE: u32 = 2;
 #[derive(Debug, Default)]
 pub(crate) struct SyncTimes {
     /// The write that is being measured: its marks, and when it was handed out.
-    timed: Option<(HardMark, LogMark, Instant)>,
+    measured_write: Option<(HardMark, LogMark, Instant)>,
     own: Duration,
     /// How long the others took to commit the write that is being measured.
     committed_after: Option<Duration>,
@@ -32,32 +32,34 @@ pub(crate) struct SyncTimes {
 impl SyncTimes {
     /// A write was handed out to the disk. Only one is measured at a time.
     pub(crate) fn began(&mut self, hard: HardMark, log: LogMark, now: Instant) {
-        self.timed.get_or_insert((hard, log, now));
+        self.measured_write.get_or_insert((hard, log, now));
     }
 
     /// The disk has reached these marks. A slower sync counts at once, faster ones gradually.
     pub(crate) fn ended(&mut self, hard: HardMark, log: LogMark, now: Instant) {
-        let done = self.timed.take_if(|timed| timed.0 <= hard && timed.1 <= log);
+        let done = self
+            .measured_write
+            .take_if(|measured_write| measured_write.0 <= hard && measured_write.1 <= log);
         if let Some((_, _, began)) = done {
             let span = now.since(began).min(SYNC_MAX);
             self.own = span.max((span + self.own) / 2);
-            self.slow = span >= SYNC_SLOW;
+            self.slow = span >= SLOW_SYNC_THRESHOLD;
             let late =
-                self.committed_after.take().is_some_and(|others| others * OUTPACED_BY < span);
+                self.committed_after.take().is_some_and(|others| others * OUTPACED_FACTOR < span);
             self.outpaced = if self.slow && late { self.outpaced + 1 } else { 0 };
         }
     }
 
     /// This member leads, and has committed up to `index`.
     pub(crate) fn committed(&mut self, index: LogIndex, now: Instant) {
-        if let Some((_, _, began)) = self.timed.filter(|(_, log, _)| log.index <= index) {
+        if let Some((_, _, began)) = self.measured_write.filter(|(_, log, _)| log.index <= index) {
             self.committed_after.get_or_insert(now.since(began));
         }
     }
 
     /// The disk stalled, so this measurement would not be typical.
     pub(crate) const fn stalled(&mut self) {
-        (self.timed, self.committed_after, self.slow) = (None, None, true);
+        (self.measured_write, self.committed_after, self.slow) = (None, None, true);
     }
 
     /// The election in which this member voted has a winner.
@@ -81,7 +83,7 @@ impl SyncTimes {
     }
 
     /// The duration of a recent sync, on the slowest known disk.
-    pub(crate) fn lately(&self) -> Duration {
+    pub(crate) fn recent_sync_time(&self) -> Duration {
         self.own.max(self.others)
     }
 }

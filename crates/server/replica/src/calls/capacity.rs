@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The most bytes of streamed puts that a node has in flight.
-pub(crate) const STREAMED_BYTES_MAX: usize = 8 << 20;
+pub(crate) const PUT_STREAM_BYTES_MAX: usize = 8 << 20;
 
 /// How many bytes are in flight.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ impl Capacity {
     pub(crate) fn reserve(&self, bytes: usize) -> Option<Reserved> {
         let mut fits = false;
         self.0.send_if_modified(|in_flight| {
-            fits = *in_flight == 0 || *in_flight + bytes <= STREAMED_BYTES_MAX;
+            fits = *in_flight == 0 || *in_flight + bytes <= PUT_STREAM_BYTES_MAX;
             *in_flight += if fits { bytes } else { 0 };
             false
         });
@@ -37,7 +37,7 @@ impl Capacity {
     pub(crate) async fn freed(&self) {
         let mut in_flight = self.0.subscribe();
         // The sender exists as long as `self`.
-        let _ = in_flight.wait_for(|in_flight| *in_flight <= STREAMED_BYTES_MAX / 2).await;
+        let _ = in_flight.wait_for(|in_flight| *in_flight <= PUT_STREAM_BYTES_MAX / 2).await;
     }
 }
 
@@ -53,7 +53,7 @@ impl Drop for Reserved {
         self.capacity.0.send_if_modified(|in_flight| {
             assert!(*in_flight >= self.bytes, "only reserved bytes are released");
             *in_flight -= self.bytes;
-            *in_flight <= STREAMED_BYTES_MAX / 2
+            *in_flight <= PUT_STREAM_BYTES_MAX / 2
         });
     }
 }
@@ -65,7 +65,7 @@ mod tests {
     #[tokio::test]
     async fn what_streams_have_in_flight_is_bounded_together() {
         let capacity = Capacity::default();
-        let quarter = STREAMED_BYTES_MAX / 4;
+        let quarter = PUT_STREAM_BYTES_MAX / 4;
         let mut reserved: Vec<Reserved> =
             std::iter::from_fn(|| capacity.reserve(quarter)).collect();
         assert_eq!(reserved.len(), 4);
@@ -78,6 +78,6 @@ mod tests {
         reserved.truncate(2);
         waiting.await.unwrap();
         reserved.clear();
-        assert!(capacity.reserve(STREAMED_BYTES_MAX * 2).is_some(), "a large one passes alone");
+        assert!(capacity.reserve(PUT_STREAM_BYTES_MAX * 2).is_some(), "a large one passes alone");
     }
 }

@@ -13,15 +13,15 @@ use quorate_types::LogIndex;
 /// The state of the shared reads.
 #[derive(Debug, Default)]
 pub(crate) struct Confirmations {
-    questions: Mutex<Questions>,
+    counters: Mutex<ReadCounters>,
     /// The newest read that was answered, and its index.
-    answered: watch::Sender<(u64, LogIndex)>,
+    completed: watch::Sender<(u64, LogIndex)>,
 }
 
 #[derive(Debug, Default)]
-struct Questions {
+struct ReadCounters {
     /// The number of reads that were started.
-    asked: u64,
+    started: u64,
     /// The read that the newest stream waits for.
     wanted: u64,
     /// Whether a task is running that sends the reads.
@@ -29,35 +29,35 @@ struct Questions {
 }
 
 impl Confirmations {
-    fn questions(&self) -> MutexGuard<'_, Questions> {
-        self.questions.lock().unwrap_or_else(PoisonError::into_inner)
+    fn counters(&self) -> MutexGuard<'_, ReadCounters> {
+        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The number of the next read; `None` if no stream waits for a response any more.
     pub(crate) fn next(&self) -> Option<u64> {
-        let mut questions = self.questions();
-        let answered = self.answered.borrow().0;
-        if answered >= questions.wanted || self.answered.receiver_count() == 0 {
-            questions.running = false;
+        let mut counters = self.counters();
+        let completed = self.completed.borrow().0;
+        if completed >= counters.wanted || self.completed.receiver_count() == 0 {
+            counters.running = false;
             return None;
         }
-        questions.asked += 1;
-        Some(questions.asked)
+        counters.started += 1;
+        Some(counters.started)
     }
 
     /// Requests a read that starts from now on. Returns the channel for its response, its number,
     /// and whether the caller must start the task that sends the reads.
-    pub(crate) fn want(&self) -> (watch::Receiver<(u64, LogIndex)>, u64, bool) {
-        let mut questions = self.questions();
-        let answered = self.answered.subscribe();
-        questions.wanted = questions.asked + 1;
-        let starts = !core::mem::replace(&mut questions.running, true);
-        (answered, questions.wanted, starts)
+    pub(crate) fn request_read(&self) -> (watch::Receiver<(u64, LogIndex)>, u64, bool) {
+        let mut counters = self.counters();
+        let completed = self.completed.subscribe();
+        counters.wanted = counters.started + 1;
+        let starts = !core::mem::replace(&mut counters.running, true);
+        (completed, counters.wanted, starts)
     }
 
     /// Passes the read index to the streams that wait for it.
-    pub(crate) fn answer(&self, question: u64, index: LogIndex) {
-        let (before, _) = self.answered.send_replace((question, index));
-        assert!(before < question, "reads are answered in order");
+    pub(crate) fn complete(&self, read_number: u64, index: LogIndex) {
+        let (before, _) = self.completed.send_replace((read_number, index));
+        assert!(before < read_number, "reads are answered in order");
     }
 }

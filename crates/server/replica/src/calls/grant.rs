@@ -13,7 +13,7 @@ use quorate_store::StoreError;
 use quorate_types::{Duration, SessionId, plant};
 
 /// A faster call needs no confirmation. This is a quarter of the shortest TTL.
-const PROMPT: Duration = Duration::from_millis(250);
+const CONFIRMATION_THRESHOLD: Duration = Duration::from_millis(250);
 
 /// A confirmation counts if it took at most this long, and at most half of the TTL.
 pub const CONFIRMATION_MAX: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ impl Grant {
     #[must_use]
     pub fn to_confirm(outcome: &Outcome, service: &str, took: Duration) -> Option<Self> {
         plant!(LateGrantUnconfirmed => return None);
-        if took < PROMPT {
+        if took < CONFIRMATION_THRESHOLD {
             return None;
         }
         let (session, ttl, object) = match outcome.result.as_ref()? {

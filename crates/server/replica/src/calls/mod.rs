@@ -9,4 +9,4 @@ pub mod stamps;
 mod table;
 
 pub use table::{Call, CallKind, Cancellation, Reply, first_sequence};
-pub(crate) use table::{Calls, Patience, Stage, is_internal};
+pub(crate) use table::{CallStage, CallTimeouts, Calls, is_internal};

@@ -17,7 +17,7 @@ const SHARDS: usize = 16;
 
 /// The result of a call.
 #[derive(Debug)]
-pub(crate) enum Settled {
+pub(crate) enum CallResult {
     /// The outcome of a proposal, applied by this node.
     Outcome(Outcome),
     /// Any other response.
@@ -26,7 +26,7 @@ pub(crate) enum Settled {
 
 /// When a call reached its stages.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Marks {
+pub(crate) struct StageTimes {
     /// When the entry that answers it was committed, as far as this node knows.
     pub(crate) committed: Instant,
     /// When the entry was applied, or when the reply was ready.
@@ -37,7 +37,7 @@ pub(crate) struct Marks {
 
 #[derive(Debug)]
 struct Waiter {
-    sender: oneshot::Sender<(Settled, Marks)>,
+    sender: oneshot::Sender<(CallResult, StageTimes)>,
     waited: bool,
     /// Reserved capacity, which is released when the call ends.
     _reserved: Option<Reserved>,
@@ -58,7 +58,7 @@ impl Pending {
         &self,
         sequence: u64,
         reserved: Option<Reserved>,
-    ) -> oneshot::Receiver<(Settled, Marks)> {
+    ) -> oneshot::Receiver<(CallResult, StageTimes)> {
         let (sender, receiver) = oneshot::channel();
         let waiter = Waiter { sender, waited: false, _reserved: reserved };
         let known = self.shard(sequence).insert(sequence, waiter);
@@ -67,10 +67,10 @@ impl Pending {
     }
 
     /// Completes a call. `false` if no caller waits for it any more.
-    pub(crate) fn settle(&self, sequence: u64, settled: Settled, marks: Marks) -> bool {
+    pub(crate) fn settle(&self, sequence: u64, settled: CallResult, marks: StageTimes) -> bool {
         let waiter = self.shard(sequence).remove(&sequence);
         waiter.is_some_and(|Waiter { sender, waited, .. }| {
-            sender.send((settled, Marks { waited, ..marks })).is_ok()
+            sender.send((settled, StageTimes { waited, ..marks })).is_ok()
         })
     }
 

@@ -10,7 +10,7 @@ use quorate_types::{Instant, NodeId};
 /// The number of slots, of 32 bytes each.
 const SLOTS: u64 = 4_096;
 /// How many slots a call tries.
-const TRIES: u64 = 4;
+const CLAIM_ATTEMPTS: u64 = 4;
 
 /// A call's slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,8 +59,8 @@ impl Default for Stamps {
 impl Stamps {
     /// Claims a slot for a call that arrived at this time.
     pub(crate) fn claim(&self, sequence: u64, taken: Instant) -> SlotId {
-        for n in 0..TRIES {
-            let index = (sequence + n * (SLOTS / TRIES)) % SLOTS;
+        for n in 0..CLAIM_ATTEMPTS {
+            let index = (sequence + n * (SLOTS / CLAIM_ATTEMPTS)) % SLOTS;
             let index = u16::try_from(index).expect("there are fewer slots");
             let slot = &self.0[usize::from(index)];
             if slot.sequence.compare_exchange(0, sequence, Relaxed, Relaxed).is_ok() {
@@ -89,7 +89,7 @@ impl Stamps {
 
     /// The call has ended. If the driver has not sent it yet, it may later write to the slot's next
     /// call; then only the reported stages of that call are wrong.
-    pub(crate) fn give_back(&self, slot: SlotId) {
+    pub(crate) fn release(&self, slot: SlotId) {
         if let Some(slot) = self.0.get(usize::from(slot.0)) {
             slot.sequence.store(0, Relaxed);
         }
@@ -111,10 +111,10 @@ mod tests {
         for sequence in 2..3 * SLOTS {
             let slot = slots.claim(sequence, at(6));
             assert_ne!(slot, slow);
-            slots.give_back(slot);
+            slots.release(slot);
         }
         assert_eq!(slots.sent(slow), Some((at(9), NodeId::new(2))));
-        slots.give_back(slow);
+        slots.release(slow);
         assert_eq!(slots.sent(slots.claim(1 + SLOTS, at(7))), None, "not the stamp of before");
     }
 
@@ -125,6 +125,6 @@ mod tests {
         assert_eq!(claimed.count(), 4_096);
         assert_eq!(slots.claim(9_999, Instant::ZERO), SlotId::NONE);
         assert_eq!(slots.sent(SlotId::NONE), None);
-        slots.give_back(SlotId::NONE);
+        slots.release(SlotId::NONE);
     }
 }

@@ -109,66 +109,66 @@ pub enum Reply {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum State {
+enum CallState {
     /// Waiting for a leader.
     Queued,
     /// In flight to a leader of this term, or in that leader's log. `uncertain_since` is set if the
     /// connection broke before the leader confirmed that it has the call.
-    Sent { leader: NodeId, term: Term, accepted: bool, doubt: Option<Instant> },
+    Sent { leader: NodeId, term: Term, accepted: bool, uncertain_since: Option<Instant> },
     /// Parked in the state machine, with a session that this node renews.
     Parked { session: SessionId, renew_at: Instant },
 }
 
 /// A call's progress: its `CallState` without the details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum CallStage {
     Queued,
     Sent,
     Parked,
 }
 
 #[derive(Clone, Debug)]
-struct Tracked {
+struct TrackedCall {
     call: Call,
-    state: State,
+    state: CallState,
     /// When the call started to wait for a leader.
     since: Instant,
 }
 
-impl Tracked {
+impl TrackedCall {
     /// When the call's wait for a leader times out. The node's own commands wait without a limit.
-    fn gives_up_at(&self, patience: Patience) -> Instant {
+    fn expires_at(&self, timeouts: CallTimeouts) -> Instant {
         let Call { sequence, deadline, kind, .. } = &self.call;
         if is_internal(*sequence) && kind.is_proposal() {
             return *deadline;
         }
-        self.since.after(patience.leader).min(deadline.before(patience.spare))
+        self.since.after(timeouts.leader).min(deadline.before(timeouts.deadline_margin))
     }
 }
 
 /// The timeouts of calls.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct CallTimeouts {
     /// How long a call waits for a leader, or for the leader's response.
     pub(crate) leader: Duration,
     /// A call that waits for a leader is rejected this long before its deadline.
-    pub(crate) spare: Duration,
+    pub(crate) deadline_margin: Duration,
 }
 
 /// All open calls. A turn visits only the calls that it concerns, because thousands may be parked.
 #[derive(Debug)]
 pub(crate) struct Calls {
-    calls: BTreeMap<u64, Tracked>,
-    found: ByState,
+    calls: BTreeMap<u64, TrackedCall>,
+    indexes: CallIndexes,
     internal: u64,
-    patience: Patience,
+    timeouts: CallTimeouts,
     /// No queued call times out before this time.
-    look_at: Instant,
+    next_expiry_check: Instant,
 }
 
 /// Calls by the event that they wait for.
 #[derive(Debug, Default)]
-struct ByState {
+struct CallIndexes {
     queue: BTreeSet<u64>,
     parked: BTreeSet<(Instant, u64)>,
     /// Proposals in flight or in a log, by the term of their leader.
@@ -177,35 +177,35 @@ struct ByState {
     uncertain: BTreeSet<(Instant, u64)>,
 }
 
-impl ByState {
-    fn add(&mut self, sequence: u64, kind: &CallKind, state: &State) {
+impl CallIndexes {
+    fn add(&mut self, sequence: u64, kind: &CallKind, state: &CallState) {
         match *state {
-            State::Queued => {
+            CallState::Queued => {
                 self.queue.insert(sequence);
             }
-            State::Sent { term, doubt, .. } if kind.is_proposal() => {
+            CallState::Sent { term, uncertain_since, .. } if kind.is_proposal() => {
                 self.proposed.insert((term, sequence));
-                self.uncertain.extend(doubt.map(|since| (since, sequence)));
+                self.uncertain.extend(uncertain_since.map(|since| (since, sequence)));
             }
-            State::Sent { .. } => {}
-            State::Parked { renew_at, .. } => {
+            CallState::Sent { .. } => {}
+            CallState::Parked { renew_at, .. } => {
                 self.parked.insert((renew_at, sequence));
             }
         }
     }
 
-    fn remove(&mut self, sequence: u64, state: &State) {
+    fn remove(&mut self, sequence: u64, state: &CallState) {
         match *state {
-            State::Queued => {
+            CallState::Queued => {
                 assert!(self.queue.remove(&sequence), "a queued call is in the queue");
             }
-            State::Sent { term, doubt, .. } => {
+            CallState::Sent { term, uncertain_since, .. } => {
                 self.proposed.remove(&(term, sequence));
-                if let Some(since) = doubt {
+                if let Some(since) = uncertain_since {
                     self.uncertain.remove(&(since, sequence));
                 }
             }
-            State::Parked { renew_at, .. } => {
+            CallState::Parked { renew_at, .. } => {
                 assert!(self.parked.remove(&(renew_at, sequence)), "a parked call has a renewal");
             }
         }
@@ -214,13 +214,13 @@ impl ByState {
 
 impl Calls {
     /// An empty list for a process that starts now.
-    pub(crate) fn of(boot: u64, patience: Patience) -> Self {
+    pub(crate) fn of(boot: u64, timeouts: CallTimeouts) -> Self {
         Self {
             calls: BTreeMap::new(),
-            found: ByState::default(),
+            indexes: CallIndexes::default(),
             internal: first_sequence(boot),
-            patience,
-            look_at: Instant::FAR,
+            timeouts,
+            next_expiry_check: Instant::FAR,
         }
     }
 
@@ -233,29 +233,29 @@ impl Calls {
     /// Adds a call.
     pub(crate) fn insert(&mut self, now: Instant, call: Call) {
         let sequence = call.sequence;
-        let tracked = Tracked { call, state: State::Queued, since: now };
-        self.look_at = self.look_at.min(tracked.gives_up_at(self.patience));
+        let tracked = TrackedCall { call, state: CallState::Queued, since: now };
+        self.next_expiry_check = self.next_expiry_check.min(tracked.expires_at(self.timeouts));
         let known = self.calls.insert(sequence, tracked);
         assert!(known.is_none(), "open calls have different numbers");
-        self.found.queue.insert(sequence);
+        self.indexes.queue.insert(sequence);
     }
 
     /// Changes a call's state and its indexes.
-    fn change(&mut self, sequence: u64, state: State) {
+    fn change(&mut self, sequence: u64, state: CallState) {
         let Some(tracked) = self.calls.get_mut(&sequence) else { return };
-        self.found.remove(sequence, &tracked.state);
-        self.found.add(sequence, &tracked.call.kind, &state);
+        self.indexes.remove(sequence, &tracked.state);
+        self.indexes.add(sequence, &tracked.call.kind, &state);
         tracked.state = state;
     }
 
     /// The calls that wait for a leader, in the order of their numbers.
     pub(crate) fn queued(&self) -> Vec<u64> {
-        self.found.queue.iter().copied().collect()
+        self.indexes.queue.iter().copied().collect()
     }
 
     /// The sessions of the renewals that wait for a leader.
     pub(crate) fn queued_renewals(&self) -> impl Iterator<Item = SessionId> {
-        self.found.queue.iter().filter_map(|sequence| match self.calls[sequence].call.kind {
+        self.indexes.queue.iter().filter_map(|sequence| match self.calls[sequence].call.kind {
             CallKind::Renew { session } => Some(session),
             _ => None,
         })
@@ -274,12 +274,12 @@ impl Calls {
 
     /// Whether any call waits for a leader.
     pub(crate) fn any_queued(&self) -> bool {
-        !self.found.queue.is_empty()
+        !self.indexes.queue.is_empty()
     }
 
     /// Whether a call waits for a leader.
     pub(crate) fn is_queued(&self, sequence: u64) -> bool {
-        self.found.queue.contains(&sequence)
+        self.indexes.queue.contains(&sequence)
     }
 
     /// The call with this number.
@@ -290,7 +290,10 @@ impl Calls {
     /// A queued call was sent.
     pub(crate) fn sent(&mut self, sequence: u64, leader: NodeId, term: Term) {
         assert!(self.is_queued(sequence), "a call that may have been executed is not sent again");
-        self.change(sequence, State::Sent { leader, term, accepted: false, doubt: None });
+        self.change(
+            sequence,
+            CallState::Sent { leader, term, accepted: false, uncertain_since: None },
+        );
     }
 
     /// Whether a response from `from` belongs to the latest attempt. The response to a proposal
@@ -298,7 +301,7 @@ impl Calls {
     /// later one.
     pub(crate) fn awaits(&self, sequence: u64, from: NodeId, expected_term: Term) -> bool {
         self.calls.get(&sequence).is_some_and(|tracked| match tracked.state {
-            State::Sent { leader, term, .. } => {
+            CallState::Sent { leader, term, .. } => {
                 leader == from && (!tracked.call.kind.is_proposal() || term == expected_term)
             }
             _ => false,
@@ -308,8 +311,11 @@ impl Calls {
     /// Records that the leader has appended a proposal.
     pub(crate) fn accepted(&mut self, sequence: u64) {
         let state = self.calls.get(&sequence).map(|tracked| &tracked.state);
-        if let Some(&State::Sent { leader, term, .. }) = state {
-            self.change(sequence, State::Sent { leader, term, accepted: true, doubt: None });
+        if let Some(&CallState::Sent { leader, term, .. }) = state {
+            self.change(
+                sequence,
+                CallState::Sent { leader, term, accepted: true, uncertain_since: None },
+            );
         }
     }
 
@@ -325,23 +331,26 @@ impl Calls {
     /// was executed and stays parked.
     pub(crate) fn queue_again(&mut self, sequence: u64) {
         let Some(tracked) = self.calls.get(&sequence) else { return };
-        if matches!(tracked.state, State::Sent { .. }) {
-            self.look_at = self.look_at.min(tracked.gives_up_at(self.patience));
-            self.change(sequence, State::Queued);
+        if matches!(tracked.state, CallState::Sent { .. }) {
+            self.next_expiry_check = self.next_expiry_check.min(tracked.expires_at(self.timeouts));
+            self.change(sequence, CallState::Queued);
         }
     }
 
     /// The connection to a leader broke, so calls that it has not accepted may be lost. A later
     /// term decides that; without one, their outcome is unknown.
-    pub(crate) fn doubt(&mut self, now: Instant, broken: NodeId) {
-        let sent: Vec<u64> = self.found.proposed.iter().map(|&(_, sequence)| sequence).collect();
+    pub(crate) fn mark_uncertain(&mut self, now: Instant, broken: NodeId) {
+        let sent: Vec<u64> = self.indexes.proposed.iter().map(|&(_, sequence)| sequence).collect();
         for sequence in sent {
-            if let State::Sent { leader, term, accepted: false, doubt: None } =
+            if let CallState::Sent { leader, term, accepted: false, uncertain_since: None } =
                 self.calls[&sequence].state
                 && leader == broken
             {
-                let doubt = Some(now);
-                self.change(sequence, State::Sent { leader, term, accepted: false, doubt });
+                let uncertain_since = Some(now);
+                self.change(
+                    sequence,
+                    CallState::Sent { leader, term, accepted: false, uncertain_since },
+                );
             }
         }
     }
@@ -350,8 +359,8 @@ impl Calls {
     /// timeout.
     pub(crate) fn take_uncertain(&mut self, now: Instant) -> Vec<Call> {
         let mut late = Vec::new();
-        while let Some(&(since, sequence)) = self.found.uncertain.first()
-            && since.after(self.patience.leader) <= now
+        while let Some(&(since, sequence)) = self.indexes.uncertain.first()
+            && since.after(self.timeouts.leader) <= now
         {
             late.extend(self.finish(sequence));
         }
@@ -361,8 +370,8 @@ impl Calls {
     /// Removes a call that has its response.
     pub(crate) fn finish(&mut self, sequence: u64) -> Option<Call> {
         let tracked = self.calls.remove(&sequence)?;
-        self.found.remove(sequence, &tracked.state);
-        let ByState { queue, parked, proposed, uncertain } = &self.found;
+        self.indexes.remove(sequence, &tracked.state);
+        let CallIndexes { queue, parked, proposed, uncertain } = &self.indexes;
         let indexed = queue.len() + parked.len() + proposed.len();
         assert!(indexed <= self.calls.len(), "a finished call is in no index");
         assert!(uncertain.len() <= proposed.len(), "only proposals in flight are in doubt");
@@ -371,35 +380,38 @@ impl Calls {
 
     /// A proposal waits in the state machine, and this node renews its session.
     pub(crate) fn park(&mut self, sequence: u64, session: SessionId, renew_at: Instant) {
-        self.change(sequence, State::Parked { session, renew_at });
+        self.change(sequence, CallState::Parked { session, renew_at });
     }
 
     /// Removes and returns the calls that match `wanted`, each with its stage.
-    pub(crate) fn take(&mut self, wanted: impl Fn(&Call, Stage) -> bool) -> Vec<(Call, Stage)> {
-        let found = self.calls.iter().filter_map(|(&sequence, tracked)| {
+    pub(crate) fn take(
+        &mut self,
+        wanted: impl Fn(&Call, CallStage) -> bool,
+    ) -> Vec<(Call, CallStage)> {
+        let indexes = self.calls.iter().filter_map(|(&sequence, tracked)| {
             let stage = match tracked.state {
-                State::Queued => Stage::Queued,
-                State::Sent { .. } => Stage::Sent,
-                State::Parked { .. } => Stage::Parked,
+                CallState::Queued => CallStage::Queued,
+                CallState::Sent { .. } => CallStage::Sent,
+                CallState::Parked { .. } => CallStage::Parked,
             };
             wanted(&tracked.call, stage).then_some((sequence, stage))
         });
-        let found: Vec<_> = found.collect();
+        let indexes: Vec<_> = indexes.collect();
         let take = |(sequence, stage)| Some((self.finish(sequence)?, stage));
-        found.into_iter().filter_map(take).collect()
+        indexes.into_iter().filter_map(take).collect()
     }
 
     /// The parked sessions that are due for renewal; the next renewal is `interval` later.
     pub(crate) fn renewals(&mut self, now: Instant, interval: Duration) -> Vec<SessionId> {
         let mut due = Vec::new();
-        while let Some(&(renew_at, sequence)) = self.found.parked.first()
+        while let Some(&(renew_at, sequence)) = self.indexes.parked.first()
             && renew_at <= now
         {
-            let State::Parked { session, .. } = self.calls[&sequence].state else {
+            let CallState::Parked { session, .. } = self.calls[&sequence].state else {
                 unreachable!("it is found among the parked ones");
             };
             due.push(session);
-            self.change(sequence, State::Parked { session, renew_at: now.after(interval) });
+            self.change(sequence, CallState::Parked { session, renew_at: now.after(interval) });
         }
         due
     }
@@ -407,8 +419,8 @@ impl Calls {
     /// An entry of this term was applied. A proposal of an earlier term that has no outcome by now
     /// never gets one, and may be proposed again: only the leader of the expected term accepts a
     /// proposal, and all entries of that term precede those of later terms.
-    pub(crate) fn resolve_older(&mut self, now: Instant, applied_term: Term) {
-        while let Some(&(term, sequence)) = self.found.proposed.first()
+    pub(crate) fn requeue_older_terms(&mut self, now: Instant, applied_term: Term) {
+        while let Some(&(term, sequence)) = self.indexes.proposed.first()
             && term < applied_term
         {
             self.requeue(now, sequence);
@@ -417,7 +429,7 @@ impl Calls {
 
     /// Whether a proposal that was sent before this term may still have to be sent again.
     pub(crate) fn has_older(&self, term: Term) -> bool {
-        self.found.proposed.first().is_some_and(|&(sent, _)| sent < term)
+        self.indexes.proposed.first().is_some_and(|&(sent, _)| sent < term)
     }
 
     /// A snapshot replaced part of the log, and proposals in flight may be covered by it. `waiting`
@@ -428,8 +440,8 @@ impl Calls {
         waiting: &[(u64, SessionId)],
         renew_at: Instant,
     ) -> Vec<Call> {
-        let parked = self.found.parked.iter().map(|&(_, sequence)| sequence);
-        let proposed = self.found.proposed.iter().map(|&(_, sequence)| sequence);
+        let parked = self.indexes.parked.iter().map(|&(_, sequence)| sequence);
+        let proposed = self.indexes.proposed.iter().map(|&(_, sequence)| sequence);
         let mut lost: BTreeSet<u64> = parked.chain(proposed).collect();
         for &(sequence, session) in waiting {
             if lost.remove(&sequence) {
@@ -444,7 +456,7 @@ impl Calls {
     pub(crate) fn transferred(&mut self, term_now: Term) -> Vec<(u64, Option<NodeId>)> {
         let ended = self.calls.iter().filter_map(|(&sequence, tracked)| {
             let CallKind::Transfer { target } = tracked.call.kind else { return None };
-            let sent = matches!(tracked.state, State::Sent { term, .. } if term < term_now);
+            let sent = matches!(tracked.state, CallState::Sent { term, .. } if term < term_now);
             sent.then_some((sequence, target))
         });
         ended.collect()
@@ -457,7 +469,7 @@ impl Calls {
             matches!(
                 tracked.call.kind,
                 CallKind::Read | CallKind::Renew { .. } | CallKind::TimeLeft { .. }
-            ) && matches!(tracked.state, State::Sent { leader, term, .. } if gone(leader, term))
+            ) && matches!(tracked.state, CallState::Sent { leader, term, .. } if gone(leader, term))
         });
         for sequence in again.map(|(&sequence, _)| sequence).collect::<Vec<_>>() {
             self.requeue(now, sequence);
@@ -466,36 +478,36 @@ impl Calls {
 
     /// The queued calls whose deadline has passed, so that no caller waits for them.
     pub(crate) fn take_late(&mut self, now: Instant) -> Vec<Call> {
-        if now < self.look_at {
+        if now < self.next_expiry_check {
             return Vec::new();
         }
-        self.give_up(|tracked| tracked.call.deadline <= now)
+        self.take_queued_if(|tracked| tracked.call.deadline <= now)
     }
 
     /// The queued calls that have waited too long for a leader, or whose deadline is near. Their
     /// answer is that they were certainly not executed; at the deadline itself, the outcome could
     /// only be reported as unknown.
     pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<Call> {
-        if now < self.look_at {
+        if now < self.next_expiry_check {
             return Vec::new();
         }
-        let patience = self.patience;
-        let late = self.give_up(|tracked| tracked.gives_up_at(patience) <= now);
-        let queued = self.found.queue.iter().map(|sequence| &self.calls[sequence]);
-        let next = queued.map(|tracked| tracked.gives_up_at(patience)).min();
-        self.look_at = next.unwrap_or(Instant::FAR);
+        let timeouts = self.timeouts;
+        let late = self.take_queued_if(|tracked| tracked.expires_at(timeouts) <= now);
+        let queued = self.indexes.queue.iter().map(|sequence| &self.calls[sequence]);
+        let next = queued.map(|tracked| tracked.expires_at(timeouts)).min();
+        self.next_expiry_check = next.unwrap_or(Instant::FAR);
         late
     }
 
-    fn give_up(&mut self, is_late: impl Fn(&Tracked) -> bool) -> Vec<Call> {
-        let queue = self.found.queue.iter().copied();
+    fn take_queued_if(&mut self, is_late: impl Fn(&TrackedCall) -> bool) -> Vec<Call> {
+        let queue = self.indexes.queue.iter().copied();
         let late: Vec<u64> = queue.filter(|sequence| is_late(&self.calls[sequence])).collect();
         late.into_iter().filter_map(|sequence| self.finish(sequence)).collect()
     }
 
     /// When the next parked session is due for renewal.
     pub(crate) fn next_renewal(&self) -> Instant {
-        self.found.parked.first().map_or(Instant::FAR, |&(renew_at, _)| renew_at)
+        self.indexes.parked.first().map_or(Instant::FAR, |&(renew_at, _)| renew_at)
     }
 }
 

@@ -45,12 +45,12 @@ pub(super) struct Sleepers(Arc<Mutex<Index>>);
 struct Index {
     /// All readers of batches up to these counters have been woken.
     through: Counters,
-    topics: BTreeMap<Topic, Intervals<Arc<Bell>>>,
+    topics: BTreeMap<Topic, Intervals<Arc<Wakeup>>>,
     next_number: u64,
 }
 
 #[derive(Debug, Default)]
-struct Bell {
+struct Wakeup {
     /// Set when the reader is woken: the counters before the batch.
     before: OnceLock<Counters>,
     notify: Notify,
@@ -63,7 +63,7 @@ pub struct Sleeper {
     topic: Topic,
     start: Bytes,
     number: u64,
-    bell: Arc<Bell>,
+    wakeup: Arc<Wakeup>,
 }
 
 impl Sleepers {
@@ -78,9 +78,9 @@ impl Sleepers {
             return None;
         }
         index.next_number += 1;
-        let (number, bell) = (index.next_number, Arc::default());
-        index.topics.entry(topic).or_default().insert(range, number, Arc::clone(&bell));
-        Some(Sleeper { sleepers: self.clone(), topic, start: range.start.clone(), number, bell })
+        let (number, wakeup) = (index.next_number, Arc::default());
+        index.topics.entry(topic).or_default().insert(range, number, Arc::clone(&wakeup));
+        Some(Sleeper { sleepers: self.clone(), topic, start: range.start.clone(), number, wakeup })
     }
 
     /// Wakes the readers of the keys of a batch, which ends at `through`.
@@ -105,16 +105,16 @@ impl Sleepers {
         });
     }
 
-    fn ring(&self, through: Counters, find: impl FnOnce(&mut Index, &mut Vec<Arc<Bell>>)) {
+    fn ring(&self, through: Counters, find: impl FnOnce(&mut Index, &mut Vec<Arc<Wakeup>>)) {
         let (mut index, mut found) = (self.lock(), Vec::new());
         find(&mut index, &mut found);
         let before = core::mem::replace(&mut index.through, through);
         plant!(WokenWatchSkipsBatch => let before = through);
-        for bell in &found {
-            bell.before.set(before).expect("a sleeper leaves the index when it is woken");
+        for wakeup in &found {
+            wakeup.before.set(before).expect("a sleeper leaves the index when it is woken");
         }
         drop(index);
-        found.iter().for_each(|bell| bell.notify.notify_one());
+        found.iter().for_each(|wakeup| wakeup.notify.notify_one());
     }
 
     fn lock(&self) -> MutexGuard<'_, Index> {
@@ -126,24 +126,24 @@ impl Sleepers {
 impl Sleeper {
     /// The revision or position up to which no item was in the reader's range, and whether the
     /// reader was woken.
-    pub(crate) fn quiet_through(&self) -> (u64, bool) {
+    pub(crate) fn unmatched_through(&self) -> (u64, bool) {
         let counter = self.topic.counter();
         let index = self.sleepers.lock();
-        let before = self.bell.before.get();
+        let before = self.wakeup.before.get();
         (before.unwrap_or(&index.through)[counter], before.is_some())
     }
 
     /// Waits until the reader is woken.
     pub(crate) async fn woken(&self) {
-        if self.bell.before.get().is_none() {
-            self.bell.notify.notified().await;
+        if self.wakeup.before.get().is_none() {
+            self.wakeup.notify.notified().await;
         }
     }
 }
 
 impl Drop for Sleeper {
     fn drop(&mut self) {
-        if self.bell.before.get().is_none()
+        if self.wakeup.before.get().is_none()
             && let Some(ranges) = self.sleepers.lock().topics.get_mut(&self.topic)
         {
             ranges.remove(&self.start, self.number);

@@ -12,7 +12,7 @@ use crate::{
     },
     handle::within,
     replica::Event,
-    threads::shared::Shared,
+    threads::shared::NodeShared,
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},
@@ -24,16 +24,16 @@ use quorate_types::Duration;
 const ATTEMPTS_MAX: u32 = 3;
 
 /// The delay before a renewal is retried after overload; many shared locks may be granted at once.
-const OVERLOAD_PAUSE: Duration = Duration::from_millis(20);
+const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// A call whose caller has not received its grant yet. Dropping it revokes the grant.
-struct Unreported<'a> {
-    shared: &'a Shared,
+struct UnreportedGrant<'a> {
+    shared: &'a NodeShared,
     sequence: u64,
     cancellation: Cancellation,
 }
 
-impl Drop for Unreported<'_> {
+impl Drop for UnreportedGrant<'_> {
     fn drop(&mut self) {
         if let cancellation @ Some(_) = self.cancellation.take() {
             self.shared.send(Event::Abandoned { sequence: self.sequence, cancellation });
@@ -51,15 +51,15 @@ impl Handle {
         is_identified: bool,
         deadline: Option<Instant>,
     ) -> Result<(), Refusal> {
-        let mut call = Unreported { shared: &self.shared, sequence, cancellation };
+        let mut call = UnreportedGrant { shared: &self.shared, sequence, cancellation };
         let confirming = self.outages().guard(Needs::CurrentState, self.is_in_force(&grant));
-        let why = match within(deadline, confirming).await {
+        let reason = match within(deadline, confirming).await {
             Some(Ok(Ok(true))) => {
                 call.cancellation = None;
                 return Ok(());
             }
             Some(Ok(Ok(false))) => return Err(grant.ended()),
-            Some(Ok(Err(why)) | Err(Refusal { message: why, .. })) => why,
+            Some(Ok(Err(reason)) | Err(Refusal { message: reason, .. })) => reason,
             None => {
                 let message = "the deadline has passed and the outcome is unknown: retry with the \
                                same request id, or read the state";
@@ -72,7 +72,7 @@ impl Handle {
         }
         let message = format!(
             "this node cannot confirm that the grant is still in force: retry at another node with \
-             the same request id; last error: {why}"
+             the same request id; last error: {reason}"
         );
         Err(refusal(Reason::OutcomeUnknown, message))
     }
@@ -91,7 +91,7 @@ impl Handle {
             if !grant.is_in(&self.view()).map_err(|error| error.to_string())? {
                 return Ok(false);
             }
-            let why = match renewed {
+            let reason = match renewed {
                 Ok(_) if head.is_some() && grant.is_confirmed_in(began.elapsed()) => {
                     return Ok(true);
                 }
@@ -99,14 +99,14 @@ impl Handle {
                 Err(refused) if refused.reason() == Reason::SessionNotFound => return Ok(false),
                 // The loop ends at the latest when the grant expires.
                 Err(refused) if refused.reason() == Reason::Overloaded => {
-                    sleep_until(Instant::now() + OVERLOAD_PAUSE).await;
+                    sleep_until(Instant::now() + OVERLOAD_RETRY_DELAY).await;
                     continue;
                 }
                 Err(refused) => refused.message,
             };
             failures += 1;
             if failures == ATTEMPTS_MAX {
-                return Err(why);
+                return Err(reason);
             }
         }
     }

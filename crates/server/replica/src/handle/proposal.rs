@@ -18,12 +18,12 @@ use crate::{
     calls::{
         Call, CallKind,
         capacity::Reserved,
-        pending::{Marks, Settled},
+        pending::{CallResult, StageTimes},
         stamps::SlotId,
     },
     handle::{overloaded, refused, stopping},
     replica::Event,
-    threads::shared::Shared,
+    threads::shared::NodeShared,
 };
 use quorate_proto::command::v1::{Actor, Outcome, Refusal, command};
 use quorate_types::Instant;
@@ -31,9 +31,9 @@ use quorate_types::Instant;
 /// A proposed command. Dropping it stops waiting, but the command may still take effect.
 #[derive(Debug)]
 pub struct Proposal {
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     sequence: u64,
-    answer: oneshot::Receiver<(Settled, Marks)>,
+    answer: oneshot::Receiver<(CallResult, StageTimes)>,
     slot: SlotId,
     settled: bool,
 }
@@ -68,10 +68,15 @@ impl Handle {
             return Err(overloaded(max));
         }
         let sequence = shared.sequence.fetch_add(1, Ordering::Relaxed) + 1;
-        let answer = shared.pending.open(sequence, reserved);
+        let response = shared.pending.open(sequence, reserved);
         let slot = shared.stamps.claim(sequence, shared.clock.now());
-        let mut proposal =
-            Proposal { shared: Arc::clone(shared), sequence, answer, slot, settled: false };
+        let mut proposal = Proposal {
+            shared: Arc::clone(shared),
+            sequence,
+            answer: response,
+            slot,
+            settled: false,
+        };
         let kind = CallKind::Propose {
             command: self.encode(sequence, Some(actor), op),
             cancellation: None,
@@ -89,13 +94,13 @@ impl Future for Proposal {
     type Output = Result<Outcome, Refusal>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = ready!(Pin::new(&mut self.answer).poll(context));
-        Poll::Ready(match answer {
+        let response = ready!(Pin::new(&mut self.answer).poll(context));
+        Poll::Ready(match response {
             Ok((settled, _)) => {
                 self.settled = true;
                 match settled {
-                    Settled::Outcome(outcome) => Ok(outcome),
-                    Settled::Reply(reply) => Err(refused(reply)),
+                    CallResult::Outcome(outcome) => Ok(outcome),
+                    CallResult::Reply(reply) => Err(refused(reply)),
                 }
             }
             Err(_) => Err(stopping()),
@@ -106,7 +111,7 @@ impl Future for Proposal {
 impl Drop for Proposal {
     fn drop(&mut self) {
         self.shared.open_calls.fetch_sub(1, Ordering::Relaxed);
-        self.shared.stamps.give_back(self.slot);
+        self.shared.stamps.release(self.slot);
         if !self.settled {
             self.shared.pending.forget(self.sequence);
             let abandoned = Event::Abandoned { sequence: self.sequence, cancellation: None };

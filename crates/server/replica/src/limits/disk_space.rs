@@ -26,7 +26,7 @@ use quorate_types::{Duration, Instant, NodeId};
 
 /// The interval for measuring the free space in the state's file while that matters. Measuring
 /// persists the state, and merges what frees space.
-const REUSABLE_INTERVAL: Duration = Duration::from_secs(2);
+const REUSABLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Deletions of keys are limited while less than this is free beyond the required space. A burst of
 /// them can take that much between two checks.
 const DELETION_MARGIN_BYTES: u64 = 512 << 20;
@@ -69,7 +69,7 @@ impl Shortage {
 
     /// The refusal for commands that need space.
     pub(crate) fn refusal(&self) -> Refusal {
-        let sentence = format!(
+        let message = format!(
             "node {} has {} bytes left on its disk and needs {}: trim or delete streams, delete \
              keys and run `quorate kv compact` with the revision of the deletion, delete \
              documents or instances and run `quorate cluster compact`, or free disk space there; \
@@ -78,7 +78,7 @@ impl Shortage {
             self.free.saturating_add(self.reusable),
             self.needed
         );
-        refusal(Reason::NoSpace, sentence)
+        refusal(Reason::NoSpace, message)
             .with("node_id", self.node)
             .with("free_bytes", self.free)
             .with("reusable_bytes", self.reusable)
@@ -87,20 +87,20 @@ impl Shortage {
 }
 
 /// How long a report is valid; nodes repeat it every second.
-const REPORT_VALID: Duration = Duration::from_secs(5);
+const REPORT_TTL: Duration = Duration::from_secs(5);
 
 /// The nodes with too little disk space.
 #[derive(Debug, Default)]
 pub(crate) struct Shortages {
     pub(crate) own: Option<Shortage>,
     /// The reports of other nodes, and when they arrived.
-    pub(crate) heard: BTreeMap<NodeId, (Shortage, Instant)>,
+    pub(crate) reports: BTreeMap<NodeId, (Shortage, Instant)>,
     /// The space that deletions of keys may take on this node's disk, in bytes; `None` is no limit.
     pub(crate) own_deletion_limit: Option<u64>,
     /// The deletion limits of other nodes, and when they were reported.
     pub(crate) deletion_limits: BTreeMap<NodeId, (u64, Instant)>,
     /// Whether this node had all committed entries after the leader's last append.
-    pub(crate) is_level: bool,
+    pub(crate) is_caught_up: bool,
     /// The bytes of entries that this node has accepted while it lacked disk space and lagged.
     pub(crate) caught_up_bytes: usize,
     /// How much of its reserve this node may use until the next check of the disk, in bytes.
@@ -111,7 +111,7 @@ pub(crate) struct Shortages {
 
 impl Shortages {
     fn all(&self) -> impl Iterator<Item = &Shortage> {
-        self.own.iter().chain(self.heard.values().map(|(shortage, _)| shortage))
+        self.own.iter().chain(self.reports.values().map(|(shortage, _)| shortage))
     }
 
     /// The refusal for a command that needs space while any node has too little.
@@ -132,19 +132,19 @@ impl Shortages {
     }
 
     /// Removes the reports that were not repeated in time.
-    pub(crate) fn forget_silent(&mut self, now: Instant) {
-        if !self.heard.is_empty() {
-            self.heard.retain(|_, (_, at)| now < at.after(REPORT_VALID));
+    pub(crate) fn expire_reports(&mut self, now: Instant) {
+        if !self.reports.is_empty() {
+            self.reports.retain(|_, (_, at)| now < at.after(REPORT_TTL));
         }
         if !self.deletion_limits.is_empty() {
-            self.deletion_limits.retain(|_, (_, at)| now < at.after(REPORT_VALID));
+            self.deletion_limits.retain(|_, (_, at)| now < at.after(REPORT_TTL));
         }
     }
 }
 
 /// The result of the last check, available without waiting.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct SpaceStatus {
     free: AtomicU64,
     shortage: ArcSwapOption<Shortage>,
     /// Whether the node is catching up or has no vote.
@@ -157,7 +157,7 @@ pub(crate) struct Seen {
     pub(crate) releases_blocks: AtomicBool,
 }
 
-impl Seen {
+impl SpaceStatus {
     /// The free space in the file system, in bytes; 0 before the first check.
     pub(crate) fn free(&self) -> u64 {
         self.free.load(Ordering::Relaxed)
@@ -175,7 +175,8 @@ impl Seen {
     /// The free space that the node waits for in order to catch up, in bytes; 0 if it does not wait.
     pub(crate) fn catch_up_needs(&self) -> u64 {
         let shortage = self.shortage().filter(|_| self.catching_up.load(Ordering::Relaxed));
-        let log = shortage.map_or(0, |short| short.needed.saturating_add(spare(short.needed)));
+        let log =
+            shortage.map_or(0, |short| short.needed.saturating_add(clear_margin(short.needed)));
         log.max(self.snapshot_needs.load(Ordering::Relaxed))
     }
 
@@ -208,13 +209,13 @@ impl Seen {
 }
 
 /// The additional free space that ends a shortage, in bytes.
-fn spare(needed: u64) -> u64 {
+fn clear_margin(needed: u64) -> u64 {
     (needed / 8).min(CLEAR_BYTES_MAX)
 }
 
 /// The state of the guard.
 #[derive(Debug)]
-pub(crate) struct Guard {
+pub(crate) struct SpaceGuard {
     node: NodeId,
     /// The required free space; 0 disables the guard.
     pub(crate) needed: u64,
@@ -223,31 +224,31 @@ pub(crate) struct Guard {
     reusable: Option<(Instant, u64)>,
 }
 
-impl Guard {
+impl SpaceGuard {
     pub(crate) const fn new(node: NodeId, needed: u64) -> Self {
         Self { node, needed, short: false, reusable: None }
     }
 
     /// Evaluates the current free space. `measure_reusable` measures the free space in the state's
     /// file; it is only called if the result depends on it.
-    pub(crate) fn look(
+    pub(crate) fn check(
         &mut self,
         now: Instant,
         free: u64,
-        ask: impl FnOnce() -> u64,
+        measure_reusable: impl FnOnce() -> u64,
     ) -> Option<Shortage> {
         let needed = self.needed;
-        let spare = if self.short { spare(needed) } else { 0 };
-        let wanted = needed.saturating_add(spare);
+        let clear_margin = if self.short { clear_margin(needed) } else { 0 };
+        let wanted = needed.saturating_add(clear_margin);
         if needed == 0 || free >= wanted {
             (self.short, self.reusable) = (false, None);
             return None;
         }
-        let known = self.reusable.filter(|(at, _)| now.since(*at) < REUSABLE_INTERVAL);
-        let reusable = known.map_or_else(ask, |(_, bytes)| bytes);
+        let known = self.reusable.filter(|(at, _)| now.since(*at) < REUSABLE_CHECK_INTERVAL);
+        let reusable = known.map_or_else(measure_reusable, |(_, bytes)| bytes);
         self.reusable = Some((known.map_or(now, |(at, _)| at), reusable));
         // The log grows in its own files, however much space the state's file has.
-        let log = (needed / 4).saturating_add(spare / 4);
+        let log = (needed / 4).saturating_add(clear_margin / 4);
         self.short = free < log || free.saturating_add(reusable) < wanted;
         self.short.then_some(Shortage { node: self.node, free, reusable, needed })
     }
@@ -284,54 +285,54 @@ mod tests {
         Instant::ZERO.after(Duration::from_secs(seconds))
     }
 
-    fn guard() -> Guard {
-        Guard::new(NodeId::new(2), NEEDED)
+    fn guard() -> SpaceGuard {
+        SpaceGuard::new(NodeId::new(2), NEEDED)
     }
 
     #[test]
     fn it_is_short_below_what_is_needed_and_well_again_a_little_above() {
         let mut guard = guard();
-        assert_eq!(guard.look(at(1), NEEDED, || panic!("not asked while there is room")), None);
-        let short = guard.look(at(2), NEEDED - 1, || 0).expect("short");
+        assert_eq!(guard.check(at(1), NEEDED, || panic!("not asked while there is room")), None);
+        let short = guard.check(at(2), NEEDED - 1, || 0).expect("short");
         assert_eq!((short.node.value(), short.free, short.needed), (2, NEEDED - 1, NEEDED));
-        assert!(guard.look(at(3), NEEDED + 1, || 0).is_some(), "no to and fro at the edge");
-        assert_eq!(guard.look(at(4), NEEDED + NEEDED / 8, || 0), None);
-        assert_eq!(guard.look(at(5), NEEDED, || 0), None, "back to the plain bound");
+        assert!(guard.check(at(3), NEEDED + 1, || 0).is_some(), "no to and fro at the edge");
+        assert_eq!(guard.check(at(4), NEEDED + NEEDED / 8, || 0), None);
+        assert_eq!(guard.check(at(5), NEEDED, || 0), None, "back to the plain bound");
     }
 
     #[test]
     fn space_inside_the_state_counts_but_the_log_needs_some_outside() {
         let mut guard = guard();
-        assert_eq!(guard.look(at(1), NEEDED / 2, || NEEDED), None);
+        assert_eq!(guard.check(at(1), NEEDED / 2, || NEEDED), None);
         let asked_again = || panic!("the answer is kept for a while");
-        assert_eq!(guard.look(at(2), NEEDED / 2, asked_again), None);
-        assert!(guard.look(at(3), NEEDED / 4 - 1, || 0).is_some(), "the log has too little");
-        assert!(guard.look(at(20), NEEDED / 2, || NEEDED / 2).is_some());
-        assert_eq!(guard.look(at(40), NEEDED / 2, || NEEDED), None, "freed space counts");
+        assert_eq!(guard.check(at(2), NEEDED / 2, asked_again), None);
+        assert!(guard.check(at(3), NEEDED / 4 - 1, || 0).is_some(), "the log has too little");
+        assert!(guard.check(at(20), NEEDED / 2, || NEEDED / 2).is_some());
+        assert_eq!(guard.check(at(40), NEEDED / 2, || NEEDED), None, "freed space counts");
     }
 
     #[test]
     fn deletions_are_limited_before_a_shortage_and_small_ones_are_always_possible() {
         let needed = 256 << 20;
-        let guard = Guard::new(NodeId::new(1), needed);
+        let guard = SpaceGuard::new(NodeId::new(1), needed);
         assert_eq!(guard.deletion_limit(needed + DELETION_MARGIN_BYTES), None);
         assert_eq!(guard.deletion_limit(2 * needed), Some(needed * 3 / 2));
         assert_eq!(guard.deletion_limit(0), Some(DELETION_BYTES_MIN));
-        assert_eq!(Guard::new(NodeId::new(1), 0).deletion_limit(0), None);
+        assert_eq!(SpaceGuard::new(NodeId::new(1), 0).deletion_limit(0), None);
     }
 
     #[test]
     fn without_a_bound_it_never_is_short() {
-        let mut guard = Guard::new(NodeId::new(1), 0);
-        assert_eq!(guard.look(at(1), 0, || panic!("not asked")), None);
-        let mut guard = Guard::new(NodeId::new(1), u64::MAX);
-        assert!(guard.look(at(1), u64::MAX - 1, || 0).is_some());
-        assert_eq!(guard.look(at(2), u64::MAX, || 0), None, "nothing overflows");
+        let mut guard = SpaceGuard::new(NodeId::new(1), 0);
+        assert_eq!(guard.check(at(1), 0, || panic!("not asked")), None);
+        let mut guard = SpaceGuard::new(NodeId::new(1), u64::MAX);
+        assert!(guard.check(at(1), u64::MAX - 1, || 0).is_some());
+        assert_eq!(guard.check(at(2), u64::MAX, || 0), None, "nothing overflows");
     }
 
     #[test]
     fn the_refusal_names_node_and_bytes() {
-        let shortage = guard().look(at(1), 5, || 7).expect("short");
+        let shortage = guard().check(at(1), 5, || 7).expect("short");
         let refusal = shortage.refusal();
         assert_eq!(refusal.reason(), Reason::NoSpace);
         for (key, value) in [
@@ -371,16 +372,16 @@ mod tests {
         let reusable = |store: &Engine| store.reusable_bytes().expect("it is readable");
         let reserved = reusable(&store);
         let needed = reserved * 3 / 2;
-        let mut guard = Guard::new(NodeId::new(2), needed);
+        let mut guard = SpaceGuard::new(NodeId::new(2), needed);
         let size = || std::fs::metadata(&path).expect("a file").blocks() * 512;
         let size_before = size();
-        let mut look = |seconds, store| {
+        let mut check = |seconds, store| {
             let reusable = reusable(store);
             // Space that the file returned is free in the file system.
             let free = needed - reserved - 1 + size_before.saturating_sub(size());
-            guard.look(at(seconds), free, || reusable)
+            guard.check(at(seconds), free, || reusable)
         };
-        assert!(look(10, &store).is_some(), "the disk is short");
+        assert!(check(10, &store).is_some(), "the disk is short");
         let all =
             DeleteRangeRequest { key: "0".into(), range_end: "\0".into(), ..Default::default() };
         apply(&mut machine, Op::DeleteRange(all));
@@ -392,6 +393,6 @@ mod tests {
             entries += 1;
             assert!(entries < 100, "the sweep comes to an end");
         }
-        assert_eq!(look(30, &store), None);
+        assert_eq!(check(30, &store), None);
     }
 }

@@ -43,7 +43,7 @@ mod tests {
     #[test]
     fn a_follower_is_far_behind_until_it_applies_what_is_committed_in_time() {
         let mut lag = Lag::default();
-        for (second, applied, commit, expected, why) in [
+        for (second, applied, commit, expected, reason) in [
             (0, 0, 50_000, true, "from its start"),
             (9, 50_000, 60_000, true, "that took too long"),
             (10, 60_000, 65_000, false, "many entries, but little time"),
@@ -54,7 +54,7 @@ mod tests {
         ] {
             let now = Instant::ZERO.after(Duration::from_secs(second));
             let is_far = lag.observe(now, LogIndex::new(applied), LogIndex::new(commit));
-            assert_eq!(is_far, expected, "{why}");
+            assert_eq!(is_far, expected, "{reason}");
         }
     }
 }

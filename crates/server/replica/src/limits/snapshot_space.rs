@@ -42,10 +42,10 @@ impl Installation {
 }
 
 /// How long a size is used for further offers. Measuring it reads the whole state.
-const SIZE_VALID: Duration = Duration::from_secs(300);
+const SIZE_TTL: Duration = Duration::from_secs(300);
 
 /// A node waits for space if it refused an offer within this time.
-const REFUSAL_VALID: Duration = Duration::from_secs(30);
+const REFUSAL_TTL: Duration = Duration::from_secs(30);
 
 /// A snapshot does not fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -89,7 +89,7 @@ impl SnapshotSpace {
         let free = free.saturating_add(size.stored);
         let earlier =
             self.size.filter(|(_, until)| size == SnapshotSize::default() && now < *until);
-        let (size, until) = earlier.unwrap_or((size, now.after(SIZE_VALID)));
+        let (size, until) = earlier.unwrap_or((size, now.after(SIZE_TTL)));
         let bytes = size.total.max(size.stored);
         let needed = (bytes.saturating_mul(installation.eighths()) / 8).saturating_add(reserve);
         if reserve == 0 || free >= needed {
@@ -97,7 +97,7 @@ impl SnapshotSpace {
             return Ok(());
         }
         self.size = Some((size, until));
-        self.needed = Some((needed, now.after(REFUSAL_VALID)));
+        self.needed = Some((needed, now.after(REFUSAL_TTL)));
         Err(NoSpace { free, needed, wants_size: size.total == 0 })
     }
 

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     SnapshotOffer,
-    threads::shared::{ApplierJob, NewState, Prepared, Shared},
+    threads::shared::{ApplierJob, NewState, NodeShared, Prepared},
 };
 use quorate_state_machine::{Chunks as _, Delta, Head, SnapshotError, SnapshotLoader, is_delta};
 use quorate_storage::{ChunkFile, Step, free_bytes, reached};
@@ -18,7 +18,7 @@ const RELEASED_CHUNKS: usize = 4;
 type Failure = Box<dyn std::error::Error>;
 
 /// Loads the snapshot, passes it to the applier, and waits until it is installed.
-pub(crate) async fn receive(shared: &Arc<Shared>, offer: SnapshotOffer) -> Result<(), String> {
+pub(crate) async fn receive(shared: &Arc<NodeShared>, offer: SnapshotOffer) -> Result<(), String> {
     // One at a time, because an old and a new leader may both send one.
     let _turn = shared.installing.lock().await;
     if offer.index <= shared.feed.head().index {
@@ -30,15 +30,15 @@ pub(crate) async fn receive(shared: &Arc<Shared>, offer: SnapshotOffer) -> Resul
             .await
             .map_err(|_| "the node is stopping".to_owned())??
     };
-    let (reply, answer) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     shared
         .applier
         .send(ApplierJob::Install(Box::new(prepared), reply))
         .map_err(|_| "the node is stopping".to_owned())?;
-    answer.await.map_err(|_| "the node is stopping".to_owned())?
+    response.await.map_err(|_| "the node is stopping".to_owned())?
 }
 
-fn prepare(shared: &Shared, offer: &SnapshotOffer) -> Result<Prepared, String> {
+fn prepare(shared: &NodeShared, offer: &SnapshotOffer) -> Result<Prepared, String> {
     let read = || {
         let chunks = ChunkFile::open(&offer.file)?;
         if chunks.count() > 0 && is_delta(&chunks.read(0)?) {
@@ -61,7 +61,7 @@ fn prepare(shared: &Shared, offer: &SnapshotOffer) -> Result<Prepared, String> {
 }
 
 fn verify(
-    shared: &Shared,
+    shared: &NodeShared,
     chunks: ChunkFile,
     offer: &SnapshotOffer,
 ) -> Result<(Head, NewState), Failure> {
@@ -77,7 +77,7 @@ fn verify(
 }
 
 /// Checks that `bytes` still fit. The space was only estimated, and other programs use the disk too.
-fn check_space(shared: &Shared, bytes: u64) -> Result<(), Failure> {
+fn check_space(shared: &NodeShared, bytes: u64) -> Result<(), Failure> {
     let needed = bytes + shared.min_free_disk.load(Relaxed) / 4;
     if free_bytes(shared.data.path()).is_ok_and(|free| free < needed) {
         return Err(format!("less than {needed} bytes of disk space are left").into());
@@ -85,7 +85,7 @@ fn check_space(shared: &Shared, bytes: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-fn load(shared: &Shared, chunks: &ChunkFile) -> Result<(Head, NewState), Failure> {
+fn load(shared: &NodeShared, chunks: &ChunkFile) -> Result<(Head, NewState), Failure> {
     let (store, pending) = shared.data.begin_state()?;
     reached(Step::Begun);
     let mut loader = SnapshotLoader::new(store.as_ref());

@@ -170,7 +170,7 @@ impl Directory {
 
     /// The voters that have not confirmed yet that they remember this node's disk.
     #[must_use]
-    pub fn strangers(&self) -> BTreeSet<NodeId> {
+    pub fn unconfirmed_voters(&self) -> BTreeSet<NodeId> {
         let by = self.accepted_by.lock().unwrap_or_else(PoisonError::into_inner);
         let voters = self.voters.get().into_iter().flatten().copied();
         voters.filter(|node| *node != self.node_id && !by.contains(node)).collect()
@@ -201,7 +201,7 @@ impl Directory {
     }
 
     /// Sets that digest. Must be called before any message is sent.
-    pub fn restore_from(&self, digest: String) {
+    pub fn set_restored_from(&self, digest: String) {
         // A state is restored only once.
         let _ = self.restored_from.set(digest);
     }
@@ -254,8 +254,8 @@ impl Directory {
         self.peers.rcu(|before| {
             let mut peers = BTreeMap::clone(before);
             peers.retain(|&node, _| {
-                let heard = sources.get(&node) == Some(&Source::Handshake);
-                node == self.node_id || heard || roster.membership().contains(node)
+                let is_from_handshake = sources.get(&node) == Some(&Source::Handshake);
+                node == self.node_id || is_from_handshake || roster.membership().contains(node)
             });
             for member in roster.members().filter(|member| member.state() != MemberState::Reserved)
             {
@@ -278,7 +278,7 @@ impl Directory {
     }
 
     /// Records the address that a peer has named in a handshake. It replaces any other.
-    pub fn heard_at(&self, node: NodeId, address: &str) {
+    pub fn record_handshake_address(&self, node: NodeId, address: &str) {
         let mut sources = self.sources();
         if address.is_empty() || self.has_left(node) {
             return;
@@ -333,8 +333,8 @@ impl Directory {
 
     /// Updates the members' disks and client addresses from the log.
     pub fn registered(&self, members: &[RegisterMember]) {
-        let me = members.iter().find(|member| member.node_id == self.node_id.value());
-        let known = me.is_some_and(|me| me.incarnation == self.incarnation.to_string());
+        let own_id = members.iter().find(|member| member.node_id == self.node_id.value());
+        let known = own_id.is_some_and(|own_id| own_id.incarnation == self.incarnation.to_string());
         self.registered.store(known, Ordering::Release);
         for member in members {
             self.learn(NodeId::new(member.node_id), |peer| {
@@ -394,7 +394,7 @@ impl Directory {
             }
             (Some(_), Some(_)) => {}
             _ => {
-                self.check_beginning(from, &identity.restored_from)?;
+                self.check_initial_state(from, &identity.restored_from)?;
                 self.check_voters(from, &identity.voters)?;
             }
         }
@@ -453,9 +453,9 @@ impl Directory {
         if ours == theirs {
             return Ok(());
         }
-        let (me, ours, theirs) = (self.node_id, names(&ours), names(&theirs));
+        let (own_id, ours, theirs) = (self.node_id, names(&ours), names(&theirs));
         Err(format!(
-            "node {from} was founded with --initial-cluster of {theirs}, node {me} with {ours}: give \
+            "node {from} was founded with --initial-cluster of {theirs}, node {own_id} with {ours}: give \
              every founding node the same list; a node that was started with a wrong one and holds \
              no data yet starts again with an empty directory"
         ))
@@ -463,19 +463,19 @@ impl Directory {
 
     /// Nodes that started with different states must never exchange messages: their logs have the
     /// same indexes and terms, but different content.
-    fn check_beginning(&self, from: NodeId, theirs: &str) -> Result<(), String> {
-        let (me, ours) = (self.node_id, self.restored_from());
+    fn check_initial_state(&self, from: NodeId, theirs: &str) -> Result<(), String> {
+        let (own_id, ours) = (self.node_id, self.restored_from());
         let advice = "give every founding node an empty directory and the same --restore file";
         match (ours, theirs) {
             _ if ours == theirs => Ok(()),
             ("", _) => Err(format!(
-                "node {from} was restored from backup {theirs}, node {me} was not: {advice}"
+                "node {from} was restored from backup {theirs}, node {own_id} was not: {advice}"
             )),
             (_, "") => Err(format!(
-                "node {me} was restored from backup {ours}, node {from} was not: {advice}"
+                "node {own_id} was restored from backup {ours}, node {from} was not: {advice}"
             )),
             _ => Err(format!(
-                "node {from} was restored from backup {theirs}, node {me} from another one, {ours}: \
+                "node {from} was restored from backup {theirs}, node {own_id} from another one, {ours}: \
                  {advice}"
             )),
         }

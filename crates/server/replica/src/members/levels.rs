@@ -51,8 +51,8 @@ pub(crate) struct Levels {
 }
 
 impl Levels {
-    pub(crate) fn new(me: NodeId, own: Support, applied: u32) -> Self {
-        Self { applied, announced: [(me, own)].into(), connected: [me].into() }
+    pub(crate) fn new(own_id: NodeId, own: Support, applied: u32) -> Self {
+        Self { applied, announced: [(own_id, own)].into(), connected: [own_id].into() }
     }
 
     /// The level of the commands that may be proposed.
@@ -87,7 +87,7 @@ impl Levels {
     ) -> Option<Refusal> {
         let RequiredLevel { level, feature, .. } = need;
         let obstacle = |node: &NodeId| {
-            let why = match self.of(*node) {
+            let reason = match self.of(*node) {
                 None => format!("start node {node}, which does not answer"),
                 Some(own) if own.supported < level => format!("upgrade node {node}"),
                 Some(own) if own.allowed < level => {
@@ -95,7 +95,7 @@ impl Levels {
                 }
                 Some(_) => return None,
             };
-            Some((node.to_string(), why))
+            Some((node.to_string(), reason))
         };
         let (nodes, steps): (Vec<_>, Vec<_>) = members.iter().filter_map(obstacle).unzip();
         let (current, steps) = (self.current(), steps.join("; "));

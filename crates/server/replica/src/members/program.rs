@@ -28,7 +28,7 @@ pub fn machine_config() -> MachineConfig {
 impl Support {
     /// The levels of this program with `--feature-level-max`; 0 is no limit.
     #[must_use]
-    pub fn held_at(max: u32) -> Self {
+    pub fn capped_at(max: u32) -> Self {
         Self::new(supported_level(), max)
     }
 }

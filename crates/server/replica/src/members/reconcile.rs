@@ -11,13 +11,13 @@ use quorate_types::{Duration, Instant, LogIndex, NodeId};
 
 /// How long a removed member still receives the log, so that it can finish its calls. Longer than a
 /// node drains.
-const FAREWELL: Duration = Duration::from_secs(15);
+const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(15);
 /// The grace period of a member that does not respond: a new leader may not have reached it yet.
-const FAREWELL_OF_SILENT: Duration = Duration::from_secs(1);
+const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// What a leader does next.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum MembershipStep {
     /// Change Raft's membership.
     Change { voters: BTreeSet<NodeId>, learners: BTreeSet<NodeId> },
     /// Stop these members, which no longer vote.
@@ -32,7 +32,7 @@ pub(crate) struct Reconciler {
     /// Recent commit indexes, the oldest first.
     commits: VecDeque<(Instant, LogIndex)>,
     /// When each removed learner was first seen.
-    farewells: BTreeMap<NodeId, Instant>,
+    removed_since: BTreeMap<NodeId, Instant>,
 }
 
 impl Reconciler {
@@ -49,24 +49,24 @@ impl Reconciler {
         self.commits.clear();
     }
 
-    /// The next step of the leader `me`. The roster's membership must be in force and not joint.
+    /// The next step of the leader `own_id`. The roster's membership must be in force and not joint.
     pub(crate) fn step(
         &mut self,
         now: Instant,
-        me: NodeId,
+        own_id: NodeId,
         roster: &Roster,
         peers: &[Peer],
-    ) -> Option<Step> {
+    ) -> Option<MembershipStep> {
         let current = roster.membership();
         let ids = || roster.members().map(|member| NodeId::new(member.node_id));
         let retired: Vec<u64> =
             ids().filter(|&node| roster.may_retire(node)).map(NodeId::value).collect();
         if !retired.is_empty() {
-            return Some(Step::Retire(retired));
+            return Some(MembershipStep::Retire(retired));
         }
         let (_, goal) = *self.commits.front()?;
         let healthy = peers.iter().filter(|peer| peer.recent && peer.matched >= goal);
-        let healthy: BTreeSet<NodeId> = healthy.map(|peer| peer.id).chain([me]).collect();
+        let healthy: BTreeSet<NodeId> = healthy.map(|peer| peer.id).chain([own_id]).collect();
         let state = |node| roster.get(node).map_or(MemberState::Removed, |member| member.state());
 
         let mut voters = current.voters.clone();
@@ -80,35 +80,35 @@ impl Reconciler {
             }
         }
         // A leader never removes its own vote.
-        voters.insert(me);
+        voters.insert(own_id);
         // Voters without a healthy majority would stop all writes, including the one that undoes it.
         if voters.intersection(&healthy).count() * 2 <= voters.len() {
             voters.clone_from(&current.voters);
         }
 
-        self.farewells.retain(|node, _| current.learners.contains(node));
+        self.removed_since.retain(|node, _| current.learners.contains(node));
         let mut learners: BTreeSet<NodeId> =
             ids().filter(|&node| state(node) != MemberState::Reserved).collect();
         for peer in peers.iter().filter(|peer| roster.is_removed(peer.id)) {
-            let since = now.since(*self.farewells.entry(peer.id).or_insert(now));
-            if since < if peer.recent { FAREWELL } else { FAREWELL_OF_SILENT } {
+            let since = now.since(*self.removed_since.entry(peer.id).or_insert(now));
+            if since < if peer.recent { REMOVAL_GRACE_PERIOD } else { UNREACHABLE_GRACE_PERIOD } {
                 learners.insert(peer.id);
             }
         }
         let learners = &learners - &voters;
         if (&voters, &learners) != (&current.voters, &current.learners) {
-            return Some(Step::Change { voters, learners });
+            return Some(MembershipStep::Change { voters, learners });
         }
-        if state(me) == MemberState::Voter {
+        if state(own_id) == MemberState::Voter {
             return None;
         }
-        let heirs = peers
+        let successors = peers
             .iter()
             .filter(|peer| healthy.contains(&peer.id) && state(peer.id) == MemberState::Voter);
         let rank = |peer: &&Peer| {
             (peer.intact, roster.get(peer.id).map(|member| member.priority), peer.matched)
         };
-        heirs.max_by_key(rank).map(|peer| Step::HandOver(peer.id))
+        successors.max_by_key(rank).map(|peer| MembershipStep::HandOver(peer.id))
     }
 }
 

@@ -49,7 +49,7 @@ impl Replica {
     pub(super) fn on_call(&mut self, now: Instant, call: Call, jobs: &mut Jobs) {
         match self.service.failed_at {
             Some(index) if !matches!(call.kind, CallKind::Transfer { .. }) => {
-                let refusal = self.refusal_in(Outage::ApplyFailed(index));
+                let refusal = self.outage_refusal(Outage::ApplyFailed(index));
                 jobs.replies.push((call.sequence, Reply::Refused(refusal)));
             }
             _ => self.calls.insert(now, call),

@@ -42,8 +42,8 @@ impl Replica {
     /// Whether this node lacks committed entries, has no vote, or still lacks disk space after
     /// catching up.
     pub(crate) fn is_catching_up(&self) -> bool {
-        let is_level = self.shortages.is_level && !self.shortages.uses_reserve;
-        self.status.role != RoleKind::Leader && !(is_level && self.votes())
+        let is_caught_up = self.shortages.is_caught_up && !self.shortages.uses_reserve;
+        self.status.role != RoleKind::Leader && !(is_caught_up && self.votes())
     }
 
     /// Whether a message is passed to the core. Entries for which there is no space are removed.
@@ -55,7 +55,7 @@ impl Replica {
         let last = self.raft.last_index();
         let follows = append.prev_index <= last;
         let reaches = append.entries.last().filter(|_| follows).map_or(last, |entry| entry.index);
-        self.shortages.is_level = reaches.max(last) >= append.commit;
+        self.shortages.is_caught_up = reaches.max(last) >= append.commit;
         if self.shortages.own.is_none() || !self.is_catching_up() {
             self.shortages.caught_up_bytes = 0;
             return true;
@@ -126,13 +126,13 @@ impl Replica {
             self.shortages.deletion_limits.remove(&node);
         }
         if space.needed_bytes == 0 {
-            if self.shortages.heard.remove(&node).is_some() {
+            if self.shortages.reports.remove(&node).is_some() {
                 tracing::info!(peer = node.value(), "node has enough disk space again");
             }
             return;
         }
         if !counts {
-            self.shortages.heard.remove(&node);
+            self.shortages.reports.remove(&node);
             return;
         }
         let shortage = Shortage {
@@ -141,7 +141,7 @@ impl Replica {
             reusable: space.reusable_bytes,
             needed: space.needed_bytes,
         };
-        if self.shortages.heard.insert(node, (shortage, now)).is_none() {
+        if self.shortages.reports.insert(node, (shortage, now)).is_none() {
             let (free, needed) = (shortage.free, shortage.needed);
             tracing::warn!(peer = node.value(), free, needed, "node has too little disk space");
         }

@@ -29,7 +29,7 @@ pub struct ReplicaConfig {
     /// The feature levels with which the replica starts.
     pub support: Support,
     /// How long a call waits for a leader before it is rejected.
-    pub patience: Duration,
+    pub leader_timeout: Duration,
     /// How many bytes of log are kept in memory behind the durable state, for followers that lag.
     pub retained_log_bytes: u64,
     /// After how many bytes of log the state is made durable.

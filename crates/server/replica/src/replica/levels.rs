@@ -20,7 +20,7 @@ use quorate_state_machine::required_level;
 use quorate_types::{Duration, Instant, LogTime, NodeId, plant};
 
 /// A raise is proposed again after this time, in case it was lost.
-const RAISE_RETRY: Duration = Duration::from_secs(1);
+const RAISE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether a command may be proposed or forwarded.
 pub(super) enum Admission {
@@ -33,7 +33,7 @@ pub(super) enum Admission {
 
 impl Replica {
     /// The nodes that must be able to follow a level: also those that have only just joined.
-    fn followers_of_level(&self) -> BTreeSet<NodeId> {
+    fn level_participants(&self) -> BTreeSet<NodeId> {
         let roster = self.members.roster.members();
         let joined = roster.filter(|member| member.state() != MemberState::Reserved);
         joined
@@ -48,12 +48,12 @@ impl Replica {
         if is_newest || !self.founded || now < self.raise_at {
             return;
         }
-        let state_format = self.levels.allowed_by(&self.followers_of_level());
+        let state_format = self.levels.allowed_by(&self.level_participants());
         // A member that cannot apply entries may need the previous program.
         let has_stopped =
             |peer: &quorate_raft::Peer| !peer.intact && self.levels.of(peer.id).is_some();
         if state_format > self.levels.applied && !self.raft.peers().iter().any(has_stopped) {
-            self.raise_at = now.after(RAISE_RETRY);
+            self.raise_at = now.after(RAISE_RETRY_INTERVAL);
             let op = Op::RaiseStateFormat(RaiseStateFormat { state_format });
             self.propose_own(now, time, op, jobs);
         }
@@ -71,7 +71,7 @@ impl Replica {
             let admission = if self.is_far_behind && !is_internal(sequence) {
                 let message = "this node is far behind and is catching up; use another node";
                 Admission::Refused(match self.service.outage {
-                    Some(outage) => self.refusal_in(outage),
+                    Some(outage) => self.outage_refusal(outage),
                     None => refusal(Reason::NotLeader, message).with("leader_id", leader),
                 })
             } else if would_overtake && !is_internal(sequence) {
@@ -95,17 +95,19 @@ impl Replica {
             return Admission::Later;
         }
         let invalid = |message| Admission::Refused(refusal(Reason::InvalidArgument, message));
-        let me = self.config.raft.id;
+        let own_id = self.config.raft.id;
         let need = match required_level(command) {
             Ok(need) if need.sets_level => {
                 return invalid("only the leader sets the feature level".to_owned());
             }
             Ok(need) => need,
-            Err(part) => return invalid(format!("the request has {part}, unknown to node {me}")),
+            Err(part) => {
+                return invalid(format!("the request has {part}, unknown to node {own_id}"));
+            }
         };
         let is_usable = need.level <= self.levels.current();
         plant!(CommandAboveLevelProposed => let is_usable = true);
-        let knows_level = if leader == me {
+        let knows_level = if leader == own_id {
             if is_usable {
                 return self.refuse_growth(command).map_or(Admission::Now, Admission::Refused);
             }
@@ -117,7 +119,7 @@ impl Replica {
             }
             leader.is_some()
         };
-        let refusal = self.levels.refuse(need, &self.followers_of_level());
+        let refusal = self.levels.refuse(need, &self.level_participants());
         refusal.filter(|_| knows_level).map_or(Admission::Later, Admission::Refused)
     }
 }

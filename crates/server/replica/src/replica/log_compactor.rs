@@ -9,13 +9,13 @@ use quorate_types::{Duration, Instant, LogIndex};
 const PERSIST_INTERVAL: Duration = Duration::from_secs(30);
 
 /// After this long without an append, a burst of writes has ended.
-const QUIET: Duration = Duration::from_millis(150);
+const BURST_IDLE_TIME: Duration = Duration::from_millis(150);
 
 /// The smallest burst, in bytes, whose memory is released by a persist as soon as it has ended.
 const BURST_BYTES_MIN: u64 = 1 << 20;
 
 /// The log may grow to this many times its normal size for a member that is catching up.
-pub(super) const HELD_FACTOR: u64 = 4;
+pub(super) const CATCH_UP_FACTOR: u64 = 4;
 
 /// The end of a run of applied entries, and its size in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ struct Chunk {
 
 /// Tracks the size of the log, and decides when to make the state durable and cut the log.
 #[derive(Debug)]
-pub(super) struct LogKeeper {
+pub(super) struct LogCompactor {
     retained_bytes: u64,
     persist_bytes: u64,
     /// Applied runs that the log still holds, oldest first.
@@ -41,7 +41,7 @@ pub(super) struct LogKeeper {
     quiet_since: Option<Instant>,
 }
 
-impl LogKeeper {
+impl LogCompactor {
     pub(super) fn new(retained_bytes: u64, persist_bytes: u64, restored: &Restored) -> Self {
         let open_bytes = restored.entries.iter().map(|e| entry_bytes(e.payload.len())).sum();
         Self {
@@ -79,7 +79,7 @@ impl LogKeeper {
     }
 
     pub(super) fn wants_persist(&mut self, now: Instant) -> bool {
-        let is_quiet = self.quiet_since.get_or_insert(now).after(QUIET) <= now;
+        let is_quiet = self.quiet_since.get_or_insert(now).after(BURST_IDLE_TIME) <= now;
         let many = self.unpersisted_bytes >= self.persist_bytes
             || (is_quiet && self.unpersisted_bytes >= BURST_BYTES_MIN);
         let long = self.unpersisted_bytes > 0 && self.persisted_at.after(PERSIST_INTERVAL) <= now;
@@ -93,7 +93,7 @@ impl LogKeeper {
     }
 
     /// The state is durable up to `index`. Returns where the log can be cut now. Entries after
-    /// `wanted` are kept for a member that is catching up, up to [`HELD_FACTOR`]. Beyond that it
+    /// `wanted` are kept for a member that is catching up, up to [`CATCH_UP_FACTOR`]. Beyond that it
     /// gets them from the disk.
     pub(super) fn state_persisted(
         &mut self,
@@ -107,7 +107,8 @@ impl LogKeeper {
             && chunk.index <= index
         {
             let is_wanted = wanted.is_some_and(|wanted| chunk.index > wanted);
-            if is_wanted && self.chunk_bytes <= self.retained_bytes.saturating_mul(HELD_FACTOR) {
+            if is_wanted && self.chunk_bytes <= self.retained_bytes.saturating_mul(CATCH_UP_FACTOR)
+            {
                 break;
             }
             self.chunks.pop_front();
@@ -134,16 +135,16 @@ mod tests {
 
     const RETAINED: u64 = 1_000;
 
-    fn keeper() -> LogKeeper {
-        LogKeeper::new(RETAINED, RETAINED / 4, &Restored::default())
+    fn compactor() -> LogCompactor {
+        LogCompactor::new(RETAINED, RETAINED / 4, &Restored::default())
     }
 
     /// Appends and applies an entry of 100 bytes at each index.
-    fn write(keeper: &mut LogKeeper, indexes: core::ops::RangeInclusive<u64>) {
+    fn write(compactor: &mut LogCompactor, indexes: core::ops::RangeInclusive<u64>) {
         for index in indexes.map(LogIndex::new) {
             let payload = Payload::Command(Bytes::from(vec![0; 36]));
             let entry = Entry { index, term: Term::ZERO, time: LogTime::ZERO, payload };
-            keeper.appended(&Append {
+            compactor.appended(&Append {
                 hard: HardState::default(),
                 reset_to: None,
                 truncate_from: None,
@@ -151,70 +152,70 @@ mod tests {
                 hard_mark: HardMark::default(),
                 log_mark: LogMark::default(),
             });
-            keeper.applied(index);
+            compactor.applied(index);
         }
     }
 
-    fn cut(keeper: &mut LogKeeper, durable: u64, wanted: Option<u64>) -> Option<u64> {
-        let cut = keeper.state_persisted(LogIndex::new(durable), wanted.map(LogIndex::new));
+    fn cut(compactor: &mut LogCompactor, durable: u64, wanted: Option<u64>) -> Option<u64> {
+        let cut = compactor.state_persisted(LogIndex::new(durable), wanted.map(LogIndex::new));
         cut.map(LogIndex::value)
     }
 
     #[test]
     fn the_state_is_made_durable_soon_after_a_burst_has_ended() {
-        let mut keeper = LogKeeper::new(RETAINED, u64::MAX, &Restored::default());
-        let at = |pauses| Instant::ZERO.after(QUIET * pauses);
-        write(&mut keeper, 1..=10);
-        assert!(!keeper.wants_persist(at(0)) && !keeper.wants_persist(at(1)), "too little");
-        write(&mut keeper, 11..=11_000);
-        assert!(!keeper.wants_persist(at(2)), "it may continue");
-        assert!(keeper.wants_persist(at(3)));
+        let mut compactor = LogCompactor::new(RETAINED, u64::MAX, &Restored::default());
+        let at = |pauses| Instant::ZERO.after(BURST_IDLE_TIME * pauses);
+        write(&mut compactor, 1..=10);
+        assert!(!compactor.wants_persist(at(0)) && !compactor.wants_persist(at(1)), "too little");
+        write(&mut compactor, 11..=11_000);
+        assert!(!compactor.wants_persist(at(2)), "it may continue");
+        assert!(compactor.wants_persist(at(3)));
     }
 
     #[test]
     fn the_log_is_cut_to_its_size() {
-        let mut keeper = keeper();
-        write(&mut keeper, 1..=10);
-        assert_eq!(cut(&mut keeper, 10, None), None, "it is no larger than it may be");
-        write(&mut keeper, 11..=30);
-        assert_eq!(cut(&mut keeper, 30, None), Some(20));
-        assert_eq!(cut(&mut keeper, 30, None), None);
+        let mut compactor = compactor();
+        write(&mut compactor, 1..=10);
+        assert_eq!(cut(&mut compactor, 10, None), None, "it is no larger than it may be");
+        write(&mut compactor, 11..=30);
+        assert_eq!(cut(&mut compactor, 30, None), Some(20));
+        assert_eq!(cut(&mut compactor, 30, None), None);
     }
 
     #[test]
     fn the_log_is_never_cut_beyond_the_durable_state() {
-        let mut keeper = keeper();
-        write(&mut keeper, 1..=100);
-        assert_eq!(cut(&mut keeper, 0, None), None);
-        assert_eq!(cut(&mut keeper, 7, None), Some(7));
-        assert_eq!(cut(&mut keeper, 8, Some(1_000)), Some(8));
+        let mut compactor = compactor();
+        write(&mut compactor, 1..=100);
+        assert_eq!(cut(&mut compactor, 0, None), None);
+        assert_eq!(cut(&mut compactor, 7, None), Some(7));
+        assert_eq!(cut(&mut compactor, 8, Some(1_000)), Some(8));
     }
 
     #[test]
     fn the_log_is_held_for_a_member_that_catches_up_but_not_without_bound() {
-        let mut keeper = keeper();
-        write(&mut keeper, 1..=30);
-        assert_eq!(cut(&mut keeper, 30, Some(5)), Some(5));
-        write(&mut keeper, 31..=45);
-        assert_eq!(cut(&mut keeper, 45, Some(5)), None, "4,000 bytes are held");
-        write(&mut keeper, 46..=60);
-        assert_eq!(cut(&mut keeper, 60, Some(5)), Some(20), "and no more");
-        assert_eq!(cut(&mut keeper, 60, None), Some(50));
+        let mut compactor = compactor();
+        write(&mut compactor, 1..=30);
+        assert_eq!(cut(&mut compactor, 30, Some(5)), Some(5));
+        write(&mut compactor, 31..=45);
+        assert_eq!(cut(&mut compactor, 45, Some(5)), None, "4,000 bytes are held");
+        write(&mut compactor, 46..=60);
+        assert_eq!(cut(&mut compactor, 60, Some(5)), Some(20), "and no more");
+        assert_eq!(cut(&mut compactor, 60, None), Some(50));
     }
 
     #[test]
     fn the_state_is_made_durable_after_a_quarter_of_the_log_and_after_a_while() {
-        let (mut keeper, start) = (keeper(), Instant::ZERO.after(Duration::from_secs(100)));
-        assert!(!keeper.wants_persist(start), "nothing was written");
-        write(&mut keeper, 1..=1);
-        assert!(keeper.wants_persist(start), "the last time is long ago");
-        write(&mut keeper, 2..=9);
-        assert!(!keeper.wants_persist(start), "one at a time");
-        cut(&mut keeper, 9, None);
-        assert!(keeper.wants_persist(start));
-        cut(&mut keeper, 9, None);
-        write(&mut keeper, 10..=10);
-        assert!(!keeper.wants_persist(start));
-        assert!(keeper.wants_persist(start.after(PERSIST_INTERVAL)));
+        let (mut compactor, start) = (compactor(), Instant::ZERO.after(Duration::from_secs(100)));
+        assert!(!compactor.wants_persist(start), "nothing was written");
+        write(&mut compactor, 1..=1);
+        assert!(compactor.wants_persist(start), "the last time is long ago");
+        write(&mut compactor, 2..=9);
+        assert!(!compactor.wants_persist(start), "one at a time");
+        cut(&mut compactor, 9, None);
+        assert!(compactor.wants_persist(start));
+        cut(&mut compactor, 9, None);
+        write(&mut compactor, 10..=10);
+        assert!(!compactor.wants_persist(start));
+        assert!(compactor.wants_persist(start.after(PERSIST_INTERVAL)));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::{
     calls::{Call, CallKind, stamps::SlotId},
-    members::reconcile::Step,
+    members::reconcile::MembershipStep,
     replica::{Jobs, Replica, state::Route},
 };
 use quorate_proto::{
@@ -17,14 +17,14 @@ use quorate_state_machine::Roster;
 use quorate_types::{Duration, Instant, LogTime};
 
 /// The delay before a leadership transfer is retried. Writes wait during a transfer.
-const HAND_OVER_RETRY: Duration = Duration::from_secs(3);
+const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a preferred voter must follow one leader without trouble before it asks to lead.
-const PREFERRED_AFTER: Duration = Duration::from_secs(3);
+const CLAIM_DELAY: Duration = Duration::from_secs(3);
 /// How often [`CLAIM_DELAY`] doubles at most, if the voter does not get the leadership or loses it
 /// again.
 const DOUBLINGS_MAX: u32 = 6;
 /// A node that has led for this long resets its delay to [`CLAIM_DELAY`].
-const PROVEN_AFTER: Duration = Duration::from_secs(60);
+const CLAIM_BACKOFF_RESET: Duration = Duration::from_secs(60);
 /// A preferred voter must apply what is committed within this time.
 const APPLY_LAG_MAX: Duration = Duration::from_millis(500);
 
@@ -61,20 +61,20 @@ impl Replica {
         }
         match members.reconciler.step(now, self.config.raft.id, &members.roster, &self.raft.peers())
         {
-            Some(Step::Change { voters, learners }) => {
+            Some(MembershipStep::Change { voters, learners }) => {
                 tracing::info!(?voters, ?learners, "changing the members");
                 self.step(now, Input::ChangeMembers { voters, learners }, jobs);
             }
-            Some(Step::Retire(node_ids)) => {
+            Some(MembershipStep::Retire(node_ids)) => {
                 self.propose_own(now, time, Op::RetireMembers(RetireMembers { node_ids }), jobs);
                 self.members.proposed = (self.status.term, self.raft.status().last);
             }
-            Some(Step::HandOver(target)) => {
+            Some(MembershipStep::HandOver(target)) => {
                 tracing::info!(
                     to = target.value(),
                     "this node is being removed: transferring leadership"
                 );
-                members.due = now.after(HAND_OVER_RETRY);
+                members.due = now.after(TRANSFER_RETRY_INTERVAL);
                 let ticket = self.ticket(Route::Own);
                 self.step(now, Input::Transfer { ticket, target: Some(target) }, jobs);
             }
@@ -84,24 +84,24 @@ impl Replica {
 
     /// The preferred voter asks, not the leader, because only it knows whether it is fit to lead.
     fn claim_leadership(&mut self, now: Instant) {
-        let (me, members, status) = (self.config.raft.id, &mut self.members, &self.status);
+        let (own_id, members, status) = (self.config.raft.id, &mut self.members, &self.status);
         let (committed_at, commit) = members.to_apply;
         if status.applied >= commit {
             members.to_apply = (now, status.commit);
         }
         let voter = |node| members.roster.get(node).filter(|it| it.state() == MemberState::Voter);
-        let preferred = voter(me).zip(status.leader.and_then(voter));
-        let preferred = preferred.is_some_and(|(me, leader)| me.priority > leader.priority);
+        let preferred = voter(own_id).zip(status.leader.and_then(voter));
+        let preferred = preferred.is_some_and(|(own_id, leader)| own_id.priority > leader.priority);
         let fit = self.raft.is_fit_to_lead()
-            && !self.leaving.has_begun
+            && !self.leaving.is_stopping
             && now.since(committed_at) <= APPLY_LAG_MAX;
-        let leads = status.leader == Some(me);
+        let leads = status.leader == Some(own_id);
         let (term, since) = members.steady;
         if term != status.term || !(leads || (preferred && fit)) {
             members.steady = (status.term, now);
-        } else if leads && now.since(since) >= PROVEN_AFTER {
+        } else if leads && now.since(since) >= CLAIM_BACKOFF_RESET {
             members.attempts = 0;
-        } else if !leads && now.since(since) >= PREFERRED_AFTER * (1 << members.attempts) {
+        } else if !leads && now.since(since) >= CLAIM_DELAY * (1 << members.attempts) {
             members.steady = (term, now);
             if self.raft.last_sync_was_slow() {
                 // In an idle cluster, only a write shows whether the disk has recovered.
@@ -111,7 +111,7 @@ impl Replica {
             tracing::info!("this node has a higher priority than the leader: asking to lead");
             let sequence = self.calls.internal_sequence();
             let deadline = now.after(self.config.raft.election_timeout_max);
-            let kind = CallKind::Transfer { target: Some(me) };
+            let kind = CallKind::Transfer { target: Some(own_id) };
             self.calls.insert(now, Call { sequence, deadline, slot: SlotId::NONE, kind });
         }
     }

@@ -7,7 +7,7 @@
 use core::fmt;
 
 use crate::{
-    calls::{CallKind, Reply, Stage, is_internal},
+    calls::{CallKind, CallStage, Reply, is_internal},
     replica::{Jobs, Replica, routing::no_quorum, state::Outage},
 };
 use quorate_proto::{
@@ -22,7 +22,7 @@ use quorate_types::{Duration, Instant, plant};
 const ELECTION_TIMEOUTS: u32 = 3;
 
 /// A follower that lacks committed entries must apply one within this time.
-const STALL_MAX: Duration = Duration::from_secs(5);
+const APPLY_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Describes the outage; the text follows the node's name.
 impl fmt::Display for Outage {
@@ -44,29 +44,29 @@ impl Replica {
     }
 
     /// The refusal of a stream, or of a call that was not proposed, during an outage.
-    pub(crate) fn refusal_in(&self, outage: Outage) -> Refusal {
-        let me = self.config.raft.id;
+    pub(crate) fn outage_refusal(&self, outage: Outage) -> Refusal {
+        let own_id = self.config.raft.id;
         let refused = match self.status.leader {
             // The leader may have stopped too, so it is not recommended.
             _ if matches!(outage, Outage::ApplyFailed(_)) => {
                 let message =
-                    format!("node {me} {outage}: use another node, and see `quorate status`");
+                    format!("node {own_id} {outage}: use another node, and see `quorate status`");
                 refusal(Reason::NoQuorum, message)
             }
             Some(leader) => {
-                let message = format!("node {me} {outage}: use another node");
+                let message = format!("node {own_id} {outage}: use another node");
                 refusal(Reason::NotLeader, message).with("leader_id", leader)
             }
             None => no_quorum(),
         };
-        refused.with("node_id", me).with("term", self.status.term)
+        refused.with("node_id", own_id).with("term", self.status.term)
     }
 
     /// Decides whether this node can serve, and ends its open calls when an outage begins.
-    pub(super) fn watch_service(&mut self, now: Instant, jobs: &mut Jobs) {
+    pub(super) fn update_outage(&mut self, now: Instant, jobs: &mut Jobs) {
         let (raft, service) = (&self.config.raft, &mut self.service);
         let limit = raft.election_timeout_max.saturating_mul(ELECTION_TIMEOUTS);
-        let limit = limit.max(self.config.patience);
+        let limit = limit.max(self.config.leader_timeout);
         service.leaderless_since =
             self.status.leader.is_none().then(|| service.leaderless_since.unwrap_or(now));
         service.unheard_since =
@@ -76,12 +76,14 @@ impl Replica {
         service.behind = lacks.then(|| unmoved.unwrap_or((now, self.applied)));
         // A leader whose state machine has stalled hands over instead (`periodic.rs`).
         let is_stalled = self.status.leader != Some(raft.id)
-            && service.behind.is_some_and(|(since, _)| now.since(since) >= limit.max(STALL_MAX));
+            && service
+                .behind
+                .is_some_and(|(since, _)| now.since(since) >= limit.max(APPLY_STALL_TIMEOUT));
         let outage = match service.leaderless_since {
             Some(since) if now.since(since) >= limit => Some(Outage::NoLeader),
             _ if service
                 .unheard_since
-                .is_some_and(|since| now.since(since) >= limit.max(STALL_MAX)) =>
+                .is_some_and(|since| now.since(since) >= limit.max(APPLY_STALL_TIMEOUT)) =>
             {
                 Some(Outage::Unheard)
             }
@@ -106,10 +108,10 @@ impl Replica {
         let mut unknown = Vec::new();
         for (call, stage) in ended {
             let changes = matches!(call.kind, CallKind::Propose { .. } | CallKind::Transfer { .. });
-            if changes && stage != Stage::Queued {
+            if changes && stage != CallStage::Queued {
                 unknown.push(call);
             } else {
-                jobs.replies.push((call.sequence, Reply::Refused(self.refusal_in(outage))));
+                jobs.replies.push((call.sequence, Reply::Refused(self.outage_refusal(outage))));
             }
         }
         let message = format!(

@@ -17,35 +17,35 @@ use quorate_types::{Duration, Instant, LogTime};
 /// The interval for renewing a parked waiter's session; well below the session's TTL.
 pub(super) const PARKED_RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 /// An entry that advances log time is proposed again after this time, in case it was lost.
-pub(super) const ADVANCE_RETRY: Duration = Duration::from_millis(200);
+pub(super) const ADVANCE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A gap from this length on counts as a pause of the process. The driver wakes at least twice as
 /// often.
 pub(super) const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// A leader hands over if its state machine has made no progress for this long. Longer than for the
 /// log's disk, because an entry may take equally long on every node.
-const APPLIER_STALL: Duration = Duration::from_secs(5);
+const APPLIER_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The founding and registrations are proposed again after this time.
-const INTRODUCTION_RETRY: Duration = Duration::from_secs(2);
+const REGISTRATION_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The most sessions that one entry expires or checkpoints.
 const SESSIONS_PER_ENTRY_MAX: usize = 256;
 
 impl Replica {
-    pub(super) fn perform_duties(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
-        self.watch_service(now, jobs);
+    pub(super) fn run_periodic_tasks(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
+        self.update_outage(now, jobs);
         self.end_reservations(now);
         let is_overdue = |since: &mut Instant| now.since(*since) >= PARKED_RENEWAL_INTERVAL;
-        if self.service.unanswered_since.take_if(is_overdue).is_some() {
-            self.send_unrenewed_away(now, jobs);
+        if self.service.unrenewed_since.take_if(is_overdue).is_some() {
+            self.redirect_unrenewed_waiters(now, jobs);
         }
         for session in self.calls.renewals(now, PARKED_RENEWAL_INTERVAL) {
-            self.service.unanswered_since.get_or_insert(now);
+            self.service.unrenewed_since.get_or_insert(now);
             let sequence = self.calls.internal_sequence();
             let deadline = now.after(PARKED_RENEWAL_INTERVAL);
             let (kind, slot) = (CallKind::Renew { session }, SlotId::NONE);
             self.calls.insert(now, Call { sequence, deadline, slot, kind });
         }
-        self.introduce(now, time, jobs);
-        self.watch_applier(now, jobs);
+        self.propose_registration(now, time, jobs);
+        self.check_applier_stall(now, jobs);
         self.check_learner(now, jobs);
         if let Some(leader) = self.status.leader {
             let is_far = self.lag.observe(now, self.applied, self.raft.known_commit());
@@ -53,24 +53,24 @@ impl Replica {
             self.is_far_behind = (is_far || is_stalled) && leader != self.config.raft.id;
         }
         self.follow_roster(now, time, jobs);
-        self.shortages.forget_silent(now);
+        self.shortages.expire_reports(now);
         if self.lessor.leading() {
             self.raise_level(now, time, jobs);
             self.advance_time(now, time, jobs);
         }
         self.purge_files(now, jobs);
-        if self.keeper.wants_persist(now) {
+        if self.compactor.wants_persist(now) {
             jobs.persist_state = true;
         }
     }
 
     /// A leader whose state machine makes no progress hands over, like one whose disk stalled (rule
     /// 21). If no node takes over, it keeps leading and tries again later.
-    fn watch_applier(&mut self, now: Instant, jobs: &mut Jobs) {
+    fn check_applier_stall(&mut self, now: Instant, jobs: &mut Jobs) {
         if self.status.role != RoleKind::Leader || !self.raft.is_applying() || self.has_failed() {
-            self.applier_moved_at = now;
-        } else if self.applier_moved_at.after(APPLIER_STALL) <= now {
-            self.applier_moved_at = now;
+            self.applier_progress_at = now;
+        } else if self.applier_progress_at.after(APPLIER_STALL_TIMEOUT) <= now {
+            self.applier_progress_at = now;
             tracing::warn!("the state machine stalled: transferring leadership");
             let ticket = self.ticket(Route::Own);
             self.step(now, Input::Transfer { ticket, target: None }, jobs);
@@ -78,9 +78,9 @@ impl Replica {
     }
 
     /// The first leader founds the cluster; every node registers its disk (rule 20).
-    fn introduce(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
-        let due = self.introduced_at == Instant::ZERO
-            || self.introduced_at.after(INTRODUCTION_RETRY) <= now;
+    fn propose_registration(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
+        let due = self.registration_proposed_at == Instant::ZERO
+            || self.registration_proposed_at.after(REGISTRATION_RETRY_INTERVAL) <= now;
         if (self.founded && self.registered)
             || self.status.leader.is_none()
             || !due
@@ -90,7 +90,7 @@ impl Replica {
         }
         if !self.founded {
             if self.status.role == RoleKind::Leader && self.status.leader_ready {
-                self.introduced_at = now;
+                self.registration_proposed_at = now;
                 let cluster_id = self.config.new_cluster_id.clone();
                 let members = vec![self.config.member.clone()];
                 let state_format = self.levels.of_founders();
@@ -99,7 +99,7 @@ impl Replica {
                 self.propose_own(now, time, op, jobs);
             }
         } else {
-            self.introduced_at = now;
+            self.registration_proposed_at = now;
             self.call_own(now, command::Op::RegisterMember(self.config.member.clone()));
         }
     }
@@ -110,7 +110,7 @@ impl Replica {
         }
         assert_eq!(self.status.role, RoleKind::Leader, "only the leader expires sessions");
         for session in self.calls.queued_renewals() {
-            self.lessor.spare(session, now.after(self.config.raft.heartbeat_interval));
+            self.lessor.extend_until(session, now.after(self.config.raft.heartbeat_interval));
         }
         let expired = self.lessor.expire(now, SESSIONS_PER_ENTRY_MAX);
         if !expired.is_empty() {
@@ -143,7 +143,7 @@ impl Replica {
     /// Proposes an entry if a timer is due: timers in log time fire only when an entry is applied.
     fn advance_time(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
         let due = self.next_timer.is_some_and(|timer| timer <= time);
-        if due && self.advanced_at.after(ADVANCE_RETRY) <= now {
+        if due && self.advanced_at.after(ADVANCE_RETRY_INTERVAL) <= now {
             self.advanced_at = now;
             let op = command::Op::AdvanceTime(AdvanceTime {});
             self.propose_own(now, time, op, jobs);

@@ -14,11 +14,11 @@ use quorate_raft::Input;
 use quorate_types::{Duration, Instant, LogIndex};
 
 /// The delay between two steps, in which the disk serves clients.
-const PAUSE: Duration = Duration::from_millis(50);
+const STEP_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a leader keeps entries for responsive members, which would otherwise need a snapshot.
-const PATIENCE: Duration = Duration::from_secs(10);
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A report is proposed again after this time.
-const REPORT_RETRY: Duration = Duration::from_secs(2);
+const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Replica {
     /// Takes the next step, if one is due.
@@ -43,13 +43,13 @@ impl Replica {
                     self.purge.stage = PurgeStage::State { through };
                     jobs.purge_state = Some(number);
                 } else {
-                    self.purge.next_step = Some(now.after(PAUSE));
+                    self.purge.next_step = Some(now.after(STEP_INTERVAL));
                 }
             }
             PurgeStage::State { .. } => jobs.purge_state = Some(number),
             PurgeStage::Cutting { through, latest } => {
-                if now < latest && self.raft.wanted_after().is_some_and(|has| has < through) {
-                    self.purge.next_step = Some(now.after(PAUSE));
+                if now < latest && self.raft.retain_after().is_some_and(|has| has < through) {
+                    self.purge.next_step = Some(now.after(STEP_INTERVAL));
                     return;
                 }
                 self.step(now, Input::Purge { through }, jobs);
@@ -68,7 +68,7 @@ impl Replica {
             (self.purge.stage, self.purge.next_step) =
                 (PurgeStage::Applying { through }, Some(now));
         } else if through.is_some() {
-            self.purge.next_step = Some(now.after(PAUSE));
+            self.purge.next_step = Some(now.after(STEP_INTERVAL));
         } else {
             tracing::info!(purge = self.purge.number, "purged files for an erasure");
             self.purge.stage = PurgeStage::Idle;
@@ -78,14 +78,14 @@ impl Replica {
 
     /// Handles the end of a step of the store's purge.
     pub(super) fn on_state_purged(&mut self, now: Instant, is_done: bool) {
-        self.purge.next_step = Some(if is_done { now } else { now.after(PAUSE) });
+        self.purge.next_step = Some(if is_done { now } else { now.after(STEP_INTERVAL) });
         if let (PurgeStage::State { through }, true) = (self.purge.stage, is_done) {
-            self.purge.stage = PurgeStage::Cutting { through, latest: now.after(PATIENCE) };
+            self.purge.stage = PurgeStage::Cutting { through, latest: now.after(FOLLOWER_TIMEOUT) };
         }
     }
 
     fn report_purge(&mut self, now: Instant) {
-        self.purge.next_step = Some(now.after(REPORT_RETRY));
+        self.purge.next_step = Some(now.after(REPORT_RETRY_INTERVAL));
         // Reports that cannot be proposed would pile up.
         if self.status.leader.is_some() && !self.has_failed() {
             let (node_id, purge) = (self.config.raft.id.value(), self.purge.number);

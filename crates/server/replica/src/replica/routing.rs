@@ -25,7 +25,7 @@ use quorate_types::{
 };
 
 /// Calls that could not be forwarded are tried again after this time.
-const FORWARD_RETRY: Duration = Duration::from_millis(20);
+const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The most bytes of calls in one message to the leader; a larger call is sent alone. Well below
 /// the largest message that a node accepts.
 const FORWARD_BYTES_MAX: usize = 1 << 20;
@@ -52,21 +52,23 @@ impl Replica {
             return;
         }
         match self.status.leader {
-            Some(_) if self.status.role == RoleKind::Leader => self.call_here(now, time, jobs),
+            Some(_) if self.status.role == RoleKind::Leader => {
+                self.handle_as_leader(now, time, jobs)
+            }
             Some(leader) if leader != self.config.raft.id => self.forward_to_leader(leader, jobs),
             _ => {}
         }
     }
 
-    fn call_here(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
-        let (me, term) = (self.config.raft.id, self.status.term);
+    fn handle_as_leader(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
+        let (own_id, term) = (self.config.raft.id, self.status.term);
         let (mut inputs, mut renewals) = (Vec::new(), Vec::new());
-        for sequence in self.admitted(me, jobs) {
+        for sequence in self.admitted(own_id, jobs) {
             let Some(call) = self.calls.call(sequence) else { continue };
             let kind = call.kind.clone();
-            let sent = Sent { slot: call.slot, leader: me, kind: kind.sent() };
+            let sent = Sent { slot: call.slot, leader: own_id, kind: kind.sent() };
             jobs.sent.push(sent);
-            self.calls.sent(sequence, me, term);
+            self.calls.sent(sequence, own_id, term);
             let route = Route::Local { sequence };
             match kind {
                 CallKind::Propose { command, .. } => {
@@ -75,7 +77,8 @@ impl Replica {
                 CallKind::Read => inputs.push(Input::Read { ticket: self.ticket(route) }),
                 CallKind::Renew { session } => renewals.push((session, route)),
                 CallKind::TimeLeft { session } => {
-                    let ticket = self.ticket(Route::TimeLeft { session, whose: Box::new(route) });
+                    let ticket =
+                        self.ticket(Route::TimeLeft { session, origin_route: Box::new(route) });
                     inputs.push(Input::Read { ticket });
                 }
                 CallKind::Transfer { target } => {
@@ -86,22 +89,28 @@ impl Replica {
         for input in inputs {
             self.step(now, input, jobs);
         }
-        for (session, whose) in renewals {
-            self.renew_here(now, session, whose, jobs);
+        for (session, origin_route) in renewals {
+            self.renew_as_leader(now, session, origin_route, jobs);
         }
     }
 
     /// Handles a renewal on this node. A read confirms that the node still leads (rule 29).
-    fn renew_here(&mut self, now: Instant, session: SessionId, whose: Route, jobs: &mut Jobs) {
-        self.lessor.arrived(session);
-        plant!(RenewalWithoutQuorum if self.lessor.leading() => return self.renew_alone(now, session, whose, jobs));
-        let ticket = self.ticket(Route::Renewal { session, whose: Box::new(whose) });
+    fn renew_as_leader(
+        &mut self,
+        now: Instant,
+        session: SessionId,
+        origin_route: Route,
+        jobs: &mut Jobs,
+    ) {
+        self.lessor.renewal_arrived(session);
+        plant!(RenewalWithoutQuorum if self.lessor.leading() => return self.renew_alone(now, session, origin_route, jobs));
+        let ticket = self.ticket(Route::Renewal { session, origin_route: Box::new(origin_route) });
         self.step(now, Input::Read { ticket }, jobs);
     }
 
     planted_helper! {
-        fn renew_alone(&mut self, now: Instant, session: SessionId, whose: Route, jobs: &mut Jobs) {
-            self.confirmed_renewals.push_front((self.applied, whose, session));
+        fn renew_alone(&mut self, now: Instant, session: SessionId, origin_route: Route, jobs: &mut Jobs) {
+            self.confirmed_renewals.push_front((self.applied, origin_route, session));
             self.renew_confirmed(now, jobs);
         }
     }
@@ -181,12 +190,13 @@ impl Replica {
         }
         for Renew { sequence, session_id, only_asks } in request.renewals {
             let session = SessionId::new(session_id);
-            let whose = Route::Remote { from, sequence, term };
+            let origin_route = Route::Remote { from, sequence, term };
             if only_asks {
-                let ticket = self.ticket(Route::TimeLeft { session, whose: Box::new(whose) });
+                let ticket =
+                    self.ticket(Route::TimeLeft { session, origin_route: Box::new(origin_route) });
                 self.step(now, Input::Read { ticket }, jobs);
             } else {
-                self.renew_here(now, session, whose, jobs);
+                self.renew_as_leader(now, session, origin_route, jobs);
             }
         }
         if request.transfer_sequence != 0 {
@@ -198,7 +208,7 @@ impl Replica {
     }
 
     /// Handles the leader's responses to forwarded requests.
-    pub(super) fn on_answered(
+    pub(super) fn on_forward_response(
         &mut self,
         now: Instant,
         from: NodeId,
@@ -225,7 +235,7 @@ impl Replica {
                 Some(answer::Result::Refusal(bytes)) => match Refusal::decode(bytes) {
                     Ok(refusal) if refusal.reason() == Reason::NotLeader => {
                         self.calls.requeue(now, sequence);
-                        self.retry_at = self.retry_at.min(now.after(FORWARD_RETRY));
+                        self.retry_at = self.retry_at.min(now.after(FORWARD_RETRY_DELAY));
                         continue;
                     }
                     Ok(refusal) => Reply::Refused(refusal),
@@ -244,7 +254,7 @@ impl Replica {
         for sequence in proposals.chain(reads).chain(renewals).chain([request.transfer_sequence]) {
             self.calls.queue_again(sequence);
         }
-        self.retry_at = now.after(FORWARD_RETRY);
+        self.retry_at = now.after(FORWARD_RETRY_DELAY);
     }
 
     pub(super) fn on_proposed(
@@ -260,7 +270,7 @@ impl Replica {
                 if let Route::Remote { term: expected, .. } = route {
                     assert_eq!(term, expected, "a proposal is accepted only in its expected term");
                     let accepted = Accepted { index: index.value(), term: term.value() };
-                    answer_to(jobs, &route, answer::Result::Accepted(accepted));
+                    respond_to(jobs, &route, answer::Result::Accepted(accepted));
                 }
             }
             ProposeOutcome::NotLeader { .. } | ProposeOutcome::Transferring { .. } => {
@@ -289,17 +299,17 @@ impl Replica {
                 self.reply(sequence, Reply::ReadIndex(index), jobs);
             }
             (ReadOutcome::Ready { index }, route @ Route::Remote { .. }) => {
-                answer_to(jobs, &route, answer::Result::ReadIndex(index.value()));
+                respond_to(jobs, &route, answer::Result::ReadIndex(index.value()));
             }
-            (ReadOutcome::Ready { index }, Route::Renewal { session, whose }) => {
+            (ReadOutcome::Ready { index }, Route::Renewal { session, origin_route }) => {
                 self.lessor.confirmed(now, session);
                 if self.confirmed_renewals.len() >= CONFIRMED_RENEWALS_MAX {
-                    self.lessor.answered(session);
+                    self.lessor.renewal_completed(session);
                     let message = "the leader's state is too far behind to answer: the session stays \
                                  open, renew it again";
-                    return self.refuse(*whose, refusal(Reason::Overloaded, message), jobs);
+                    return self.refuse(*origin_route, refusal(Reason::Overloaded, message), jobs);
                 }
-                self.confirmed_renewals.push_back((index, *whose, session));
+                self.confirmed_renewals.push_back((index, *origin_route, session));
                 self.renew_confirmed(now, jobs);
             }
             (ReadOutcome::Ready { index }, route @ Route::TimeLeft { session, .. }) => {
@@ -328,27 +338,29 @@ impl Replica {
         let ready = |(index, ..): &(LogIndex, Route, SessionId)| *index <= applied;
         while self.lessor.leading()
             && self.confirmed_renewals.front().is_some_and(ready)
-            && let Some((_, whose, session)) = self.confirmed_renewals.pop_front()
+            && let Some((_, origin_route, session)) = self.confirmed_renewals.pop_front()
         {
-            let answer = match whose {
-                Route::TimeLeft { whose, .. } => (self.lessor.time_left(now, session), *whose),
-                whose => {
+            let response = match origin_route {
+                Route::TimeLeft { origin_route, .. } => {
+                    (self.lessor.time_left(now, session), *origin_route)
+                }
+                origin_route => {
                     let renewed = self.lessor.renew(now, session);
-                    self.lessor.answered(session);
-                    (renewed, whose)
+                    self.lessor.renewal_completed(session);
+                    (renewed, origin_route)
                 }
             };
-            match answer {
+            match response {
                 (Some(ttl), Route::Local { sequence }) => {
                     self.reply(sequence, Reply::Renewed(ttl), jobs);
                 }
                 (Some(ttl), route @ Route::Remote { .. }) => {
                     let ttl = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-                    answer_to(jobs, &route, answer::Result::RenewedTtlMs(ttl));
+                    respond_to(jobs, &route, answer::Result::RenewedTtlMs(ttl));
                 }
                 (Some(_), _) => {}
-                (None, whose) => {
-                    self.refuse(whose, session_not_found(session), jobs);
+                (None, origin_route) => {
+                    self.refuse(origin_route, session_not_found(session), jobs);
                 }
             }
         }
@@ -368,7 +380,7 @@ impl Replica {
                     self.reply(sequence, Reply::Transferred(leader), jobs);
                 }
                 Route::Remote { .. } => {
-                    answer_to(jobs, &route, answer::Result::TransferredTo(leader.value()));
+                    respond_to(jobs, &route, answer::Result::TransferredTo(leader.value()));
                 }
                 Route::Renewal { .. } | Route::TimeLeft { .. } | Route::Own => {}
             },
@@ -399,13 +411,15 @@ impl Replica {
                 self.calls.requeue(now, sequence);
                 // During a transfer, the core may still name this node as the leader; the delay
                 // avoids a busy loop.
-                self.retry_at = self.retry_at.min(now.after(FORWARD_RETRY));
+                self.retry_at = self.retry_at.min(now.after(FORWARD_RETRY_DELAY));
             }
-            Route::Renewal { whose, session } => {
-                self.lessor.answered(session);
-                self.reroute_after_leader_loss(now, *whose, jobs);
+            Route::Renewal { origin_route, session } => {
+                self.lessor.renewal_completed(session);
+                self.reroute_after_leader_loss(now, *origin_route, jobs);
             }
-            Route::TimeLeft { whose, .. } => self.reroute_after_leader_loss(now, *whose, jobs),
+            Route::TimeLeft { origin_route, .. } => {
+                self.reroute_after_leader_loss(now, *origin_route, jobs)
+            }
             route => self.refuse(route, not_leader(self.status.leader), jobs),
         }
     }
@@ -415,10 +429,10 @@ impl Replica {
             Route::Local { sequence } => self.reply(sequence, Reply::Refused(refusal), jobs),
             Route::Remote { .. } => {
                 let refusal = refusal.encode_to_vec().into();
-                answer_to(jobs, &route, answer::Result::Refusal(refusal));
+                respond_to(jobs, &route, answer::Result::Refusal(refusal));
             }
-            Route::Renewal { whose, .. } | Route::TimeLeft { whose, .. } => {
-                self.refuse(*whose, refusal, jobs);
+            Route::Renewal { origin_route, .. } | Route::TimeLeft { origin_route, .. } => {
+                self.refuse(*origin_route, refusal, jobs);
             }
             Route::Own => {}
         }
@@ -427,12 +441,12 @@ impl Replica {
     pub(super) fn reply(&mut self, sequence: u64, reply: Reply, jobs: &mut Jobs) {
         if self.calls.call(sequence).is_some_and(|call| matches!(call.kind, CallKind::Renew { .. }))
         {
-            self.service.unanswered_since = None;
+            self.service.unrenewed_since = None;
         }
         if is_internal(sequence) && matches!(reply, Reply::Refused(_)) && self.is_own(sequence) {
             // The node's own commands are proposed until they are applied.
             self.calls.queue_again(sequence);
-            self.retry_at = self.retry_at.min(self.woken_at.after(FORWARD_RETRY));
+            self.retry_at = self.retry_at.min(self.woken_at.after(FORWARD_RETRY_DELAY));
         } else if self.calls.finish(sequence).is_some() && !is_internal(sequence) {
             jobs.replies.push((sequence, reply));
         }
@@ -440,7 +454,7 @@ impl Replica {
 
     /// Descriptions of the open calls of clients and of tickets without an outcome, for the check
     /// that every call ends.
-    pub fn open_ends(&self) -> Vec<String> {
+    pub fn unfinished_calls(&self) -> Vec<String> {
         let calls = self.calls.open().map(|call| format!("open: {call:?}"));
         let routes = self.routes.values().filter(|route| !route.is_internal());
         calls.chain(routes.map(|route| format!("without an outcome: {route:?}"))).collect()
@@ -466,7 +480,7 @@ impl Replica {
             }
             let refusal = refusal(Reason::OutcomeUnknown, message);
             if let CallKind::Propose { command, cancellation: Some(cancellation) } = call.kind {
-                self.leave_if_identified(now, call.sequence, &command);
+                self.reserve_if_identified(now, call.sequence, &command);
                 jobs.refused_waiters.push((call.sequence, refusal, cancellation));
             } else {
                 jobs.replies.push((call.sequence, Reply::Refused(refusal)));
@@ -475,7 +489,7 @@ impl Replica {
     }
 
     /// Another node leads, so transfers requested from its predecessor have ended.
-    pub(super) fn settle_transfers(&mut self, jobs: &mut Jobs) {
+    pub(super) fn complete_transfers(&mut self, jobs: &mut Jobs) {
         let Some(leader) = self.status.leader else { return };
         for (sequence, target) in self.calls.transferred(self.status.term) {
             let reply = if target.is_none_or(|target| target == leader) {
@@ -553,8 +567,8 @@ fn not_leader(leader: Option<NodeId>) -> Refusal {
 }
 
 /// Answers a request that a follower forwarded.
-fn answer_to(jobs: &mut Jobs, route: &Route, result: answer::Result) {
+fn respond_to(jobs: &mut Jobs, route: &Route, result: answer::Result) {
     let Route::Remote { from, sequence, term } = *route else { return };
-    let answer = Answer { sequence, result: Some(result), expected_term: term.value() };
-    jobs.answers.entry(from).or_default().answers.push(answer);
+    let response = Answer { sequence, result: Some(result), expected_term: term.value() };
+    jobs.answers.entry(from).or_default().answers.push(response);
 }

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{interface::ReplicaConfig, log_compactor::LogKeeper, stored_log::StoredLog};
+use super::{interface::ReplicaConfig, log_compactor::LogCompactor, stored_log::StoredLog};
 use crate::{
     calls::{Calls, is_internal},
     limits::{disk_space::Shortages, lag::Lag},
@@ -35,7 +35,7 @@ pub struct Replica {
     /// The first index of this node's own term while it leads.
     pub(super) lead_from: Option<LogIndex>,
     pub(super) applied: LogIndex,
-    pub(super) keeper: LogKeeper,
+    pub(super) compactor: LogCompactor,
     pub(super) stored: Option<StoredLog>,
     pub(super) log_clock: LogClock,
     pub(super) levels: Levels,
@@ -47,18 +47,18 @@ pub struct Replica {
     pub(super) founded: bool,
     pub(super) registered: bool,
     /// When the founding or a registration was last proposed.
-    pub(super) introduced_at: Instant,
+    pub(super) registration_proposed_at: Instant,
     /// From when on calls that could not be forwarded are tried again.
     pub(super) retry_at: Instant,
     pub(super) shortages: Shortages,
-    pub(super) leaving: Leaving,
-    pub(super) service: Service,
+    pub(super) leaving: WaiterReservations,
+    pub(super) service: OutageState,
     pub(super) lag: Lag,
     pub(super) is_far_behind: bool,
     pub(super) members: Members,
     pub(super) purge: Purge,
     /// When the applier last reported progress or had nothing to do.
-    pub(super) applier_moved_at: Instant,
+    pub(super) applier_progress_at: Instant,
     pub(super) woken_at: Instant,
 }
 
@@ -70,9 +70,9 @@ pub(super) enum Route {
     /// A call that a follower forwarded; for a proposal, with the expected term.
     Remote { from: NodeId, sequence: u64, term: Term },
     /// A renewal, with its origin.
-    Renewal { session: SessionId, whose: Box<Self> },
+    Renewal { session: SessionId, origin_route: Box<Self> },
     /// A request for the remaining time of a session, with its origin.
-    TimeLeft { session: SessionId, whose: Box<Self> },
+    TimeLeft { session: SessionId, origin_route: Box<Self> },
     /// One of the leader's own commands; no caller waits for it.
     Own,
 }
@@ -81,7 +81,9 @@ impl Route {
     /// Whether the request is a renewal that this node sends itself every few seconds.
     pub(super) fn is_internal(&self) -> bool {
         match self {
-            Self::Renewal { whose, .. } | Self::TimeLeft { whose, .. } => whose.is_internal(),
+            Self::Renewal { origin_route, .. } | Self::TimeLeft { origin_route, .. } => {
+                origin_route.is_internal()
+            }
             Self::Local { sequence } | Self::Remote { sequence, .. } => is_internal(*sequence),
             Self::Own => false,
         }
@@ -149,7 +151,7 @@ pub enum Outage {
 
 /// Whether this node can serve (`outage.rs`).
 #[derive(Debug, Default)]
-pub(super) struct Service {
+pub(super) struct OutageState {
     pub(super) outage: Option<Outage>,
     /// The entry that this node cannot apply (`apply_failure.rs`).
     pub(super) failed_at: Option<LogIndex>,
@@ -162,31 +164,31 @@ pub(super) struct Service {
     /// Since when this node has lacked committed entries at this applied index.
     pub(super) behind: Option<(Instant, LogIndex)>,
     /// Since when the leader has answered no renewal of a parked call.
-    pub(super) unanswered_since: Option<Instant>,
+    pub(super) unrenewed_since: Option<Instant>,
 }
 
 /// The waiters that this node has redirected to other nodes (`leaving.rs`).
 #[derive(Debug, Default)]
-pub(super) struct Leaving {
+pub(super) struct WaiterReservations {
     /// Whether the node is stopping.
-    pub(super) has_begun: bool,
+    pub(super) is_stopping: bool,
     /// Calls whose position, or grant, is reserved for a retry.
-    pub(super) left: BTreeMap<u64, Left>,
+    pub(super) left: BTreeMap<u64, Reservation>,
     /// When the reservations are next checked for expiry.
-    pub(super) review_at: Instant,
+    pub(super) next_check: Instant,
 }
 
 /// The position or grant that is reserved for the retry of a call.
 #[derive(Debug)]
-pub(super) struct Left {
+pub(super) struct Reservation {
     pub(super) since: Instant,
     /// Set once it is certain that the caller has not received a grant.
     pub(super) cancellation: Option<Box<command::Op>>,
 }
 
-impl Leaving {
+impl WaiterReservations {
     /// Whether a grant for a call that no longer waits belongs to its retry.
-    pub(super) fn is_left_to_retry(&self, sequence: u64) -> bool {
+    pub(super) fn is_reserved_for_retry(&self, sequence: u64) -> bool {
         self.left.contains_key(&sequence)
     }
 }

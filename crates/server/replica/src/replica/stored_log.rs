@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::log_compactor::HELD_FACTOR;
+use super::log_compactor::CATCH_UP_FACTOR;
 use quorate_raft::{Append, Need, Restored};
 use quorate_types::LogIndex;
 
@@ -79,7 +79,9 @@ impl StoredLog {
             let limit = match need {
                 Need::Absent => self.limit,
                 // A member that falls behind even this is slower than the writers.
-                Need::CatchingUp => self.limit.max(self.after_snapshot).saturating_mul(HELD_FACTOR),
+                Need::CatchingUp => {
+                    self.limit.max(self.after_snapshot).saturating_mul(CATCH_UP_FACTOR)
+                }
                 Need::Snapshot => {
                     self.after_snapshot = self.after_snapshot.max(bytes);
                     u64::MAX

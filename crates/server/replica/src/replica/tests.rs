@@ -315,8 +315,8 @@ fn a_late_refusal_of_an_earlier_attempt_does_not_repeat_a_call() {
     world.cut.extend([(leader, follower), (leader, other)]);
     let refusal = refusal(Reason::NotLeader, "").encode_to_vec().into();
     let result = Some(answer::Result::Refusal(refusal));
-    let answers = vec![Answer { sequence: write, result, expected_term: 0 }];
-    let response = ForwardResponse { answers };
+    let responses = vec![Answer { sequence: write, result, expected_term: 0 }];
+    let response = ForwardResponse { answers: responses };
     world.input(follower, Event::Answered { from: leader, response });
     world.pass_for(Duration::from_millis(100));
     world.cut.clear();

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use crate::threads::shared::Shared;
+use crate::threads::shared::NodeShared;
 
-impl Shared {
+impl NodeShared {
     /// Raises the alarm with its text, or clears it.
     pub(crate) fn set_damage_alarm(&self, text: Option<String>) {
         let text = text.map(Arc::new);
@@ -20,9 +20,9 @@ impl Shared {
 
     /// Raises the alarm for a failed checksum in a `part` of the data, and returns its text.
     pub(crate) fn report_damage(&self, part: &str, error: &str) -> String {
-        let me = self.directory.node_id;
+        let own_id = self.directory.node_id;
         let text = format!(
-            "the {part} of node {me} is damaged ({error}): stop it and run `quorate cluster replace {me}`"
+            "the {part} of node {own_id} is damaged ({error}): stop it and run `quorate cluster replace {own_id}`"
         );
         self.set_damage_alarm(Some(text.clone()));
         text

@@ -30,11 +30,11 @@ use quorate_types::{Duration, LogIndex, NodeId};
 /// The maximum read rate of a scrub on each member, in bytes per second.
 const BYTES_PER_SECOND: f64 = (16 << 20) as f64;
 /// How long the same views are used.
-const VIEW_SPAN: Duration = Duration::from_secs(2);
+const VIEW_LIFETIME: Duration = Duration::from_secs(2);
 /// How long a member may take to apply the marker.
-const PATIENCE: Duration = Duration::from_secs(5);
+const MARKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a marker is proposed, so that a scrub survives a change of the leader.
-const ATTEMPTS: usize = 3;
+const MARKER_ATTEMPTS: usize = 3;
 /// How often a node checks whether a scrub is due; the first one is due at the first check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// How many checks are skipped at most while a member lags.
@@ -56,7 +56,7 @@ pub trait ScrubPeers: Send + Sync + 'static {
 impl Handle {
     /// Runs a scrub whenever none has verified this node's state for `interval`, unless that is
     /// zero.
-    pub async fn scrub_regularly(self, peers: Arc<impl ScrubPeers>, interval: Duration) {
+    pub async fn scrub_periodically(self, peers: Arc<impl ScrubPeers>, interval: Duration) {
         if interval.is_zero() {
             return;
         }
@@ -75,9 +75,9 @@ impl Handle {
                 .read_at
                 .load()
                 .as_deref()
-                .is_none_or(|at| now.since(*at) >= interval.min(4 * PATIENCE));
+                .is_none_or(|at| now.since(*at) >= interval.min(4 * MARKER_TIMEOUT));
             if idle
-                && state.judged_at.load_full().is_none_or(|at| now.since(*at) >= interval)
+                && state.verified_at.load_full().is_none_or(|at| now.since(*at) >= interval)
                 && let Err(refusal) = self.scrub(&peers).await
             {
                 tracing::warn!(reason = refusal.message, "scrub failed");
@@ -91,13 +91,13 @@ impl Handle {
     /// If there is no quorum, or this node lags.
     pub async fn scrub(&self, peers: &Arc<impl ScrubPeers>) -> Result<ScrubResponse, Refusal> {
         let _running = self.shared.scrub.running.lock().await;
-        self.read_barrier(Some(Instant::now() + PATIENCE)).await?;
+        self.read_barrier(Some(Instant::now() + MARKER_TIMEOUT)).await?;
         let began = self.view().head().map_err(|error| interrupted(error.message()))?;
         let report = ScrubResponse { revision: began.kv_revision().value(), ..Default::default() };
         let mut members = began.membership.members();
         members.retain(|&member| !self.directory().is_removed(member));
-        let (least, witnesses) = (members.len().clamp(1, 2), BTreeSet::new());
-        let mut scrub = Scrub { node: self, peers, members, least, witnesses, report };
+        let (members_min, witnesses) = (members.len().clamp(1, 2), BTreeSet::new());
+        let mut scrub = Scrub { node: self, peers, members, members_min, witnesses, report };
         let result = scrub.run(&began).await;
         scrub.send(began.membership.members(), None).await;
         result.map(|()| scrub.report)
@@ -130,28 +130,28 @@ impl Handle {
                         return error.to_string();
                     }
                     // A failed checksum needs no majority.
-                    state.judged_at.store(Some(Arc::new(now)));
+                    state.verified_at.store(Some(Arc::new(now)));
                     self.shared.report_damage("state", error.message())
                 })?;
                 return Ok(ScrubStepResponse { index: index.value(), ..block });
             }
-            Some(Step::Verdict(difference)) => self.record_verdict(difference),
+            Some(Step::Verdict(difference)) => self.record_comparison(difference),
         }
         Ok(ScrubStepResponse::default())
     }
 
     /// Raises the alarm, or clears it if `difference` is empty.
-    fn record_verdict(&self, difference: String) {
+    fn record_comparison(&self, difference: String) {
         let differs = !difference.is_empty();
         self.shared.metrics.record_scrub();
         self.shared.set_damage_alarm(differs.then_some(difference));
-        self.shared.scrub.judged_at.store(Some(Arc::new(self.shared.clock.now())));
+        self.shared.scrub.verified_at.store(Some(Arc::new(self.shared.clock.now())));
     }
 
     async fn pinned(&self, from: NodeId) -> Result<(LogIndex, View), &'static str> {
         let mut pins = self.shared.scrub.pins.subscribe();
         let taken = pins.wait_for(|pins| pins.get(&from).is_none_or(|pin| pin.view.is_some()));
-        let taken = timeout(PATIENCE, taken).await.ok();
+        let taken = timeout(MARKER_TIMEOUT, taken).await.ok();
         taken.and_then(|pins| pins.ok()?.get(&from)?.view.clone()).ok_or("it lags behind the log")
     }
 }
@@ -168,7 +168,7 @@ struct Scrub<'a, P> {
     members: BTreeSet<NodeId>,
     /// The scrub ends if fewer members are left. The only member of a cluster is read for its
     /// checksums.
-    least: usize,
+    members_min: usize,
     /// The members that differed in an earlier row.
     witnesses: BTreeSet<NodeId>,
     report: ScrubResponse,
@@ -177,16 +177,16 @@ struct Scrub<'a, P> {
 impl<P: ScrubPeers> Scrub<'_, P> {
     async fn run(&mut self, began: &Head) -> Result<(), Refusal> {
         let mut start = Bytes::new();
-        while self.members.len() >= self.least {
+        while self.members.len() >= self.members_min {
             let mut pinned = self.pin().await;
-            for _ in 1..ATTEMPTS {
+            for _ in 1..MARKER_ATTEMPTS {
                 if pinned.is_err() {
-                    sleep(VIEW_SPAN).await;
+                    sleep(VIEW_LIFETIME).await;
                     pinned = self.pin().await;
                 }
             }
             let (head, since) = (pinned?, Instant::now());
-            while since.elapsed() < VIEW_SPAN
+            while since.elapsed() < VIEW_LIFETIME
                 && let Some(block) = self.compare(&start, head.index).await
             {
                 self.report.rows += block.count;
@@ -205,21 +205,21 @@ impl<P: ScrubPeers> Scrub<'_, P> {
 
     /// Makes all members take a view after the same entry.
     async fn pin(&mut self) -> Result<Head, Refusal> {
-        let me = self.node.directory().node_id;
-        let (marker, propose) = self.node.marker(PATIENCE)?;
+        let own_id = self.node.directory().node_id;
+        let (marker, propose) = self.node.marker(MARKER_TIMEOUT)?;
         // This node needs the index even if it is no longer compared.
-        self.send(&self.witnesses | &[me].into(), Some(Step::Expect(marker.clone()))).await;
-        self.ask(Step::Expect(marker), LogIndex::ZERO).await;
+        self.send(&self.witnesses | &[own_id].into(), Some(Step::Expect(marker.clone()))).await;
+        self.query_members(Step::Expect(marker), LogIndex::ZERO).await;
         propose.await?;
-        let (_, view) = self.node.pinned(me).await.map_err(interrupted)?;
+        let (_, view) = self.node.pinned(own_id).await.map_err(interrupted)?;
         view.head().map_err(|error| interrupted(error.message()))
     }
 
     /// Reports and drops the members that differ in a block. Returns it if enough are left.
     async fn compare(&mut self, start: &Bytes, index: LogIndex) -> Option<ScrubStepResponse> {
-        let mut blocks = self.ask(Step::Hash(start.clone()), index).await;
+        let mut blocks = self.query_members(Step::Hash(start.clone()), index).await;
         if blocks.values().any(|block| Some(block) != blocks.values().next()) {
-            blocks = self.ask(Step::List(start.clone()), index).await;
+            blocks = self.query_members(Step::List(start.clone()), index).await;
         }
         while let found = first_difference(&blocks)
             && !found.is_empty()
@@ -234,7 +234,7 @@ impl<P: ScrubPeers> Scrub<'_, P> {
                 self.witnesses.insert(odd);
             }
         }
-        blocks.into_values().nth(self.least - 1)
+        blocks.into_values().nth(self.members_min - 1)
     }
 
     /// Without a majority for a row, members that differ in other rows vote on it too.
@@ -247,10 +247,10 @@ impl<P: ScrubPeers> Scrub<'_, P> {
             return found;
         }
         let (row, mut blocks) = (&found[0].row, Blocks::new());
-        for (id, answer) in
+        for (id, response) in
             self.send(&self.members | &self.witnesses, Some(Step::List(row.clone()))).await
         {
-            if let Ok(mut block) = answer
+            if let Ok(mut block) = response
                 && block.index == index.value()
             {
                 block.rows.retain(|listed| listed.row == row);
@@ -263,10 +263,10 @@ impl<P: ScrubPeers> Scrub<'_, P> {
     }
 
     /// The responses of the members at an index; the other members are skipped from now on.
-    async fn ask(&mut self, step: Step, index: LogIndex) -> Blocks {
+    async fn query_members(&mut self, step: Step, index: LogIndex) -> Blocks {
         let mut blocks = Blocks::new();
-        for (id, answer) in self.send(self.members.clone(), Some(step)).await {
-            let reason = match answer {
+        for (id, response) in self.send(self.members.clone(), Some(step)).await {
+            let reason = match response {
                 Ok(block) if block.index == index.value() => {
                     blocks.insert(id, block);
                     continue;
@@ -293,8 +293,8 @@ impl<P: ScrubPeers> Scrub<'_, P> {
                 if id == node.directory().node_id {
                     return (id, node.scrub_step(id, step).await);
                 }
-                let answer = timeout(2 * PATIENCE, peers.scrub_step(id, step)).await;
-                (id, answer.unwrap_or_else(|_| Err("no response in time".to_owned())))
+                let response = timeout(2 * MARKER_TIMEOUT, peers.scrub_step(id, step)).await;
+                (id, response.unwrap_or_else(|_| Err("no response in time".to_owned())))
             });
         }
         calls.join_all().await

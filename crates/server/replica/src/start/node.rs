@@ -26,13 +26,13 @@ use crate::{
     start::restore::open_state,
     threads::{
         applier::{Applier, learn_members},
-        clock_monitor::ClockWatch,
+        clock_monitor::ClockMonitor,
         disk_guard,
         driver::Driver,
         inputs::Inputs,
         log_reader,
         scrub_state::ScrubState,
-        shared::{DriverInput, IndexLimit, Shared},
+        shared::{DriverInput, IndexLimit, NodeShared},
         wal_writer::{self, WalJobs},
     },
 };
@@ -174,7 +174,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         installs: 0,
     });
     let boot = quorate_runtime::seed();
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(NodeShared {
         directory,
         data: Arc::new(data),
         metrics,
@@ -200,7 +200,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         draining: AtomicBool::new(false),
         feature_level: AtomicU32::new(machine.feature_level()),
         feature_level_max: AtomicU32::new(tuning.feature_level_max),
-        space: disk_space::Seen::default(),
+        space: disk_space::SpaceStatus::default(),
         min_free_disk: AtomicU64::new(tuning.min_free_disk),
         index: IndexLimit { max: tuning.index_memory.into(), ..IndexLimit::default() },
         faults: Arc::default(),
@@ -220,7 +220,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     shared.record_draft(machine.feature_level());
     let view = shared.view();
     if let Some(digest) = view.restored_from()? {
-        shared.directory.restore_from(digest);
+        shared.directory.set_restored_from(digest);
     }
     let (founded, registered) = learn_members(&view, &shared)?;
     shared.directory.start_with(restored.membership.voters.clone());
@@ -243,7 +243,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         log_reader,
         applier,
         disk: Disk::default(),
-        clocks: ClockWatch::default(),
+        clocks: ClockMonitor::default(),
         damaged: false,
         proposed: VecDeque::new(),
         again: Vec::new(),
@@ -258,7 +258,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         purge_due: None,
         held: Vec::new(),
     };
-    applier.notice_purge()?;
+    applier.notify_purge_due()?;
 
     #[cfg(any(test, feature = "simulated"))]
     if quorate_runtime::simulated::is_on() {
@@ -281,7 +281,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     let (writer, watched) = (Arc::clone(&shared), Arc::clone(&shared));
     let (guard, stop) = mpsc::channel();
     let (reader, reading) = (wal.reader(), Arc::clone(&shared));
-    let read = move |read| log_reader::carry_out(&reader, read, &reading);
+    let read = move |read| log_reader::execute(&reader, read, &reading);
     let threads = vec![
         thread(&shared, format!("wal-{id}"), move || wal_writer::run(wal, &wal_inputs, &writer))?,
         thread(&shared, format!("log-reader-{id}"), move || log_reads.iter().for_each(read))?,
@@ -370,7 +370,7 @@ pub fn restore(
     })
 }
 
-fn replica_config(shared: &Shared) -> ReplicaConfig {
+fn replica_config(shared: &NodeShared) -> ReplicaConfig {
     let (directory, tuning) = (&shared.directory, &shared.tuning);
     ReplicaConfig {
         raft: Config {
@@ -382,8 +382,8 @@ fn replica_config(shared: &Shared) -> ReplicaConfig {
             ..Config::default()
         },
         boot: shared.boot,
-        support: Support::held_at(tuning.feature_level_max),
-        patience: tuning.leader_patience,
+        support: Support::capped_at(tuning.feature_level_max),
+        leader_timeout: tuning.leader_wait_timeout,
         retained_log_bytes: tuning.memory_log_bytes(),
         persist_bytes: tuning.persist_bytes(),
         stored_log_bytes: Some(tuning.retained_log_bytes - tuning.memory_log_bytes()),
@@ -413,13 +413,13 @@ fn no_status() -> Status {
 
 /// Starts a thread that the node depends on: if it panics, the node stops.
 fn thread(
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeShared>,
     name: String,
     body: impl FnOnce() + Send + 'static,
 ) -> Result<JoinHandle<()>, std::io::Error> {
-    struct Guard(Arc<Shared>, String);
+    struct PanicGuard(Arc<NodeShared>, String);
 
-    impl Drop for Guard {
+    impl Drop for PanicGuard {
         fn drop(&mut self) {
             if std::thread::panicking() {
                 self.0.fail(format!("the thread {} panicked, see the log", self.1));
@@ -428,7 +428,7 @@ fn thread(
         }
     }
 
-    let guard = Guard(Arc::clone(shared), name.clone());
+    let guard = PanicGuard(Arc::clone(shared), name.clone());
     std::thread::Builder::new().name(name).spawn(move || {
         let _guard = guard;
         body();

@@ -54,7 +54,7 @@ impl<N: Local> Changes<N> {
 
     /// Sets the size of pieces, in bytes.
     #[must_use]
-    pub fn in_pieces_of(self, piece_bytes_max: usize) -> Self {
+    pub fn with_piece_bytes(self, piece_bytes_max: usize) -> Self {
         Self { piece_bytes_max, ..self }
     }
 
@@ -96,7 +96,7 @@ impl Changes {
 
 impl<N: Local> Source for Changes<N> {
     type Item = Change;
-    type Place = ChangePosition;
+    type Position = ChangePosition;
 
     const KIND: ReaderKind = ReaderKind::Changes;
 
@@ -104,12 +104,12 @@ impl<N: Local> Source for Changes<N> {
         if self.filter.keyspace == Keyspace::User { ReaderKind::Keys } else { Self::KIND }
     }
 
-    fn number(place: ChangePosition) -> u64 {
-        place.revision.value()
+    fn number(read_position: ChangePosition) -> u64 {
+        read_position.revision.value()
     }
 
-    fn splits_step(place: ChangePosition) -> bool {
-        place.splits_revision()
+    fn splits_step(read_position: ChangePosition) -> bool {
+        read_position.splits_revision()
     }
 
     fn history(&self, after: ChangePosition) -> Result<Piece<Self>, Error> {
@@ -146,14 +146,14 @@ impl<N: Local> Source for Changes<N> {
         ChangePosition::after(Revision::new(revision))
     }
 
-    fn is_behind(&self, place: ChangePosition, head: &FeedHead) -> bool {
-        place.revision < head.revision_of(self.filter.keyspace)
+    fn is_behind(&self, read_position: ChangePosition, head: &FeedHead) -> bool {
+        read_position.revision < head.revision_of(self.filter.keyspace)
     }
 }
 
-impl<S: Source<Item = Change, Place = ChangePosition>> From<ChangeList> for Piece<S> {
-    fn from(ChangeList { changes, place, more }: ChangeList) -> Self {
-        Self { items: changes, place, more }
+impl<S: Source<Item = Change, Position = ChangePosition>> From<ChangeList> for Piece<S> {
+    fn from(ChangeList { changes, place: read_position, more }: ChangeList) -> Self {
+        Self { items: changes, read_position, more }
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{
     FeedHead, Handle,
     streaming::{
         queue::READ_BYTES,
-        steps::{CursorCore, Piece, Source, Step, Update},
+        steps::{CursorCore, CursorStep, Piece, Source, Update},
     },
     to_refusal,
 };
@@ -29,10 +29,10 @@ use quorate_proto::{
 use quorate_state_machine::Error;
 
 /// The most readers of history in this process at the same time. Each uses a thread.
-static CATCH_UPS: Semaphore = Semaphore::const_new(16);
+static CATCH_UP_PERMITS: Semaphore = Semaphore::const_new(16);
 
 /// How long a reader may skip positions before its progress is reported.
-const PROGRESS_PAUSE: Duration = Duration::from_millis(100);
+const PROGRESS_DELAY: Duration = Duration::from_millis(100);
 
 /// The position of a reader in a source.
 pub struct Cursor<S: Source> {
@@ -58,14 +58,14 @@ type Confirming = Pin<Box<dyn Future<Output = FeedHead> + Send>>;
 impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// Starts after a position, in history. The first update that reaches the live end reports it.
     #[must_use]
-    pub fn catching_up(source: S, head: watch::Receiver<FeedHead>, after: S::Place) -> Self {
+    pub fn catching_up(source: S, head: watch::Receiver<FeedHead>, after: S::Position) -> Self {
         let core = CursorCore::catching_up(source, &head.borrow(), after);
         Self::new(core, head)
     }
 
     /// Starts after a position that the reader already knows to be the live end.
     #[must_use]
-    pub fn caught_up(source: S, head: watch::Receiver<FeedHead>, after: S::Place) -> Self {
+    pub fn caught_up(source: S, head: watch::Receiver<FeedHead>, after: S::Position) -> Self {
         let core = CursorCore::caught_up(source, &head.borrow(), after);
         Self::new(core, head)
     }
@@ -103,14 +103,15 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// Includes the reader's position in the node's metrics.
     #[must_use]
     pub fn measured(mut self, metrics: &Metrics) -> Self {
-        self.reader = Some(metrics.reader(self.core.source().kind(), S::number(self.core.place())));
+        self.reader =
+            Some(metrics.reader(self.core.source().kind(), S::number(self.core.read_position())));
         self
     }
 
     /// Everything up to this position was delivered or is not selected by the reader.
     #[must_use]
-    pub const fn place(&self) -> S::Place {
-        self.core.place()
+    pub const fn read_position(&self) -> S::Position {
+        self.core.read_position()
     }
 
     /// Whether the cursor has read everything that this node has applied.
@@ -125,32 +126,35 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// If history is no longer kept, the state cannot be read, or the node has stopped.
     pub async fn next(&mut self) -> Result<Update<S>, Refusal> {
         loop {
-            self.core.skip_quiet();
+            self.core.skip_unmatched();
             let head = *self.head.borrow_and_update();
             let source = self.core.source();
             if self.core.is_live()
                 && source.live_reads_state()
-                && source.is_behind(self.core.place(), &head)
+                && source.is_behind(self.core.read_position(), &head)
             {
-                self.take_memory().await;
+                self.acquire_memory().await;
             }
             let step = self.core.step(&head);
             let found = self.find_live_end(head).await;
             self.report_position();
-            let owed = self.demand.as_mut().map(|demand| *demand.borrow_and_update());
-            let owed = owed.filter(|number| self.core.owes(*number));
-            let has_reached = owed.is_some_and(|number| number <= S::number(self.core.place()));
+            let report_pending = self.demand.as_mut().map(|demand| *demand.borrow_and_update());
+            let report_pending = report_pending.filter(|number| self.core.needs_report(*number));
+            let has_reached =
+                report_pending.is_some_and(|number| number <= S::number(self.core.read_position()));
             match step {
-                Step::Deliver(update) => return Ok(update),
-                Step::Wait if found => {}
-                Step::Wait if has_reached || self.is_report_due() => return Ok(self.core.report()),
-                Step::Wait => {
+                CursorStep::Deliver(update) => return Ok(update),
+                CursorStep::Wait if found => {}
+                CursorStep::Wait if has_reached || self.is_report_due() => {
+                    return Ok(self.core.report());
+                }
+                CursorStep::Wait => {
                     // Nothing was read, and the wait may be long.
                     self.held = None;
-                    self.wait(owed.is_some()).await?;
+                    self.wait(report_pending.is_some()).await?;
                 }
-                Step::ReadHistory(after) => {
-                    self.take_memory().await;
+                CursorStep::ReadHistory(after) => {
+                    self.acquire_memory().await;
                     let piece = read_history(self.core.source().clone(), after).await?;
                     self.find_live_end(head).await;
                     let update = self.core.take_history(piece);
@@ -164,17 +168,17 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     }
 
     /// Brings the position up to date after a call of [`Cursor::next`] was dropped.
-    pub(super) fn skip_quiet(&mut self) {
-        self.core.skip_quiet();
+    pub(super) fn skip_unmatched(&mut self) {
+        self.core.skip_unmatched();
         self.report_position();
     }
 
     /// Waits for the memory for one update that is read from the state.
-    async fn take_memory(&mut self) {
+    async fn acquire_memory(&mut self) {
         if let (None, Some(memory)) = (&self.held, &self.memory) {
             // A reader that merges cursors takes nothing from the others until this revision is
             // complete, so they would never release their memory.
-            let is_awaited = self.demand.is_some() && S::splits_step(self.core.place());
+            let is_awaited = self.demand.is_some() && S::splits_step(self.core.read_position());
             let held =
                 if is_awaited { memory.count(READ_BYTES) } else { memory.wait(READ_BYTES).await };
             self.held = Some(held);
@@ -183,7 +187,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
 
     fn report_position(&self) {
         if let Some(reader) = &self.reader {
-            reader.at(S::number(self.core.place()));
+            reader.at(S::number(self.core.read_position()));
         }
     }
 
@@ -194,7 +198,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
             return false;
         }
         let now = Instant::now();
-        let is_due = *self.report_at.get_or_insert(now + PROGRESS_PAUSE) <= now;
+        let is_due = *self.report_at.get_or_insert(now + PROGRESS_DELAY) <= now;
         if is_due {
             self.report_at = None;
         }
@@ -204,7 +208,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// Waits until the feed or the demand has changed, the live end is known, or a report is due. A
     /// cursor with a pending report does not sleep, because any batch may reach the demanded
     /// position.
-    async fn wait(&mut self, owes: bool) -> Result<(), Refusal> {
+    async fn wait(&mut self, needs_report: bool) -> Result<(), Refusal> {
         let report_at = self.report_at;
         let report = async {
             match report_at {
@@ -225,7 +229,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
             }
         };
         let changed = async {
-            let Some(sleeper) = self.core.sleeper().filter(|_| !owes) else {
+            let Some(sleeper) = self.core.sleeper().filter(|_| !needs_report) else {
                 return self.head.changed().await;
             };
             // A reader that sleeps does not lag.
@@ -259,15 +263,15 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
             let node = node.clone();
             Box::pin(async move { node.confirmed_head().await })
         });
-        let answer = poll_fn(|context| Poll::Ready(confirming.as_mut().poll(context))).await;
-        let Poll::Ready(head) = answer else { return false };
+        let response = poll_fn(|context| Poll::Ready(confirming.as_mut().poll(context))).await;
+        let Poll::Ready(head) = response else { return false };
         self.confirming = None;
         self.core.confirm(head);
         true
     }
 }
 
-async fn read_history<S>(source: S, after: S::Place) -> Result<Piece<S>, Refusal>
+async fn read_history<S>(source: S, after: S::Position) -> Result<Piece<S>, Refusal>
 where
     S: Source + Send + Sync + 'static,
 {
@@ -282,7 +286,7 @@ where
 pub async fn catch_up<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Refusal> {
-    let permit = CATCH_UPS.acquire().await.expect("the semaphore is never closed");
+    let permit = CATCH_UP_PERMITS.acquire().await.expect("the semaphore is never closed");
     let read = move || {
         let found = read();
         // The permit is released only now, because the thread continues to read after its reader

@@ -119,8 +119,8 @@ impl<N: Local> Events<N> {
         let page = view.stored_page(&self.selection(), from, HISTORY_EVENTS_MAX, HISTORY_BYTES)?;
         let position = page.position.max(after.position);
         let is_reached = page.through <= bounds.last && (!page.more || !page.events.is_empty());
-        let place = EventPlace { position, version: page.through, is_reached, ..after };
-        Ok(self.piece(view, page.events, place, page.more)?)
+        let read_position = EventPlace { position, version: page.through, is_reached, ..after };
+        Ok(self.piece(view, page.events, read_position, page.more)?)
     }
 
     /// Whether the stream's first event has a version that the reader had passed before its append.
@@ -136,8 +136,8 @@ impl<N: Local> Events<N> {
     fn read_all(&self, view: &View, after: EventPlace) -> Result<Piece<Self>, StoreError> {
         let from = after.position.value() + 1;
         let page = view.stored_page(&self.selection(), from, HISTORY_EVENTS_MAX, HISTORY_BYTES)?;
-        let place = EventPlace { position: Position::new(page.through), ..after };
-        self.piece(view, page.events, place, page.more)
+        let read_position = EventPlace { position: Position::new(page.through), ..after };
+        self.piece(view, page.events, read_position, page.more)
     }
 
     /// If `more` is false, everything up to the view's head was delivered or skipped.
@@ -145,24 +145,24 @@ impl<N: Local> Events<N> {
         &self,
         view: &View,
         items: Vec<StoredEvent>,
-        mut place: EventPlace,
+        mut read_position: EventPlace,
         more: bool,
     ) -> Result<Piece<Self>, StoreError> {
         if !more {
-            place.position = place.position.max(view.head()?.position);
+            read_position.position = read_position.position.max(view.head()?.position);
         }
-        Ok(Piece { items, place, more })
+        Ok(Piece { items, read_position, more })
     }
 }
 
 impl<N: Local> Source for Events<N> {
     type Item = StoredEvent;
-    type Place = EventPlace;
+    type Position = EventPlace;
 
     const KIND: ReaderKind = ReaderKind::Events;
 
-    fn number(place: EventPlace) -> u64 {
-        place.position.value()
+    fn number(read_position: EventPlace) -> u64 {
+        read_position.position.value()
     }
 
     fn history(&self, after: EventPlace) -> Result<Piece<Self>, Error> {
@@ -175,8 +175,9 @@ impl<N: Local> Source for Events<N> {
 
     fn live(&self, after: EventPlace) -> Option<Piece<Self>> {
         let batches = self.node.feed().after_position(after.position, LIVE_BATCHES_MAX)?;
-        let (items, place, more) = gather(&batches, &self.selection(), after, LIVE_BYTES_MAX)?;
-        Some(Piece { items, place, more })
+        let (items, read_position, more) =
+            gather(&batches, &self.selection(), after, LIVE_BYTES_MAX)?;
+        Some(Piece { items, read_position, more })
     }
 
     fn sleep(&self, after: EventPlace) -> Option<Sleeper> {
@@ -187,12 +188,12 @@ impl<N: Local> Source for Events<N> {
         self.node.feed().sleep(Topic::Events, &streams, after.position.value())
     }
 
-    fn skip(place: EventPlace, position: u64) -> EventPlace {
-        EventPlace { position: Position::new(position), ..place }
+    fn skip(read_position: EventPlace, position: u64) -> EventPlace {
+        EventPlace { position: Position::new(position), ..read_position }
     }
 
-    fn is_behind(&self, place: EventPlace, head: &FeedHead) -> bool {
-        place.position < head.position
+    fn is_behind(&self, read_position: EventPlace, head: &FeedHead) -> bool {
+        read_position.position < head.position
     }
 
     fn reports_progress(&self) -> bool {
@@ -209,7 +210,7 @@ fn gather(
     bytes_max: usize,
 ) -> Option<(Vec<StoredEvent>, EventPlace, bool)> {
     let mut items = Vec::new();
-    let (mut place, mut bytes) = (after, 0);
+    let (mut read_position, mut bytes) = (after, 0);
     let (is_all, passed) = (of.stream.is_empty(), after.position.value());
     let is_wanted = |block: &&Block| {
         *block.positions().end() > passed && (is_all || block.stream() == of.stream)
@@ -219,8 +220,8 @@ fn gather(
             if event.position <= passed {
                 continue;
             }
-            if !is_all && event.version <= place.version {
-                if place.is_reached {
+            if !is_all && event.version <= read_position.version {
+                if read_position.is_reached {
                     return None;
                 }
                 continue;
@@ -228,19 +229,19 @@ fn gather(
             let is_selected = event.is_selected(of.filters);
             bytes += if is_selected { event.size() } else { 0 };
             if is_selected && bytes > bytes_max && !items.is_empty() {
-                place.position = Position::new(event.position).previous();
-                return Some((items, place, true));
+                read_position.position = Position::new(event.position).previous();
+                return Some((items, read_position, true));
             }
             if !is_all {
-                (place.version, place.is_reached) = (event.version, true);
+                (read_position.version, read_position.is_reached) = (event.version, true);
             }
             if is_selected {
                 items.push(event);
             }
         }
-        place.position = place.position.max(batch.position);
+        read_position.position = read_position.position.max(batch.position);
     }
-    Some((items, place, false))
+    Some((items, read_position, false))
 }
 
 #[cfg(test)]
@@ -278,8 +279,9 @@ mod tests {
     ) -> (Vec<u64>, u64, bool) {
         let after = EventPlace { position: Position::new(position), version, ..Default::default() };
         let of = Selection { stream, ..Selection::default() };
-        let (items, place, more) = gather(&batches(), &of, after, bytes_max).expect("no erasure");
-        (items.iter().map(|event| event.position).collect(), place.position.value(), more)
+        let (items, read_position, more) =
+            gather(&batches(), &of, after, bytes_max).expect("no erasure");
+        (items.iter().map(|event| event.position).collect(), read_position.position.value(), more)
     }
 
     #[test]
@@ -310,10 +312,11 @@ mod tests {
         for bytes_max in [0, 150, 250, 350] {
             let (mut after, mut seen) = (EventPlace::default(), Vec::new());
             loop {
-                let (items, place, more) = gather(&batches(), &of, after, bytes_max).unwrap();
+                let (items, read_position, more) =
+                    gather(&batches(), &of, after, bytes_max).unwrap();
                 assert!(!items.is_empty() || !more);
                 seen.extend(items.iter().map(|event| event.version));
-                after = place;
+                after = read_position;
                 if !more {
                     break;
                 }

@@ -20,6 +20,6 @@ pub use cursor::{Cursor, catch_up};
 pub use events::{EventPlace, Events};
 pub use opening::follow_rows;
 pub use queue::{Queue, Slot};
-pub use steps::{CursorCore, Local, Piece, Source, Step, Update};
-pub use subscription::{Delivered, Subscription, SubscriptionPlace};
+pub use steps::{CursorCore, CursorStep, Local, Piece, Source, Update};
+pub use subscription::{Delivered, Subscription, SubscriptionPosition};
 pub use updates::{Guard, StreamScope, Updates, follow, updates};

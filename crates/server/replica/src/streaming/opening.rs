@@ -39,7 +39,7 @@ pub fn follow_rows<R: Send + 'static>(
             if !list.rows.is_empty() {
                 slot.send(respond(Update {
                     items: list.rows,
-                    place: ChangePosition::default(),
+                    read_position: ChangePosition::default(),
                     caught_up: false,
                     fell_behind: false,
                     fragment: false,

@@ -10,7 +10,7 @@ impl<N: Local> From<Update<Changes<N>>> for WatchResponse {
     fn from(update: Update<Changes<N>>) -> Self {
         Self {
             events: update.items.into_iter().map(KvEvent::from).collect(),
-            revision: update.place.whole().value(),
+            revision: update.read_position.whole().value(),
             caught_up: update.caught_up,
             fell_behind: update.fell_behind,
             fragment: update.fragment,
@@ -38,7 +38,7 @@ mod tests {
         };
         Update {
             items: vec![change],
-            place: ChangePosition {
+            read_position: ChangePosition {
                 revision: Revision::new(if changes > 0 { 5 } else { 6 }),
                 changes,
             },

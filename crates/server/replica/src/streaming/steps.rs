@@ -38,7 +38,7 @@ pub trait Source: Clone {
     /// The delivered items.
     type Item: Send + 'static;
     /// The position of a reader: everything up to it was delivered.
-    type Place: Copy + PartialEq + fmt::Debug + Send + Sync + 'static;
+    type Position: Copy + PartialEq + fmt::Debug + Send + Sync + 'static;
 
     /// The unit of positions, for metrics of how far readers are behind.
     const KIND: ReaderKind;
@@ -49,15 +49,15 @@ pub trait Source: Clone {
     }
 
     /// A position as a number in that unit.
-    fn number(place: Self::Place) -> u64;
+    fn number(read_position: Self::Position) -> u64;
 
     /// Whether a position is within a revision, so that more of the revision follows.
-    fn splits_step(_place: Self::Place) -> bool {
+    fn splits_step(_read_position: Self::Position) -> bool {
         false
     }
 
     /// Whether the feed's head is after a position.
-    fn is_behind(&self, place: Self::Place, head: &FeedHead) -> bool;
+    fn is_behind(&self, read_position: Self::Position, head: &FeedHead) -> bool;
 
     /// The next piece of history after a position, read from the state. This may take long. The
     /// position of the piece is never before `after`.
@@ -65,7 +65,7 @@ pub trait Source: Clone {
     /// # Errors
     /// If the state cannot be read, or the refusal for history that is no longer
     /// kept.
-    fn history(&self, after: Self::Place) -> Result<Piece<Self>, Error>;
+    fn history(&self, after: Self::Position) -> Result<Piece<Self>, Error>;
 
     /// Whether to report the position periodically while nothing is delivered, so that a reader
     /// that reconnects does not scan the same history again.
@@ -79,17 +79,17 @@ pub trait Source: Clone {
     }
 
     /// The next piece from the feed; `None` if the feed has moved on past `after`.
-    fn live(&self, after: Self::Place) -> Option<Piece<Self>>;
+    fn live(&self, after: Self::Position) -> Option<Piece<Self>>;
 
     /// Asks the feed to wake the reader at the first item after a position. With `None`, the reader
     /// reads every batch.
-    fn sleep(&self, _after: Self::Place) -> Option<Sleeper> {
+    fn sleep(&self, _after: Self::Position) -> Option<Sleeper> {
         None
     }
 
     /// The position at a later number, if no item lies in between. Only for sources that sleep.
-    fn skip(place: Self::Place, _number: u64) -> Self::Place {
-        place
+    fn skip(read_position: Self::Position, _number: u64) -> Self::Position {
+        read_position
     }
 }
 
@@ -98,7 +98,7 @@ pub struct Piece<S: Source> {
     /// The items in order.
     pub items: Vec<S::Item>,
     /// The position after them.
-    pub place: S::Place,
+    pub read_position: S::Position,
     /// Whether there were more items than fit.
     pub more: bool,
 }
@@ -108,7 +108,7 @@ pub struct Update<S: Source> {
     /// The items in order; empty if the update is only a notice.
     pub items: Vec<S::Item>,
     /// Everything up to this position was delivered.
-    pub place: S::Place,
+    pub read_position: S::Position,
     /// Whether this update reaches the live end: everything was delivered that was committed when
     /// the reader began to catch up, as a quorum confirmed.
     pub caught_up: bool,
@@ -120,9 +120,9 @@ pub struct Update<S: Source> {
 }
 
 /// The next step of a reader.
-pub enum Step<S: Source> {
+pub enum CursorStep<S: Source> {
     /// Read the source's history after the position, and pass it to [`CursorCore::take_history`].
-    ReadHistory(S::Place),
+    ReadHistory(S::Position),
     /// Deliver this update.
     Deliver(Update<S>),
     /// Wait until the core's sleeper is woken, or without one until the feed's head changes.
@@ -133,7 +133,7 @@ pub enum Step<S: Source> {
 pub struct CursorCore<S: Source> {
     source: S,
     installs: u64,
-    place: S::Place,
+    read_position: S::Position,
     /// Whether the reader reads the feed instead of history.
     live: bool,
     /// Whether the reader was notified that it is at the live end.
@@ -150,11 +150,11 @@ pub struct CursorCore<S: Source> {
 impl<S: Source> CursorCore<S> {
     /// Starts after a position, in history. The first update that reaches the live end reports it.
     #[must_use]
-    pub fn catching_up(source: S, head: &FeedHead, after: S::Place) -> Self {
+    pub fn catching_up(source: S, head: &FeedHead, after: S::Position) -> Self {
         Self {
             source,
             installs: head.installs,
-            place: after,
+            read_position: after,
             live: false,
             notified: false,
             confirmed: None,
@@ -166,7 +166,7 @@ impl<S: Source> CursorCore<S> {
 
     /// Starts after a position that the reader already knows to be the live end.
     #[must_use]
-    pub fn caught_up(source: S, head: &FeedHead, after: S::Place) -> Self {
+    pub fn caught_up(source: S, head: &FeedHead, after: S::Position) -> Self {
         Self { live: true, notified: true, ..Self::catching_up(source, head, after) }
     }
 
@@ -192,8 +192,8 @@ impl<S: Source> CursorCore<S> {
 
     /// Everything up to this position was delivered or is not selected by the reader.
     #[must_use]
-    pub const fn place(&self) -> S::Place {
-        self.place
+    pub const fn read_position(&self) -> S::Position {
+        self.read_position
     }
 
     /// Whether the reader has read everything that this node has applied.
@@ -207,12 +207,13 @@ impl<S: Source> CursorCore<S> {
     }
 
     /// Moves past the batches that did not wake the reader.
-    pub(super) fn skip_quiet(&mut self) {
-        let Some((through, is_woken)) = self.sleeper.as_ref().map(Sleeper::quiet_through) else {
+    pub(super) fn skip_unmatched(&mut self) {
+        let Some((through, is_woken)) = self.sleeper.as_ref().map(Sleeper::unmatched_through)
+        else {
             return;
         };
-        if through > S::number(self.place) {
-            self.place = S::skip(self.place, through);
+        if through > S::number(self.read_position) {
+            self.read_position = S::skip(self.read_position, through);
         }
         if is_woken {
             self.sleeper = None;
@@ -220,44 +221,44 @@ impl<S: Source> CursorCore<S> {
     }
 
     /// The next step if the feed is at `head`.
-    pub fn step(&mut self, head: &FeedHead) -> Step<S> {
-        self.skip_quiet();
+    pub fn step(&mut self, head: &FeedHead) -> CursorStep<S> {
+        self.skip_unmatched();
         if head.installs != self.installs {
             self.installs = head.installs;
             self.fall_behind();
         }
-        while self.live && self.source.is_behind(self.place, head) {
-            let Some(piece) = self.source.live(self.place) else {
+        while self.live && self.source.is_behind(self.read_position, head) {
+            let Some(piece) = self.source.live(self.read_position) else {
                 self.fall_behind();
                 break;
             };
-            let moved = piece.place != self.place;
-            self.place = piece.place;
+            let moved = piece.read_position != self.read_position;
+            self.read_position = piece.read_position;
             if !piece.items.is_empty() || self.progressed() {
-                return Step::Deliver(self.update(piece.items));
+                return CursorStep::Deliver(self.update(piece.items));
             }
             if !moved {
                 // The head is published before the ring contains the batch; another notification
                 // follows.
-                return Step::Wait;
+                return CursorStep::Wait;
             }
         }
         if !self.live {
-            return Step::ReadHistory(self.place);
+            return CursorStep::ReadHistory(self.read_position);
         }
         if self.reaches_live_end() {
-            return Step::Deliver(self.update(Vec::new()));
+            return CursorStep::Deliver(self.update(Vec::new()));
         }
         if self.notified && self.sleeper.is_none() {
-            self.sleeper = self.source.sleep(self.place);
+            self.sleeper = self.source.sleep(self.read_position);
         }
-        Step::Wait
+        CursorStep::Wait
     }
 
-    /// Handles the piece of history that [`Step::ReadHistory`] requested. `None` if it contains
+    /// Handles the piece of history that [`CursorStep::ReadHistory`] requested. `None` if it contains
     /// nothing to deliver: continue with the next step.
     pub fn take_history(&mut self, piece: Piece<S>) -> Option<Update<S>> {
-        self.place = piece.place;
+        self.read_position = piece.read_position;
         self.live = !piece.more;
         let reports = self.reaches_live_end() || !piece.items.is_empty() || self.progressed();
         reports.then(|| self.update(piece.items))
@@ -271,9 +272,9 @@ impl<S: Source> CursorCore<S> {
     pub fn poll(&mut self, head: &FeedHead) -> Result<Option<Update<S>>, Error> {
         loop {
             match self.step(head) {
-                Step::Deliver(update) => return Ok(Some(update)),
-                Step::Wait => return Ok(None),
-                Step::ReadHistory(after) => {
+                CursorStep::Deliver(update) => return Ok(Some(update)),
+                CursorStep::Wait => return Ok(None),
+                CursorStep::ReadHistory(after) => {
                     let piece = self.source.history(after)?;
                     if let Some(update) = self.take_history(piece) {
                         return Ok(Some(update));
@@ -286,11 +287,11 @@ impl<S: Source> CursorCore<S> {
     /// Whether the reader has passed positions that no update has reported.
     #[must_use]
     pub fn has_unreported(&self) -> bool {
-        self.live && self.source.reports_progress() && S::number(self.place) > self.reported
+        self.live && self.source.reports_progress() && S::number(self.read_position) > self.reported
     }
 
     /// Whether no update has reported a position at or after this number.
-    pub(super) const fn owes(&self, number: u64) -> bool {
+    pub(super) const fn needs_report(&self, number: u64) -> bool {
         self.reported < number
     }
 
@@ -303,24 +304,24 @@ impl<S: Source> CursorCore<S> {
         let caught_up = self.reaches_live_end();
         self.notified |= caught_up;
         let fell_behind = mem::take(&mut self.fell_behind);
-        self.reported = S::number(self.place);
-        let fragment = S::splits_step(self.place);
-        Update { items, place: self.place, caught_up, fell_behind, fragment }
+        self.reported = S::number(self.read_position);
+        let fragment = S::splits_step(self.read_position);
+        Update { items, read_position: self.read_position, caught_up, fell_behind, fragment }
     }
 
     /// Whether the reader has skipped enough positions since the last update to report its
     /// progress.
     fn progressed(&self) -> bool {
         self.source.reports_progress()
-            && S::number(self.place).saturating_sub(self.reported) >= PROGRESS_INTERVAL
+            && S::number(self.read_position).saturating_sub(self.reported) >= PROGRESS_INTERVAL
     }
 
     /// Whether the reader is at the live end and was not notified of it.
     fn reaches_live_end(&self) -> bool {
-        let passed = |head: &FeedHead| !self.source.is_behind(self.place, head);
+        let passed = |head: &FeedHead| !self.source.is_behind(self.read_position, head);
         let confirmed = self.confirmed.as_ref().is_some_and(passed);
         plant!(CaughtUpWithoutQuorum => let confirmed = true);
-        self.live && !self.notified && confirmed && !S::splits_step(self.place)
+        self.live && !self.notified && confirmed && !S::splits_step(self.read_position)
     }
 
     fn fall_behind(&mut self) {
@@ -337,7 +338,7 @@ impl<S: Source<Item: fmt::Debug>> fmt::Debug for Piece<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Piece")
             .field("items", &self.items)
-            .field("place", &self.place)
+            .field("place", &self.read_position)
             .field("more", &self.more)
             .finish()
     }
@@ -347,7 +348,7 @@ impl<S: Source<Item: fmt::Debug>> fmt::Debug for Update<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Update")
             .field("items", &self.items)
-            .field("place", &self.place)
+            .field("place", &self.read_position)
             .field("caught_up", &self.caught_up)
             .field("fell_behind", &self.fell_behind)
             .field("fragment", &self.fragment)
@@ -355,7 +356,7 @@ impl<S: Source<Item: fmt::Debug>> fmt::Debug for Update<S> {
     }
 }
 
-impl<S: Source<Item: fmt::Debug>> fmt::Debug for Step<S> {
+impl<S: Source<Item: fmt::Debug>> fmt::Debug for CursorStep<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ReadHistory(after) => f.debug_tuple("ReadHistory").field(after).finish(),
@@ -368,7 +369,7 @@ impl<S: Source<Item: fmt::Debug>> fmt::Debug for Step<S> {
 impl<S: Source> fmt::Debug for CursorCore<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CursorCore")
-            .field("place", &self.place)
+            .field("place", &self.read_position)
             .field("live", &self.live)
             .finish_non_exhaustive()
     }

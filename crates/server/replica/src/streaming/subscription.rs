@@ -25,7 +25,7 @@ pub struct Subscription<N = Handle>(Events<N>);
 
 /// The position of a subscriber.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SubscriptionPlace {
+pub struct SubscriptionPosition {
     /// Its position among the events.
     pub events: EventPlace,
     /// The number of the next notice; 0 if the subscriber wants none.
@@ -44,7 +44,7 @@ pub struct Delivered {
 impl Subscription {
     /// A cursor that starts after a position. If `is_live`, the reader knows that to be the live end.
     #[must_use]
-    pub fn cursor(events: Events, after: SubscriptionPlace, is_live: bool) -> Cursor<Self> {
+    pub fn cursor(events: Events, after: SubscriptionPosition, is_live: bool) -> Cursor<Self> {
         let node = events.node().clone();
         let start = if is_live { CursorCore::caught_up } else { CursorCore::catching_up };
         Cursor::of(start(Self(events), &node.feed().head(), after), &node)
@@ -60,13 +60,13 @@ impl<N: Local> Subscription<N> {
     /// Joins a piece of events with the notices that were read after it.
     fn join(
         &self,
-        after: SubscriptionPlace,
+        after: SubscriptionPosition,
         piece: Piece<Events<N>>,
         read: Vec<Deletion>,
     ) -> Piece<Self> {
-        let Piece { items: mut events, mut place, mut more } = piece;
+        let Piece { items: mut events, mut read_position, mut more } = piece;
         let of = self.0.selection();
-        let mut end = place.position.value();
+        let mut end = read_position.position.value();
         if let Some(last) = read.last().filter(|_| read.len() as u64 == NOTICES_MAX) {
             // Unread notices may precede the later events.
             more |= last.position <= end;
@@ -87,20 +87,24 @@ impl<N: Local> Subscription<N> {
             }
             notices.push(notice);
         }
-        if end < place.position.value() {
+        if end < read_position.position.value() {
             let kept = events.partition_point(|event| event.position <= end);
             if let Some(first) = events.get(kept).filter(|_| !of.stream.is_empty()) {
-                place.version = first.version - 1;
+                read_position.version = first.version - 1;
             }
             events.truncate(kept);
             // The event with that version may have a later position now.
-            place.is_reached = false;
-            place.position = Position::new(end).max(after.events.position);
+            read_position.is_reached = false;
+            read_position.position = Position::new(end).max(after.events.position);
             more = true;
         }
         let is_empty = events.is_empty() && notices.is_empty();
         let items = if is_empty { Vec::new() } else { vec![Delivered { events, notices }] };
-        Piece { items, place: SubscriptionPlace { events: place, next_notice }, more }
+        Piece {
+            items,
+            read_position: SubscriptionPosition { events: read_position, next_notice },
+            more,
+        }
     }
 }
 
@@ -119,20 +123,20 @@ fn selected(of: &Selection<'_>, notice: Deletion) -> Option<Deletion> {
 
 impl<N: Local> Source for Subscription<N> {
     type Item = Delivered;
-    type Place = SubscriptionPlace;
+    type Position = SubscriptionPosition;
 
     const KIND: ReaderKind = ReaderKind::Events;
 
-    fn number(place: SubscriptionPlace) -> u64 {
-        place.events.position.value()
+    fn number(read_position: SubscriptionPosition) -> u64 {
+        read_position.events.position.value()
     }
 
-    fn history(&self, after: SubscriptionPlace) -> Result<Piece<Self>, Error> {
+    fn history(&self, after: SubscriptionPosition) -> Result<Piece<Self>, Error> {
         let piece = self.0.history(after.events)?;
         Ok(self.join(after, piece, self.notices(after.next_notice)?))
     }
 
-    fn live(&self, after: SubscriptionPlace) -> Option<Piece<Self>> {
+    fn live(&self, after: SubscriptionPosition) -> Option<Piece<Self>> {
         let piece = self.0.live(after.events)?;
         // History reports a failure, and whether an erased name was that of this reader's stream.
         let read = self.notices(after.next_notice).ok()?;
@@ -141,16 +145,20 @@ impl<N: Local> Source for Subscription<N> {
     }
 
     /// A reader of notices does not sleep: it has to pass those of other streams while they are kept.
-    fn sleep(&self, after: SubscriptionPlace) -> Option<Sleeper> {
+    fn sleep(&self, after: SubscriptionPosition) -> Option<Sleeper> {
         if after.next_notice == 0 { self.0.sleep(after.events) } else { None }
     }
 
-    fn skip(place: SubscriptionPlace, position: u64) -> SubscriptionPlace {
-        SubscriptionPlace { events: Events::<N>::skip(place.events, position), ..place }
+    fn skip(read_position: SubscriptionPosition, position: u64) -> SubscriptionPosition {
+        SubscriptionPosition {
+            events: Events::<N>::skip(read_position.events, position),
+            ..read_position
+        }
     }
 
-    fn is_behind(&self, place: SubscriptionPlace, head: &FeedHead) -> bool {
-        self.0.is_behind(place.events, head) || (1..=head.notices).contains(&place.next_notice)
+    fn is_behind(&self, read_position: SubscriptionPosition, head: &FeedHead) -> bool {
+        self.0.is_behind(read_position.events, head)
+            || (1..=head.notices).contains(&read_position.next_notice)
     }
 
     fn reports_progress(&self) -> bool {

@@ -157,7 +157,7 @@ async fn deliver_paced<S: Source + Send + Sync + 'static, R: Send>(
 ) -> Result<(), Refusal> {
     let mut progress = interval_at(Instant::now() + pace, pace);
     progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut reported = cursor.place();
+    let mut reported = cursor.read_position();
     cursor.memory.clone_from(&queue.memory);
     loop {
         let Ok(mut slot) = queue.reserve().await else { return Ok(()) };
@@ -166,12 +166,12 @@ async fn deliver_paced<S: Source + Send + Sync + 'static, R: Send>(
             tokio::select! {
                 update = cursor.next() => break update?,
                 _ = progress.tick(), if live => {
-                    cursor.skip_quiet();
-                    let place = cursor.place();
-                    if cursor.is_live() && place != reported {
+                    cursor.skip_unmatched();
+                    let read_position = cursor.read_position();
+                    if cursor.is_live() && read_position != reported {
                         break Update {
                             items: Vec::new(),
-                            place,
+                            read_position,
                             caught_up: false,
                             fell_behind: false,
                             fragment: false,
@@ -180,7 +180,7 @@ async fn deliver_paced<S: Source + Send + Sync + 'static, R: Send>(
                 }
             }
         };
-        reported = update.place;
+        reported = update.read_position;
         if update.fell_behind {
             metrics.record_fell_behind();
         }

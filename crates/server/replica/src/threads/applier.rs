@@ -8,11 +8,11 @@ use tokio::sync::oneshot;
 
 use crate::{
     SnapshotSource, Transport,
-    calls::pending::{Marks, Settled},
+    calls::pending::{CallResult, StageTimes},
     replica::Event,
     threads::{
         complete::{Callers, Learned, complete, feed_head, learn},
-        shared::{ApplierJob, NewState, Prepared, Shared},
+        shared::{ApplierJob, NewState, NodeShared, Prepared},
     },
 };
 use quorate_proto::command::v1::Outcome;
@@ -31,7 +31,7 @@ const ENTRIES_PER_BATCH: usize = 1_024;
 pub(crate) struct Applier {
     pub(crate) machine: Machine,
     pub(crate) config: MachineConfig,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<NodeShared>,
     pub(crate) transport: Arc<dyn Transport>,
     /// The last [`Event::PurgeDue`].
     pub(crate) purge_due: Option<u64>,
@@ -45,7 +45,7 @@ impl Applier {
     pub(crate) fn run(mut self, jobs: &Receiver<ApplierJob>) {
         let mut next = jobs.recv().ok();
         while let Some(job) = next.take() {
-            if !self.carry_out(job, jobs, &mut next) {
+            if !self.execute(job, jobs, &mut next) {
                 return;
             }
             if next.is_none() {
@@ -56,7 +56,7 @@ impl Applier {
 
     /// Handles a job, together with following jobs of the same kind; `next` is then the first job
     /// of another kind. `false` ends the thread.
-    pub(crate) fn carry_out(
+    pub(crate) fn execute(
         &mut self,
         job: ApplierJob,
         jobs: &Receiver<ApplierJob>,
@@ -130,22 +130,23 @@ impl Applier {
         let settled = self.shared.clock.now();
         self.shared.scrub.applied(settled, entries, &self.machine);
         self.shared.metrics.record_applied(entries.len(), settled.since(committed));
-        let marks = Marks { committed, settled, ..Marks::default() };
+        let marks = StageTimes { committed, settled, ..StageTimes::default() };
         let members = applied.members_changed || applied.head.membership != before.membership;
-        let (me, boot) = (self.shared.directory.node_id, self.shared.boot);
-        let mut callers = Waiting { shared: &self.shared, marks };
-        let mut report = complete(applied, &before, &self.shared.feed, (me, boot), &mut callers);
+        let (own_id, boot) = (self.shared.directory.node_id, self.shared.boot);
+        let mut callers = PendingCallers { shared: &self.shared, marks };
+        let mut report =
+            complete(applied, &before, &self.shared.feed, (own_id, boot), &mut callers);
         if members {
             (report.founded, report.registered) = self.learn_members()?;
             report.roster = Some(self.shared.directory.roster());
         }
         self.shared.send(Event::Applied(report));
-        self.notice_purge()?;
+        self.notify_purge_due()?;
         Ok(rest)
     }
 
     /// Notifies the replica if the state requires from this member another purge.
-    pub(crate) fn notice_purge(&mut self) -> Result<(), StoreError> {
+    pub(crate) fn notify_purge_due(&mut self) -> Result<(), StoreError> {
         let view = View::new(self.machine.store().snapshot());
         let due = view.purge_due(self.shared.directory.node_id.value())?;
         if core::mem::replace(&mut self.purge_due, due) != due {
@@ -208,7 +209,7 @@ impl Applier {
         };
         self.shared.send(Event::Installed(installed));
         let _ = reply.send(Ok(()));
-        self.notice_purge()
+        self.notify_purge_due()
     }
 
     /// Replaces the state on disk, for readers and for the machine.
@@ -258,14 +259,14 @@ impl Applier {
 }
 
 /// The calls of this process, completed when the entries that answer them are applied.
-struct Waiting<'a> {
-    shared: &'a Shared,
-    marks: Marks,
+struct PendingCallers<'a> {
+    shared: &'a NodeShared,
+    marks: StageTimes,
 }
 
-impl Callers for Waiting<'_> {
+impl Callers for PendingCallers<'_> {
     fn settle(&mut self, sequence: u64, outcome: Outcome) -> bool {
-        self.shared.pending.settle(sequence, Settled::Outcome(outcome), self.marks)
+        self.shared.pending.settle(sequence, CallResult::Outcome(outcome), self.marks)
     }
 
     fn park(&mut self, sequence: u64) {
@@ -289,7 +290,7 @@ fn gather(entries: &mut Vec<Entry>, jobs: &Receiver<ApplierJob>) -> Option<Appli
 }
 
 /// Updates directory and identity with the cluster and members in the state.
-pub(crate) fn learn_members(view: &View, shared: &Shared) -> Result<(bool, bool), StoreError> {
+pub(crate) fn learn_members(view: &View, shared: &NodeShared) -> Result<(bool, bool), StoreError> {
     match learn(view, &shared.directory)? {
         Learned::Nothing => Ok((false, false)),
         Learned::Foreign(message) => {

@@ -3,29 +3,29 @@
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
-use crate::{replica::Replica, threads::shared::Shared};
+use crate::{replica::Replica, threads::shared::NodeShared};
 use quorate_raft::RoleKind;
 use quorate_types::{Duration, Instant, NodeId};
 
 /// The interval between checks.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Deviations of a clock above this are reported, and so is log time that is further ahead.
 const DEVIATION_MAX: Duration = Duration::from_secs(5);
 
 /// The reported deviations.
 #[derive(Debug, Default)]
-pub(crate) struct ClockWatch {
-    looked_at: Instant,
+pub(crate) struct ClockMonitor {
+    checked_at: Instant,
     wrong: BTreeSet<NodeId>,
 }
 
-impl ClockWatch {
+impl ClockMonitor {
     /// Checks the clocks if the interval has passed.
-    pub(crate) fn look(&mut self, now: Instant, replica: &Replica, shared: &Shared) {
-        if now < self.looked_at.after(LOOK_INTERVAL) {
+    pub(crate) fn check(&mut self, now: Instant, replica: &Replica, shared: &NodeShared) {
+        if now < self.checked_at.after(CHECK_INTERVAL) {
             return;
         }
-        self.looked_at = now;
+        self.checked_at = now;
         if replica.status().role != RoleKind::Leader {
             self.wrong.clear();
             shared.log_time_ahead.store(false, Ordering::Relaxed);

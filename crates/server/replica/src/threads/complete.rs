@@ -77,7 +77,7 @@ pub fn complete(
         }
         report.completed.push(origin.sequence);
         if is_internal(origin.sequence) {
-            notice_own(&outcome, callers);
+            check_own_outcome(&outcome, callers);
             continue;
         }
         let cancellation = revocation(&outcome, origin);
@@ -94,7 +94,7 @@ pub fn complete(
 
 /// Handles the response to one of the node's own commands. If its registration is refused, it must
 /// stop.
-fn notice_own(outcome: &Outcome, callers: &mut impl Callers) {
+fn check_own_outcome(outcome: &Outcome, callers: &mut impl Callers) {
     if let Some(outcome::Result::Refusal(refusal)) = &outcome.result
         && refusal.reason() == Reason::WrongIdentity
     {

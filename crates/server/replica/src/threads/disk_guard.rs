@@ -12,37 +12,37 @@ use std::sync::{
 
 use crate::{
     limits::{
-        disk_space::{Guard, Shortage},
+        disk_space::{Shortage, SpaceGuard},
         snapshot_space::Installation,
     },
     replica::Event,
-    threads::shared::Shared,
+    threads::shared::NodeShared,
 };
 use quorate_storage::{disk_bytes, free_bytes};
 use quorate_types::Duration;
 
 /// The interval between checks.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Old entries are removed from the disk when less than this is free beyond the required space.
 const LOG_MARGIN_BYTES: u64 = 256 << 20;
 
 /// While the index is full, the store is merged once in this many checks, so that deletions reduce
 /// the index.
-const MERGE_LOOKS: u64 = 5;
+const CHECKS_PER_MERGE: u64 = 5;
 
 /// The space that is kept for one more segment of the log, in bytes.
 const LOG_RESERVE_BYTES: u64 = 16 << 20;
 
 /// Checks until the other end of `stop` is dropped.
-pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
+pub(crate) fn run(shared: &Arc<NodeShared>, stop: &Receiver<()>) {
     let releases_blocks = shared.data.can_release_blocks();
     shared.space.releases_blocks.store(releases_blocks, Relaxed);
     let mut was_limited = false;
-    let mut guard = Guard::new(shared.directory.node_id, 0);
+    let mut guard = SpaceGuard::new(shared.directory.node_id, 0);
     let mut needs = 0;
-    for look in 0.. {
-        if look % MERGE_LOOKS == 0 && shared.index.is_reached() {
+    for check_number in 0.. {
+        if check_number % CHECKS_PER_MERGE == 0 && shared.index.is_reached() {
             reusable(shared);
         }
         shared.measure_index();
@@ -52,8 +52,8 @@ pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
                 let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
                 let reserved = guard.needed.saturating_add(LOG_MARGIN_BYTES);
                 shared.try_send(Event::LogHeadroom(signed(free) - signed(reserved)));
-                let ask = || reusable(shared);
-                let shortage = guard.look(shared.clock.now(), free, ask);
+                let measure_reusable = || reusable(shared);
+                let shortage = guard.check(shared.clock.now(), free, measure_reusable);
                 let limit = guard.deletion_limit(free);
                 let reports_limit = limit.is_some() || was_limited;
                 was_limited = limit.is_some();
@@ -77,7 +77,7 @@ pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
             }
             Err(error) => tracing::warn!(%error, "cannot read the free disk space"),
         }
-        match stop.recv_timeout(LOOK_INTERVAL) {
+        match stop.recv_timeout(CHECK_INTERVAL) {
             Err(RecvTimeoutError::Timeout) => {}
             Ok(()) | Err(RecvTimeoutError::Disconnected) => return,
         }
@@ -85,7 +85,7 @@ pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
 }
 
 /// Returns the free space that the node waits for, and logs a change.
-fn report_catch_up(shared: &Shared, free: u64, before: u64) -> u64 {
+fn report_catch_up(shared: &NodeShared, free: u64, before: u64) -> u64 {
     let space = shared.snapshot_space.lock().unwrap_or_else(PoisonError::into_inner);
     shared.space.snapshot_needs.store(space.needed(shared.clock.now()), Relaxed);
     drop(space);
@@ -97,7 +97,7 @@ fn report_catch_up(shared: &Shared, free: u64, before: u64) -> u64 {
     needed
 }
 
-fn reusable(shared: &Shared) -> u64 {
+fn reusable(shared: &NodeShared) -> u64 {
     shared.store.load().reusable_bytes().unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the free space in the state's file");
         0
@@ -105,7 +105,7 @@ fn reusable(shared: &Shared) -> u64 {
 }
 
 /// Stores the result of a check, and logs a change. Returns whether there is or was a shortage.
-fn publish(shared: &Shared, free: u64, shortage: Option<Shortage>) -> bool {
+fn publish(shared: &NodeShared, free: u64, shortage: Option<Shortage>) -> bool {
     let before = shared.space.set(free, shortage);
     shared.metrics.set_disk_space(free, shared.min_free_disk.load(Relaxed), shortage.is_some());
     match (before, shortage) {

@@ -18,14 +18,14 @@ use crate::{
     Transport,
     calls::{
         Reply,
-        pending::{Marks, Settled},
+        pending::{CallResult, StageTimes},
         stamps::{Sent, SentKind},
     },
     limits::disk::Disk,
     replica::{Event, Jobs, Replica, WalJob},
     threads::{
-        clock_monitor::ClockWatch,
-        shared::{ApplierJob, DriverInput, Shared},
+        clock_monitor::ClockMonitor,
+        shared::{ApplierJob, DriverInput, NodeShared},
         wal_writer::WalJobs,
     },
 };
@@ -45,13 +45,13 @@ const SLEEP_MAX: std::time::Duration = std::time::Duration::from_millis(500);
 /// The replica, and the queues of the threads that execute its jobs.
 pub(crate) struct Driver {
     pub(crate) replica: Replica,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<NodeShared>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) wal: Sender<WalJobs>,
     pub(crate) log_reader: Sender<ReadLog>,
     pub(crate) applier: Sender<ApplierJob>,
     pub(crate) disk: Disk,
-    pub(crate) clocks: ClockWatch,
+    pub(crate) clocks: ClockMonitor,
     /// Whether the replica knows of the alarm for damaged data.
     pub(crate) damaged: bool,
     /// Entries that this node proposed as the leader and that are not known to be committed.
@@ -93,7 +93,7 @@ impl Driver {
             self.wait(timer.as_mut()).await;
             // All tasks that are ready run first, so the turns grow with the load.
             tokio::task::yield_now().await;
-            if !self.take_in(&mut events) {
+            if !self.take_events(&mut events) {
                 return core::mem::take(&mut self.persisting);
             }
             self.turn(&mut events);
@@ -115,11 +115,11 @@ impl Driver {
         self.replica.handle(now, wall, events.drain(..), &mut jobs);
         // The outage is published first, so that a caller whose call it ends can read it.
         let outage_changed = self.publish_outage(jobs.role_changed);
-        self.carry_out(now, jobs);
+        self.execute(now, jobs);
         if outage_changed {
             self.publish_status();
         }
-        self.clocks.look(now, &self.replica, &self.shared);
+        self.clocks.check(now, &self.replica, &self.shared);
     }
 
     /// Waits for events, at most until the replica's next deadline.
@@ -142,7 +142,7 @@ impl Driver {
     }
 
     /// Takes the events for a turn. `false` ends the task.
-    pub(crate) fn take_in(&mut self, events: &mut Vec<Event>) -> bool {
+    pub(crate) fn take_events(&mut self, events: &mut Vec<Event>) -> bool {
         events.append(&mut self.again);
         self.shared.driver.take(EVENTS_PER_TURN_MAX, &mut self.taken);
         for input in self.taken.drain(..) {
@@ -163,7 +163,7 @@ impl Driver {
         true
     }
 
-    fn carry_out(&mut self, now: Instant, jobs: Jobs) {
+    fn execute(&mut self, now: Instant, jobs: Jobs) {
         if !jobs.wal.is_empty() {
             self.disk.handed_over(now);
             self.count_proposals(now, &jobs.wal);
@@ -191,12 +191,12 @@ impl Driver {
         for sent in jobs.sent {
             self.count_sent(now, sent);
         }
-        let marks = Marks { settled: now, ..Marks::default() };
+        let marks = StageTimes { settled: now, ..StageTimes::default() };
         for (sequence, reply) in jobs.replies {
-            self.shared.pending.settle(sequence, Settled::Reply(reply), marks);
+            self.shared.pending.settle(sequence, CallResult::Reply(reply), marks);
         }
         for (sequence, refusal, cancellation) in jobs.refused_waiters {
-            let refused = Settled::Reply(Reply::Refused(refusal));
+            let refused = CallResult::Reply(Reply::Refused(refusal));
             if self.shared.pending.settle(sequence, refused, marks) {
                 self.again.push(Event::Abandoned { sequence, cancellation: Some(cancellation) });
             }
@@ -213,7 +213,7 @@ impl Driver {
             self.in_background("purge", move |shared| purge_state(shared, number));
         }
         if let Some(diverged) = jobs.diverged {
-            self.shared.fail(message_of(diverged));
+            self.shared.fail(divergence_message(diverged));
         }
         *self.shared.status.lock().unwrap_or_else(PoisonError::into_inner) =
             self.replica.status().clone();
@@ -246,7 +246,7 @@ impl Driver {
             Some(_) | None => return false,
         }
         self.shared.outage.send_replace(outage.map(|outage| {
-            let refusal = self.replica.refusal_in(outage);
+            let refusal = self.replica.outage_refusal(outage);
             let leader =
                 self.replica.status().leader.filter(|_| refusal.reason() == Reason::NotLeader);
             match leader.and_then(|leader| self.shared.directory.client_address_of(leader)) {
@@ -338,7 +338,7 @@ impl Driver {
     }
 
     /// Does work on the store on a thread of its own.
-    fn in_background(&mut self, name: &str, work: impl FnOnce(&Shared) + Send + 'static) {
+    fn in_background(&mut self, name: &str, work: impl FnOnce(&NodeShared) + Send + 'static) {
         #[cfg(any(test, feature = "simulated"))]
         if quorate_runtime::simulated::is_on() {
             return work(&self.shared);
@@ -374,7 +374,7 @@ impl Driver {
 
 /// Does a step of the store's purge. A snapshot that is arriving may be older than the erasure, so the
 /// purge waits for its end. A later transfer of such a snapshot is refused.
-fn purge_state(shared: &Shared, number: u64) {
+fn purge_state(shared: &NodeShared, number: u64) {
     let step = || -> Result<bool, quorate_storage::Error> {
         let is_done = shared.store.load_full().purge(number).map_err(with_advice)?;
         Ok(is_done && !shared.data.has_incoming()?)
@@ -386,7 +386,7 @@ fn purge_state(shared: &Shared, number: u64) {
 }
 
 /// The error message of a node whose committed log differs from the leader's.
-fn message_of(diverged: Diverged) -> String {
+fn divergence_message(diverged: Diverged) -> String {
     let Diverged { index, term, leader, leader_has } = diverged;
     format!(
         "entry {index} is committed on this node with term {term}, and node {leader}, which leads, has \
@@ -398,7 +398,7 @@ fn message_of(diverged: Diverged) -> String {
 
 /// Makes the state durable at once.
 #[cfg(any(test, feature = "simulated"))]
-fn persist_at_once(shared: &Shared) {
+fn persist_at_once(shared: &NodeShared) {
     let index = shared.feed.head().index;
     match shared.store.load().persist() {
         Ok(()) => shared.send(Event::StatePersisted { index }),

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
-use crate::threads::shared::Shared;
+use crate::threads::shared::NodeShared;
 use quorate_proto::{
     command::v1::{Reason, Refusal, command::Op},
     kv::v1::RangeRequest,
@@ -15,7 +15,7 @@ use quorate_proto::{
 };
 use quorate_state_machine::{Precheck, policy};
 
-impl Shared {
+impl NodeShared {
     /// Reads the size of the index from the store, and logs if it has crossed the limit.
     pub(crate) fn measure_index(&self) {
         let (bytes, was_full) = (self.store.load().index_bytes(), self.index.is_reached());

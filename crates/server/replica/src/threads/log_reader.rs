@@ -3,12 +3,12 @@
 
 use std::io::ErrorKind;
 
-use crate::{replica::Event, threads::shared::Shared};
+use crate::{replica::Event, threads::shared::NodeShared};
 use quorate_raft::ReadLog;
 use quorate_storage::{Error, LogReader};
 
 /// Executes a read and reports its result.
-pub(crate) fn carry_out(reader: &LogReader, read: ReadLog, shared: &Shared) {
+pub(crate) fn execute(reader: &LogReader, read: ReadLog, shared: &NodeShared) {
     let entries = reader.read(read.from..=read.through, read.bytes_max);
     match &entries {
         Ok(entries) => {

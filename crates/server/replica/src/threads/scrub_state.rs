@@ -11,7 +11,7 @@ use quorate_state_machine::{Machine, View};
 use quorate_types::{Duration, Instant, LogIndex, NodeId};
 
 /// A view keeps the store from reusing pages, so it is dropped after this time if it is not released.
-const PIN_MAX: Duration = Duration::from_secs(60);
+const PIN_TTL: Duration = Duration::from_secs(60);
 
 /// A view that a member has asked for.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(crate) struct ScrubState {
     /// When a scrub last read this node's state.
     pub(crate) read_at: ArcSwapOption<Instant>,
     /// When a scrub last found this node's state equal or different.
-    pub(crate) judged_at: ArcSwapOption<Instant>,
+    pub(crate) verified_at: ArcSwapOption<Instant>,
     /// Held while this node runs a scrub.
     pub(crate) running: Mutex<()>,
 }
@@ -58,7 +58,7 @@ impl ScrubState {
             return;
         };
         self.pins.send_if_modified(|pins| {
-            pins.retain(|_, pin| now.since(pin.since) < PIN_MAX);
+            pins.retain(|_, pin| now.since(pin.since) < PIN_TTL);
             let Some(pin) = pins.values_mut().find(|pin| pin.awaits(last)) else { return false };
             pin.view = Some((last.index, View::new(machine.store().snapshot())));
             true

@@ -16,8 +16,8 @@ use tokio::sync::{oneshot, watch};
 use crate::{
     Directory, Feed, NodeFaults, Support, Tuning,
     calls::{Call, capacity::Capacity, confirm::Confirmations, pending::Pending, stamps::Stamps},
-    limits::{disk_space::Seen, snapshot_space::SnapshotSpace},
-    outages::Notice,
+    limits::{disk_space::SpaceStatus, snapshot_space::SnapshotSpace},
+    outages::OutageNotice,
     replica::Event,
     threads::{inputs::Inputs, scrub_state::ScrubState},
 };
@@ -31,12 +31,12 @@ use quorate_store::Store;
 use quorate_types::{Instant, NodeId, Term};
 
 /// The length of the driver's queue from which calls are refused.
-pub(crate) const DRIVER_QUEUE: usize = 4_096;
+pub(crate) const DRIVER_QUEUE_MAX: usize = 4_096;
 /// The length from which forwarded requests and their responses are dropped.
-const FORWARDS_QUEUE: usize = DRIVER_QUEUE + 16_384;
+const FORWARDS_QUEUE_MAX: usize = DRIVER_QUEUE_MAX + 16_384;
 /// The length from which Raft messages are dropped. It is the longest, so that calls never displace
 /// a heartbeat.
-const MESSAGES_QUEUE: usize = FORWARDS_QUEUE + 4_096;
+const MESSAGES_QUEUE_MAX: usize = FORWARDS_QUEUE_MAX + 4_096;
 
 /// Inputs of the driver.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl IndexLimit {
 }
 
 /// Shared by the threads of a node, its handles and its mailbox.
-pub(crate) struct Shared {
+pub(crate) struct NodeShared {
     pub(crate) directory: Arc<Directory>,
     pub(crate) data: Arc<DataDir>,
     pub(crate) tuning: Tuning,
@@ -115,7 +115,7 @@ pub(crate) struct Shared {
     pub(crate) sync_began_ns: AtomicU64,
     /// The duration of the last sync of the log.
     pub(crate) last_sync_ns: AtomicU64,
-    /// Its rows must be read through [`Shared::view`].
+    /// Its rows must be read through [`NodeShared::view`].
     pub(crate) store: ArcSwap<Arc<dyn Store>>,
     /// The incremental snapshot that is being merged into the store.
     pub(crate) merging: RwLock<Option<Delta>>,
@@ -138,7 +138,7 @@ pub(crate) struct Shared {
     pub(crate) feature_level: AtomicU32,
     /// The cluster's feature level is not raised above this. A reload can change it.
     pub(crate) feature_level_max: AtomicU32,
-    pub(crate) space: Seen,
+    pub(crate) space: SpaceStatus,
     pub(crate) index: IndexLimit,
     /// The required free disk space in bytes. A reload can change it.
     pub(crate) min_free_disk: AtomicU64,
@@ -150,33 +150,33 @@ pub(crate) struct Shared {
     pub(crate) installing: tokio::sync::Mutex<()>,
     pub(crate) status: Mutex<Status>,
     pub(crate) status_changes: watch::Sender<NodeStatus>,
-    pub(crate) outage: watch::Sender<Notice>,
+    pub(crate) outage: watch::Sender<OutageNotice>,
     pub(crate) fatal: watch::Sender<Option<String>>,
 }
 
-impl fmt::Debug for Shared {
+impl fmt::Debug for NodeShared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Shared").field("node", &self.directory.node_id).finish_non_exhaustive()
     }
 }
 
-impl Shared {
+impl NodeShared {
     /// Passes an event to the driver; `false` if its queue is full or it has stopped.
     pub(crate) fn try_send(&self, event: Event) -> bool {
-        self.driver.offer(DriverInput::Event(event), MESSAGES_QUEUE)
+        self.driver.offer(DriverInput::Event(event), MESSAGES_QUEUE_MAX)
     }
 
     /// Passes a call to the driver; `false` if its queue is full or it has stopped.
     pub(crate) fn try_call(&self, call: Call) -> bool {
-        self.driver.offer_relayed(DriverInput::Event(Event::Call(call)), DRIVER_QUEUE)
+        self.driver.offer_relayed(DriverInput::Event(Event::Call(call)), DRIVER_QUEUE_MAX)
     }
 
     /// Passes an event on that must not be lost. The events of this node's own calls, threads and
     /// connections are limited by their number. Requests from peers are dropped beyond
-    /// [`FORWARDS_QUEUE`], and their callers' deadlines handle that.
+    /// [`FORWARDS_QUEUE_MAX`], and their callers' deadlines handle that.
     pub(crate) fn send(&self, event: Event) {
         let peers = matches!(event, Event::Forwarded { .. } | Event::Answered { .. });
-        let max = if peers { FORWARDS_QUEUE } else { usize::MAX };
+        let max = if peers { FORWARDS_QUEUE_MAX } else { usize::MAX };
         self.driver.offer(DriverInput::Event(event), max);
     }
 
@@ -261,7 +261,7 @@ impl Shared {
     pub(crate) fn node_status(&self) -> NodeStatus {
         let status = self.status.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let head = self.feed.head();
-        let support = Support::held_at(self.feature_level_max.load(Ordering::Relaxed));
+        let support = Support::capped_at(self.feature_level_max.load(Ordering::Relaxed));
         let role = match status.role {
             RoleKind::Follower => Role::Follower,
             RoleKind::PreCandidate => Role::PreCandidate,

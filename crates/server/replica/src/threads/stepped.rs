@@ -15,7 +15,7 @@ use crate::{
     threads::{
         applier::Applier,
         driver::Driver,
-        shared::{ApplierJob, DriverInput, Shared},
+        shared::{ApplierJob, DriverInput, NodeShared},
         wal_writer::{self, WalJobs},
     },
 };
@@ -23,7 +23,7 @@ use quorate_storage::Wal;
 use quorate_types::Duration;
 
 /// The interval at which the task polls for work.
-const STEP: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What the threads of a node own.
 pub(crate) struct Parts {
@@ -33,7 +33,7 @@ pub(crate) struct Parts {
     pub(crate) log_reads: Receiver<quorate_raft::ReadLog>,
     pub(crate) applier: Applier,
     pub(crate) applier_jobs: Receiver<ApplierJob>,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<NodeShared>,
 }
 
 /// The task. Dropping it ends the node as a crash would.
@@ -45,7 +45,7 @@ impl Task {
         let task: JoinHandle<()> = tokio::spawn(async move {
             parts.driver.publish_status();
             let mut events = Vec::new();
-            let mut steps = interval(STEP);
+            let mut steps = interval(POLL_INTERVAL);
             loop {
                 steps.tick().await;
                 if !parts.step(&mut events) {
@@ -57,7 +57,7 @@ impl Task {
     }
 
     /// Stops the node gracefully.
-    pub(crate) async fn stop(self, shared: &Shared) {
+    pub(crate) async fn stop(self, shared: &NodeShared) {
         shared.driver.send(DriverInput::Stop);
         let _ = self.0.await;
     }
@@ -72,22 +72,22 @@ impl Parts {
             let mut idle = true;
             while let Ok(first) = self.wal_inputs.try_recv() {
                 idle = false;
-                if !wal_writer::carry_out(&mut self.wal, first, &self.wal_inputs, &self.shared) {
+                if !wal_writer::execute(&mut self.wal, first, &self.wal_inputs, &self.shared) {
                     return false;
                 }
             }
             for read in self.log_reads.try_iter() {
-                crate::threads::log_reader::carry_out(&self.wal.reader(), read, &self.shared);
+                crate::threads::log_reader::execute(&self.wal.reader(), read, &self.shared);
             }
             let mut next = self.applier_jobs.try_recv().ok();
             while let Some(job) = next.take() {
                 idle = false;
-                if !self.applier.carry_out(job, &self.applier_jobs, &mut next) {
+                if !self.applier.execute(job, &self.applier_jobs, &mut next) {
                     return false;
                 }
                 next = next.or_else(|| self.applier_jobs.try_recv().ok());
             }
-            if !self.driver.take_in(events) {
+            if !self.driver.take_events(events) {
                 return false;
             }
             if !events.is_empty() || core::mem::take(&mut due) {

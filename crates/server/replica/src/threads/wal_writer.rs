@@ -10,7 +10,7 @@ use std::sync::{
 
 use crate::{
     replica::{Event, WalJob},
-    threads::shared::{DriverInput, Shared},
+    threads::shared::{DriverInput, NodeShared},
 };
 use quorate_metrics::WalBatch;
 use quorate_raft::{HardMark, LogMark};
@@ -29,10 +29,10 @@ pub(crate) struct WalJobs {
 const BATCHES_PER_SYNC_MAX: u64 = 1_024;
 
 /// How long the log must be idle before its last batch is proven durable, which costs another sync.
-const PROVE_AFTER: Duration = Duration::from_millis(500);
+const PROVE_IDLE_TIME: Duration = Duration::from_millis(500);
 
 /// Runs until the driver stops or the disk fails.
-pub(crate) fn run(mut wal: Wal, jobs: &Receiver<WalJobs>, shared: &Arc<Shared>) {
+pub(crate) fn run(mut wal: Wal, jobs: &Receiver<WalJobs>, shared: &Arc<NodeShared>) {
     loop {
         let frees = wal.has_unused_segments();
         let next = if frees {
@@ -40,10 +40,10 @@ pub(crate) fn run(mut wal: Wal, jobs: &Receiver<WalJobs>, shared: &Arc<Shared>) 
         } else if wal.is_proven() {
             jobs.recv().map_err(RecvTimeoutError::from)
         } else {
-            jobs.recv_timeout(PROVE_AFTER)
+            jobs.recv_timeout(PROVE_IDLE_TIME)
         };
         let written = match next {
-            Ok(first) => carry_out(&mut wal, first, jobs, shared),
+            Ok(first) => execute(&mut wal, first, jobs, shared),
             Err(RecvTimeoutError::Timeout) if frees => or_fail(wal.free_segments(), shared),
             Err(RecvTimeoutError::Timeout) => or_fail(wal.prove(), shared),
             Err(RecvTimeoutError::Disconnected) => break,
@@ -59,17 +59,17 @@ pub(crate) fn run(mut wal: Wal, jobs: &Receiver<WalJobs>, shared: &Arc<Shared>) 
 }
 
 /// Writes and syncs a batch and all that are queued behind it. `false` ends the thread.
-pub(crate) fn carry_out(
+pub(crate) fn execute(
     wal: &mut Wal,
     first: WalJobs,
     jobs: &Receiver<WalJobs>,
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeShared>,
 ) -> bool {
     or_fail(write_all(wal, first, jobs, shared), shared)
 }
 
 /// Stops the node if the log could not be written; returns whether it could.
-fn or_fail(written: Result<(), quorate_storage::Error>, shared: &Shared) -> bool {
+fn or_fail(written: Result<(), quorate_storage::Error>, shared: &NodeShared) -> bool {
     if let Err(error) = &written {
         shared.fail(format!("the log cannot be written, this node stops: {error}"));
     }
@@ -80,7 +80,7 @@ fn write_all(
     wal: &mut Wal,
     first: WalJobs,
     jobs: &Receiver<WalJobs>,
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeShared>,
 ) -> Result<(), quorate_storage::Error> {
     let (handed, mut handed_last) = (first.handed, first.handed);
     let mut written = Written::default();

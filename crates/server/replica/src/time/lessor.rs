@@ -11,7 +11,7 @@ use quorate_state_machine::{SessionEffect, SessionInfo};
 use quorate_types::{Duration, Instant, SessionId, plant};
 
 /// An expiry that is not applied within this time is proposed again.
-const EXPIRY_RETRY: Duration = Duration::from_secs(1);
+const EXPIRY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// TTLs from this length on are checkpointed, so that an election does not restart them in full.
 const CHECKPOINT_TTL_MIN: Duration = Duration::from_secs(120);
 /// The shortest interval between two checkpoints of a long TTL.
@@ -37,7 +37,7 @@ pub(crate) struct Lessor {
     leading: bool,
     checkpointed_at: Instant,
     /// The last session that the current checkpoint has visited.
-    looked_at: SessionId,
+    checkpoint_cursor: SessionId,
     /// Sessions renewed to more than the log has recorded; they are recorded at the next
     /// checkpoint.
     renewed: BTreeSet<SessionId>,
@@ -73,13 +73,13 @@ impl Lessor {
                     // A checkpoint was computed earlier, and a renewal may have arrived since.
                     deadline = deadline.max(lease.deadline);
                 }
-                self.forget_deadline(session);
+                self.unschedule_expiry(session);
                 let lease = Lease { full_ttl, recorded: ttl, epoch, deadline, expiring: false };
                 self.leases.insert(session, lease);
-                self.count_down(session);
+                self.schedule_expiry(session);
             }
             SessionEffect::Closed { session } => {
-                self.forget_deadline(session);
+                self.unschedule_expiry(session);
                 self.leases.remove(&session);
             }
         }
@@ -94,7 +94,7 @@ impl Lessor {
             lease.deadline = now.after(lease.recorded);
             lease.expiring = false;
         }
-        self.count_all_down();
+        self.schedule_all_expiries();
     }
 
     /// This node no longer leads: its timers stop.
@@ -110,21 +110,21 @@ impl Lessor {
         self.leading
     }
 
-    /// A renewal has arrived. The session does not expire until [`Lessor::answered`], because the
+    /// A renewal has arrived. The session does not expire until [`Lessor::renewal_completed`], because the
     /// renewal was in time, however long the quorum or the state machine takes.
-    pub(crate) fn arrived(&mut self, session: SessionId) {
+    pub(crate) fn renewal_arrived(&mut self, session: SessionId) {
         plant!(ExpiryOvertakesRenewal => return);
-        self.forget_deadline(session);
+        self.unschedule_expiry(session);
         *self.waiting.entry(session).or_default() += 1;
     }
 
     /// Records that a renewal has received its response.
-    pub(crate) fn answered(&mut self, session: SessionId) {
+    pub(crate) fn renewal_completed(&mut self, session: SessionId) {
         let Some(count) = self.waiting.get_mut(&session) else { return };
         *count -= 1;
         if *count == 0 {
             self.waiting.remove(&session);
-            self.count_down(session);
+            self.schedule_expiry(session);
         }
     }
 
@@ -138,7 +138,7 @@ impl Lessor {
     }
 
     /// Extends a session's deadline to `until`, while its renewal waits for the quorum.
-    pub(crate) fn spare(&mut self, session: SessionId, until: Instant) {
+    pub(crate) fn extend_until(&mut self, session: SessionId, until: Instant) {
         if let Some(lease) = self.leases.get(&session) {
             self.set_deadline(session, until.max(lease.deadline));
         }
@@ -186,7 +186,7 @@ impl Lessor {
             let lease = self.leases.get_mut(&session).expect("a deadline belongs to a lease");
             assert_eq!(lease.deadline, deadline, "only the current deadline of a lease counts");
             assert!(!self.waiting.contains_key(&session), "no expiry overtakes a renewal");
-            lease.deadline = now.after(EXPIRY_RETRY);
+            lease.deadline = now.after(EXPIRY_RETRY_INTERVAL);
             self.deadlines.insert((lease.deadline, session));
             expired.push((session, lease.epoch));
         }
@@ -215,12 +215,12 @@ impl Lessor {
         if now < self.checkpointed_at.after(CHECKPOINT_INTERVAL) {
             return due;
         }
-        let rest = (Bound::Excluded(self.looked_at), Bound::Unbounded);
+        let rest = (Bound::Excluded(self.checkpoint_cursor), Bound::Unbounded);
         for (&session, lease) in self.leases.range(rest) {
             if due.len() == max {
                 return due;
             }
-            self.looked_at = session;
+            self.checkpoint_cursor = session;
             let left = lease.deadline.since(now);
             // The deadline will change if a renewal is waiting.
             let settled = !lease.expiring && !self.waiting.contains_key(&session);
@@ -229,18 +229,18 @@ impl Lessor {
                 due.push((session, left));
             }
         }
-        self.looked_at = SessionId::ZERO;
+        self.checkpoint_cursor = SessionId::ZERO;
         self.checkpointed_at = now;
         due
     }
 
     /// The process was paused for `span` (or the machine was suspended) and could not receive
     /// renewals: all deadlines are extended by that time.
-    pub(crate) fn forgive(&mut self, span: Duration) {
+    pub(crate) fn extend_deadlines(&mut self, span: Duration) {
         for lease in self.leases.values_mut() {
             lease.deadline = lease.deadline.after(span);
         }
-        self.count_all_down();
+        self.schedule_all_expiries();
     }
 
     /// When the next action is due.
@@ -258,15 +258,15 @@ impl Lessor {
     }
 
     fn set_deadline(&mut self, session: SessionId, deadline: Instant) {
-        self.forget_deadline(session);
+        self.unschedule_expiry(session);
         if let Some(lease) = self.leases.get_mut(&session) {
             lease.deadline = deadline;
         }
-        self.count_down(session);
+        self.schedule_expiry(session);
     }
 
     /// Schedules the session's expiry at its deadline, unless a renewal is pending.
-    fn count_down(&mut self, session: SessionId) {
+    fn schedule_expiry(&mut self, session: SessionId) {
         if let Some(lease) = self.leases.get(&session)
             && self.leading
             && !self.waiting.contains_key(&session)
@@ -275,12 +275,12 @@ impl Lessor {
         }
     }
 
-    fn count_all_down(&mut self) {
+    fn schedule_all_expiries(&mut self) {
         let leases = self.leases.iter().filter(|(session, _)| !self.waiting.contains_key(session));
         self.deadlines = leases.map(|(&session, lease)| (lease.deadline, session)).collect();
     }
 
-    fn forget_deadline(&mut self, session: SessionId) {
+    fn unschedule_expiry(&mut self, session: SessionId) {
         if let Some(lease) = self.leases.get(&session) {
             self.deadlines.remove(&(lease.deadline, session));
         }
@@ -328,15 +328,15 @@ mod tests {
     #[test]
     fn a_session_does_not_expire_while_a_renewal_waits_for_its_answer() {
         let mut lessor = leading();
-        lessor.arrived(S);
-        lessor.arrived(S);
+        lessor.renewal_arrived(S);
+        lessor.renewal_arrived(S);
         assert_eq!(lessor.expire(at(5_000), 9), []);
         assert!(lessor.next_deadline() > at(5_000), "the driver may sleep");
-        lessor.answered(S);
-        lessor.forgive(Duration::from_millis(1));
+        lessor.renewal_completed(S);
+        lessor.extend_deadlines(Duration::from_millis(1));
         assert_eq!(lessor.expire(at(6_000), 9), [], "another renewal waits");
         assert_eq!(lessor.renew(at(6_000), S), Some(Duration::from_secs(1)));
-        lessor.answered(S);
+        lessor.renewal_completed(S);
         assert_eq!(lessor.expire(at(6_999), 9), []);
         assert_eq!(lessor.expire(at(7_000), 9), [(S, 0)]);
     }
@@ -344,9 +344,9 @@ mod tests {
     #[test]
     fn a_confirmed_renewal_counts_though_it_is_never_answered() {
         let mut lessor = leading();
-        lessor.arrived(S);
+        lessor.renewal_arrived(S);
         lessor.confirmed(at(900), S);
-        lessor.answered(S);
+        lessor.renewal_completed(S);
         assert_eq!(lessor.expire(at(1_899), 9), []);
         assert_eq!(lessor.expire(at(1_900), 9), [(S, 0)]);
         lessor.expiry_proposed(S);
@@ -383,9 +383,9 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_the_process_is_forgiven() {
+    fn a_pause_of_the_process_extends_the_deadlines() {
         let mut lessor = leading();
-        lessor.forgive(Duration::from_secs(5));
+        lessor.extend_deadlines(Duration::from_secs(5));
         assert_eq!(lessor.expire(at(6_000), 9), []);
         assert_eq!(lessor.expire(at(6_001), 9), [(S, 0)]);
     }

@@ -7,7 +7,7 @@
 use quorate_types::{Duration, Instant, LogTime};
 
 /// The factor by which log time is slower while it is ahead.
-const SLOWER: u32 = 2;
+const SLOWDOWN_FACTOR: u32 = 2;
 
 /// The clock for entries that a leader proposes.
 #[derive(Debug, Default)]
@@ -53,7 +53,7 @@ impl LogClock {
 
     /// The smallest possible log time now.
     fn slow(&self, now: Instant) -> LogTime {
-        self.anchor.map_or(LogTime::ZERO, |(time, at)| time.after(now.since(at) / SLOWER))
+        self.anchor.map_or(LogTime::ZERO, |(time, at)| time.after(now.since(at) / SLOWDOWN_FACTOR))
     }
 }
 

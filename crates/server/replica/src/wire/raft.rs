@@ -337,15 +337,15 @@ pub fn encode_membership(membership: &Membership) -> Bytes {
 /// # Errors
 /// If the version is unknown or the bytes are not exactly one membership.
 pub fn decode_membership(mut data: &[u8]) -> Result<Membership, String> {
-    const CUT: &str = "a membership ends too early";
-    let version = data.try_get_u8().map_err(|_| CUT)?;
+    const TRUNCATED: &str = "a membership ends too early";
+    let version = data.try_get_u8().map_err(|_| TRUNCATED)?;
     if version != MEMBERSHIP_VERSION {
         return Err(format!("a membership has the unknown version {version}"));
     }
     let mut membership = Membership::default();
     for set in [&mut membership.voters, &mut membership.outgoing, &mut membership.learners] {
-        for _ in 0..data.try_get_u32().map_err(|_| CUT)? {
-            set.insert(NodeId::new(data.try_get_u64().map_err(|_| CUT)?));
+        for _ in 0..data.try_get_u32().map_err(|_| TRUNCATED)? {
+            set.insert(NodeId::new(data.try_get_u64().map_err(|_| TRUNCATED)?));
         }
     }
     if data.has_remaining() {

@@ -28,8 +28,8 @@ use quorate_types::Duration;
 const PREFIX: &str = "recover-admin.";
 
 /// How often the directory is checked, and the time limit of a proposal.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-const ATTEMPT: Duration = Duration::from_secs(4);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Asks the node of a data directory, which may be stopped, to give the user `admin` a token for one
 /// day. Returns a file that exists until the token is valid.
@@ -68,7 +68,7 @@ pub(crate) async fn serve_recoveries(node: Handle, data_dir: PathBuf) {
                 failed.insert(file);
             }
         }
-        sleep_until(Instant::now() + LOOK_INTERVAL).await;
+        sleep_until(Instant::now() + CHECK_INTERVAL).await;
     }
 }
 
@@ -84,7 +84,7 @@ async fn recover(node: &Handle, file: &Path) -> io::Result<()> {
     let path = file.to_owned();
     let bytes = blocking(move || fs::read(path)).await??;
     let secret = Some(Secret::decode(bytes.as_slice()).map_err(io::Error::other)?);
-    let deadline = Some(Instant::now() + ATTEMPT);
+    let deadline = Some(Instant::now() + ATTEMPT_TIMEOUT);
     match node
         .propose(Op::RecoverAdmin(RecoverAdmin { secret }), deadline)
         .await

@@ -18,11 +18,11 @@ use quorate_replica::Handle;
 use quorate_types::Duration;
 
 /// The time limit of an attempt, and the delay after it.
-const ATTEMPT: Duration = Duration::from_secs(4);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often the mode is checked for a warning.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reads `--admin-token-file`, if it is set.
 pub(crate) fn read_first_token(file: &Path) -> Result<Option<Secret>, ConfigError> {
@@ -31,8 +31,8 @@ pub(crate) fn read_first_token(file: &Path) -> Result<Option<Secret>, ConfigErro
     }
     match Token::from_file(file) {
         Ok(token) => Ok(Some(token.secret())),
-        Err(why) => {
-            Err(ConfigError::Setting { setting: "--admin-token-file", why: why.to_string() })
+        Err(reason) => {
+            Err(ConfigError::Setting { setting: "--admin-token-file", why: reason.to_string() })
         }
     }
 }
@@ -62,7 +62,8 @@ async fn initialize(node: &Handle, secret: Secret) {
     let request = InitRequest { secret: Some(secret), ttl: None, mode: Mode::Enforce.into() };
     let has_users = || node.view().auth_head().is_ok_and(|head| head.version != 0);
     while !has_users() {
-        let proposed = node.propose(Op::InitAuth(request.clone()), Some(Instant::now() + ATTEMPT));
+        let proposed =
+            node.propose(Op::InitAuth(request.clone()), Some(Instant::now() + ATTEMPT_TIMEOUT));
         if let Err(refused) = proposed.await {
             tracing::debug!(error = refused.message, "first token not proposed yet");
         }
@@ -76,7 +77,7 @@ async fn initialize(node: &Handle, secret: Secret) {
 /// if they can reach it, `peer` that for peers if they need no certificate either.
 async fn warn(node: &Handle, client: Option<SocketAddr>, peer: Option<SocketAddr>) {
     // The state of a node that has just started may be old.
-    while node.read_barrier(Some(Instant::now() + ATTEMPT)).await.is_err() {
+    while node.read_barrier(Some(Instant::now() + ATTEMPT_TIMEOUT)).await.is_err() {
         sleep_until(Instant::now() + RETRY_INTERVAL).await;
     }
     let mut before = None;
@@ -94,6 +95,6 @@ async fn warn(node: &Handle, client: Option<SocketAddr>, peer: Option<SocketAddr
             _ => {}
         }
         before = is_enforced;
-        sleep_until(Instant::now() + LOOK_INTERVAL).await;
+        sleep_until(Instant::now() + CHECK_INTERVAL).await;
     }
 }

@@ -26,15 +26,15 @@ use quorate_types::{Duration, Rng};
 /// The user whose grants decide which services have names.
 const USER: &str = "dns";
 /// The most queries that are answered at once. Other datagrams wait in the socket's buffer.
-const ANSWERS_MAX: usize = 4;
+const CONCURRENT_QUERIES_MAX: usize = 4;
 /// The most TCP connections; more are closed.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
 /// The longest query, in bytes.
 const QUERY_BYTES_MAX: usize = 1_232;
 /// The time for a TCP client to send its next query and read the response.
-const EXCHANGE_LIMIT: Duration = Duration::from_secs(5);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after an error of a socket, such as a lack of file descriptors.
-const ERROR_PAUSE: Duration = Duration::from_millis(100);
+const ERROR_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How many ports are tried if the system chooses one: a free TCP port may be taken for UDP.
 const BIND_ATTEMPTS: u32 = 16;
 
@@ -51,7 +51,7 @@ struct Dns {
     sockets: DnsSockets,
     node: Handle,
     api: Arc<Api>,
-    answers: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     listings: Arc<Listings>,
 }
 
@@ -71,9 +71,9 @@ impl DnsSockets {
     /// Answers queries until `tasks` ends.
     pub(crate) fn serve(self, node: Handle, api: Arc<Api>, tasks: &Scope) {
         tracing::info!(address = %self.address, domain = %self.domain, "answering DNS queries");
-        let answers = Arc::new(Semaphore::new(ANSWERS_MAX));
-        let dns = Arc::new(Dns { sockets: self, node, api, answers, listings: Arc::default() });
-        for _ in 0..ANSWERS_MAX {
+        let permits = Arc::new(Semaphore::new(CONCURRENT_QUERIES_MAX));
+        let dns = Arc::new(Dns { sockets: self, node, api, permits, listings: Arc::default() });
+        for _ in 0..CONCURRENT_QUERIES_MAX {
             tasks.spawn("dns over udp", Arc::clone(&dns).serve_udp());
         }
         tasks.spawn("dns over tcp", dns.serve_tcp());
@@ -85,7 +85,7 @@ impl Dns {
         loop {
             let mut query = Vec::with_capacity(QUERY_BYTES_MAX);
             let Ok((_, from)) = self.sockets.udp.recv_buf_from(&mut query).await else {
-                sleep_until(Instant::now() + ERROR_PAUSE).await;
+                sleep_until(Instant::now() + ERROR_RETRY_DELAY).await;
                 continue;
             };
             if let Some(response) = self.answer(query, Transport::Udp).await {
@@ -98,7 +98,7 @@ impl Dns {
         let mut connections = JoinSet::new();
         loop {
             let Ok((mut stream, _)) = self.sockets.tcp.accept().await else {
-                sleep_until(Instant::now() + ERROR_PAUSE).await;
+                sleep_until(Instant::now() + ERROR_RETRY_DELAY).await;
                 continue;
             };
             while connections.try_join_next().is_some() {}
@@ -106,7 +106,7 @@ impl Dns {
                 let dns = Arc::clone(&self);
                 connections.spawn(async move {
                     while let Ok(Some(())) =
-                        timeout(EXCHANGE_LIMIT, dns.exchange(&mut stream)).await
+                        timeout(EXCHANGE_TIMEOUT, dns.exchange(&mut stream)).await
                     {
                     }
                 });
@@ -126,7 +126,7 @@ impl Dns {
     }
 
     async fn answer(&self, query: Vec<u8>, transport: Transport) -> Option<Vec<u8>> {
-        let permit = Arc::clone(&self.answers).acquire_owned().await;
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
         self.node.metrics().record_dns_query();
         let view = self.node.view();
         let domain = self.sockets.domain.clone();
@@ -144,8 +144,9 @@ impl Dns {
                     Err(_) => None,
                 }
             };
-            let services =
-                |prefix: &str, name: &str| Listings::in_any_case(&view, (prefix, name), open);
+            let services = |prefix: &str, name: &str| {
+                Listings::find_ignoring_case(&view, (prefix, name), open)
+            };
             records::respond(
                 &services,
                 &domain,

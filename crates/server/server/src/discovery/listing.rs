@@ -15,7 +15,7 @@ use quorate_types::Duration;
 
 /// A service is large if its instances have more bytes than this.
 const LARGE_BYTES: usize = 32 << 10;
-const KEPT_FOR: Duration = Duration::from_secs(1);
+const CACHE_TTL: Duration = Duration::from_secs(1);
 /// The most instances that are kept, and about the most that are read for one service.
 const INSTANCES_MAX: usize = 50_000;
 /// The most pages of `Resolve` that are read for one service.
@@ -36,7 +36,7 @@ pub(super) struct Listings(Mutex<BTreeMap<String, (Instant, Arc<Listing>)>>);
 impl Listings {
     /// The first service with instances among the spellings of `prefix` and `name`, which is in
     /// lower case. `open` lists one spelling. `None` if the state cannot be read.
-    pub(super) fn in_any_case(
+    pub(super) fn find_ignoring_case(
         view: &View,
         (prefix, name): (&str, &str),
         open: impl Fn(&str) -> Option<Arc<Listing>>,
@@ -83,7 +83,7 @@ impl Listings {
             kept.retain(|_, (until, _)| now < *until);
             if kept.values().map(|(_, other)| other.instances.len()).sum::<usize>() < INSTANCES_MAX
             {
-                kept.insert(request.service, (now + KEPT_FOR, Arc::clone(&listing)));
+                kept.insert(request.service, (now + CACHE_TTL, Arc::clone(&listing)));
             }
         }
         Some(listing)
@@ -112,7 +112,7 @@ mod tests {
             listings.get(&h.view(), "web").unwrap().instances.len()
         };
         assert_eq!([register(1), register(249), register(1)], [1, 250, 250]);
-        tokio::time::advance(KEPT_FOR).await;
+        tokio::time::advance(CACHE_TTL).await;
         assert_eq!(register(0), 251);
     }
 }

@@ -27,39 +27,39 @@ use quorate_types::{Duration, LogTime, Rng};
 /// The most probes and reports in flight on a node. Others wait, and their time limit starts later.
 pub(crate) const IN_FLIGHT_MAX: usize = 256;
 /// The share of one service, so that its hanging instances do not delay the probes of others.
-const OF_SERVICE_MAX: usize = IN_FLIGHT_MAX / 4;
+const PER_SERVICE_MAX: usize = IN_FLIGHT_MAX / 4;
 
 /// First probes are spread over this time, so that those of a new share do not run in step.
-const SPREAD: Duration = Duration::from_secs(1);
+const START_JITTER: Duration = Duration::from_secs(1);
 
 /// The time limit of a report.
-const REPORT_LIMIT: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest time for which a node must see an instance fail before it proposes the removal. So
 /// the instance can recover after an outage of the cluster, however much log time has passed.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(60);
 /// The interval between two checks of a critical instance without a probe.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An instance to probe. If any of this changes, the count of results starts again.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Subject {
+pub(super) struct ProbedInstance {
     pub(super) service: String,
     pub(super) instance_id: String,
     pub(super) create_revision: u64,
     pub(super) address: String,
-    /// As [`outline`] returns it.
+    /// As [`strip_probe`] returns it.
     pub(super) probe: Probe,
 }
 
 /// A probe without its large parts, because each node keeps those of all instances in memory.
-pub(super) fn outline(probe: Probe) -> Probe {
+pub(super) fn strip_probe(probe: Probe) -> Probe {
     Probe { headers: BTreeMap::new(), tls_ca: String::new(), ..probe }
 }
 
 /// An instance that is removed if it stays critical.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Suspect {
+pub(super) struct RemovalCandidate {
     service: String,
     instance_id: String,
     revision: u64,
@@ -70,7 +70,7 @@ pub(super) struct Suspect {
     timeout: Duration,
 }
 
-impl Suspect {
+impl RemovalCandidate {
     /// `None` unless the instance has a time of removal.
     pub(super) fn of(instance: &Instance) -> Option<Self> {
         Some(Self {
@@ -79,7 +79,7 @@ impl Suspect {
             instance_id: instance.instance_id.clone(),
             revision: instance.revision,
             confirmation: span(instance.deregister_critical_after).min(CONFIRMATION_MAX),
-            interval: instance.probe.as_ref().map_or(LOOK_INTERVAL, |probe| span(probe.interval)),
+            interval: instance.probe.as_ref().map_or(CHECK_INTERVAL, |probe| span(probe.interval)),
             timeout: instance.probe.as_ref().map_or(Duration::ZERO, |probe| span(probe.timeout)),
         })
     }
@@ -104,44 +104,44 @@ impl Probes {
         })
     }
 
-    fn share_of(&self, service: &str) -> Arc<Semaphore> {
+    fn service_permits(&self, service: &str) -> Arc<Semaphore> {
         let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
         services.get(service).and_then(Weak::upgrade).unwrap_or_else(|| {
             services.retain(|_, share| share.strong_count() > 0);
-            let share = Arc::new(Semaphore::new(OF_SERVICE_MAX));
+            let share = Arc::new(Semaphore::new(PER_SERVICE_MAX));
             services.insert(service.to_owned(), Arc::downgrade(&share));
             share
         })
     }
 
     /// Probes an instance as long as it is polled.
-    pub(super) async fn repeat(self: Arc<Self>, subject: Subject) {
+    pub(super) async fn repeat(self: Arc<Self>, subject: ProbedInstance) {
         let interval = span(subject.probe.interval);
         let mut pause =
-            Rng::new(quorate_runtime::seed()).between(Duration::ZERO, interval.min(SPREAD));
-        let mut judge = Judge::new(&subject.probe);
-        let share = self.share_of(&subject.service);
+            Rng::new(quorate_runtime::seed()).between(Duration::ZERO, interval.min(START_JITTER));
+        let mut evaluator = HealthEvaluator::new(&subject.probe);
+        let share = self.service_permits(&subject.service);
         loop {
             sleep_until(Instant::now() + pause).await;
             let _of_service = share.acquire().await;
             let _permit = self.in_flight.acquire().await;
             // Boxed, so that an instance costs little memory between its probes.
-            Box::pin(self.once(&subject, &mut judge)).await;
+            Box::pin(self.probe_once(&subject, &mut evaluator)).await;
             pause = interval;
         }
     }
 
-    async fn once(&self, subject: &Subject, judge: &mut Judge) {
-        let Subject { service, instance_id, address, probe, .. } = subject;
+    async fn probe_once(&self, subject: &ProbedInstance, evaluator: &mut HealthEvaluator) {
+        let ProbedInstance { service, instance_id, address, probe, .. } = subject;
         let Some(instance) = self.load(service, instance_id) else { return };
         if instance.address != *address
-            || instance.probe.clone().map(outline).as_ref() != Some(probe)
+            || instance.probe.clone().map(strip_probe).as_ref() != Some(probe)
         {
             // The instance was replaced, and this task is about to be stopped.
             return;
         }
         let Some(outcome) = self.run(&instance).await else { return };
-        let Some(health) = judge.record(&instance, outcome.verdict) else { return };
+        let Some(health) = evaluator.record(&instance, outcome.verdict) else { return };
         let report = Op::ReportProbe(ReportProbe {
             service: instance.service,
             instance_id: instance.instance_id,
@@ -150,7 +150,7 @@ impl Probes {
             detail: outcome.detail.clone(),
             remove: false,
         });
-        match self.node.propose(report, Some(Instant::now() + REPORT_LIMIT)).await {
+        match self.node.propose(report, Some(Instant::now() + REPORT_TIMEOUT)).await {
             Ok(_) => {
                 tracing::info!(service, instance_id, ?health, outcome.detail, "probe reported")
             }
@@ -182,33 +182,34 @@ impl Probes {
 
     /// Probes a critical instance as long as it is polled, and proposes its removal once this node
     /// has seen it fail for long enough. The state machine decides whether the removal is due.
-    pub(super) async fn confirm(self: Arc<Self>, suspect: Suspect) {
-        let share = self.share_of(&suspect.service);
-        let mut streak = Streak::default();
-        let step_max = suspect.interval * 2 + suspect.timeout;
+    pub(super) async fn confirm(self: Arc<Self>, candidate: RemovalCandidate) {
+        let share = self.service_permits(&candidate.service);
+        let mut streak = FailureStreak::default();
+        let step_max = candidate.interval * 2 + candidate.timeout;
         let mut not_before = Instant::now();
         loop {
             let of_service = share.acquire().await;
             let permit = self.in_flight.acquire().await;
-            let is_failing = Box::pin(self.is_failing(&suspect)).await;
+            let is_failing = Box::pin(self.is_failing(&candidate)).await;
             let now = Instant::now();
-            if streak.record(is_failing, now, step_max) >= suspect.confirmation && now >= not_before
+            if streak.record(is_failing, now, step_max) >= candidate.confirmation
+                && now >= not_before
             {
-                match Box::pin(self.remove(&suspect)).await {
+                match Box::pin(self.remove(&candidate)).await {
                     Some(early_by) => not_before = Instant::now() + early_by,
-                    None => streak = Streak::default(),
+                    None => streak = FailureStreak::default(),
                 }
             }
             drop((of_service, permit));
-            sleep_until(Instant::now() + suspect.interval).await;
+            sleep_until(Instant::now() + candidate.interval).await;
         }
     }
 
     /// A failure counts only while this node knows a leader: otherwise the node may be the one that
     /// is cut off, and no recovery can be reported.
-    async fn is_failing(&self, suspect: &Suspect) -> bool {
-        let instance = self.load(&suspect.service, &suspect.instance_id);
-        let Some(instance) = instance.filter(|it| it.revision == suspect.revision) else {
+    async fn is_failing(&self, candidate: &RemovalCandidate) -> bool {
+        let instance = self.load(&candidate.service, &candidate.instance_id);
+        let Some(instance) = instance.filter(|it| it.revision == candidate.revision) else {
             return false;
         };
         let outcome = self.run(&instance).await;
@@ -216,8 +217,8 @@ impl Probes {
     }
 
     /// Proposes the removal. Returns by how much log time it was too early; `None` if it failed.
-    async fn remove(&self, suspect: &Suspect) -> Option<Duration> {
-        let Suspect { service, instance_id, revision, removal, .. } = suspect;
+    async fn remove(&self, candidate: &RemovalCandidate) -> Option<Duration> {
+        let RemovalCandidate { service, instance_id, revision, removal, .. } = candidate;
         let report = Op::ReportProbe(ReportProbe {
             service: service.clone(),
             instance_id: instance_id.clone(),
@@ -226,7 +227,7 @@ impl Probes {
             detail: String::new(),
             remove: true,
         });
-        self.node.propose(report, Some(Instant::now() + REPORT_LIMIT)).await.ok()?;
+        self.node.propose(report, Some(Instant::now() + REPORT_TIMEOUT)).await.ok()?;
         let view = self.node.view();
         if view.instance(service, instance_id).ok()?.is_none() {
             tracing::info!(service, instance_id, "removed an instance that stayed critical");
@@ -241,12 +242,12 @@ fn span(stored: Option<prost_types::Duration>) -> Duration {
 
 /// For how long a node has seen only failures.
 #[derive(Debug, Default)]
-struct Streak {
+struct FailureStreak {
     last: Option<Instant>,
     length: Duration,
 }
 
-impl Streak {
+impl FailureStreak {
     /// Records a result, and returns the length. A pause of the node adds at most `step_max`.
     fn record(&mut self, is_failing: bool, now: Instant, step_max: Duration) -> Duration {
         self.length = match self.last.filter(|_| is_failing) {
@@ -260,12 +261,12 @@ impl Streak {
 
 /// Decides from the results of probes when to report.
 #[derive(Debug)]
-struct Judge {
+struct HealthEvaluator {
     thresholds: Thresholds,
     tracker: Tracker,
 }
 
-impl Judge {
+impl HealthEvaluator {
     const fn new(probe: &Probe) -> Self {
         let thresholds =
             Thresholds { failures: probe.failure_threshold, successes: probe.success_threshold };
@@ -303,7 +304,7 @@ mod tests {
     #[test]
     fn a_success_ends_a_streak_of_failures_and_a_pause_of_the_node_does_not_fill_it() {
         let (start, second) = (Instant::now(), Duration::from_secs(1));
-        let mut streak = Streak::default();
+        let mut streak = FailureStreak::default();
         let lengths = [(5, true), (6, true), (900, true), (901, false), (902, true), (903, true)]
             .map(|(at, is_failing)| {
                 streak.record(is_failing, start + second * at, second).as_secs()
@@ -313,8 +314,11 @@ mod tests {
 
     #[test]
     fn the_report_of_a_probe_is_repeated_until_it_is_replicated() {
-        let mut judge =
-            Judge::new(&Probe { failure_threshold: 2, success_threshold: 2, ..Probe::tcp() });
+        let mut evaluator = HealthEvaluator::new(&Probe {
+            failure_threshold: 2,
+            success_threshold: 2,
+            ..Probe::tcp()
+        });
         for (stored, verdict, expected) in [
             (Health::Passing, Verdict::Passing, None),
             (Health::Passing, Verdict::Failing, None),
@@ -330,7 +334,7 @@ mod tests {
                 health_detail: "why".into(),
                 ..Instance::default()
             };
-            assert_eq!(judge.record(&instance, verdict), expected);
+            assert_eq!(evaluator.record(&instance, verdict), expected);
         }
     }
 }

@@ -16,7 +16,7 @@ use tower::BoxError;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
-    probe::{Probes, Subject, Suspect, outline},
+    probe::{ProbedInstance, Probes, RemovalCandidate, strip_probe},
     targets::ProbeTargets,
 };
 use quorate_proto::{
@@ -36,7 +36,7 @@ const PIECE_BYTES_MAX: usize = 512 << 10;
 
 /// Probes the share of the node that is registered as `instance_id`, as long as it is polled.
 pub(crate) async fn probe_share(node: Handle, instance_id: String, targets: ProbeTargets) -> ! {
-    let me = xxh3_64(instance_id.as_bytes());
+    let own_id = xxh3_64(instance_id.as_bytes());
     let probes = Probes::new(node.clone(), targets);
     let mut shares = Shares::default();
     let mut tasks = BTreeMap::new();
@@ -49,10 +49,11 @@ pub(crate) async fn probe_share(node: Handle, instance_id: String, targets: Prob
         if !mem::take(&mut shares.changed) {
             continue;
         }
-        let subjects = shares.subjects.iter().filter(|(key, _)| shares.is_probed_by(key, me));
-        keep_running(&mut tasks, subjects, |it| tokio::spawn(Arc::clone(&probes).repeat(it)));
-        let suspects = shares.suspects.iter().filter(|(key, _)| shares.is_confirmed_by(key, me));
-        keep_running(&mut confirmations, suspects, |it| {
+        let subjects = shares.subjects.iter().filter(|(key, _)| shares.is_probed_by(key, own_id));
+        reconcile_tasks(&mut tasks, subjects, |it| tokio::spawn(Arc::clone(&probes).repeat(it)));
+        let candidates =
+            shares.candidates.iter().filter(|(key, _)| shares.is_confirmed_by(key, own_id));
+        reconcile_tasks(&mut confirmations, candidates, |it| {
             tokio::spawn(Arc::clone(&probes).confirm(it))
         });
         node.metrics().set_probed_instances(tasks.len());
@@ -60,7 +61,7 @@ pub(crate) async fn probe_share(node: Handle, instance_id: String, targets: Prob
 }
 
 /// Keeps one task running for each wanted instance, and restarts it if the instance has changed.
-fn keep_running<'a, T: Clone + PartialEq + 'a>(
+fn reconcile_tasks<'a, T: Clone + PartialEq + 'a>(
     tasks: &mut BTreeMap<Bytes, (T, AbortOnDropHandle<()>)>,
     wanted: impl Iterator<Item = (&'a Bytes, &'a T)>,
     start: impl Fn(T) -> JoinHandle<()>,
@@ -94,8 +95,8 @@ async fn follow(node: &Handle, shares: &mut Shares) -> Result<(), BoxError> {
 #[derive(Debug, Default)]
 struct Shares {
     revision: Revision,
-    subjects: BTreeMap<Bytes, Subject>,
-    suspects: BTreeMap<Bytes, Suspect>,
+    subjects: BTreeMap<Bytes, ProbedInstance>,
+    candidates: BTreeMap<Bytes, RemovalCandidate>,
     /// The hash of each serving node's instance id.
     nodes: BTreeMap<Bytes, u64>,
     /// Set if a share may have changed.
@@ -123,22 +124,24 @@ impl Shares {
         // A copy, because a slice would keep the whole row in memory.
         let key = Bytes::copy_from_slice(&kv.key);
         let before =
-            (self.nodes.remove(&key), self.subjects.remove(&key), self.suspects.remove(&key));
+            (self.nodes.remove(&key), self.subjects.remove(&key), self.candidates.remove(&key));
         if *kind == ChangeKind::Put {
             let instance = decode_instance(kv.value.clone())?;
-            self.suspects.extend(Suspect::of(&instance).map(|suspect| (key.clone(), suspect)));
+            self.candidates
+                .extend(RemovalCandidate::of(&instance).map(|candidate| (key.clone(), candidate)));
             if instance.service == NODE_SERVICE && instance.health() == Health::Passing {
                 self.nodes.insert(key.clone(), xxh3_64(instance.instance_id.as_bytes()));
             } else if let Instance { service, instance_id, address, probe: Some(probe), .. } =
                 instance
             {
-                let (create_revision, probe) = (kv.create_revision, outline(probe));
-                let subject = Subject { service, instance_id, create_revision, address, probe };
+                let (create_revision, probe) = (kv.create_revision, strip_probe(probe));
+                let subject =
+                    ProbedInstance { service, instance_id, create_revision, address, probe };
                 self.subjects.insert(key.clone(), subject);
             }
         }
         self.changed |= (before.0.as_ref(), before.1.as_ref(), before.2.as_ref())
-            != (self.nodes.get(&key), self.subjects.get(&key), self.suspects.get(&key));
+            != (self.nodes.get(&key), self.subjects.get(&key), self.candidates.get(&key));
         Ok(())
     }
 

@@ -25,13 +25,14 @@ impl DiscoverySettings {
         dns_listen: Option<SocketAddr>,
         domain: &str,
     ) -> Result<Self, (&'static str, String)> {
-        let probe_targets = targets.parse().map_err(|why| ("--probe-targets", why))?;
+        let probe_targets = targets.parse().map_err(|reason| ("--probe-targets", reason))?;
         let dns_domain = Name::from_ascii(format!("{}.", domain.trim_end_matches('.')))
             .ok()
             .filter(|name| !name.is_root() && domain.len() <= DOMAIN_BYTES_MAX)
             .ok_or_else(|| {
-                let why = format!("`{domain}` is not a DNS name of 1 to {DOMAIN_BYTES_MAX} bytes");
-                ("--dns-domain", why)
+                let reason =
+                    format!("`{domain}` is not a DNS name of 1 to {DOMAIN_BYTES_MAX} bytes");
+                ("--dns-domain", reason)
             })?;
         Ok(Self { probe_targets, dns_listen, dns_domain })
     }

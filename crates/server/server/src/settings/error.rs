@@ -20,6 +20,9 @@ pub enum ConfigError {
     },
 }
 
-pub(crate) fn refuse<T>(setting: &'static str, why: impl Into<String>) -> Result<T, ConfigError> {
-    Err(ConfigError::Setting { setting, why: why.into() })
+pub(crate) fn refuse<T>(
+    setting: &'static str,
+    reason: impl Into<String>,
+) -> Result<T, ConfigError> {
+    Err(ConfigError::Setting { setting, why: reason.into() })
 }

@@ -45,13 +45,13 @@ pub(crate) struct AdapterSettings {
     pub(crate) listen: SocketAddr,
     /// The host that clients connect to, and the port if it is not the bound one. `None` if the
     /// node publishes no address of this adapter.
-    reached: Option<(String, Option<u16>)>,
+    advertised_host: Option<(String, Option<u16>)>,
 }
 
 impl AdapterSettings {
     /// The published address of the listener, which is bound to `port`.
     pub(crate) fn address(&self, port: u16) -> Option<String> {
-        let (host, given) = self.reached.as_ref()?;
+        let (host, given) = self.advertised_host.as_ref()?;
         Some(format!("{host}:{}", given.unwrap_or(port)))
     }
 }
@@ -195,8 +195,8 @@ impl Config {
             return refuse("--retained-log-bytes", "must be at least 1 MiB (1048576)");
         }
         if (1..1 << 20).contains(&self.snapshot_rate) {
-            let why = "must be at least 1 MiB (1048576) a second, or 0 for no limit";
-            return refuse("--snapshot-rate", why);
+            let reason = "must be at least 1 MiB (1048576) a second, or 0 for no limit";
+            return refuse("--snapshot-rate", reason);
         }
         Ok(())
     }
@@ -236,20 +236,24 @@ impl Config {
         }
         let listen = self.listener(info.listen_flag, listen, "--tls-cert", has_tls)?;
         if info.advertise_flag.is_none() {
-            return Ok(Some(AdapterSettings { adapter, listen, reached: None }));
+            return Ok(Some(AdapterSettings { adapter, listen, advertised_host: None }));
         }
         // Clients use the published address, so a wrong one would cut them off.
-        let reached = match &advertise {
+        let advertised_host = match &advertise {
             Some(address) => address.clone(),
             None if listen.ip().is_unspecified() => self.advertise.clone(),
             None => listen.to_string(),
         };
-        let Some((host, port)) = reached.rsplit_once(':') else {
-            let why = format!("is required, or --advertise: clients cannot connect to {listen}");
-            return refuse(advertise_flag, why);
+        let Some((host, port)) = advertised_host.rsplit_once(':') else {
+            let reason = format!("is required, or --advertise: clients cannot connect to {listen}");
+            return refuse(advertise_flag, reason);
         };
         let port = advertise.and_then(|_| port.parse().ok());
-        Ok(Some(AdapterSettings { adapter, listen, reached: Some((host.to_owned(), port)) }))
+        Ok(Some(AdapterSettings {
+            adapter,
+            listen,
+            advertised_host: Some((host.to_owned(), port)),
+        }))
     }
 
     fn discovery(&self) -> Result<DiscoverySettings, ConfigError> {
@@ -258,7 +262,7 @@ impl Config {
             text => Some(self.listener("--dns-listen", text, "", false)?),
         };
         DiscoverySettings::parse(&self.probe_targets, dns_listen, &self.dns_domain)
-            .or_else(|(setting, why)| refuse(setting, why))
+            .or_else(|(setting, reason)| refuse(setting, reason))
     }
 
     fn limits(&self) -> Result<Limits, ConfigError> {
@@ -320,22 +324,22 @@ impl Config {
             return refuse(setting, format!("`{text}` is not IP:PORT, such as 127.0.0.1:7401"));
         };
         if !address.ip().is_loopback() && !has_tls && !self.insecure_listen {
-            let why = if tls_setting.is_empty() {
+            let reason = if tls_setting.is_empty() {
                 "this listener does not support TLS".to_owned()
             } else {
                 format!("TLS is not configured ({tls_setting})")
             };
-            let why = format!(
-                "{address} is not loopback and {why}; pass --insecure-listen to allow plaintext"
+            let reason = format!(
+                "{address} is not loopback and {reason}; pass --insecure-listen to allow plaintext"
             );
-            return refuse(setting, why);
+            return refuse(setting, reason);
         }
         if !address.ip().is_loopback() && self.lab {
-            let why = format!(
+            let reason = format!(
                 "anyone who can connect to this node could inject faults; {setting} {address} is not \
                  loopback"
             );
-            return refuse("--lab", why);
+            return refuse("--lab", reason);
         }
         Ok(address)
     }
@@ -367,9 +371,9 @@ fn check_collector(endpoint: &str, has_otel: bool) -> Result<(), ConfigError> {
         return Ok(());
     }
     if !has_otel {
-        let why = "this program was built without OpenTelemetry; build it with \
+        let reason = "this program was built without OpenTelemetry; build it with \
                    `cargo build --release --features otel`";
-        return refuse(setting, why);
+        return refuse(setting, reason);
     }
     let uri = endpoint.parse::<http::Uri>().ok();
     if uri.is_none_or(|uri| uri.scheme_str() != Some("http") || uri.host().is_none()) {

@@ -107,10 +107,10 @@ impl Node {
             [&[0; 4][..], &int(1), b"\0\x01t", &int(100), &outcomes, &[0; 4]].concat()
         );
         for (offset, copies) in [(0, 1), (8, 1), (8, 10_000), (8 + RECORDS_MAX, 10_000)] {
-            let most = int(usize::MAX >> 33);
-            let partitions = [&[0; 8][..], &int(offset), &most].concat().repeat(copies);
+            let max = int(usize::MAX >> 33);
+            let partitions = [&[0; 8][..], &int(offset), &max].concat().repeat(copies);
             let request =
-                [&[0; 12][..], &most, &[0], &int(1), b"\0\x01t", &int(copies), &partitions];
+                [&[0; 12][..], &max, &[0], &int(1), b"\0\x01t", &int(copies), &partitions];
             let response = self.measure_kafka("Fetch", [1, 4], &request.concat(), 0).await;
             assert!(response.len() > 200_000, "{offset}: only {} bytes", response.len());
         }

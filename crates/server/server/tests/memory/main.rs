@@ -165,15 +165,15 @@ impl Node {
             _ => (&self.client, head),
         };
         let head = head.body(()).expect("it is well formed");
-        let (answer, mut body) = listener.clone().ready().await?.send_request(head, false)?;
+        let (response, mut body) = listener.clone().ready().await?.send_request(head, false)?;
         for copy in 1..=copies {
             // The node may have refused the call already.
             let _refused = body.send_data(framed.clone(), copy == copies);
         }
         let read = if rpc.stays_open { read } else { usize::MAX };
         match rpc.area() {
-            "json" => receive_json(answer.await?, read).await,
-            _ => receive(answer.await?, read, copies).await,
+            "json" => receive_json(response.await?, read).await,
+            _ => receive(response.await?, read, copies).await,
         }
     }
 
@@ -184,21 +184,21 @@ impl Node {
         for _ in 0..40 {
             let head = http::Request::post("http://node/v3/election/observe").body(());
             let mut sender = self.etcd.clone().ready().await.expect("it is open");
-            let (answer, mut body) =
+            let (response, mut body) =
                 sender.send_request(head.expect("it is well formed"), false).expect("it is open");
             // The name is `large1`.
             body.send_data(r#"{"name":"bGFyZ2Ux"}"#.into(), true).expect("it is open");
-            let (mut answer, mut bytes) = (answer.await.expect("it answers").into_body(), 0);
+            let (mut response, mut bytes) = (response.await.expect("it answers").into_body(), 0);
             loop {
-                let data = answer.data().await.expect("it has the value").expect("it is open");
-                answer.flow_control().release_capacity(data.len()).expect("it was received");
+                let data = response.data().await.expect("it has the value").expect("it is open");
+                response.flow_control().release_capacity(data.len()).expect("it was received");
                 bytes += data.len();
                 if data.ends_with(b"\n") {
                     break;
                 }
             }
             assert!(bytes > 2_000_000, "the line has only {bytes} bytes");
-            idle.push(answer);
+            idle.push(response);
         }
         // The sweep of the cases before may fill a write buffer meanwhile, which a persist frees.
         let kept = || ALLOCATOR.current_usage().saturating_sub(before);

@@ -81,18 +81,18 @@ impl Node {
             .header("content-type", content_type);
         let head = head.body(()).expect("it is well formed");
         let mut sender = connect(address.expect("it is turned on")).await.ready().await?;
-        let (answer, mut request) = sender.send_request(head, false)?;
+        let (response, mut request) = sender.send_request(head, false)?;
         // The node may have refused the call already.
         let _refused = request.send_data(body.clone(), true);
-        let answer = answer.await?;
+        let response = response.await?;
         if rpc.area() != "http" {
-            return receive(answer, usize::MAX, 1).await;
+            return receive(response, usize::MAX, 1).await;
         }
-        let (head, mut answer) = answer.into_parts();
+        let (head, mut response) = response.into_parts();
         let mut bytes = 0;
-        while let Some(data) = answer.data().await {
+        while let Some(data) = response.data().await {
             let length = data?.len();
-            answer.flow_control().release_capacity(length)?;
+            response.flow_control().release_capacity(length)?;
             bytes += length;
         }
         let code = if head.status.is_success() { Code::Ok } else { Code::Unknown };

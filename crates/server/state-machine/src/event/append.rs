@@ -86,7 +86,7 @@ impl Command for AppendRequest {
         let mut is_appended = false;
         for event in all {
             let is_own = event.stream.is_empty();
-            plant!(EventStreamNotJudged => let is_own = true);
+            plant!(EventStreamNotAuthorized => let is_own = true);
             let target = if is_own { stream } else { &event.stream };
             is_appended |= target == stream;
             require(Requirement::write(Kind::Stream, target));

@@ -48,7 +48,7 @@ impl Check {
     }
 
     /// The leader's read comes first.
-    pub(super) fn judge(self, orders: &[Order], reads: &[Read]) -> Finding {
+    pub(super) fn evaluate(self, orders: &[Order], reads: &[Read]) -> Finding {
         match self {
             Self::OutcomesAreTrue => outcomes_are_true(orders, &reads[0]),
             Self::ReplicasAgree => replicas_agree(orders, reads),

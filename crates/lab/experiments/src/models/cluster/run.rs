@@ -62,7 +62,7 @@ impl Cluster {
             if quiet_ms > 100
                 && let Some(reads) = run.read()
             {
-                break self.check.judge(&run.orders, &reads);
+                break self.check.evaluate(&run.orders, &reads);
             } else if quiet_ms > SETTLE_MS {
                 break Finding::Undecided("the members did not all reach the same index".into());
             }

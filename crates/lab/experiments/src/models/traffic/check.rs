@@ -29,7 +29,7 @@ pub(super) enum Check {
 }
 
 impl Check {
-    pub(super) fn judge(self, calls: &[Call]) -> (&'static str, Finding) {
+    pub(super) fn evaluate(self, calls: &[Call]) -> (&'static str, Finding) {
         match self {
             Self::P99 { from_ms, within_ms } => ("answers-in-time", p99(calls, from_ms, within_ms)),
             Self::NoAbandonedWork => ("no-abandoned-work", no_abandoned_work(calls)),

@@ -103,7 +103,7 @@ impl Traffic {
                 run.scene.step(format!("The calls end. Queue lengths: {}.", run.loads()));
             }
             if now >= self.duration_ms && run.attempts.is_empty() {
-                let (rule, finding) = self.check.judge(&run.calls);
+                let (rule, finding) = self.check.evaluate(&run.calls);
                 return run.scene.conclude(rule, finding);
             }
             run.scene.now += 1;

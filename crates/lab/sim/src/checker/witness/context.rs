@@ -61,7 +61,7 @@ enum Maker {
 }
 
 /// The shared data of the checks.
-pub(super) struct Judge<'a> {
+pub(super) struct Checker<'a> {
     pub(super) history: &'a History,
     pub(super) ops: Vec<Op<'a>>,
     /// The known revision at each call, of the call's own counter.
@@ -78,7 +78,7 @@ pub(super) struct Judge<'a> {
     broken_feeds: BTreeSet<String>,
 }
 
-impl<'a> Judge<'a> {
+impl<'a> Checker<'a> {
     pub(super) fn new(history: &'a History, ops: Vec<Op<'a>>) -> Self {
         let (floors, coordination_floors) = floors(history, &ops);
         let counts = Counts::of(&ops);

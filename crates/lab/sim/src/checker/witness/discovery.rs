@@ -8,7 +8,7 @@ use crate::{
         model::expiry_min,
         ops::{End, Op},
         witness::{
-            context::{Judge, stamp},
+            context::{Checker, stamp},
             timeline::{Timeline, Version},
         },
     },
@@ -26,10 +26,10 @@ struct Instance<'a> {
 }
 
 /// Checks discovery.
-pub(super) fn judge<'a>(judge: &mut Judge<'a>) {
+pub(super) fn check_all<'a>(checker: &mut Checker<'a>) {
     let mut services: BTreeMap<&'a str, BTreeMap<&'a str, Instance<'a>>> = BTreeMap::new();
     let mut resolves = Vec::new();
-    for (at, op) in judge.ops.iter().enumerate() {
+    for (at, op) in checker.ops.iter().enumerate() {
         let stamp = stamp(op);
         let mut changed = |service: &'a str, instance: &'a str, value: Option<&'a str>| {
             let of = services.entry(service).or_default().entry(instance).or_default();
@@ -56,34 +56,34 @@ pub(super) fn judge<'a>(judge: &mut Judge<'a>) {
             _ => {}
         }
     }
-    resolves.sort_by_key(|(revision, at)| (*revision, judge.ops[*at].returned));
+    resolves.sort_by_key(|(revision, at)| (*revision, checker.ops[*at].returned));
     for (revision, at) in resolves {
-        check(judge, &mut services, at, revision);
+        check(checker, &mut services, at, revision);
     }
 }
 
 fn check<'a>(
-    judge: &mut Judge<'a>,
+    checker: &mut Checker<'a>,
     services: &mut BTreeMap<&'a str, BTreeMap<&'a str, Instance<'a>>>,
     at: usize,
     revision: u64,
 ) {
-    match (judge.ops[at].call, judge.ops[at].end) {
+    match (checker.ops[at].call, checker.ops[at].end) {
         (Call::Resolve { service }, End::Ok(Answer::Resolved { instances, .. })) => {
             let known = services.entry(service).or_default();
             let listed: BTreeSet<&str> = instances.iter().map(String::as_str).collect();
             for name in &listed {
-                check_listed(judge, known.get(name), at, revision, name);
+                check_listed(checker, known.get(name), at, revision, name);
             }
             for (name, instance) in known {
                 if !listed.contains(name) {
-                    check_absent(judge, instance, at, revision, name);
+                    check_absent(checker, instance, at, revision, name);
                 }
             }
         }
         (Call::Deregister { service, instance }, _) => {
             let known = services.get(service.as_str()).and_then(|all| all.get(instance.as_str()));
-            check_listed(judge, known, at, revision, instance);
+            check_listed(checker, known, at, revision, instance);
         }
         _ => {}
     }
@@ -91,21 +91,21 @@ fn check<'a>(
 
 /// Operations with unknown outcomes that may explain an observation.
 fn open<'o>(
-    judge: &'o Judge<'_>,
+    checker: &'o Checker<'_>,
     instance: &'o Instance<'_>,
     at: usize,
     revision: u64,
 ) -> impl Iterator<Item = &'o Op<'o>> {
-    let returned = judge.ops[at].returned;
+    let returned = checker.ops[at].returned;
     instance.open.iter().filter_map(move |open| {
-        let op = &judge.ops[*open];
-        let early = judge.floors[*open].revision <= revision;
+        let op = &checker.ops[*open];
+        let early = checker.floors[*open].revision <= revision;
         (op.called < returned && early && *open != at).then_some(op)
     })
 }
 
 fn check_listed(
-    judge: &mut Judge<'_>,
+    checker: &mut Checker<'_>,
     instance: Option<&Instance<'_>>,
     at: usize,
     revision: u64,
@@ -113,25 +113,25 @@ fn check_listed(
 ) {
     let Some(instance) = instance else {
         let why = format!("no client had registered {name}");
-        return judge.find("discovery-gone", at, why, Vec::new());
+        return checker.find("discovery-gone", at, why, Vec::new());
     };
     let version = instance.line.at(revision);
     let ended = instance.line.ended(version, revision);
     let explained =
-        open(judge, instance, at, revision).any(|op| matches!(op.call, Call::Register { .. }));
+        open(checker, instance, at, revision).any(|op| matches!(op.call, Call::Register { .. }));
     if explained || (version.value.is_some() && ended.is_none()) {
         return;
     }
     let why = match (version.op, ended) {
         (_, Some(ended)) => format!("a read found {name} gone at revision {ended}"),
-        (Some(op), _) => format!("{name} was removed by {}", judge.ops[op].describe()),
+        (Some(op), _) => format!("{name} was removed by {}", checker.ops[op].describe()),
         (None, _) => format!("no client had registered {name}"),
     };
-    judge.find("discovery-gone", at, why, Vec::new());
+    checker.find("discovery-gone", at, why, Vec::new());
 }
 
 fn check_absent(
-    judge: &mut Judge<'_>,
+    checker: &mut Checker<'_>,
     instance: &mut Instance<'_>,
     at: usize,
     revision: u64,
@@ -139,18 +139,20 @@ fn check_absent(
 ) {
     let version = instance.line.at(revision);
     let (Some(by), Some(_)) = (version.op, version.value) else { return };
-    let until = judge.ops[at].return_time;
+    let until = checker.ops[at].return_time;
     let may_have_gone = |op: &Op<'_>| match op.call {
         Call::Register { ttl_ms, .. } => expiry_min(op.call_time, *ttl_ms) <= until,
         _ => true,
     };
     let explained =
-        may_have_gone(&judge.ops[by]) || open(judge, instance, at, revision).any(may_have_gone);
+        may_have_gone(&checker.ops[by]) || open(checker, instance, at, revision).any(may_have_gone);
     if explained {
         instance.line.end(version, revision);
         return;
     }
-    let why =
-        format!("{name} is missing: {}, and its TTL cannot have expired", judge.ops[by].describe());
-    judge.find("discovery-visible", at, why, vec![format!("a list with {name}")]);
+    let why = format!(
+        "{name} is missing: {}, and its TTL cannot have expired",
+        checker.ops[by].describe()
+    );
+    checker.find("discovery-visible", at, why, vec![format!("a list with {name}")]);
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    checker::{ops::End, witness::context::Judge},
+    checker::{ops::End, witness::context::Checker},
     history::{Answer, Call, Event, Line},
 };
 
@@ -27,19 +27,19 @@ struct Place<'a> {
 }
 
 /// Checks the event streams.
-pub(super) fn judge(judge: &mut Judge<'_>) {
-    let mut events = Events::new(judge);
+pub(super) fn check_all(checker: &mut Checker<'_>) {
+    let mut events = Events::new(checker);
     events.note_acknowledged();
     events.note_delivered();
     events.check_places();
     events.check_order();
     events.check_reads();
     events.check_expected();
-    subscriptions(judge);
+    subscriptions(checker);
 }
 
 struct Events<'j, 'a> {
-    judge: &'j mut Judge<'a>,
+    checker: &'j mut Checker<'a>,
     places: BTreeMap<u64, Place<'a>>,
     by_version: BTreeMap<(&'a str, u64), u64>,
     /// The appends of each event to a stream, with the event's index in the append.
@@ -49,16 +49,16 @@ struct Events<'j, 'a> {
 }
 
 impl<'j, 'a> Events<'j, 'a> {
-    fn new(judge: &'j mut Judge<'a>) -> Self {
+    fn new(checker: &'j mut Checker<'a>) -> Self {
         let mut writers: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (at, op) in judge.ops.iter().enumerate() {
+        for (at, op) in checker.ops.iter().enumerate() {
             let Call::Append { stream, data, .. } = op.call else { continue };
             for (offset, data) in (0_u64..).zip(data) {
                 writers.entry((stream.as_str(), data.as_str())).or_default().push((at, offset));
             }
         }
         Self {
-            judge,
+            checker,
             places: BTreeMap::new(),
             by_version: BTreeMap::new(),
             writers,
@@ -68,10 +68,10 @@ impl<'j, 'a> Events<'j, 'a> {
 
     fn violation(&mut self, rule: &'static str, observer: Observer, why: String) {
         match observer.op {
-            Some(op) => self.judge.find(rule, op, why, Vec::new()),
+            Some(op) => self.checker.find(rule, op, why, Vec::new()),
             None => {
                 let feed = format!("subscription {}", observer.subscription);
-                self.judge.find_fed(rule, &feed, observer.line, why);
+                self.checker.find_fed(rule, &feed, observer.line, why);
             }
         }
     }
@@ -100,8 +100,8 @@ impl<'j, 'a> Events<'j, 'a> {
     }
 
     fn note_acknowledged(&mut self) {
-        for at in 0..self.judge.ops.len() {
-            let op = self.judge.ops[at];
+        for at in 0..self.checker.ops.len() {
+            let op = self.checker.ops[at];
             let Call::Append { stream, data, .. } = op.call else { continue };
             let End::Ok(Answer::Appended { first_version, first_position, .. }) = op.end else {
                 continue;
@@ -116,15 +116,15 @@ impl<'j, 'a> Events<'j, 'a> {
     }
 
     fn note_delivered(&mut self) {
-        for at in 0..self.judge.ops.len() {
-            let op = self.judge.ops[at];
+        for at in 0..self.checker.ops.len() {
+            let op = self.checker.ops[at];
             let End::Ok(Answer::Events { events }) = op.end else { continue };
             let observer = Observer { op: Some(at), subscription: 0, line: op.returned };
             for event in events {
                 self.delivered(event, observer);
             }
         }
-        let history = self.judge.history;
+        let history = self.checker.history;
         for (line, what) in history.lines.iter().enumerate() {
             if let Line::SubscriptionDelivered { subscription, event, .. } = what {
                 self.delivered(event, Observer { op: None, subscription: *subscription, line });
@@ -144,16 +144,16 @@ impl<'j, 'a> Events<'j, 'a> {
         }
         let writers =
             self.writers.get(&(stream.as_str(), data.as_str())).cloned().unwrap_or_default();
-        let before = |(at, _): &&(usize, u64)| self.judge.ops[*at].called < observer.line;
+        let before = |(at, _): &&(usize, u64)| self.checker.ops[*at].called < observer.line;
         let open = writers.iter().filter(before).find(|(at, offset)| {
             let fits =
                 self.placed.get(at).is_none_or(|first| first.saturating_add(*offset) == *position);
-            self.judge.ops[*at].is_unknown() && fits
+            self.checker.ops[*at].is_unknown() && fits
         });
         let place = Place { stream, version: *version, data, op: None };
         let what = format!("{data:?} of stream {stream} at position {position}");
         if let Some((at, offset)) = open.copied() {
-            self.judge.note_placed(at);
+            self.checker.note_placed(at);
             self.placed.insert(at, position.saturating_sub(offset));
             return self.put(*position, Place { op: Some(at), ..place }, observer);
         }
@@ -161,8 +161,8 @@ impl<'j, 'a> Events<'j, 'a> {
             let why = format!("no client had appended {what}");
             return self.violation("event-phantom", observer, why);
         };
-        let message = self.judge.ops[at].describe();
-        let rule = match self.judge.ops[at].end {
+        let message = self.checker.ops[at].describe();
+        let rule = match self.checker.ops[at].end {
             End::Refused { .. } => "event-refused",
             _ if known.is_some() => "event-agree",
             End::Unknown => "event-once",
@@ -176,7 +176,7 @@ impl<'j, 'a> Events<'j, 'a> {
     fn check_places(&mut self) {
         let mut open_of_stream: BTreeMap<&str, u64> = BTreeMap::new();
         let mut open = 0;
-        for (at, op) in self.judge.ops.iter().enumerate() {
+        for (at, op) in self.checker.ops.iter().enumerate() {
             if let Call::Append { stream, data, .. } = op.call
                 && op.is_unknown()
             {
@@ -225,8 +225,8 @@ impl<'j, 'a> Events<'j, 'a> {
         }
         for (rule, op, why) in wrong {
             match op {
-                Some(op) => self.judge.find(rule, op, why, Vec::new()),
-                None => self.judge.find_fed(rule, "streams", usize::MAX, why),
+                Some(op) => self.checker.find(rule, op, why, Vec::new()),
+                None => self.checker.find_fed(rule, "streams", usize::MAX, why),
             }
         }
     }
@@ -234,10 +234,10 @@ impl<'j, 'a> Events<'j, 'a> {
     /// Checks that a later append has later positions, and that a read contains everything
     /// acknowledged before it.
     fn check_order(&mut self) {
-        let mut floors = vec![0_u64; self.judge.ops.len()];
-        let (mut floor, mut calls) = (0, self.judge.ops.iter().enumerate().peekable());
+        let mut floors = vec![0_u64; self.checker.ops.len()];
+        let (mut floor, mut calls) = (0, self.checker.ops.iter().enumerate().peekable());
         let returns: BTreeMap<usize, u64> = self
-            .judge
+            .checker
             .ops
             .iter()
             .filter_map(|op| match (op.call, op.end) {
@@ -250,7 +250,7 @@ impl<'j, 'a> Events<'j, 'a> {
                 _ => None,
             })
             .collect();
-        for (line, what) in self.judge.history.lines.iter().enumerate() {
+        for (line, what) in self.checker.history.lines.iter().enumerate() {
             if let Some((at, _)) = calls.next_if(|(_, op)| op.called == line) {
                 floors[at] = floor;
             }
@@ -262,7 +262,7 @@ impl<'j, 'a> Events<'j, 'a> {
             floor = floor.max(known.unwrap_or(0));
         }
         for (at, floor) in floors.into_iter().enumerate() {
-            let first = match self.judge.ops[at].end {
+            let first = match self.checker.ops[at].end {
                 End::Ok(Answer::Appended { first_position, duplicate: false, .. }) => {
                     Some(*first_position)
                 }
@@ -272,7 +272,7 @@ impl<'j, 'a> Events<'j, 'a> {
                 let why =
                     format!("it is at position {first}, but {floor} was known before the call");
                 let legal = vec![format!("a position above {floor}")];
-                self.judge.find("event-order", at, why, legal);
+                self.checker.find("event-order", at, why, legal);
             }
         }
     }
@@ -287,8 +287,8 @@ impl<'j, 'a> Events<'j, 'a> {
             let last = all.last().map_or(0, |(_, place)| *place);
             all.push((line, last.max(place)));
         }
-        for at in 0..self.judge.ops.len() {
-            let op = self.judge.ops[at];
+        for at in 0..self.checker.ops.len() {
+            let op = self.checker.ops[at];
             let Call::ReadStream { stream, from } = op.call else { continue };
             let floor = known.get(stream.as_str()).map_or(0, |all| {
                 let before = all.partition_point(|(line, _)| *line < op.called);
@@ -304,7 +304,7 @@ impl<'j, 'a> Events<'j, 'a> {
                         (from..).zip(events).find(|(expected, event)| place(event) != *expected);
                     if let Some((expected, event)) = wrong {
                         let why = format!("{expected} was expected instead of {}", place(event));
-                        self.judge.find("event-dense", at, why, Vec::new());
+                        self.checker.find("event-dense", at, why, Vec::new());
                         continue;
                     }
                     (last(from, events.len()), format!("events up to at least {floor}"))
@@ -314,7 +314,7 @@ impl<'j, 'a> Events<'j, 'a> {
             };
             if end < floor && *from <= floor {
                 let why = format!("{floor} was acknowledged before the call");
-                self.judge.find("event-lost", at, why, vec![legal]);
+                self.checker.find("event-lost", at, why, vec![legal]);
             }
         }
     }
@@ -322,7 +322,7 @@ impl<'j, 'a> Events<'j, 'a> {
     /// The acknowledged and read positions by line, for each stream and for all.
     fn acknowledged(&self) -> Vec<(&'a str, usize, u64)> {
         let mut all = Vec::new();
-        for op in &self.judge.ops {
+        for op in &self.checker.ops {
             match (op.call, op.end) {
                 (
                     Call::Append { stream, data, .. },
@@ -340,7 +340,7 @@ impl<'j, 'a> Events<'j, 'a> {
                 _ => {}
             }
         }
-        for (line, what) in self.judge.history.lines.iter().enumerate() {
+        for (line, what) in self.checker.history.lines.iter().enumerate() {
             if let Line::SubscriptionDelivered { event, .. } = what {
                 all.push((event.stream.as_str(), line, event.version));
                 all.push(("", line, event.position));
@@ -358,8 +358,8 @@ impl<'j, 'a> Events<'j, 'a> {
             let last = all.last().map_or(0, |(_, place)| *place);
             all.push((line, last.max(place)));
         }
-        for at in 0..self.judge.ops.len() {
-            let op = self.judge.ops[at];
+        for at in 0..self.checker.ops.len() {
+            let op = self.checker.ops[at];
             let Call::Append { stream, expected_version: Some(expected), .. } = op.call else {
                 continue;
             };
@@ -370,7 +370,7 @@ impl<'j, 'a> Events<'j, 'a> {
                     let why = format!("it was appended as version {first_version}");
                     let legal =
                         vec![format!("version {}", expected.saturating_add(1)), "a refusal".into()];
-                    self.judge.find("event-expected-version", at, why, legal);
+                    self.checker.find("event-expected-version", at, why, legal);
                     continue;
                 }
                 End::Refused { reason: "WRONG_EXPECTED_VERSION", actual: Some(actual) } => actual,
@@ -384,18 +384,18 @@ impl<'j, 'a> Events<'j, 'a> {
                 .by_version
                 .get(&(stream.as_str(), actual))
                 .and_then(|position| self.places[position].op)
-                .filter(|writer| self.judge.ops[*writer].called > op.returned);
+                .filter(|writer| self.checker.ops[*writer].called > op.returned);
             let why = if actual == *expected {
                 format!("the stream was at version {actual}, as expected")
             } else if actual < floor {
                 format!("the stream was at version {floor} before the call, not at {actual}")
             } else if let Some(writer) = made_later {
-                let message = self.judge.ops[writer].describe();
+                let message = self.checker.ops[writer].describe();
                 format!("version {actual} was appended later, by {message}")
             } else {
                 continue;
             };
-            self.judge.find("event-expected-version", at, why, Vec::new());
+            self.checker.find("event-expected-version", at, why, Vec::new());
         }
     }
 }
@@ -406,21 +406,21 @@ const fn last(first: u64, count: usize) -> u64 {
 }
 
 /// Checks that subscriptions start at the requested position, without gaps or duplicates.
-fn subscriptions(judge: &mut Judge<'_>) {
+fn subscriptions(checker: &mut Checker<'_>) {
     let mut open: BTreeMap<u64, (&str, u64)> = BTreeMap::new();
-    let history = judge.history;
+    let history = checker.history;
     for (at, line) in history.lines.iter().enumerate() {
         match line {
             Line::SubscriptionBegins { subscription, stream, from, .. } => {
-                judge.note_feed(&format!("subscription {subscription}"));
+                checker.note_feed(&format!("subscription {subscription}"));
                 open.insert(*subscription, (stream, (*from).max(1)));
             }
             Line::SubscriptionDelivered { subscription, event, .. } => {
-                judge.counts.delivered_events += 1;
+                checker.counts.delivered_events += 1;
                 let name = format!("subscription {subscription}");
-                judge.note_feed(&name);
+                checker.note_feed(&name);
                 let Some((stream, next)) = open.get_mut(subscription) else {
-                    judge.find_fed(
+                    checker.find_fed(
                         "subscription-gap",
                         &name,
                         at,
@@ -435,10 +435,10 @@ fn subscriptions(judge: &mut Judge<'_>) {
                         "it reads stream {stream}, but received an event of {}",
                         event.stream
                     );
-                    judge.find_fed("subscription-gap", &name, at, why);
+                    checker.find_fed("subscription-gap", &name, at, why);
                 } else if place != due {
                     let why = format!("expected {due}, received {place}");
-                    judge.find_fed("subscription-gap", &name, at, why);
+                    checker.find_fed("subscription-gap", &name, at, why);
                 }
             }
             _ => {}

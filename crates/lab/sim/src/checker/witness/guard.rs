@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    checker::{ops::End, witness::context::Judge},
+    checker::{ops::End, witness::context::Checker},
     history::{Answer, Call},
 };
 
 /// Checks the protected resources.
-pub(super) fn judge(judge: &mut Judge<'_>) {
+pub(super) fn check_all(checker: &mut Checker<'_>) {
     // By lock, the writes that were or may have been accepted: by call and by return.
     let mut called: BTreeMap<&str, Vec<(usize, u64, usize)>> = BTreeMap::new();
     let mut taken: BTreeMap<&str, Vec<(usize, u64, usize)>> = BTreeMap::new();
     let mut writes = Vec::new();
-    for (at, op) in judge.ops.iter().enumerate() {
+    for (at, op) in checker.ops.iter().enumerate() {
         let Call::GuardedWrite { lock, fencing_token: token, .. } = op.call else { continue };
         let accepted = match op.end {
             End::Ok(Answer::Guarded { accepted }) => Some(*accepted),
@@ -35,18 +35,18 @@ pub(super) fn judge(judge: &mut Judge<'_>) {
         keep_largest(all);
     }
     for (at, lock, token, accepted) in writes {
-        let op = judge.ops[at];
+        let op = checker.ops[at];
         if accepted {
             if let Some((largest, by)) = largest_before(&taken, lock, op.called)
                 && largest > token
             {
                 let why =
-                    format!("token {largest} had been accepted: {}", judge.ops[by].describe());
-                judge.find("guard-stale-token", at, why, vec!["rejected".into()]);
+                    format!("token {largest} had been accepted: {}", checker.ops[by].describe());
+                checker.find("guard-stale-token", at, why, vec!["rejected".into()]);
             }
         } else if largest_before(&called, lock, op.returned).is_none_or(|(most, _)| most <= token) {
             let why = "it cannot have seen a larger token";
-            judge.find("guard-wrong-refusal", at, why, vec!["accepted".into()]);
+            checker.find("guard-wrong-refusal", at, why, vec!["accepted".into()]);
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::{
         describe,
         ops::{End, Op},
         witness::{
-            context::{Judge, Stamp, stamp},
+            context::{Checker, Stamp, stamp},
             timeline::{Sight, Timeline, Version, What},
         },
     },
@@ -30,8 +30,8 @@ pub(super) struct Change<'a> {
 }
 
 /// Checks the keys, and returns all changes with known revisions in order.
-pub(super) fn judge<'a>(judge: &mut Judge<'a>) -> Vec<Change<'a>> {
-    let mut keys = Keys::new(judge);
+pub(super) fn check_all<'a>(checker: &mut Checker<'a>) -> Vec<Change<'a>> {
+    let mut keys = Keys::new(checker);
     keys.note_known();
     keys.place_by_revision();
     let sights = keys.sights();
@@ -84,7 +84,7 @@ fn is_open(op: &Op<'_>) -> bool {
 }
 
 struct Keys<'j, 'a> {
-    judge: &'j mut Judge<'a>,
+    checker: &'j mut Checker<'a>,
     lines: BTreeMap<&'a str, Timeline<'a>>,
     /// The operations that write, or may have written, a value to a key.
     writers: BTreeMap<(&'a str, &'a str), Vec<usize>>,
@@ -97,9 +97,9 @@ struct Keys<'j, 'a> {
 }
 
 impl<'j, 'a> Keys<'j, 'a> {
-    fn new(judge: &'j mut Judge<'a>) -> Self {
+    fn new(checker: &'j mut Checker<'a>) -> Self {
         let (mut writers, mut unknown) = (BTreeMap::new(), BTreeMap::new());
-        for (at, op) in judge.ops.iter().enumerate() {
+        for (at, op) in checker.ops.iter().enumerate() {
             for (key, value) in writes(op.call) {
                 if let Some(value) = value {
                     writers.entry((key, value)).or_insert_with(Vec::new).push(at);
@@ -110,7 +110,7 @@ impl<'j, 'a> Keys<'j, 'a> {
             }
         }
         Self {
-            judge,
+            checker,
             lines: BTreeMap::new(),
             writers,
             unknown,
@@ -125,8 +125,8 @@ impl<'j, 'a> Keys<'j, 'a> {
 
     /// Records the known writes.
     fn note_known(&mut self) {
-        for at in 0..self.judge.ops.len() {
-            let op = self.judge.ops[at];
+        for at in 0..self.checker.ops.len() {
+            let op = self.checker.ops[at];
             let Some(Stamp { revision, .. }) = stamp(&op).filter(|_| changed(&op)) else {
                 continue;
             };
@@ -136,7 +136,7 @@ impl<'j, 'a> Keys<'j, 'a> {
 
     /// Records the changes of an operation; a deletion in a transaction may have had no effect.
     fn write(&mut self, at: usize, revision: u64, exact: bool) {
-        let op = self.judge.ops[at];
+        let op = self.checker.ops[at];
         let certain = matches!(op.call, Call::Delete { .. });
         for (key, value) in writes(op.call) {
             let sure = value.is_some() || certain;
@@ -151,7 +151,7 @@ impl<'j, 'a> Keys<'j, 'a> {
     fn place_by_revision(&mut self) {
         // By revision: the observed key and value, the observer and the line.
         let mut seen: Vec<(u64, usize, &'a str, &'a str, Option<usize>)> = Vec::new();
-        for (at, op) in self.judge.ops.iter().enumerate() {
+        for (at, op) in self.checker.ops.iter().enumerate() {
             for (key, read) in reads(op) {
                 let Some(Versioned { value, mod_revision: Some(revision) }) = read else {
                     continue;
@@ -161,7 +161,7 @@ impl<'j, 'a> Keys<'j, 'a> {
         }
         // By revision: the keys whose deletion a watch delivered, and the first line.
         let mut deleted: BTreeMap<u64, (usize, Vec<&'a str>)> = BTreeMap::new();
-        for (at, line) in self.judge.history.lines.iter().enumerate() {
+        for (at, line) in self.checker.history.lines.iter().enumerate() {
             match line {
                 Line::WatchDelivered { key, value: Some(value), revision, .. } => {
                     seen.push((*revision, at, key, value, None));
@@ -181,7 +181,7 @@ impl<'j, 'a> Keys<'j, 'a> {
         for (revision, (line, mut keys)) in deleted {
             keys.retain(|key| self.line(key).made_at(revision).is_none());
             let Some(at) = self.open_deletion(&keys, revision, line) else { continue };
-            if writes(self.judge.ops[at].call).iter().all(|(_, value)| value.is_none()) {
+            if writes(self.checker.ops[at].call).iter().all(|(_, value)| value.is_none()) {
                 self.place(at, revision, line);
                 continue;
             }
@@ -205,21 +205,21 @@ impl<'j, 'a> Keys<'j, 'a> {
     ) {
         let writers = self.writers.get(&(key, value)).cloned().unwrap_or_default();
         let open = |at: &&usize| {
-            let writer = &self.judge.ops[**at];
+            let writer = &self.checker.ops[**at];
             is_open(writer) && writer.called < line && !self.placed.contains_key(*at)
         };
-        let fits = |at: &&usize| self.judge.floors[**at].revision < revision;
+        let fits = |at: &&usize| self.checker.floors[**at].revision < revision;
         let (fitting, any) = (writers.iter().filter(open).find(fits), writers.iter().find(open));
         if let Some(at) = fitting.or(any).copied() {
-            let floor = self.judge.floors[at];
+            let floor = self.checker.floors[at];
             if floor.revision >= revision {
-                let by = self.judge.known_by(floor);
+                let by = self.checker.known_by(floor);
                 let why = format!(
                     "its value has revision {revision}, but revision {} was known before \
                      the call, by {by}",
                     floor.revision
                 );
-                self.judge.find("real-time-order", at, why, Vec::new());
+                self.checker.find("real-time-order", at, why, Vec::new());
             }
             return self.place(at, revision, line);
         }
@@ -237,11 +237,11 @@ impl<'j, 'a> Keys<'j, 'a> {
         line: usize,
     ) -> (&'static str, String) {
         let what = format!("{value:?} of key {key} at revision {revision}");
-        let before = |at: &&usize| self.judge.ops[**at].called < line;
+        let before = |at: &&usize| self.checker.ops[**at].called < line;
         let Some(at) = writers.iter().find(before) else {
             return ("phantom-value", format!("no client had written {what}"));
         };
-        let writer = &self.judge.ops[*at];
+        let writer = &self.checker.ops[*at];
         match (writer.end, self.placed.get(at)) {
             (End::Unknown, Some((other, _))) => {
                 let message = writer.describe();
@@ -259,33 +259,33 @@ impl<'j, 'a> Keys<'j, 'a> {
 
     fn violation(&mut self, rule: &'static str, op: Option<usize>, line: usize, why: String) {
         match op {
-            Some(op) => self.judge.find(rule, op, why, Vec::new()),
+            Some(op) => self.checker.find(rule, op, why, Vec::new()),
             None => {
-                let Some(Line::WatchDelivered { watch, .. }) = self.judge.history.lines.get(line)
+                let Some(Line::WatchDelivered { watch, .. }) = self.checker.history.lines.get(line)
                 else {
                     return;
                 };
-                self.judge.find_fed(rule, &format!("watch {watch}"), line, why);
+                self.checker.find_fed(rule, &format!("watch {watch}"), line, why);
             }
         }
     }
 
     fn place(&mut self, at: usize, revision: u64, line: usize) {
         self.placed.insert(at, (revision, line));
-        self.judge.note_placed(at);
-        self.judge.note_entry(revision, at);
+        self.checker.note_placed(at);
+        self.checker.note_entry(revision, at);
         self.write(at, revision, true);
     }
 
     /// A deletion with an unknown outcome that may have removed these keys at or below a revision.
     fn open_deletion(&self, keys: &[&str], revision: u64, line: usize) -> Option<usize> {
         let deletes = |at: &&usize| {
-            let writes = writes(self.judge.ops[**at].call);
+            let writes = writes(self.checker.ops[**at].call);
             keys.iter().all(|key| writes.contains(&(*key, None)))
         };
         let open = self.open(keys.first()?, revision, line);
         let open: Vec<usize> = open.filter(deletes).copied().collect();
-        let plain = |at: &&usize| matches!(self.judge.ops[**at].call, Call::Delete { .. });
+        let plain = |at: &&usize| matches!(self.checker.ops[**at].call, Call::Delete { .. });
         open.iter().find(plain).or_else(|| open.first()).copied()
     }
 
@@ -293,8 +293,8 @@ impl<'j, 'a> Keys<'j, 'a> {
     /// unobserved.
     fn open(&self, key: &str, revision: u64, line: usize) -> impl Iterator<Item = &usize> {
         self.unknown.get(key).into_iter().flatten().filter(move |at| {
-            self.judge.ops[**at].called < line
-                && self.judge.floors[**at].revision < revision
+            self.checker.ops[**at].called < line
+                && self.checker.floors[**at].revision < revision
                 && !self.placed.contains_key(*at)
         })
     }
@@ -302,7 +302,7 @@ impl<'j, 'a> Keys<'j, 'a> {
     /// All observations of keys in responses, by revision.
     fn sights(&mut self) -> Vec<Sight<'a>> {
         let mut sights = Vec::new();
-        for at in 0..self.judge.ops.len() {
+        for at in 0..self.checker.ops.len() {
             self.sights_of(at, &mut sights);
         }
         sights.sort_by_key(|sight| (sight.at, sight.line));
@@ -310,7 +310,7 @@ impl<'j, 'a> Keys<'j, 'a> {
     }
 
     fn sights_of(&mut self, at: usize, sights: &mut Vec<Sight<'a>>) {
-        let op = self.judge.ops[at];
+        let op = self.checker.ops[at];
         let placed = self.placed.get(&at).copied();
         let Some((revision, line)) =
             stamp(&op).map(|stamp| (stamp.revision, op.returned)).or(placed)
@@ -352,7 +352,7 @@ impl<'j, 'a> Keys<'j, 'a> {
                 if !same {
                     let legal = vec![format!("{} of revision {revision}", describe::value(*value))];
                     let why = format!("it wrote key {key} itself");
-                    self.judge.find("read-value", at, why, legal);
+                    self.checker.find("read-value", at, why, legal);
                 }
                 continue;
             }
@@ -368,7 +368,7 @@ impl<'j, 'a> Keys<'j, 'a> {
     /// Whether it is uncertain that a transaction made its revision: it only deletes, and others
     /// may have deleted the same keys before.
     fn is_unsure(&self, at: usize, revision: u64, line: usize) -> bool {
-        let op = &self.judge.ops[at];
+        let op = &self.checker.ops[at];
         let writes = writes(op.call);
         matches!(op.call, Call::Txn { .. })
             && writes.iter().all(|(_, value)| value.is_none())
@@ -380,7 +380,7 @@ impl<'j, 'a> Keys<'j, 'a> {
 
     /// Whether an operation made the revision in its response.
     fn made(&self, at: usize, revision: u64) -> bool {
-        let op = &self.judge.ops[at];
+        let op = &self.checker.ops[at];
         if self.placed.contains_key(&at) {
             return true;
         }
@@ -421,7 +421,7 @@ impl<'j, 'a> Keys<'j, 'a> {
                 sight.key,
                 describe::value(version.value),
                 version.at,
-                self.judge.ops[op].describe()
+                self.checker.ops[op].describe()
             ),
             None => format!("key {} was absent", sight.key),
         };
@@ -431,7 +431,7 @@ impl<'j, 'a> Keys<'j, 'a> {
         };
         let why = format!("at revision {} {held}{gone}", sight.at);
         let legal = vec![describe::value(version.value)];
-        self.judge.find(sight.rule, sight.op, why, legal);
+        self.checker.find(sight.rule, sight.op, why, legal);
     }
 
     /// Whether an operation with an unknown outcome explains an observation.
@@ -449,7 +449,7 @@ impl<'j, 'a> Keys<'j, 'a> {
                     return false;
                 }
                 self.placed.insert(at, (sight.at, sight.line));
-                self.judge.note_placed(at);
+                self.checker.note_placed(at);
                 self.write(at, sight.at, false);
                 true
             }
@@ -457,7 +457,7 @@ impl<'j, 'a> Keys<'j, 'a> {
                 let found = self.open_deletion(&[sight.key], sight.at, sight.line);
                 let Some(at) = found.filter(|_| version.at < sight.at) else { return false };
                 self.placed.insert(at, (sight.at, sight.line));
-                self.judge.note_placed(at);
+                self.checker.note_placed(at);
                 self.line(sight.key).end(version, sight.at);
                 true
             }
@@ -475,8 +475,8 @@ impl<'j, 'a> Keys<'j, 'a> {
 
     /// Checks failed transactions with several comparisons: at least one must not have held.
     fn check_failed_txns(&mut self) {
-        for at in 0..self.judge.ops.len() {
-            let op = self.judge.ops[at];
+        for at in 0..self.checker.ops.len() {
+            let op = self.checker.ops[at];
             let (End::Ok(Answer::Txn { succeeded: false, .. }), Some(stamp)) = (op.end, stamp(&op))
             else {
                 continue;
@@ -495,7 +495,7 @@ impl<'j, 'a> Keys<'j, 'a> {
                 .any(|(key, _)| self.open(key, stamp.revision, op.returned).next().is_some());
             if holds && !open {
                 let why = format!("all compares held at revision {}", stamp.revision);
-                self.judge.find("compare-value", at, why, vec!["succeeded".into()]);
+                self.checker.find("compare-value", at, why, vec!["succeeded".into()]);
             }
         }
     }

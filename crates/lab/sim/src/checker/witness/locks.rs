@@ -12,7 +12,7 @@ use crate::{
     checker::{
         ops::{End, Op},
         witness::{
-            context::{Counter, Judge, stamp},
+            context::{Checker, Counter, stamp},
             sessions::{Sessions, says_gone},
         },
     },
@@ -49,34 +49,35 @@ struct Lock<'a> {
 }
 
 /// Checks the locks.
-pub(super) fn judge(judge: &mut Judge<'_>, sessions: &Sessions) {
-    check_growth(judge);
-    count_overlaps(judge);
-    let locks = collect(judge);
-    let reached = reached_at_writes(judge);
+pub(super) fn check_all(checker: &mut Checker<'_>, sessions: &Sessions) {
+    check_growth(checker);
+    count_overlaps(checker);
+    let locks = collect(checker);
+    let reached = reached_at_writes(checker);
     for (name, lock) in locks {
-        let mut judging = Judging { judge, sessions, name, lock };
-        judging.place_described();
-        judging.check_grants();
-        judging.check_releases();
-        judging.check_held(&reached);
-        judging.check_renewals();
-        judging.check_lost();
+        let mut lock_checker = LockChecker { checker, sessions, name, lock };
+        lock_checker.place_described();
+        lock_checker.check_grants();
+        lock_checker.check_releases();
+        lock_checker.check_held(&reached);
+        lock_checker.check_renewals();
+        lock_checker.check_lost();
     }
 }
 
 /// For each write of keys, a coordination revision that was reached before it took effect: one that
 /// it or an earlier write required as a token, or that was known at the call of one of them.
-fn reached_at_writes(judge: &Judge<'_>) -> BTreeMap<usize, u64> {
-    let keys = judge.ops.iter().enumerate().filter(|(_, op)| Counter::of(op.call) == Counter::Keys);
+fn reached_at_writes(checker: &Checker<'_>) -> BTreeMap<usize, u64> {
+    let keys =
+        checker.ops.iter().enumerate().filter(|(_, op)| Counter::of(op.call) == Counter::Keys);
     let mut writes: Vec<_> = keys
         .filter_map(|(at, op)| Some((stamp(op).filter(|stamp| stamp.writes)?.revision, at)))
         .collect();
     writes.sort_unstable();
     let (mut reached, mut revision) = (BTreeMap::new(), 0);
     for (_, at) in writes {
-        revision = judge.coordination_floors[at].max(revision);
-        if let Call::Put { require_lock: Some((_, token)), .. } = judge.ops[at].call {
+        revision = checker.coordination_floors[at].max(revision);
+        if let Call::Put { require_lock: Some((_, token)), .. } = checker.ops[at].call {
             revision = revision.max(*token);
         }
         reached.insert(at, revision);
@@ -85,12 +86,12 @@ fn reached_at_writes(judge: &Judge<'_>) -> BTreeMap<usize, u64> {
 }
 
 /// Checks that later grants have larger tokens, and that each token is granted once.
-fn check_growth(judge: &mut Judge<'_>) {
+fn check_growth(checker: &mut Checker<'_>) {
     // By lock: the tokens by the lines of their returns, with the largest one up to each line.
     let mut returned: BTreeMap<&str, Vec<(usize, u64, usize)>> = BTreeMap::new();
     let mut granted: BTreeMap<(&str, u64), usize> = BTreeMap::new();
     let mut twice = Vec::new();
-    for (at, op) in judge.ops.iter().enumerate() {
+    for (at, op) in checker.ops.iter().enumerate() {
         let Some((lock, token)) = grant(op) else { continue };
         returned.entry(lock).or_default().push((op.returned, token, at));
         if let Some(before) = granted.insert((lock, token), at) {
@@ -108,11 +109,11 @@ fn check_growth(judge: &mut Judge<'_>) {
         }
     }
     for (at, before, token) in twice {
-        let why = format!("token {token} was granted by {}", judge.ops[before].describe());
-        judge.find("lock-token-unique", at, why, vec![format!("a token above {token}")]);
+        let why = format!("token {token} was granted by {}", checker.ops[before].describe());
+        checker.find("lock-token-unique", at, why, vec![format!("a token above {token}")]);
     }
-    for at in 0..judge.ops.len() {
-        let op = judge.ops[at];
+    for at in 0..checker.ops.len() {
+        let op = checker.ops[at];
         let Some((lock, token)) = grant(&op) else { continue };
         let tokens = &returned[lock];
         let before = tokens.partition_point(|(line, ..)| *line < op.called);
@@ -121,8 +122,8 @@ fn check_growth(judge: &mut Judge<'_>) {
         };
         if token < largest {
             let why =
-                format!("token {largest} was granted before, by {}", judge.ops[by].describe());
-            judge.find("lock-token-grows", at, why, vec![format!("a token above {largest}")]);
+                format!("token {largest} was granted before, by {}", checker.ops[by].describe());
+            checker.find("lock-token-grows", at, why, vec![format!("a token above {largest}")]);
         }
     }
 }
@@ -139,9 +140,9 @@ fn grant<'a>(op: &Op<'a>) -> Option<(&'a str, u64)> {
 /// Counts the pairs of clients that believed to hold the same lock at the same time: from the
 /// response to the acquire until the call of the release, or until the client learned about the
 /// loss.
-fn count_overlaps(judge: &mut Judge<'_>) {
+fn count_overlaps(checker: &mut Checker<'_>) {
     let mut events: Vec<(usize, &str, u64, bool)> = Vec::new();
-    for op in &judge.ops {
+    for op in &checker.ops {
         if let Some((lock, token)) = grant(op) {
             events.push((op.returned, lock, token, true));
         }
@@ -171,12 +172,12 @@ fn count_overlaps(judge: &mut Judge<'_>) {
             holders.retain(|held| *held != token);
         }
     }
-    judge.counts.overlaps = overlaps;
+    checker.counts.overlaps = overlaps;
 }
 
-fn collect<'a>(judge: &Judge<'a>) -> BTreeMap<&'a str, Lock<'a>> {
+fn collect<'a>(checker: &Checker<'a>) -> BTreeMap<&'a str, Lock<'a>> {
     let mut locks: BTreeMap<&'a str, Lock<'a>> = BTreeMap::new();
-    for (at, op) in judge.ops.iter().enumerate() {
+    for (at, op) in checker.ops.iter().enumerate() {
         let refused = matches!(op.end, End::Refused { .. });
         match op.call {
             Call::Acquire { lock, owner, session: given, .. } => {
@@ -229,27 +230,27 @@ fn collect<'a>(judge: &Judge<'a>) -> BTreeMap<&'a str, Lock<'a>> {
     locks
 }
 
-struct Judging<'j, 'a> {
-    judge: &'j mut Judge<'a>,
+struct LockChecker<'j, 'a> {
+    checker: &'j mut Checker<'a>,
     sessions: &'j Sessions,
     name: &'a str,
     lock: Lock<'a>,
 }
 
-impl<'a> Judging<'_, 'a> {
+impl<'a> LockChecker<'_, 'a> {
     /// Finds the acquires with unknown outcomes whose token was observed.
     fn place_described(&mut self) {
         for at in self.lock.describes.clone() {
-            let op = self.judge.ops[at];
+            let op = self.checker.ops[at];
             let End::Ok(Answer::Described { holder: Some(held), .. }) = op.end else { continue };
             let Held { owner, fencing_token: token } = held;
             if self.lock.grants.contains_key(token) {
                 continue;
             }
             let fits = |open: &usize| {
-                let acquire = &self.judge.ops[*open];
+                let acquire = &self.checker.ops[*open];
                 let own = matches!(acquire.call, Call::Acquire { owner: own, .. } if own == owner);
-                own && acquire.called < op.returned && self.judge.floors[*open].revision < *token
+                own && acquire.called < op.returned && self.checker.floors[*open].revision < *token
             };
             let Some(place) = self.lock.open.iter().position(fits) else {
                 if let Some(grant) = self.taken_back(owner, &op) {
@@ -257,12 +258,14 @@ impl<'a> Judging<'_, 'a> {
                     continue;
                 }
                 let why = format!("no owner {owner:?} can have been granted token {token}");
-                self.judge.find("lock-token-phantom", at, why, Vec::new());
+                self.checker.find("lock-token-phantom", at, why, Vec::new());
                 continue;
             };
             let open = self.lock.open.remove(place);
-            self.judge.note_placed(open);
-            let Call::Acquire { owner, session, .. } = self.judge.ops[open].call else { continue };
+            self.checker.note_placed(open);
+            let Call::Acquire { owner, session, .. } = self.checker.ops[open].call else {
+                continue;
+            };
             let grant = Grant {
                 op: open,
                 owner,
@@ -279,7 +282,7 @@ impl<'a> Judging<'_, 'a> {
     /// granted again.
     fn taken_back(&self, owner: &str, seen: &Op<'a>) -> Option<Grant<'a>> {
         let asked = self.lock.acquires.iter().find_map(|at| {
-            let op = &self.judge.ops[*at];
+            let op = &self.checker.ops[*at];
             match op.call {
                 Call::Acquire { owner: own, .. } if own == owner && op.called < seen.returned => {
                     Some((*at, own))
@@ -296,7 +299,7 @@ impl<'a> Judging<'_, 'a> {
     /// time.
     fn may_have_ended(&self, token: u64, revision: Option<u64>, line: usize, time: u64) -> bool {
         let Some(grant) = self.lock.grants.get(&token) else { return true };
-        let (grant_op, ops) = (&self.judge.ops[grant.op], &self.judge.ops);
+        let (grant_op, ops) = (&self.checker.ops[grant.op], &self.checker.ops);
         let released = |release: &usize| {
             let release = &ops[*release];
             let in_time = match (stamp(release), revision) {
@@ -326,10 +329,10 @@ impl<'a> Judging<'_, 'a> {
             let why = format!(
                 "lock {} was held with token {before}, by {}, and its TTL cannot have expired",
                 self.name,
-                self.judge.ops[held.op].describe()
+                self.checker.ops[held.op].describe()
             );
             let legal = vec!["a refusal".into(), "to wait".into()];
-            self.judge.find("lock-exclusive", grant.op, why, legal);
+            self.checker.find("lock-exclusive", grant.op, why, legal);
         }
     }
 
@@ -338,13 +341,14 @@ impl<'a> Judging<'_, 'a> {
         if self.lock.grants.contains_key(&token) {
             return true;
         }
-        let op = self.judge.ops[at];
+        let op = self.checker.ops[at];
         let open = self.lock.open.iter().any(|open| {
-            self.judge.ops[*open].called < op.returned && self.judge.floors[*open].revision < token
+            self.checker.ops[*open].called < op.returned
+                && self.checker.floors[*open].revision < token
         });
         if !open {
             let why = format!("token {token} of lock {} was never granted", self.name);
-            self.judge.find("lock-token-phantom", at, why, vec!["a refusal".into()]);
+            self.checker.find("lock-token-phantom", at, why, vec!["a refusal".into()]);
         }
         false
     }
@@ -353,13 +357,14 @@ impl<'a> Judging<'_, 'a> {
         for (token, releases) in self.lock.releases.clone() {
             let mut done = None;
             for at in releases {
-                let op = self.judge.ops[at];
+                let op = self.checker.ops[at];
                 if !matches!(op.end, End::Ok(_)) || !self.check_known(at, token) {
                     continue;
                 }
                 if let Some(first) = done.replace(at) {
-                    let why = format!("it had been released: {}", self.judge.ops[first].describe());
-                    self.judge.find("lock-release", at, why, vec!["a refusal".into()]);
+                    let why =
+                        format!("it had been released: {}", self.checker.ops[first].describe());
+                    self.checker.find("lock-release", at, why, vec!["a refusal".into()]);
                     continue;
                 }
                 let Some(stamp) = stamp(&op) else { continue };
@@ -371,11 +376,11 @@ impl<'a> Judging<'_, 'a> {
                     .map(|(t, g)| (*t, g.op));
                 if stamp.revision <= token {
                     let why = format!("revision {} is not after the grant", stamp.revision);
-                    self.judge.find("lock-release", at, why, Vec::new());
+                    self.checker.find("lock-release", at, why, Vec::new());
                 } else if let Some((later, by)) = later.filter(|(t, _)| *t < stamp.revision) {
-                    let by = self.judge.ops[by].describe();
+                    let by = self.checker.ops[by].describe();
                     let why = format!("token {later} had been granted, by {by}");
-                    self.judge.find("lock-release", at, why, vec!["a refusal".into()]);
+                    self.checker.find("lock-release", at, why, vec!["a refusal".into()]);
                 }
             }
         }
@@ -384,7 +389,7 @@ impl<'a> Judging<'_, 'a> {
     /// Checks that descriptions, and writes that require the lock, are correct at their revision.
     fn check_held(&mut self, reached: &BTreeMap<usize, u64>) {
         for at in self.lock.describes.clone() {
-            let op = self.judge.ops[at];
+            let op = self.checker.ops[at];
             let End::Ok(Answer::Described { holder, revision: Some(revision) }) = op.end else {
                 continue;
             };
@@ -393,9 +398,9 @@ impl<'a> Judging<'_, 'a> {
                     let grant = self.lock.grants.get(&held.fencing_token);
                     let owner = grant.map(|grant| grant.owner);
                     if owner.is_some_and(|owner| owner != held.owner) {
-                        let by = self.judge.ops[grant.expect("it has an owner").op].describe();
+                        let by = self.checker.ops[grant.expect("it has an owner").op].describe();
                         let why = format!("token {} was granted by {by}", held.fencing_token);
-                        self.judge.find("lock-holder", at, why, Vec::new());
+                        self.checker.find("lock-holder", at, why, Vec::new());
                     } else if owner.is_some() {
                         self.check_holds(at, held.fencing_token, *revision, "lock-holder");
                     }
@@ -409,25 +414,25 @@ impl<'a> Judging<'_, 'a> {
                         let why = format!(
                             "it was held with token {token}, by {}, and its time cannot have run \
                              out",
-                            self.judge.ops[grant.op].describe()
+                            self.checker.ops[grant.op].describe()
                         );
                         let legal = vec![format!("held by {:?} with token {token}", grant.owner)];
-                        self.judge.find("lock-holder", at, why, legal);
+                        self.checker.find("lock-holder", at, why, legal);
                     }
                 }
             }
         }
         for at in self.lock.required.clone() {
-            let op = self.judge.ops[at];
+            let op = self.checker.ops[at];
             let Call::Put { require_lock: Some((_, token)), .. } = op.call else { continue };
             if let Some(revision) = reached.get(&at)
                 && self.check_known(at, *token)
             {
                 self.check_holds(at, *token, *revision, "lock-required");
-                let grant = self.judge.ops[self.lock.grants[token].op];
+                let grant = self.checker.ops[self.lock.grants[token].op];
                 if op.before(&grant) {
                     let why = format!("token {token} was granted later, by {}", grant.describe());
-                    self.judge.find("lock-required", at, why, Vec::new());
+                    self.checker.find("lock-required", at, why, Vec::new());
                 }
             }
         }
@@ -444,26 +449,26 @@ impl<'a> Judging<'_, 'a> {
             .next()
             .filter(|(later, _)| **later <= revision)
         {
-            let by = self.judge.ops[grant.op].describe();
+            let by = self.checker.ops[grant.op].describe();
             Some(format!("at revision {revision} token {later} held it, by {by}"))
         } else {
             let released = |release: &&usize| {
-                stamp(&self.judge.ops[**release]).is_some_and(|s| s.revision <= revision)
+                stamp(&self.checker.ops[**release]).is_some_and(|s| s.revision <= revision)
             };
             let release = self.lock.releases.get(&token).and_then(|all| all.iter().find(released));
             release.map(|release| {
-                format!("it had been released by {}", self.judge.ops[*release].describe())
+                format!("it had been released by {}", self.checker.ops[*release].describe())
             })
         };
         if let Some(why) = why {
-            self.judge.find(rule, at, why, Vec::new());
+            self.checker.find(rule, at, why, Vec::new());
         }
     }
 
     /// Checks that a renewed lock was held at some moment of the call.
     fn check_renewals(&mut self) {
         for at in self.lock.renewals.clone() {
-            let op = self.judge.ops[at];
+            let op = self.checker.ops[at];
             let Call::RenewLock { fencing_token: token, .. } = op.call else { continue };
             if !self.check_known(at, *token) {
                 continue;
@@ -474,12 +479,13 @@ impl<'a> Judging<'_, 'a> {
                 .range((Excluded(token), Unbounded))
                 .find_map(|(_, grant)| (grant.line < op.called).then_some(grant.op));
             let released = self.lock.releases.get(token).into_iter().flatten().find(|release| {
-                let release = &self.judge.ops[**release];
+                let release = &self.checker.ops[**release];
                 matches!(release.end, End::Ok(_)) && release.before(&op)
             });
             if let Some(by) = later.or(released.copied()) {
-                let why = format!("it no longer held the lock: {}", self.judge.ops[by].describe());
-                self.judge.find("lock-renewal", at, why, vec!["a refusal".into()]);
+                let why =
+                    format!("it no longer held the lock: {}", self.checker.ops[by].describe());
+                self.checker.find("lock-renewal", at, why, vec!["a refusal".into()]);
             }
         }
     }
@@ -487,9 +493,9 @@ impl<'a> Judging<'_, 'a> {
     /// Checks that a hold had ended, or may have, if a client was refused for that reason.
     fn check_lost(&mut self) {
         for (at, token) in self.lock.lost.clone() {
-            let op = self.judge.ops[at];
+            let op = self.checker.ops[at];
             let Some(grant) = self.lock.grants.get(&token) else { continue };
-            let granted = &self.judge.ops[grant.op];
+            let granted = &self.checker.ops[grant.op];
             if !granted.before(&op) || self.may_have_ended(token, None, op.returned, op.return_time)
             {
                 continue;
@@ -499,7 +505,7 @@ impl<'a> Judging<'_, 'a> {
                 self.name,
                 granted.describe()
             );
-            self.judge.find("lock-lost", at, why, vec!["done".into()]);
+            self.checker.find("lock-lost", at, why, vec!["done".into()]);
         }
     }
 }

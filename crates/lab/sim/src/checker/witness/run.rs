@@ -3,7 +3,7 @@
 use crate::{
     checker::{
         Report, ops,
-        witness::{context::Judge, discovery, events, guard, keys, locks, sessions, watches},
+        witness::{context::Checker, discovery, events, guard, keys, locks, sessions, watches},
     },
     history::History,
 };
@@ -15,16 +15,16 @@ pub fn witness(history: &History) -> Report {
         Ok(ops) => ops,
         Err(malformed) => return Report::malformed(malformed.line, malformed.message),
     };
-    let mut judge = Judge::new(history, ops);
-    judge.check_order();
-    judge.check_stale_reads();
-    judge.note_entries();
-    let sessions = sessions::judge(&mut judge);
-    locks::judge(&mut judge, &sessions);
-    guard::judge(&mut judge);
-    discovery::judge(&mut judge);
-    let changes = keys::judge(&mut judge);
-    watches::judge(&mut judge, &changes);
-    events::judge(&mut judge);
-    judge.report()
+    let mut checker = Checker::new(history, ops);
+    checker.check_order();
+    checker.check_stale_reads();
+    checker.note_entries();
+    let sessions = sessions::check_all(&mut checker);
+    locks::check_all(&mut checker, &sessions);
+    guard::check_all(&mut checker);
+    discovery::check_all(&mut checker);
+    let changes = keys::check_all(&mut checker);
+    watches::check_all(&mut checker, &changes);
+    events::check_all(&mut checker);
+    checker.report()
 }

@@ -9,7 +9,7 @@ use crate::{
     checker::{
         model::expiry_min,
         ops::{End, Op},
-        witness::context::Judge,
+        witness::context::Checker,
     },
     history::{Answer, Call},
 };
@@ -54,34 +54,34 @@ pub(super) fn says_gone(op: &Op<'_>) -> bool {
 }
 
 /// Checks the sessions, and returns the observations.
-pub(super) fn judge(judge: &mut Judge<'_>) -> Sessions {
-    let sessions = collect(judge);
-    for at in 0..judge.ops.len() {
-        let op = judge.ops[at];
+pub(super) fn check_all(checker: &mut Checker<'_>) -> Sessions {
+    let sessions = collect(checker);
+    for at in 0..checker.ops.len() {
+        let op = checker.ops[at];
         let Some(number) = used(&op) else { continue };
         let Some(session) = sessions.by_number.get(&number) else { continue };
         let closed_before = session.closes.iter().find(|close| {
-            let close = &judge.ops[**close];
+            let close = &checker.ops[**close];
             matches!(close.end, End::Ok(_)) && close.before(&op)
         });
         if let (Some(close), End::Ok(_)) = (closed_before, op.end) {
-            let why = format!("the session had ended: {}", judge.ops[*close].describe());
-            judge.find("session-ended", at, why, vec!["a refusal".into()]);
+            let why = format!("the session had ended: {}", checker.ops[*close].describe());
+            checker.find("session-ended", at, why, vec!["a refusal".into()]);
         }
-        if says_gone(&op) && is_alive(judge, &sessions, number, &op) {
+        if says_gone(&op) && is_alive(checker, &sessions, number, &op) {
             let why = format!("session {number} was open, and its TTL cannot have expired");
-            judge.find("session-lost", at, why, vec!["done".into()]);
+            checker.find("session-lost", at, why, vec!["done".into()]);
         }
     }
     sessions
 }
 
 /// Whether a session certainly existed until a refusal returned.
-fn is_alive(judge: &Judge<'_>, sessions: &Sessions, number: u64, op: &Op<'_>) -> bool {
+fn is_alive(checker: &Checker<'_>, sessions: &Sessions, number: u64, op: &Op<'_>) -> bool {
     let session = &sessions.by_number[&number];
-    let opened = session.opener.is_some_and(|opener| judge.ops[opener].before(op));
+    let opened = session.opener.is_some_and(|opener| checker.ops[opener].before(op));
     let closing = |close: &usize| {
-        let close = &judge.ops[*close];
+        let close = &checker.ops[*close];
         close.id != op.id && close.called < op.returned && !matches!(close.end, End::Refused { .. })
     };
     let expiry = sessions.expiry_min(number, op.return_time);
@@ -100,10 +100,10 @@ fn used(op: &Op<'_>) -> Option<u64> {
     }
 }
 
-fn collect(judge: &mut Judge<'_>) -> Sessions {
+fn collect(checker: &mut Checker<'_>) -> Sessions {
     let mut sessions = Sessions::default();
-    for at in 0..judge.ops.len() {
-        let op = judge.ops[at];
+    for at in 0..checker.ops.len() {
+        let op = checker.ops[at];
         let (opened, ttl_ms) = match (op.call, op.end) {
             (Call::OpenSession { ttl_ms }, End::Ok(Answer::Opened { session, .. })) => {
                 (Some(*session), *ttl_ms)
@@ -118,8 +118,9 @@ fn collect(judge: &mut Judge<'_>) -> Sessions {
             let session = sessions.by_number.entry(number).or_default();
             session.renewals.push(op.call_time);
             if let Some(other) = session.opener.replace(at) {
-                let why = format!("session {number} was opened by {}", judge.ops[other].describe());
-                judge.find("session-unique", at, why, Vec::new());
+                let why =
+                    format!("session {number} was opened by {}", checker.ops[other].describe());
+                checker.find("session-unique", at, why, Vec::new());
             }
             session.ttl_ms = Some(ttl_ms);
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::{
     checker::{
         describe,
-        witness::{context::Judge, keys::Change},
+        witness::{context::Checker, keys::Change},
     },
     history::{Call, Line},
 };
@@ -34,9 +34,9 @@ struct Watch<'a> {
 }
 
 /// Checks all watches against the changes, which are ordered by revision.
-pub(super) fn judge(judge: &mut Judge<'_>, changes: &[Change<'_>]) {
+pub(super) fn check_all(checker: &mut Checker<'_>, changes: &[Change<'_>]) {
     let mut watches: BTreeMap<u64, Watch<'_>> = BTreeMap::new();
-    let history = judge.history;
+    let history = checker.history;
     let mut compacted = if history.header.compacts { u64::MAX } else { 0 };
     for (at, line) in history.lines.iter().enumerate() {
         match line {
@@ -45,7 +45,7 @@ pub(super) fn judge(judge: &mut Judge<'_>, changes: &[Change<'_>]) {
             }
             Line::WatchBegins { watch, key, range_end, after, .. } => {
                 let name = format!("watch {watch}");
-                judge.note_feed(&name);
+                checker.note_feed(&name);
                 let begun = Watch {
                     name,
                     key,
@@ -61,20 +61,20 @@ pub(super) fn judge(judge: &mut Judge<'_>, changes: &[Change<'_>]) {
                 watches.insert(*watch, begun);
             }
             Line::WatchDelivered { watch, key, value, revision, last, .. } => {
-                if let Some(watch) = begun(judge, &mut watches, *watch, at) {
+                if let Some(watch) = begun(checker, &mut watches, *watch, at) {
                     let delivered = Delivery { key, value: value.as_deref(), revision: *revision };
-                    watch.delivered(judge, changes, at, delivered, *last);
-                    judge.counts.delivered_changes += 1;
+                    watch.delivered(checker, changes, at, delivered, *last);
+                    checker.counts.delivered_changes += 1;
                 }
             }
             Line::WatchProgress { watch, revision, .. } => {
-                if let Some(watch) = begun(judge, &mut watches, *watch, at) {
-                    watch.progress(judge, changes, at, *revision);
+                if let Some(watch) = begun(checker, &mut watches, *watch, at) {
+                    watch.progress(checker, changes, at, *revision);
                 }
             }
             Line::WatchCompacted { watch, through, .. } => {
-                if let Some(watch) = begun(judge, &mut watches, *watch, at) {
-                    watch.check_compacted(judge, at, *through, compacted);
+                if let Some(watch) = begun(checker, &mut watches, *watch, at) {
+                    watch.check_compacted(checker, at, *through, compacted);
                 }
             }
             _ => {}
@@ -83,16 +83,16 @@ pub(super) fn judge(judge: &mut Judge<'_>, changes: &[Change<'_>]) {
 }
 
 fn begun<'w, 'a>(
-    judge: &mut Judge<'_>,
+    checker: &mut Checker<'_>,
     watches: &'w mut BTreeMap<u64, Watch<'a>>,
     number: u64,
     at: usize,
 ) -> Option<&'w mut Watch<'a>> {
     let name = format!("watch {number}");
-    judge.note_feed(&name);
+    checker.note_feed(&name);
     let watch = watches.get_mut(&number);
     if watch.as_ref().is_none_or(|watch| watch.over) {
-        judge.find_fed("watch-range", &name, at, "the watch had not started".into());
+        checker.find_fed("watch-range", &name, at, "the watch had not started".into());
         return None;
     }
     watch
@@ -113,14 +113,14 @@ impl<'a> Watch<'a> {
 
     fn delivered(
         &mut self,
-        judge: &mut Judge<'_>,
+        checker: &mut Checker<'_>,
         changes: &[Change<'_>],
         at: usize,
         delivered: Delivery<'a>,
         last: bool,
     ) {
         let Delivery { key, revision, .. } = delivered;
-        let mut wrong = |rule, why: String| judge.find_fed(rule, &self.name, at, why);
+        let mut wrong = |rule, why: String| checker.find_fed(rule, &self.name, at, why);
         if !self.covers(key) || revision <= self.after {
             let range = format!("{:?}..{:?} after {}", self.key, self.range_end, self.after);
             wrong("watch-range", format!("{key} at revision {revision} is not in {range}"));
@@ -154,15 +154,15 @@ impl<'a> Watch<'a> {
                 );
                 wrong("watch-atomic", why);
             }
-            self.check_gap(judge, changes, at, revision.saturating_sub(1));
+            self.check_gap(checker, changes, at, revision.saturating_sub(1));
             (self.revision, self.complete) = (revision, false);
             self.keys.clear();
         }
         self.keys.push(key);
-        self.check_value(judge, changes, at, delivered);
+        self.check_value(checker, changes, at, delivered);
         if last {
             self.complete = true;
-            self.check_missing_of_revision(judge, changes, at);
+            self.check_missing_of_revision(checker, changes, at);
             self.through = revision;
         }
     }
@@ -170,7 +170,7 @@ impl<'a> Watch<'a> {
     /// Checks that a delivered value was written at that revision.
     fn check_value(
         &self,
-        judge: &mut Judge<'_>,
+        checker: &mut Checker<'_>,
         changes: &[Change<'_>],
         at: usize,
         delivered: Delivery<'_>,
@@ -189,33 +189,33 @@ impl<'a> Watch<'a> {
                     "at revision {revision} it reported {}, but the change was {}, by {}",
                     what(value),
                     what(change.value),
-                    judge.ops[change.op].describe()
+                    checker.ops[change.op].describe()
                 );
-                judge.find_fed("watch-value", &self.name, at, why);
+                checker.find_fed("watch-value", &self.name, at, why);
             }
             // The check of keys has already reported values that were never written.
             Err(_) if value.is_some() => {}
             Err(_) => {
                 let why = format!("{} at revision {revision}, but no client did this", what(value));
-                judge.find_fed("watch-value", &self.name, at, why);
+                checker.find_fed("watch-value", &self.name, at, why);
             }
         }
     }
 
     /// Checks that every known change of the range up to a revision was delivered; delivered
     /// revisions are checked once they are complete.
-    fn check_gap(&mut self, judge: &mut Judge<'_>, changes: &[Change<'_>], at: usize, to: u64) {
+    fn check_gap(&mut self, checker: &mut Checker<'_>, changes: &[Change<'_>], at: usize, to: u64) {
         while let Some(change) = changes.get(self.next).filter(|change| change.revision <= to) {
             self.next += 1;
             if change.revision > self.revision && change.sure && self.covers(change.key) {
-                self.missing(judge, at, change);
+                self.missing(checker, at, change);
             }
         }
     }
 
     fn check_missing_of_revision(
         &mut self,
-        judge: &mut Judge<'_>,
+        checker: &mut Checker<'_>,
         changes: &[Change<'_>],
         at: usize,
     ) {
@@ -226,51 +226,57 @@ impl<'a> Watch<'a> {
             self.next += 1;
             let delivered = self.keys.contains(&change.key);
             if !delivered && change.sure && self.covers(change.key) {
-                self.missing(judge, at, change);
+                self.missing(checker, at, change);
             }
         }
     }
 
-    fn missing(&self, judge: &mut Judge<'_>, at: usize, change: &Change<'_>) {
+    fn missing(&self, checker: &mut Checker<'_>, at: usize, change: &Change<'_>) {
         let why = format!(
             "{} = {} at revision {} is missing; it was written by {}",
             change.key,
             describe::value(change.value),
             change.revision,
-            judge.ops[change.op].describe()
+            checker.ops[change.op].describe()
         );
-        judge.find_fed("watch-gap", &self.name, at, why);
+        checker.find_fed("watch-gap", &self.name, at, why);
     }
 
-    fn progress(&mut self, judge: &mut Judge<'_>, changes: &[Change<'_>], at: usize, to: u64) {
+    fn progress(&mut self, checker: &mut Checker<'_>, changes: &[Change<'_>], at: usize, to: u64) {
         if !self.complete {
             let why =
                 format!("progress was reported before revision {} was complete", self.revision);
-            judge.find_fed("watch-atomic", &self.name, at, why);
+            checker.find_fed("watch-atomic", &self.name, at, why);
         }
         if to < self.through {
             let why = format!("progress at revision {to} follows revision {}", self.through);
-            return judge.find_fed("watch-progress", &self.name, at, why);
+            return checker.find_fed("watch-progress", &self.name, at, why);
         }
-        self.check_gap(judge, changes, at, to);
+        self.check_gap(checker, changes, at, to);
         self.through = to;
     }
 
-    fn check_compacted(&mut self, judge: &mut Judge<'_>, at: usize, through: u64, compacted: u64) {
+    fn check_compacted(
+        &mut self,
+        checker: &mut Checker<'_>,
+        at: usize,
+        through: u64,
+        compacted: u64,
+    ) {
         self.over = true;
         if through > compacted {
             let why = format!(
                 "it was refused as compacted through revision {through}, but clients requested \
                  compactions only through {compacted}"
             );
-            judge.find_fed("watch-compacted", &self.name, at, why);
+            checker.find_fed("watch-compacted", &self.name, at, why);
         } else if through < self.through {
             let why = format!(
                 "it was refused as compacted through revision {through}, but had already reported \
                  everything up to {}",
                 self.through
             );
-            judge.find_fed("watch-compacted", &self.name, at, why);
+            checker.find_fed("watch-compacted", &self.name, at, why);
         }
     }
 }

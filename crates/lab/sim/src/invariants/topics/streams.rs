@@ -205,7 +205,7 @@ impl Stream {
     }
 
     /// Why compaction may remove an event now, or the rule that forbids it.
-    fn judge(
+    fn check_events(
         &self,
         version: u64,
         found: &[StoredEvent],
@@ -260,7 +260,7 @@ impl Stream {
         let missing: Vec<u64> = self.events.keys().copied().filter(is_missing).collect();
         for &version in &missing {
             let kept = &self.events[&version];
-            match self.judge(version, &found, step.applied.head.time) {
+            match self.check_events(version, &found, step.applied.head.time) {
                 Ok(why) => {
                     compacted.push(kept.position);
                     step.counts.add_events(why, u64::from(version > self.trimmed));

@@ -28,7 +28,7 @@ use super::answers;
 use crate::world::{World, WorldEvent, node::place, state::Phase};
 
 /// The time limit of a call, excluding the time in a lock's queue.
-const PATIENCE: Duration = Duration::from_secs(6);
+const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 /// The time limit of an attempt.
 pub(in crate::world) const ATTEMPT: Duration = Duration::from_millis(2_500);
 /// The maximum delay of a late retry, in milliseconds, if few requests are remembered.
@@ -103,7 +103,7 @@ impl World {
             _ => Duration::ZERO,
         };
         let request_id = self.draw_request_id(client);
-        let until = self.now.after(PATIENCE + wait);
+        let until = self.now.after(CALL_TIMEOUT + wait);
         self.trace_line(|| {
             format!("c{}: call {id}: {}", client + 1, checker::describe_call(&call))
         });
@@ -193,14 +193,11 @@ impl World {
         let open = self.clients.clients[client].open.as_mut().expect("as above");
         let boot = self.nodes[node].boots;
         open.at = Some((node, boot, sequence));
-        let patience = match &call {
+        let timeout = match &call {
             Call::Acquire { wait_ms, .. } => ATTEMPT + Duration::from_millis(*wait_ms),
             _ => ATTEMPT,
         };
-        self.after(
-            patience,
-            WorldEvent::Client { client, due: Due::Timeout { call: id, attempt } },
-        );
+        self.after(timeout, WorldEvent::Client { client, due: Due::Timeout { call: id, attempt } });
     }
 
     /// Opens a call at a node, like its handle. Returns its number there.

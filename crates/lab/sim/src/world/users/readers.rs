@@ -85,7 +85,7 @@ impl World {
                 let changes =
                     Changes::new(place, Keyspace::User, KeyRange::from_wire(key, range_end))
                         .with_prev(breaks.below(2) == 0)
-                        .in_pieces_of(bytes);
+                        .with_piece_bytes(bytes);
                 watch.cursor = Some(changes.core_catching_up(after));
                 if std::mem::replace(&mut watch.begun, true) {
                     watch.client.reopened();
@@ -261,7 +261,7 @@ impl World {
         let Readers { readers, replay, .. } = &mut self.readers;
         if let What::Subscription { stream, from, projected, .. } = &mut readers[at].what {
             if stream.is_empty() {
-                projected.delivered(&events, update.place.position.value(), replay)?;
+                projected.delivered(&events, update.read_position.position.value(), replay)?;
             }
             *from = match update.items.last() {
                 Some(last) if stream.is_empty() => last.position + 1,
@@ -278,10 +278,10 @@ impl World {
         let head = heads.max_by_key(|head| head.index).unwrap_or_default();
         self.readers.readers.iter().all(|reader| match &reader.what {
             What::Watch(Watch { cursor: Some(cursor), .. }) => {
-                cursor.place().revision >= head.kv_revision
+                cursor.read_position().revision >= head.kv_revision
             }
             What::Subscription { cursor: Some(cursor), .. } => {
-                cursor.place().position >= head.position || head.position == Position::ZERO
+                cursor.read_position().position >= head.position || head.position == Position::ZERO
             }
             _ => false,
         })

@@ -91,7 +91,7 @@ proptest! {
         }
         let line = to_json(&recorded(&from_json(&sent.to_string()).unwrap()));
         let mut returned: serde_json::Map<String, Value> = serde_json::from_str(&line).unwrap();
-        returned.retain(|name, _| !super::PLACE.contains(&&**name));
+        returned.retain(|name, _| !super::POSITION_ATTRIBUTES.contains(&&**name));
         prop_assert_eq!(Value::from(returned), sent);
     }
 }

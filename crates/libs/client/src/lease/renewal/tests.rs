@@ -75,7 +75,7 @@ impl Renewable for Arc<Scripted> {
     }
 }
 
-type Handle = Kept<Arc<Scripted>>;
+type Handle = KeptAlive<Arc<Scripted>>;
 
 fn keep(turns: impl IntoIterator<Item = Turn>, end_hangs: bool) -> (Handle, Seen) {
     keep_by(Clock::start(), turns, end_hangs)
@@ -85,9 +85,9 @@ fn keep_by(clock: Clock, turns: impl IntoIterator<Item = Turn>, end_hangs: bool)
     let ((sent, was_sent), (ended, was_ended)) =
         (mpsc::unbounded_channel(), mpsc::unbounded_channel());
     let turns = Mutex::new(turns.into_iter().collect());
-    let thing = Arc::new(Scripted { turns, sent, ended, end_hangs });
-    let lease = Lease::confirmed_since(chance(), clock.now(), Some(TTL));
-    (Kept::start(thing, lease, clock), Seen { sent: was_sent, ended: was_ended })
+    let resource = Arc::new(Scripted { turns, sent, ended, end_hangs });
+    let lease = Lease::confirmed_since(new_rng(), clock.now(), Some(TTL));
+    (KeptAlive::start(resource, lease, clock), Seen { sent: was_sent, ended: was_ended })
 }
 
 #[tokio::test(start_paused = true)]
@@ -176,7 +176,10 @@ async fn what_expired_while_the_machine_was_suspended_is_not_claimed_afterwards(
     assert!(kept.claim().valid_until() <= renewed + VALID - Duration::from_secs(20) + TICK);
     SUSPENDED_MS.fetch_add(3_600_000, Relaxed);
     assert!(!kept.claim().is_valid());
-    let lost = timeout(2 * LOOK_INTERVAL, lost).await.expect("in time").expect("it does not panic");
+    let lost = timeout(2 * SUSPEND_CHECK_INTERVAL, lost)
+        .await
+        .expect("in time")
+        .expect("it does not panic");
     assert!(matches!(lost, LostReason::Lapsed { .. }), "{lost}");
 }
 

@@ -31,13 +31,13 @@ pub const CIRCUIT_OPEN: &str = "CIRCUIT_OPEN";
 const PROBES_OUT_RETRY: Duration = Duration::from_millis(100);
 
 /// Evaluates the result of a call, with the headers or trailers that contain its status.
-pub(super) type Judge = Arc<dyn Fn(Outcome, &HeaderMap) -> Verdict + Send + Sync>;
+pub(super) type Classifier = Arc<dyn Fn(Outcome, &HeaderMap) -> Verdict + Send + Sync>;
 
 /// The shared state of a layer's services.
 pub(super) struct Shared {
     pub(super) circuits: Keyed<Circuit>,
     make: Make,
-    pub(super) judge: Judge,
+    pub(super) classifier: Classifier,
     pub(super) ignores_streams: bool,
     pub(super) clock: Clock,
     pub(super) observers: Arc<Observers>,
@@ -116,7 +116,7 @@ impl Shared {
     pub(super) fn new(
         (config, hang): (ValidConfig, hang::ValidConfig),
         rng: Rng,
-        judge: Judge,
+        classifier: Classifier,
         key_of: Option<KeyOf>,
         keys_max: usize,
     ) -> Self {
@@ -127,7 +127,7 @@ impl Shared {
         Self {
             circuits: Keyed::new(key_of, keys_max, only),
             make,
-            judge,
+            classifier,
             ignores_streams: false,
             clock,
             observers,

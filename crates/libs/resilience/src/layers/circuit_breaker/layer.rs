@@ -6,7 +6,7 @@ use http::{HeaderMap, Request, Response};
 use tonic::{Code, body::Body};
 use tower::Layer;
 
-use super::circuits::{Circuit, Judge, Shared};
+use super::circuits::{Circuit, Classifier, Shared};
 use crate::{
     circuit_breaker::{Permit, ValidConfig, Verdict},
     hang,
@@ -83,7 +83,7 @@ struct Settings {
     hang: hang::ValidConfig,
     key_of: Option<KeyOf>,
     keys_max: usize,
-    judge: Judge,
+    classifier: Classifier,
     ignores_streams: bool,
     seed: u64,
 }
@@ -92,13 +92,13 @@ impl GrpcCircuitBreakerLayer {
     /// One breaker for all calls.
     #[must_use]
     pub fn new(config: ValidConfig) -> Self {
-        let judge: Judge = Arc::new(|outcome, _| verdict(outcome));
+        let classifier: Classifier = Arc::new(|outcome, _| verdict(outcome));
         Self::of(Settings {
             config,
             hang: hang::ValidConfig::default(),
             key_of: None,
             keys_max: KEYS_MAX,
-            judge,
+            classifier,
             ignores_streams: false,
             seed: quorate_runtime::seed(),
         })
@@ -145,9 +145,9 @@ impl GrpcCircuitBreakerLayer {
     #[must_use]
     pub fn judge(
         self,
-        judge: impl Fn(Outcome, &HeaderMap) -> Verdict + Send + Sync + 'static,
+        classifier: impl Fn(Outcome, &HeaderMap) -> Verdict + Send + Sync + 'static,
     ) -> Self {
-        Self::of(Settings { judge: Arc::new(judge), ..self.settings })
+        Self::of(Settings { classifier: Arc::new(classifier), ..self.settings })
     }
 
     /// Ignores how a stream ends once it is established: its first message is its success, and one
@@ -179,9 +179,9 @@ impl GrpcCircuitBreakerLayer {
     }
 
     fn of(settings: Settings) -> Self {
-        let Settings { config, hang, key_of, keys_max, judge, ignores_streams, seed } =
+        let Settings { config, hang, key_of, keys_max, classifier, ignores_streams, seed } =
             settings.clone();
-        let mut shared = Shared::new((config, hang), Rng::new(seed), judge, key_of, keys_max);
+        let mut shared = Shared::new((config, hang), Rng::new(seed), classifier, key_of, keys_max);
         shared.ignores_streams = ignores_streams;
         Self { settings, shared: Arc::new(shared) }
     }
@@ -289,8 +289,9 @@ impl Call {
         let Some(mut permit) = self.permit.take() else { return };
         let (breaker, now) = (&self.circuit.breaker, self.shared.clock.now());
         let outcome = self.circuit.monitor.end(&self.sent, outcome, reading, now);
-        let judged = breaker.panics.catch("judge", || (self.shared.judge)(outcome, status));
-        let mut verdict = judged.unwrap_or(verdict(outcome));
+        let classified =
+            breaker.panics.catch("judge", || (self.shared.classifier)(outcome, status));
+        let mut verdict = classified.unwrap_or(verdict(outcome));
         if !self.sent.has_response() {
             let waited = now.since(self.sent.waits_since().unwrap_or(now));
             permit.answered(self.began.after(waited));

@@ -266,7 +266,7 @@ fn server(available: Arc<Semaphore>) -> Inner {
 }
 
 /// A queue that refuses no call.
-fn patient() -> Config {
+fn long_queue_wait() -> Config {
     Config { queue_max: 1_000, queue_wait_max: Duration::from_secs(10), ..Config::default() }
 }
 
@@ -302,7 +302,8 @@ async fn an_adaptive_limit_finds_what_the_server_bears_and_follows_it() {
         Algorithm::Vegas(Vegas::default()),
     ] {
         let available = Arc::new(Semaphore::new(40));
-        let layer = GrpcConcurrencyLimitLayer::new(valid(Config { algorithm, ..patient() }));
+        let layer =
+            GrpcConcurrencyLimitLayer::new(valid(Config { algorithm, ..long_queue_wait() }));
         let service = layer.layer(server(Arc::clone(&available)));
         load(&service, 150, Duration::from_secs(15)).await;
         let many = layer.handle().stats().limit;
@@ -319,7 +320,7 @@ async fn an_adaptive_limit_finds_what_the_server_bears_and_follows_it() {
 async fn gradient2_backs_off_when_the_latency_jumps() {
     let available = Arc::new(Semaphore::new(200));
     let algorithm = Algorithm::Gradient2(Gradient2::default());
-    let layer = GrpcConcurrencyLimitLayer::new(valid(Config { algorithm, ..patient() }));
+    let layer = GrpcConcurrencyLimitLayer::new(valid(Config { algorithm, ..long_queue_wait() }));
     let service = layer.layer(server(Arc::clone(&available)));
     load(&service, 150, Duration::from_secs(10)).await;
     let many = layer.handle().stats().limit;

@@ -125,8 +125,10 @@ impl Extension {
         let (due, until) = (extended.due, extended.until());
         // Inner layers must not inherit the caller's deadline from its task either.
         let call: BoxFuture<_> = match due {
-            Some(_) => Box::pin(until.scope(Arc::clone(&extended).judge(until.sync_scope(send)))),
-            None => Box::pin(Arc::clone(&extended).judge(send())),
+            Some(_) => {
+                Box::pin(until.scope(Arc::clone(&extended).monitor_call(until.sync_scope(send))))
+            }
+            None => Box::pin(Arc::clone(&extended).monitor_call(send())),
         };
         let call = Continued { call: Some(call), extended };
         match due {
@@ -142,7 +144,7 @@ impl Extended {
     }
 
     /// Reports whether the response begins within the limit. The caller may wait longer.
-    async fn judge<E>(self: Arc<Self>, call: impl Future<Output = Answer<E>>) -> Answer<E> {
+    async fn monitor_call<E>(self: Arc<Self>, call: impl Future<Output = Answer<E>>) -> Answer<E> {
         let mut call = pin!(call);
         let Ok(answer) = timeout_at(self.until().instant(), &mut call).await else {
             let now = self.monitor.clock.now();

@@ -107,15 +107,15 @@ struct Caller {
     sends: Option<(Duration, bool)>,
 }
 
-const PATIENT: Caller =
+const NO_DEADLINE: Caller =
     Caller { path: "/fast", deadline: None, leaves: Duration::MAX, sends: None };
 
 fn within(millis: u32) -> Caller {
-    Caller { deadline: Some(millis * MS), ..PATIENT }
+    Caller { deadline: Some(millis * MS), ..NO_DEADLINE }
 }
 
 fn leaving(millis: u32) -> Caller {
-    Caller { leaves: millis * MS, ..PATIENT }
+    Caller { leaves: millis * MS, ..NO_DEADLINE }
 }
 
 fn troublemakers() -> Vec<Caller> {
@@ -127,11 +127,11 @@ fn troublemakers() -> Vec<Caller> {
         leaving(15),
         Caller { path: "/slow", ..within(15) },
         Caller { path: "/slow", ..within(4_000) },
-        Caller { path: "/slow", ..PATIENT },
+        Caller { path: "/slow", ..NO_DEADLINE },
         Caller { path: "/quiet", ..within(500) },
         Caller { sends: Some((60 * SECOND, false)), ..within(4_000) },
-        Caller { sends: Some((2 * SECOND, false)), ..PATIENT },
-        Caller { sends: Some((5 * MS, true)), ..PATIENT },
+        Caller { sends: Some((2 * SECOND, false)), ..NO_DEADLINE },
+        Caller { sends: Some((5 * MS, true)), ..NO_DEADLINE },
     ]
 }
 
@@ -189,10 +189,10 @@ async fn no_caller_opens_the_breaker_of_a_healthy_backend() {
             for (own, others) in [(None, 0), (None, 15), (Some(SECOND), 15)] {
                 let (backend, breaker) = (Backend::new(code), breaker());
                 let stack = with_deadlines(own, Stack::new(breaker.layer(backend.service())));
-                assert!(PATIENT.call(stack.clone()).await);
+                assert!(NO_DEADLINE.call(stack.clone()).await);
                 let (_, failed) = tokio::join!(
                     caller.calls(&stack, 20 * MS, 10 * SECOND),
-                    PATIENT.calls(&stack, 100 * MS, others * SECOND),
+                    NO_DEADLINE.calls(&stack, 100 * MS, others * SECOND),
                 );
                 let stats = breaker.handle().stats();
                 assert_eq!(
@@ -221,7 +221,7 @@ async fn no_call_is_extended_while_others_are_answered() {
     let stack = Stack::new(breaker().layer(backend.service()));
     tokio::join!(
         within(15).calls(&stack, 10 * MS, 5 * SECOND),
-        PATIENT.calls(&stack, 100 * MS, 5 * SECOND)
+        NO_DEADLINE.calls(&stack, 100 * MS, 5 * SECOND)
     );
     assert_eq!(backend.long_calls.load(Relaxed), 0);
 }
@@ -277,7 +277,7 @@ async fn a_slow_call_is_one_that_waits_for_the_backend() {
         caller.calls(&stack, 10 * MS, SECOND).await;
         breaker.handle().stats().opened
     };
-    assert_eq!(opened(Caller { sends: Some((SECOND, false)), ..PATIENT }).await, 0);
+    assert_eq!(opened(Caller { sends: Some((SECOND, false)), ..NO_DEADLINE }).await, 0);
     assert_eq!(opened(Caller { path: "/slow", ..within(600) }).await, 1);
 }
 
@@ -307,10 +307,10 @@ fn limits(backend: &Backend) -> Vec<(GrpcConcurrencyLimitLayer, Stack)> {
 async fn no_caller_lowers_the_limit_of_a_healthy_backend() {
     for caller in troublemakers() {
         for (limit, stack) in limits(&Backend::new(Code::DeadlineExceeded)) {
-            PATIENT.calls(&stack, 10 * MS, SECOND).await;
+            NO_DEADLINE.calls(&stack, 10 * MS, SECOND).await;
             let (_, failed) = tokio::join!(
                 caller.calls(&stack, 15 * MS, 6 * SECOND),
-                PATIENT.calls(&stack, 100 * MS, 11 * SECOND),
+                NO_DEADLINE.calls(&stack, 100 * MS, 11 * SECOND),
             );
             let stats = limit.handle().stats();
             assert!(failed == 0 && stats.limit >= 500, "{caller:?} {limit:?}");

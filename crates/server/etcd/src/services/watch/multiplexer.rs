@@ -35,10 +35,10 @@ pub(super) struct Multiplexer<S> {
     next_id: i64,
     /// The queued responses. Their headers have only a revision.
     responses: VecDeque<WatchResponse>,
-    split: Option<Split>,
+    split: Option<SplitRevision>,
     /// Whether a request for progress waits for its round.
-    is_asked: bool,
-    round: Option<Round>,
+    is_progress_requested: bool,
+    round: Option<ProgressRound>,
     /// The highest revision of the events and notices that were sent.
     sent: i64,
     demand: i64,
@@ -54,12 +54,12 @@ struct Watch<S> {
     omits_puts: bool,
     omits_deletions: bool,
     takes_fragments: bool,
-    notices: Notices,
+    notices: NoticeState,
 }
 
 /// The state of a watch's periodic progress notices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Notices {
+enum NoticeState {
     Off,
     /// The watch had events in this interval, and needs no notice.
     Busy,
@@ -70,7 +70,7 @@ enum Notices {
 
 /// A revision of which only a part has arrived.
 #[derive(Debug)]
-struct Split {
+struct SplitRevision {
     id: i64,
     revision: i64,
     /// Empty if the parts are sent as fragments.
@@ -80,7 +80,7 @@ struct Split {
 
 /// An attempt to send a notice for all watches. It has failed once a later revision was sent.
 #[derive(Debug, Default)]
-struct Round {
+struct ProgressRound {
     revision: i64,
     /// How many watches have not passed the revision.
     behind: usize,
@@ -96,7 +96,7 @@ impl<S> Multiplexer<S> {
             next_id: 0,
             responses: VecDeque::new(),
             split: None,
-            is_asked: false,
+            is_progress_requested: false,
             round: None,
             sent: 0,
             demand: 0,
@@ -130,7 +130,7 @@ impl<S> Multiplexer<S> {
     }
 
     /// etcd's reason for refusing this watch, if it has one.
-    pub(super) fn objection(&self, request: &WatchCreateRequest) -> Option<&'static str> {
+    pub(super) fn rejection_reason(&self, request: &WatchCreateRequest) -> Option<&'static str> {
         let has_end = !matches!(&request.range_end[..], [] | [0]);
         if request.start_revision < 0 {
             Some("etcdserver: mvcc: required revision has been compacted")
@@ -172,7 +172,7 @@ impl<S> Multiplexer<S> {
             omits_puts: omits(FilterType::Noput),
             omits_deletions: omits(FilterType::Nodelete),
             takes_fragments: request.fragment,
-            notices: if request.progress_notify { Notices::Idle } else { Notices::Off },
+            notices: if request.progress_notify { NoticeState::Idle } else { NoticeState::Off },
         };
         self.watches.insert(id, watch);
         self.responses.push_back(WatchResponse { created: true, ..empty(id, revision) });
@@ -214,14 +214,14 @@ impl<S> Multiplexer<S> {
             EventType::Put => !watch.omits_puts,
             EventType::Delete => !watch.omits_deletions,
         });
-        if !events.is_empty() && watch.notices != Notices::Off {
-            watch.notices = Notices::Busy;
+        if !events.is_empty() && watch.notices != NoticeState::Off {
+            watch.notices = NoticeState::Busy;
         }
         let (takes_fragments, notice) = (watch.takes_fragments, watch.due_notice(id));
         let newest = events.last().map(revision_of).or(self.split.as_ref().map(|it| it.revision));
         match newest {
             Some(revision) if revision > passed => {
-                let new = || Split { id, revision, joined: Vec::new(), bytes: 0 };
+                let new = || SplitRevision { id, revision, joined: Vec::new(), bytes: 0 };
                 let split = self.split.get_or_insert_with(new);
                 if !takes_fragments {
                     split.bytes += bytes_of(&events);
@@ -238,7 +238,8 @@ impl<S> Multiplexer<S> {
     }
 
     fn send_fragment(&mut self, response: WatchResponse) {
-        if self.ceiling().is_some_and(|ceiling| header_revision(&response) > ceiling) {
+        if self.max_sendable_revision().is_some_and(|ceiling| header_revision(&response) > ceiling)
+        {
             self.release();
         }
         self.send(WatchResponse { fragment: true, ..response });
@@ -249,11 +250,11 @@ impl<S> Multiplexer<S> {
         let split = self.split.take();
         // The client waits for the last fragment, even if a filter has left it empty.
         let ends_fragments = split.as_ref().is_some_and(|split| split.joined.is_empty());
-        if let Some(Split { mut joined, .. }) = split {
+        if let Some(SplitRevision { mut joined, .. }) = split {
             joined.append(&mut events);
             events = joined;
         }
-        let ceiling = self.ceiling().map_or(passed, |ceiling| ceiling.min(passed));
+        let ceiling = self.max_sendable_revision().map_or(passed, |ceiling| ceiling.min(passed));
         let later = events.split_off(events.partition_point(|it| revision_of(it) <= ceiling));
         if !events.is_empty() || ends_fragments {
             self.send(WatchResponse { events, ..empty(id, ceiling) });
@@ -268,39 +269,39 @@ impl<S> Multiplexer<S> {
         let mut notices = Vec::new();
         for (&id, watch) in &mut self.watches {
             match watch.notices {
-                Notices::Busy => watch.notices = Notices::Idle,
-                Notices::Idle if watch.after <= revision => {
-                    watch.notices = Notices::Due(revision);
+                NoticeState::Busy => watch.notices = NoticeState::Idle,
+                NoticeState::Idle if watch.after <= revision => {
+                    watch.notices = NoticeState::Due(revision);
                     self.demand = self.demand.max(revision);
                     notices.extend(watch.due_notice(id));
                 }
-                Notices::Off | Notices::Idle | Notices::Due(_) => {}
+                NoticeState::Off | NoticeState::Idle | NoticeState::Due(_) => {}
             }
         }
         notices.into_iter().for_each(|notice| self.send_or_hold(notice));
     }
 
     /// Takes a request for progress. Requests that wait for the same round get one notice.
-    pub(super) const fn ask_for_progress(&mut self) {
-        self.is_asked = true;
+    pub(super) const fn request_progress(&mut self) {
+        self.is_progress_requested = true;
     }
 
     /// Whether to call [`Multiplexer::begin_round`].
     pub(super) const fn is_round_due(&self) -> bool {
-        self.is_asked && self.round.is_none() && self.split.is_none()
+        self.is_progress_requested && self.round.is_none() && self.split.is_none()
     }
 
     /// Begins to answer a request for progress while the node is at `revision`. As in etcd, it gets no
     /// response without a watch, or while a watch starts in the future.
     pub(super) fn begin_round(&mut self, revision: i64) {
-        self.is_asked = false;
+        self.is_progress_requested = false;
         let revision = revision.max(self.sent);
         if self.watches.is_empty() || self.starts_after(revision) {
             return;
         }
         let behind = self.watches.values().filter(|watch| watch.passed < revision).count();
         self.demand = self.demand.max(revision);
-        self.round = Some(Round { revision, behind, ..Round::default() });
+        self.round = Some(ProgressRound { revision, behind, ..ProgressRound::default() });
         self.finish_round();
     }
 
@@ -313,11 +314,11 @@ impl<S> Multiplexer<S> {
     }
 
     fn finish_round(&mut self) {
-        let Some(Round { revision, behind: 0, .. }) = self.round else { return };
+        let Some(ProgressRound { revision, behind: 0, .. }) = self.round else { return };
         if self.sent <= revision && !self.starts_after(revision) {
             self.send(empty(NO_WATCH, revision));
         } else {
-            self.is_asked = true;
+            self.is_progress_requested = true;
         }
         self.release();
         self.round = None;
@@ -329,12 +330,14 @@ impl<S> Multiplexer<S> {
     }
 
     /// The highest revision that may be sent now.
-    fn ceiling(&self) -> Option<i64> {
+    fn max_sendable_revision(&self) -> Option<i64> {
         self.round.as_ref().map(|round| round.revision).filter(|revision| self.sent <= *revision)
     }
 
     fn send_or_hold(&mut self, response: WatchResponse) {
-        let must_wait = self.ceiling().is_some_and(|ceiling| header_revision(&response) > ceiling);
+        let must_wait = self
+            .max_sendable_revision()
+            .is_some_and(|ceiling| header_revision(&response) > ceiling);
         let Some(round) = self.round.as_mut().filter(|_| must_wait) else {
             return self.send(response);
         };
@@ -353,8 +356,8 @@ impl<S> Multiplexer<S> {
 
 impl<S> Watch<S> {
     fn due_notice(&mut self, id: i64) -> Option<WatchResponse> {
-        matches!(self.notices, Notices::Due(revision) if revision <= self.passed).then(|| {
-            self.notices = Notices::Idle;
+        matches!(self.notices, NoticeState::Due(revision) if revision <= self.passed).then(|| {
+            self.notices = NoticeState::Idle;
             empty(id, self.passed)
         })
     }

@@ -101,7 +101,7 @@ pub struct Joined {
 
 /// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum GroupResponse {
     /// The response to a join.
     Joined(Joined),
     /// The response to a sync: the member's assignment.
@@ -121,5 +121,5 @@ pub struct Ready {
     /// the coordinator with its responses, and make a new one from the stored group.
     pub save: Option<SaveGroupRequest>,
     /// Then deliver these responses, each for the request with that ticket.
-    pub answers: Vec<(u64, Answer)>,
+    pub answers: Vec<(u64, GroupResponse)>,
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{
-    interface::{Answer, Identity, Input, Join, Joined, Ready, Rejection},
+    interface::{GroupResponse, Identity, Input, Join, Joined, Ready, Rejection},
     member::{ENTRY_BYTES, Member},
 };
 use quorate_proto::kafka::v1::{Group, SaveGroupRequest};
@@ -22,7 +22,7 @@ const SESSION_TIMEOUTS: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(1_800);
 /// How long an empty group waits after each new member for another one, so that members that start
 /// together need one rebalance.
-const GATHERING: Duration = Duration::from_millis(300);
+const INITIAL_REBALANCE_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -77,25 +77,26 @@ impl Coordinator {
     /// Takes a request, which gets exactly one response under its ticket, now or in a later step.
     /// The save of the step before must have been [reported](Coordinator::saved).
     pub fn step(&mut self, now: Instant, ticket: u64, input: Input) -> Ready {
-        let answer = match input {
+        let response = match input {
             Input::Join(join) => self.join(now, ticket, join),
             Input::Sync { identity, generation, assignments } => self
                 .renew(now, &identity, generation)
                 .and_then(|()| self.sync(now, ticket, &identity.member_id, assignments)),
             Input::Heartbeat { identity, generation } => {
-                self.renew(now, &identity, generation).map(|()| Some(Answer::Alive))
+                self.renew(now, &identity, generation).map(|()| Some(GroupResponse::Alive))
             }
             Input::Leave(members) => {
                 let left = members.iter().map(|identity| self.leave(now, identity).err());
-                Ok(Some(Answer::Left(left.collect())))
+                Ok(Some(GroupResponse::Left(left.collect())))
             }
             Input::Tick => {
                 self.expire(now);
                 Ok(None)
             }
         };
-        let answer = answer.unwrap_or_else(|rejection| Some(Answer::Rejected(rejection)));
-        self.ready.answers.extend(answer.map(|answer| (ticket, answer)));
+        let response =
+            response.unwrap_or_else(|rejection| Some(GroupResponse::Rejected(rejection)));
+        self.ready.answers.extend(response.map(|response| (ticket, response)));
         self.end_joining(now);
         mem::take(&mut self.ready)
     }
@@ -150,7 +151,12 @@ impl Coordinator {
         self.members.values().map(|member| member.stored.assignment.len()).sum()
     }
 
-    fn join(&mut self, now: Instant, ticket: u64, join: Join) -> Result<Option<Answer>, Rejection> {
+    fn join(
+        &mut self,
+        now: Instant,
+        ticket: u64,
+        join: Join,
+    ) -> Result<Option<GroupResponse>, Rejection> {
         let Identity { member_id, instance_id } = &join.identity;
         let is_offered = instance_id.is_none() && self.offered.contains_key(member_id);
         let former = if member_id.is_empty() || is_offered {
@@ -162,7 +168,7 @@ impl Coordinator {
         self.check_join(&join, former.as_ref())?;
         let is_new_id = member_id.is_empty();
         let offers = is_new_id && join.asks_for_id && instance_id.is_none();
-        let id = if is_new_id { self.draw_id(&join) } else { member_id.clone() };
+        let id = if is_new_id { self.generate_member_id(&join) } else { member_id.clone() };
         let kind = join.protocol_type.clone();
         let mut member = Member::new(id.clone(), join, now);
         self.check_size(&member, former.as_ref(), is_offered)?;
@@ -177,7 +183,9 @@ impl Coordinator {
         if let Some(former) = former.and_then(|former| self.members.remove(&former)) {
             continues = is_same_kind && self.is_unchanged(&former, &member, is_new_id);
             let ended = if is_new_id { Rejection::FencedInstance } else { Rejection::Rebalancing };
-            self.ready.answers.extend(former.waiting.map(|it| (it, Answer::Rejected(ended))));
+            self.ready
+                .answers
+                .extend(former.waiting.map(|it| (it, GroupResponse::Rejected(ended))));
             if leader == former.stored.member_id {
                 self.head.leader.clone_from(&id);
             }
@@ -193,13 +201,13 @@ impl Coordinator {
                 (joined.leader, joined.members) = (leader, Vec::new());
                 self.save();
             }
-            return Ok(Some(Answer::Joined(joined)));
+            return Ok(Some(GroupResponse::Joined(joined)));
         }
         self.rebalance(now);
         if let Phase::Joining { deadline, not_before } = &mut self.phase
             && (was_empty || not_before.is_some())
         {
-            *not_before = Some(now.after(GATHERING).min(*deadline));
+            *not_before = Some(now.after(INITIAL_REBALANCE_DELAY).min(*deadline));
         }
         self.members.get_mut(&id).expect("it was inserted above").waiting = Some(ticket);
         Ok(None)
@@ -245,7 +253,7 @@ impl Coordinator {
         if fits { Ok(()) } else { Err(Rejection::GroupFull) }
     }
 
-    fn draw_id(&mut self, join: &Join) -> String {
+    fn generate_member_id(&mut self, join: &Join) -> String {
         // Assignors sort by id, so its start keeps their results alike across restarts.
         let name = join.identity.instance_id.as_ref().unwrap_or(&join.client_id);
         format!("{name:.160}-{:016x}", self.rng.next_u64())
@@ -287,10 +295,10 @@ impl Coordinator {
         ticket: u64,
         id: &str,
         assignments: Vec<(String, Bytes)>,
-    ) -> Result<Option<Answer>, Rejection> {
+    ) -> Result<Option<GroupResponse>, Rejection> {
         let member = self.members.get_mut(id).expect("its session was renewed");
         if self.phase == Phase::Stable {
-            return Ok(Some(Answer::Synced(member.stored.assignment.clone())));
+            return Ok(Some(GroupResponse::Synced(member.stored.assignment.clone())));
         }
         let is_leader = id == self.head.leader;
         let bytes: usize = assignments.iter().map(|(_, assignment)| assignment.len()).sum();
@@ -298,7 +306,9 @@ impl Coordinator {
             return Err(Rejection::GroupFull);
         }
         let earlier = member.waiting.replace(ticket);
-        self.ready.answers.extend(earlier.map(|it| (it, Answer::Rejected(Rejection::Rebalancing))));
+        self.ready
+            .answers
+            .extend(earlier.map(|it| (it, GroupResponse::Rejected(Rejection::Rebalancing))));
         if is_leader {
             let mut assignments = BTreeMap::from_iter(assignments);
             for (id, member) in &mut self.members {
@@ -306,8 +316,8 @@ impl Coordinator {
             }
             self.phase = Phase::Stable;
             self.save();
-            self.answer_all(now, |this, id| {
-                Answer::Synced(this.members[&id].stored.assignment.clone())
+            self.respond_to_all(now, |this, id| {
+                GroupResponse::Synced(this.members[&id].stored.assignment.clone())
             });
         }
         Ok(None)
@@ -324,7 +334,7 @@ impl Coordinator {
             identity.member_id.clone()
         };
         let waiting = self.members.remove(&id).and_then(|member| member.waiting);
-        let unknown = Answer::Rejected(Rejection::UnknownMember);
+        let unknown = GroupResponse::Rejected(Rejection::UnknownMember);
         self.ready.answers.extend(waiting.map(|ticket| (ticket, unknown)));
         self.rebalance(now);
         Ok(())
@@ -342,12 +352,12 @@ impl Coordinator {
 
     fn rebalance_deadline(&self, now: Instant) -> Instant {
         let longest = self.members.values().map(|it| it.stored.rebalance_timeout_ms).max();
-        now.after(Duration::from_millis(longest.unwrap_or(0).into()).max(GATHERING))
+        now.after(Duration::from_millis(longest.unwrap_or(0).into()).max(INITIAL_REBALANCE_DELAY))
     }
 
     fn rebalance(&mut self, now: Instant) {
         if !self.is_rebalancing() {
-            self.answer_all(now, |_, _| Answer::Rejected(Rejection::Rebalancing));
+            self.respond_to_all(now, |_, _| GroupResponse::Rejected(Rejection::Rebalancing));
             self.phase =
                 Phase::Joining { deadline: self.rebalance_deadline(now), not_before: None };
         }
@@ -384,7 +394,7 @@ impl Coordinator {
             member.stored.assignment = Bytes::new();
         }
         self.save();
-        self.answer_all(now, |this, id| Answer::Joined(this.joined(id)));
+        self.respond_to_all(now, |this, id| GroupResponse::Joined(this.joined(id)));
     }
 
     /// The assignor that most members prefer among those that all have. The leader breaks a tie.
@@ -417,7 +427,7 @@ impl Coordinator {
     }
 
     /// Answers each waiting request, by the id of its member.
-    fn answer_all(&mut self, now: Instant, answer: fn(&Self, String) -> Answer) {
+    fn respond_to_all(&mut self, now: Instant, response: fn(&Self, String) -> GroupResponse) {
         let mut waiting = Vec::new();
         for (id, member) in &mut self.members {
             if let Some(ticket) = member.waiting.take() {
@@ -426,8 +436,8 @@ impl Coordinator {
             }
         }
         for (ticket, id) in waiting {
-            let answer = answer(self, id);
-            self.ready.answers.push((ticket, answer));
+            let response = response(self, id);
+            self.ready.answers.push((ticket, response));
         }
     }
 

@@ -12,5 +12,5 @@ mod member;
 #[cfg(test)]
 mod tests;
 
-pub use interface::{Answer, Identity, Input, Join, Joined, Ready, Rejection};
+pub use interface::{GroupResponse, Identity, Input, Join, Joined, Ready, Rejection};
 pub use machine::Coordinator;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Answer, Coordinator, Identity, Input, Join, Joined, Rejection};
+use super::{Coordinator, GroupResponse, Identity, Input, Join, Joined, Rejection};
 use quorate_proto::kafka::v1::Group;
 use quorate_types::{Duration, Instant, Rng};
 
@@ -15,7 +15,7 @@ struct Rig {
     stored: Group,
     revision: u64,
     tickets: u64,
-    answers: BTreeMap<u64, Answer>,
+    answers: BTreeMap<u64, GroupResponse>,
 }
 
 impl Rig {
@@ -33,18 +33,18 @@ impl Rig {
             (self.stored, self.revision) = (save.group.unwrap(), self.revision + 7);
             self.coordinator.saved(self.revision);
         }
-        for (ticket, answer) in ready.answers {
-            if let Answer::Joined(joined) = &answer {
+        for (ticket, response) in ready.answers {
+            if let GroupResponse::Joined(joined) = &response {
                 assert_eq!(joined.generation, self.stored.generation);
                 assert!(self.stored.members.iter().any(|it| it.member_id == joined.member_id));
             }
-            assert!(self.stored.assigned || !matches!(answer, Answer::Synced(_)));
-            assert_eq!(self.answers.insert(ticket, answer), None);
+            assert!(self.stored.assigned || !matches!(response, GroupResponse::Synced(_)));
+            assert_eq!(self.answers.insert(ticket, response), None);
         }
         self.tickets
     }
 
-    fn ask(&mut self, input: Input) -> Answer {
+    fn ask(&mut self, input: Input) -> GroupResponse {
         let ticket = self.send(input);
         self.answers[&ticket].clone()
     }
@@ -65,11 +65,13 @@ impl Rig {
     }
 
     fn joined(&self, ticket: u64) -> Joined {
-        let Answer::Joined(joined) = self.answers[&ticket].clone() else { panic!("not joined") };
+        let GroupResponse::Joined(joined) = self.answers[&ticket].clone() else {
+            panic!("not joined")
+        };
         joined
     }
 
-    fn beat(&mut self, id: &str, generation: u32) -> Answer {
+    fn beat(&mut self, id: &str, generation: u32) -> GroupResponse {
         self.ask(Input::Heartbeat { identity: who(id), generation })
     }
 
@@ -122,16 +124,16 @@ fn offering(client: &str, names: &[&str]) -> Join {
     Join { protocols, ..join(client, "") }
 }
 
-const REBALANCING: Answer = Answer::Rejected(Rejection::Rebalancing);
-const UNKNOWN: Answer = Answer::Rejected(Rejection::UnknownMember);
-const FULL: Answer = Answer::Rejected(Rejection::GroupFull);
+const REBALANCING: GroupResponse = GroupResponse::Rejected(Rejection::Rebalancing);
+const UNKNOWN: GroupResponse = GroupResponse::Rejected(Rejection::UnknownMember);
+const FULL: GroupResponse = GroupResponse::Rejected(Rejection::GroupFull);
 
 #[test]
 fn a_new_member_gets_its_id_first_and_an_unused_id_expires() {
     let mut rig = Rig::new();
     let [used, unused] = ["a", "b"].map(|client| {
         match rig.ask(Input::Join(Join { asks_for_id: true, ..join(client, "") })) {
-            Answer::Rejected(Rejection::MemberIdRequired(id)) => id,
+            GroupResponse::Rejected(Rejection::MemberIdRequired(id)) => id,
             other => panic!("{other:?}"),
         }
     });
@@ -152,18 +154,18 @@ fn a_rebalance_waits_for_all_members_and_keeps_the_old_generation_stored() {
     assert!(rig.stored.generation == 1 && rig.stored.assigned, "b can still commit");
     rig.send(Input::Join(join("b", &b)));
     assert_eq!((rig.joined(first).members.len(), rig.joined(third).members.len()), (3, 0));
-    assert_eq!(rig.beat(&b, 1), Answer::Rejected(Rejection::IllegalGeneration));
+    assert_eq!(rig.beat(&b, 1), GroupResponse::Rejected(Rejection::IllegalGeneration));
     let waiting = rig.sync(&b);
     assert!(!rig.answers.contains_key(&waiting));
     rig.sync(&a);
-    assert_eq!(rig.answers[&waiting], Answer::Synced(b.into()));
+    assert_eq!(rig.answers[&waiting], GroupResponse::Synced(b.into()));
 }
 
 #[test]
 fn a_follower_starts_a_rebalance_only_with_new_metadata() {
     let (mut rig, [a, b]) = Rig::stable([join("a", ""), join("b", "")]);
     let same = rig.send(Input::Join(join("b", &b)));
-    assert_eq!((rig.joined(same).generation, rig.beat(&a, 1)), (1, Answer::Alive));
+    assert_eq!((rig.joined(same).generation, rig.beat(&a, 1)), (1, GroupResponse::Alive));
     // A member with a cooperative assignor does this after it has revoked partitions.
     rig.send(Input::Join(join("revoked", &b)));
     assert_eq!(rig.beat(&a, 1), REBALANCING);
@@ -173,14 +175,14 @@ fn a_follower_starts_a_rebalance_only_with_new_metadata() {
 fn members_that_are_silent_late_or_leave_are_removed() {
     let (mut rig, [a, b, c]) = Rig::stable([join("a", ""), join("b", ""), join("c", "")]);
     rig.pass(8);
-    assert_eq!([rig.beat(&b, 1), rig.beat(&c, 1)], [Answer::Alive, Answer::Alive]);
+    assert_eq!([rig.beat(&b, 1), rig.beat(&c, 1)], [GroupResponse::Alive, GroupResponse::Alive]);
     rig.pass(2);
     assert_eq!([rig.beat(&a, 1), rig.beat(&b, 1)], [UNKNOWN, REBALANCING]);
     let ticket = rig.send(Input::Join(join("c", &c)));
     rig.pass(5);
     assert_eq!((rig.joined(ticket).leader, rig.beat(&b, 2)), (c.clone(), UNKNOWN));
     let left = rig.ask(Input::Leave(vec![who(&c), who(&a)]));
-    assert_eq!(left, Answer::Left(vec![None, Some(Rejection::UnknownMember)]));
+    assert_eq!(left, GroupResponse::Left(vec![None, Some(Rejection::UnknownMember)]));
     assert_eq!((rig.stored.generation, rig.stored.members.len()), (3, 0));
 }
 
@@ -191,7 +193,7 @@ fn a_leader_that_never_assigns_is_removed() {
     rig.pass(1);
     let [a, b] = tickets.map(|ticket| rig.joined(ticket).member_id);
     let waiting = rig.sync(&b);
-    assert_eq!(rig.beat(&a, 1), Answer::Alive);
+    assert_eq!(rig.beat(&a, 1), GroupResponse::Alive);
     rig.pass(5);
     assert_eq!([rig.answers[&waiting].clone(), rig.beat(&a, 1)], [REBALANCING, UNKNOWN]);
 }
@@ -202,15 +204,18 @@ fn a_new_coordinator_continues_the_generation_with_new_sessions() {
     rig.pass(8);
     rig.fail_over();
     rig.pass(8);
-    assert_eq!(rig.beat(&a, 1), Answer::Alive);
+    assert_eq!(rig.beat(&a, 1), GroupResponse::Alive);
     let ticket = rig.sync(&b);
-    assert_eq!(rig.answers[&ticket], Answer::Synced(b.clone().into()));
+    assert_eq!(rig.answers[&ticket], GroupResponse::Synced(b.clone().into()));
     rig.send(Input::Join(join("a", &a)));
     rig.send(Input::Join(join("b", &b)));
     rig.fail_over();
     let waiting = rig.sync(&b);
     rig.sync(&a);
-    assert_eq!((&rig.answers[&waiting], rig.stored.generation), (&Answer::Synced(b.into()), 2));
+    assert_eq!(
+        (&rig.answers[&waiting], rig.stored.generation),
+        (&GroupResponse::Synced(b.into()), 2)
+    );
 }
 
 #[test]
@@ -221,15 +226,18 @@ fn a_restarted_static_member_keeps_its_assignment_and_fences_its_predecessor() {
     assert_eq!((joined.generation, &joined.leader, joined.members.len()), (1, &a, 0));
     rig.fail_over();
     let ticket = rig.sync(&joined.member_id);
-    assert_eq!(rig.answers[&ticket], Answer::Synced(a.clone().into()));
+    assert_eq!(rig.answers[&ticket], GroupResponse::Synced(a.clone().into()));
     let stale = Input::Heartbeat { identity: instance("a", &a).identity, generation: 1 };
-    assert_eq!(rig.ask(stale), Answer::Rejected(Rejection::FencedInstance));
-    assert_eq!(rig.beat(&b, 1), Answer::Alive);
+    assert_eq!(rig.ask(stale), GroupResponse::Rejected(Rejection::FencedInstance));
+    assert_eq!(rig.beat(&b, 1), GroupResponse::Alive);
 
     let ticket = rig.send(Input::Join(instance("a", &joined.member_id)));
     rig.pass(5);
     assert_eq!(rig.joined(ticket).members.len(), 2, "b stays although it has not joined");
-    assert_eq!(rig.ask(Input::Leave(vec![instance("b", "").identity])), Answer::Left(vec![None]));
+    assert_eq!(
+        rig.ask(Input::Leave(vec![instance("b", "").identity])),
+        GroupResponse::Left(vec![None])
+    );
 }
 
 #[test]
@@ -242,7 +250,10 @@ fn the_assignor_is_the_most_preferred_one_that_all_members_have() {
     assert_eq!(rig.stored.protocol, "sticky");
     let connect = Join { protocol_type: "connect".to_owned(), ..join("d", "") };
     for misfit in [offering("d", &["own"]), offering("d", &[]), connect] {
-        assert_eq!(rig.ask(Input::Join(misfit)), Answer::Rejected(Rejection::InconsistentProtocol));
+        assert_eq!(
+            rig.ask(Input::Join(misfit)),
+            GroupResponse::Rejected(Rejection::InconsistentProtocol)
+        );
     }
 }
 
@@ -250,7 +261,10 @@ fn the_assignor_is_the_most_preferred_one_that_all_members_have() {
 fn members_bytes_and_sessions_are_bounded() {
     let mut rig = Rig::new();
     let brief = Join { session_timeout: Duration::from_millis(999), ..join("a", "") };
-    assert_eq!(rig.ask(Input::Join(brief)), Answer::Rejected(Rejection::InvalidSessionTimeout));
+    assert_eq!(
+        rig.ask(Input::Join(brief)),
+        GroupResponse::Rejected(Rejection::InvalidSessionTimeout)
+    );
     let protocols = vec![("range".to_owned(), vec![0; 1 << 20].into())];
     assert_eq!(rig.ask(Input::Join(Join { protocols, ..join("a", "") })), FULL);
     let asking = Input::Join(Join { asks_for_id: true, ..join("a", "") });

@@ -8,8 +8,8 @@ fn propose(sequence: u64) -> Call {
 }
 
 fn calls() -> Calls {
-    let (leader, spare) = (Duration::from_millis(10), Duration::from_millis(2));
-    Calls::of(0, Patience { leader, spare })
+    let (leader, deadline_margin) = (Duration::from_millis(10), Duration::from_millis(2));
+    Calls::of(0, CallTimeouts { leader, deadline_margin })
 }
 
 fn at(millis: u64) -> Instant {
@@ -21,9 +21,9 @@ fn a_proposal_of_an_older_term_is_proposed_anew_once_a_later_term_is_applied() {
     let mut calls = calls();
     calls.insert(at(1), propose(1));
     calls.sent(1, NodeId::new(2), Term::new(3));
-    calls.resolve_older(at(2), Term::new(3));
+    calls.requeue_older_terms(at(2), Term::new(3));
     assert!(!calls.any_queued());
-    calls.resolve_older(at(2), Term::new(4));
+    calls.requeue_older_terms(at(2), Term::new(4));
     assert_eq!(calls.queued(), [1]);
 }
 
@@ -44,7 +44,7 @@ fn a_late_answer_to_an_earlier_attempt_says_nothing_of_the_later_one() {
     calls.insert(at(1), propose(1));
     calls.sent(1, NodeId::new(2), Term::new(3));
     assert!(calls.awaits(1, NodeId::new(2), Term::new(3)));
-    calls.resolve_older(at(2), Term::new(4));
+    calls.requeue_older_terms(at(2), Term::new(4));
     assert!(!calls.awaits(1, NodeId::new(2), Term::new(3)), "it waits");
     calls.sent(1, NodeId::new(2), Term::new(5));
     assert!(!calls.awaits(1, NodeId::new(2), Term::new(3)), "an answer to the first attempt");
@@ -66,7 +66,7 @@ fn what_was_not_accepted_when_the_way_broke_is_unknown_after_a_while() {
         calls.sent(sequence, NodeId::new(2), Term::new(3));
     }
     calls.accepted(1);
-    calls.doubt(at(2), NodeId::new(2));
+    calls.mark_uncertain(at(2), NodeId::new(2));
     calls.accepted(2);
     assert_eq!(doubtful(&mut calls, at(11)), [0; 0]);
     assert_eq!(doubtful(&mut calls, at(12)), [3]);
@@ -84,7 +84,7 @@ fn a_queued_call_is_late_at_its_deadline() {
 }
 
 #[test]
-fn a_call_without_a_leader_is_refused_after_the_patience_or_shortly_before_its_deadline() {
+fn a_call_without_a_leader_is_refused_after_the_timeout_or_shortly_before_its_deadline() {
     let mut calls = calls();
     calls.insert(at(0), propose(1));
     calls.insert(at(0), Call { deadline: at(7), ..propose(2) });
@@ -108,7 +108,7 @@ fn parked_sessions_are_renewed_in_their_interval() {
     assert_eq!(calls.renewals(at(2), Duration::from_millis(3)), []);
     assert_eq!(calls.renewals(at(3), Duration::from_millis(3)), [SessionId::new(7)]);
     assert_eq!(calls.next_renewal(), at(6));
-    calls.resolve_older(at(7), Term::new(99));
+    calls.requeue_older_terms(at(7), Term::new(99));
     assert!(!calls.any_queued(), "a parked call stands in the state");
 }
 
@@ -122,11 +122,11 @@ fn a_turn_looks_at_no_parked_call() {
     }
     calls.insert(at(0), propose(1_001));
     calls.sent(1_001, NodeId::new(2), Term::new(3));
-    calls.doubt(at(1), NodeId::new(2));
-    let ByState { queue, proposed, uncertain, .. } = &calls.found;
+    calls.mark_uncertain(at(1), NodeId::new(2));
+    let CallIndexes { queue, proposed, uncertain, .. } = &calls.indexes;
     assert_eq!((queue.len(), proposed.len(), uncertain.len()), (0, 1, 1));
     assert_eq!(calls.take_uncertain(at(11)).len(), 1);
-    let ByState { queue, proposed, uncertain, parked } = &calls.found;
+    let CallIndexes { queue, proposed, uncertain, parked } = &calls.indexes;
     assert_eq!((queue.len(), proposed.len(), uncertain.len()), (0, 0, 0));
     assert_eq!(parked.len(), 1_000);
 }

@@ -33,7 +33,7 @@ fn identity(from: u64, disk: u128, cluster: &str) -> Identity {
 fn nodes_that_were_restored_from_different_files_do_not_found_a_cluster_together() {
     let restored = |cluster: Option<u128>, from: &str| {
         let directory = directory(cluster);
-        directory.restore_from(from.to_owned());
+        directory.set_restored_from(from.to_owned());
         directory
     };
     let asks = |directory: &Directory, cluster: &str, from: &str| {

@@ -15,8 +15,8 @@ fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId::new).collect()
 }
 
-fn change(voters: &[u64], learners: &[u64]) -> Option<Step> {
-    Some(Step::Change { voters: nodes(voters), learners: nodes(learners) })
+fn change(voters: &[u64], learners: &[u64]) -> Option<MembershipStep> {
+    Some(MembershipStep::Change { voters: nodes(voters), learners: nodes(learners) })
 }
 
 /// Node 1, which leads three voters.
@@ -41,7 +41,7 @@ impl Leader {
     }
 
     /// Takes the next step, while all members answer and these have the log.
-    fn step(&mut self, caught_up: &[u64]) -> Option<Step> {
+    fn step(&mut self, caught_up: &[u64]) -> Option<MembershipStep> {
         let roster = self.state.view().roster().unwrap();
         let peers = roster.membership().members().into_iter().skip(1).map(|id| {
             let matched = LogIndex::new(if caught_up.contains(&id.value()) { 9 } else { 8 });
@@ -58,15 +58,15 @@ impl Leader {
         let step =
             self.reconciler.step(self.now, NodeId::new(1), &roster, &peers.collect::<Vec<_>>())?;
         match &step {
-            Step::Change { voters, learners } => {
+            MembershipStep::Change { voters, learners } => {
                 let next =
                     Membership { learners: learners.clone(), ..Membership::of(voters.clone()) };
                 self.state.apply_payload(Payload::Membership(next));
             }
-            Step::Retire(ids) => {
+            MembershipStep::Retire(ids) => {
                 self.state.apply(Op::RetireMembers(RetireMembers { node_ids: ids.clone() }));
             }
-            Step::HandOver(_) => {}
+            MembershipStep::HandOver(_) => {}
         }
         Some(step)
     }
@@ -92,9 +92,9 @@ fn a_successor_takes_the_vote_only_once_it_has_caught_up() {
     assert_eq!(leader.step(&[2]), change(&[1, 2, 3], &[4]));
     assert_eq!(leader.step(&[2]), None);
     assert_eq!(leader.step(&[2, 4]), change(&[1, 2, 4], &[3]));
-    assert_eq!(leader.step(&[2, 4]), Some(Step::Retire(vec![3])));
+    assert_eq!(leader.step(&[2, 4]), Some(MembershipStep::Retire(vec![3])));
     assert_eq!(leader.step(&[2, 4]), None, "node 3 finishes its calls");
-    leader.now = leader.now.after(FAREWELL);
+    leader.now = leader.now.after(REMOVAL_GRACE_PERIOD);
     assert_eq!(leader.step(&[2, 4]), change(&[1, 2, 4], &[]));
 }
 
@@ -109,5 +109,5 @@ fn a_removal_waits_until_the_others_have_a_healthy_majority() {
 fn a_leader_that_is_removed_first_hands_over_to_a_voter_that_has_caught_up() {
     let mut leader = Leader::after([remove(1)]);
     assert_eq!(leader.step(&[]), None);
-    assert_eq!(leader.step(&[2]), Some(Step::HandOver(NodeId::new(2))));
+    assert_eq!(leader.step(&[2]), Some(MembershipStep::HandOver(NodeId::new(2))));
 }

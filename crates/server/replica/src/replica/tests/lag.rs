@@ -26,7 +26,7 @@ fn a_session_that_is_renewed_in_time_outlives_a_stalled_state_machine() {
     let [follower, _] = world.others(leader);
     let session = world.session(follower);
     world.pass_for(Duration::from_millis(500));
-    world.standing.insert(leader);
+    world.paused_appliers.insert(leader);
     let write = world.propose(follower, put("a", "1"));
     world.outcome(follower, write);
     let mut renewals = Vec::new();
@@ -38,7 +38,7 @@ fn a_session_that_is_renewed_in_time_outlives_a_stalled_state_machine() {
     let reply =
         |world: &World, (on, call): &(NodeId, u64)| world.nodes[on].replies.get(call).cloned();
     assert_eq!(reply(&world, &renewals[0]), None, "the state does not tell whether it lives");
-    world.standing.clear();
+    world.paused_appliers.clear();
     world.until("all are answered", |world| {
         renewals.iter().all(|renewal| matches!(reply(world, renewal), Some(Reply::Renewed(_))))
     });
@@ -50,10 +50,10 @@ fn a_session_that_is_renewed_in_time_outlives_a_stalled_state_machine() {
 fn a_leader_whose_state_machine_is_stalled_hands_over() {
     let mut world = World::new();
     let leader = world.wait_for_leader();
-    world.standing.insert(leader);
+    world.paused_appliers.insert(leader);
     let write = world.propose(leader, put("a", "1"));
     world.until("another leads", |world| world.leader().is_some_and(|now| now != leader));
-    world.standing.clear();
+    world.paused_appliers.clear();
     assert!(matches!(world.outcome(leader, write), outcome::Result::Put(_)));
 }
 
@@ -63,7 +63,7 @@ fn a_leader_that_is_too_far_behind_refuses_what_grows_and_nothing_else() {
     let leader = world.wait_for_leader();
     let [follower, _] = world.others(leader);
     let session = world.session(follower);
-    world.standing.insert(leader);
+    world.paused_appliers.insert(leader);
     let mut refused = None;
     for _ in 0..100 {
         let call = world.propose(follower, put("a", "1"));
@@ -82,7 +82,7 @@ fn a_leader_that_is_too_far_behind_refuses_what_grows_and_nothing_else() {
     let delete = world.propose(follower, command::Op::DeleteRange(delete));
     assert!(matches!(world.outcome(follower, delete), outcome::Result::DeleteRange(_)));
     let renewal = world.call(follower, CallKind::Renew { session });
-    world.standing.clear();
+    world.paused_appliers.clear();
     world.pass_for(Duration::from_millis(200));
     let write = world.propose(follower, put("a", "2"));
     assert!(matches!(world.outcome(follower, write), outcome::Result::Put(_)));

@@ -66,13 +66,13 @@ fn a_follower_refuses_for_an_old_leader_but_not_because_it_lags() {
     assert!(refusal_at(&mut world, follower).contains(&format!("upgrade node {leader}")));
     world.swallow = false;
 
-    world.standing.insert(follower);
+    world.paused_appliers.insert(follower);
     (1..=3).for_each(|id| announce(&mut world, n(id), NEW));
     world.until("the raise", |world| world.nodes[&leader].machine.feature_level() > FIRST_LEVEL);
     announce(&mut world, follower, HELD);
     let sequence = world.propose(follower, of_test_level());
     world.pass_for(Duration::from_millis(200));
-    world.standing.clear();
+    world.paused_appliers.clear();
     world.outcome(follower, sequence);
 }
 

@@ -73,12 +73,12 @@ fn a_change_of_leader_keeps_the_order_of_a_nodes_proposals() {
     let lost = world.propose(node, put("a", "first"));
     world.pass();
     world.swallow = false;
-    world.standing.insert(node);
+    world.paused_appliers.insert(node);
     world.call(leader, CallKind::Transfer { target: Some(other) });
     world.until("it follows", |world| world.nodes[&node].replica.status().leader == Some(other));
     let later = world.propose(node, put("a", "second"));
     world.pass_for(Duration::from_millis(50));
-    world.standing.clear();
+    world.paused_appliers.clear();
     for call in [lost, later] {
         assert!(matches!(world.outcome(node, call), outcome::Result::Put(_)));
     }
@@ -90,7 +90,7 @@ fn a_retry_keeps_its_position_whatever_ended_the_call() {
     let causes: [fn(&mut World, NodeId, NodeId, NodeId); 3] = [
         |world, leader, node, other| world.cut.extend([(node, leader), (node, other)]),
         |world, leader, node, _| world.deaf.extend([(node, leader)]),
-        |world, _, node, _| world.standing.extend([node]),
+        |world, _, node, _| world.paused_appliers.extend([node]),
     ];
     for cause in causes {
         let (mut world, leader, node, call, other) = waiting();
@@ -100,7 +100,7 @@ fn a_retry_keeps_its_position_whatever_ended_the_call() {
         // The node returns before the retry arrives.
         world.cut.clear();
         world.deaf.clear();
-        world.standing.clear();
+        world.paused_appliers.clear();
         world.pass_for(Duration::from_secs(1));
         let retry = world.propose(other, identified(1));
         world.pass_for(Duration::from_secs(15));
@@ -146,7 +146,7 @@ fn an_unconfirmed_grant_is_taken_back_after_the_time_for_a_retry() {
 #[test]
 fn a_follower_that_applies_nothing_refers_writers_to_the_leader() {
     let (mut world, leader, node, ..) = waiting();
-    world.standing.insert(node);
+    world.paused_appliers.insert(node);
     world.pass_for(Duration::from_secs(20));
     assert_eq!(world.nodes[&node].replica.outage(), None, "it lacks nothing");
     let sent = world.propose(node, put("a", "1"));
@@ -155,6 +155,6 @@ fn a_follower_that_applies_nothing_refers_writers_to_the_leader() {
     let later = world.propose(node, put("a", "2"));
     assert_eq!(reason(&mut world, node, later), Reason::NotLeader);
     assert_eq!(refused(&world, node, later).metadata["leader_id"], leader.to_string());
-    world.standing.clear();
+    world.paused_appliers.clear();
     world.until("it serves again", |world| !world.nodes[&node].replica.is_far_behind());
 }

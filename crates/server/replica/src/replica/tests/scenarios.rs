@@ -57,9 +57,9 @@ struct Watch {
 }
 
 /// A command's words behind the first.
-struct Words<'a>(&'a str, Vec<&'a str>);
+struct Arguments<'a>(&'a str, Vec<&'a str>);
 
-impl Words<'_> {
+impl Arguments<'_> {
     fn word(&self, place: usize) -> &str {
         self.1.get(place).unwrap_or_else(|| panic!("{}: a word is missing", self.0))
     }
@@ -113,7 +113,7 @@ impl Player {
     fn run(&mut self, command: &str) -> Vec<String> {
         let mut words = command.split_whitespace();
         let verb = words.next().expect("a command");
-        let words = Words(command, words.collect());
+        let words = Arguments(command, words.collect());
         if let Some(op) = self.op(verb, &words) {
             let on = words.node(0);
             let call = self.world.propose(on, op);
@@ -122,13 +122,13 @@ impl Player {
                 self.opening.push((on, call, words.word(1).to_owned()));
             }
         } else {
-            self.carry_out(verb, &words);
+            self.execute(verb, &words);
         }
         self.world.story.take()
     }
 
     /// The commands that are proposals.
-    fn op(&self, verb: &str, words: &Words<'_>) -> Option<Op> {
+    fn op(&self, verb: &str, words: &Arguments<'_>) -> Option<Op> {
         let bytes = |place| words.word(place).to_owned().into_bytes().into();
         let op = match verb {
             "put" => Op::Put(PutRequest {
@@ -204,7 +204,7 @@ impl Player {
         known.map_or_else(|| number(name.trim_start_matches('s')), |(_, session)| *session)
     }
 
-    fn carry_out(&mut self, verb: &str, words: &Words<'_>) {
+    fn execute(&mut self, verb: &str, words: &Arguments<'_>) {
         let world = &mut self.world;
         match verb {
             "replicas" => self.begin(words),
@@ -254,13 +254,13 @@ impl Player {
             "watch" => {
                 let next = Revision::new(words.number("from"));
                 self.watches.push(Watch { on: words.node(0), next, paused: false });
-                self.look();
+                self.check();
             }
             "pause-watch" | "resume-watch" => {
                 let (on, paused) = (words.node(0), verb == "pause-watch");
                 let mine = self.watches.iter_mut().filter(|watch| watch.on == on);
                 mine.for_each(|watch| watch.paused = paused);
-                self.look();
+                self.check();
             }
             "lock" => self.lock(words.node(0), words.word(1)),
             "value" => self.value(words.node(0), words.word(1)),
@@ -270,7 +270,7 @@ impl Player {
     }
 
     /// Three replicas, founded, and led by `leader=`; `log-bytes=` is about what they keep of it.
-    fn begin(&mut self, words: &Words<'_>) {
+    fn begin(&mut self, words: &Arguments<'_>) {
         let mut world = words
             .option("log-bytes")
             .map_or_else(World::new, |bytes| World::keeping(number(bytes)));
@@ -289,7 +289,7 @@ impl Player {
         *self = Self { world, ..Self::new() };
     }
 
-    fn call(&mut self, words: &Words<'_>, kind: CallKind) -> u64 {
+    fn call(&mut self, words: &Arguments<'_>, kind: CallKind) -> u64 {
         let on = words.node(0);
         let call = self.world.call(on, kind);
         self.world.story.note(format!("{on:?} takes call {call}: {}", words.0));
@@ -302,12 +302,12 @@ impl Player {
         let end = self.world.now.after(Duration::from_millis(millis));
         while self.world.now < end {
             self.world.pass();
-            self.look();
+            self.check();
         }
     }
 
     /// What the scenario's own clients do with what has come.
-    fn look(&mut self) {
+    fn check(&mut self) {
         let world = &mut self.world;
         for (on, call, name) in &self.opening {
             let outcome = world.nodes[on].outcomes.get(call).and_then(|o| o.result.clone());

@@ -250,8 +250,8 @@ impl Story {
                 format!("releases lock {} with token {}", release.name, release.fencing_token)
             }
             Op::CancelAcquire(cancel) => {
-                let whose = cancel.attachment.as_ref().map_or_else(String::new, caller);
-                format!("takes back the acquire of lock {} by {whose}", cancel.name)
+                let origin_route = cancel.attachment.as_ref().map_or_else(String::new, caller);
+                format!("takes back the acquire of lock {} by {origin_route}", cancel.name)
             }
             Op::Append(append) => {
                 let events: Vec<String> = append.events.iter().map(|e| text(e.data())).collect();

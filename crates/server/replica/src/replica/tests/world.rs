@@ -70,7 +70,7 @@ pub(super) struct World {
     /// Pairs of which the first cannot pass requests on to the second.
     pub(super) deaf: BTreeSet<(NodeId, NodeId)>,
     /// Nodes whose state machine makes no progress.
-    pub(super) standing: BTreeSet<NodeId>,
+    pub(super) paused_appliers: BTreeSet<NodeId>,
     /// Whether forwarded requests are lost.
     pub(super) swallow: bool,
     /// How far wall clocks are off, in milliseconds.
@@ -105,7 +105,7 @@ impl World {
             nodes,
             cut: BTreeSet::new(),
             deaf: BTreeSet::new(),
-            standing: BTreeSet::new(),
+            paused_appliers: BTreeSet::new(),
             swallow: false,
             clocks_ms: BTreeMap::new(),
             sequence: 0,
@@ -151,11 +151,11 @@ impl World {
             let before = node.replica.status().clone();
             node.replica.handle(now, wall, events, &mut jobs);
             self.story.role(id, &before, node.replica.status());
-            self.carry_out(id, jobs);
+            self.execute(id, jobs);
         }
     }
 
-    fn carry_out(&mut self, id: NodeId, jobs: Jobs) {
+    fn execute(&mut self, id: NodeId, jobs: Jobs) {
         let node = self.nodes.get_mut(&id).expect("three nodes");
         for job in jobs.wal {
             match job {
@@ -170,7 +170,7 @@ impl World {
             }
         }
         node.unapplied.extend(jobs.apply);
-        if !node.unapplied.is_empty() && !self.standing.contains(&id) {
+        if !node.unapplied.is_empty() && !self.paused_appliers.contains(&id) {
             let entries = core::mem::take(&mut node.unapplied);
             self.story.applied(&entries);
             let applied = node.machine.apply(&entries).expect("the store works");
@@ -394,8 +394,8 @@ impl Node {
         let mut config = ReplicaConfig {
             raft: Config { id: n(id), seed: id, ..Config::default() },
             boot: id,
-            support: crate::Support::held_at(0),
-            patience: Duration::from_secs(2),
+            support: crate::Support::capped_at(0),
+            leader_timeout: Duration::from_secs(2),
             retained_log_bytes: 1 << 20,
             persist_bytes: 1 << 18,
             stored_log_bytes: None,

@@ -77,11 +77,11 @@ impl Numbers {
 
 impl Source for Numbers {
     type Item = u64;
-    type Place = u64;
+    type Position = u64;
     const KIND: quorate_metrics::ReaderKind = quorate_metrics::ReaderKind::Changes;
 
-    fn number(place: u64) -> u64 {
-        place
+    fn number(read_position: u64) -> u64 {
+        read_position
     }
 
     fn history(&self, after: u64) -> Result<Piece<Self>, Error> {
@@ -91,8 +91,8 @@ impl Source for Numbers {
             return Err(refusal(Reason::Compacted, "compacted").into());
         }
         let items: Vec<u64> = (after + 1..=state.last).take(STEP).collect();
-        let place = items.last().copied().unwrap_or(after);
-        Ok(Piece { items, place, more: place < state.last })
+        let read_position = items.last().copied().unwrap_or(after);
+        Ok(Piece { items, read_position, more: read_position < state.last })
     }
 
     fn live(&self, after: u64) -> Option<Piece<Self>> {
@@ -101,13 +101,13 @@ impl Source for Numbers {
         let kept = after >= state.last.saturating_sub(state.ring);
         kept.then(|| Piece {
             items: (after + 1..=state.last).collect(),
-            place: state.last,
+            read_position: state.last,
             more: false,
         })
     }
 
-    fn is_behind(&self, place: u64, head: &FeedHead) -> bool {
-        place < head.revision.value()
+    fn is_behind(&self, read_position: u64, head: &FeedHead) -> bool {
+        read_position < head.revision.value()
     }
 }
 
@@ -129,7 +129,7 @@ async fn history_comes_first_then_the_marker_then_live() {
     for (first, last, caught_up) in [(4, 13, false), (14, 23, false), (24, 25, true)] {
         let update = next(&mut cursor).await;
         assert_eq!(update.items, (first..=last).collect::<Vec<u64>>());
-        assert_eq!((update.place, update.caught_up), (last, caught_up));
+        assert_eq!((update.read_position, update.caught_up), (last, caught_up));
     }
     assert!(is_idle(&mut cursor), "nothing more to tell");
     numbers.append(2);
@@ -142,7 +142,7 @@ async fn history_comes_first_then_the_marker_then_live() {
 async fn a_reader_with_no_history_is_notified_that_it_is_live() {
     let numbers = Numbers::new(5, 100);
     let update = next(&mut numbers.catching_up(5)).await;
-    assert_eq!((update.items, update.place, update.caught_up), (vec![], 5, true));
+    assert_eq!((update.items, update.read_position, update.caught_up), (vec![], 5, true));
     assert!(is_idle(&mut numbers.caught_up(5)), "this one was notified before");
 }
 
@@ -265,28 +265,28 @@ async fn only_a_merged_cursor_continues_a_split_step_without_waiting_for_memory(
 
     impl Source for Split {
         type Item = u64;
-        type Place = u64;
+        type Position = u64;
         const KIND: quorate_metrics::ReaderKind = Numbers::KIND;
 
-        fn number(place: u64) -> u64 {
-            place
+        fn number(read_position: u64) -> u64 {
+            read_position
         }
 
-        fn splits_step(place: u64) -> bool {
-            place > 0
+        fn splits_step(read_position: u64) -> bool {
+            read_position > 0
         }
 
         fn history(&self, after: u64) -> Result<Piece<Self>, Error> {
-            let Piece { items, place, more } = self.0.history(after)?;
-            Ok(Piece { items, place, more })
+            let Piece { items, read_position, more } = self.0.history(after)?;
+            Ok(Piece { items, read_position, more })
         }
 
         fn live(&self, _: u64) -> Option<Piece<Self>> {
             None
         }
 
-        fn is_behind(&self, place: u64, head: &FeedHead) -> bool {
-            self.0.is_behind(place, head)
+        fn is_behind(&self, read_position: u64, head: &FeedHead) -> bool {
+            self.0.is_behind(read_position, head)
         }
     }
 
@@ -298,7 +298,7 @@ async fn only_a_merged_cursor_continues_a_split_step_without_waiting_for_memory(
             Cursor::catching_up(Split(numbers.clone()), numbers.head.subscribe(), after);
         cursor.demand = is_merged.then(|| watch::channel(0).1);
         cursor.memory = Some(memory.clone());
-        let taken = tokio::time::timeout(Duration::from_secs(10), cursor.take_memory()).await;
+        let taken = tokio::time::timeout(Duration::from_secs(10), cursor.acquire_memory()).await;
         assert_eq!(taken.is_ok(), continues, "{is_merged} {after}");
     }
 }

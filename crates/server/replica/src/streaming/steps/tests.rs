@@ -108,7 +108,7 @@ fn changes_come_out_of_history_then_live_then_not_at_all() {
     assert_eq!(revisions(&world, &mut core), None);
     world.put("b");
     assert_eq!(revisions(&world, &mut core), None, "of no interest");
-    assert_eq!(core.place(), ChangePosition::after(Revision::new(4)), "and passed over");
+    assert_eq!(core.read_position(), ChangePosition::after(Revision::new(4)), "and passed over");
     world.put("a1");
     world.put("a3");
     assert_eq!(revisions(&world, &mut core), Some((vec![5, 6], false, false)));
@@ -122,7 +122,7 @@ fn writes_elsewhere_wake_no_reader_and_push_none_out_of_the_feed() {
     let mut subscription =
         Events::new(world.clone(), "s", Vec::new()).core_caught_up(EventPlace::default());
     assert!(next(&world, &mut watch).is_none() && next(&world, &mut subscription).is_none());
-    let is_woken = |sleeper: Option<&Sleeper>| sleeper.expect("it sleeps").quiet_through().1;
+    let is_woken = |sleeper: Option<&Sleeper>| sleeper.expect("it sleeps").unmatched_through().1;
     // More batches than the ring keeps.
     for _ in 0..2_500 {
         world.put("b");
@@ -171,18 +171,22 @@ fn a_caller_that_reads_history_elsewhere_takes_the_steps_itself() {
     let world = World::new();
     world.put("a1");
     let mut core = world.changes().core_catching_up(Revision::ZERO);
-    let Step::ReadHistory(after) = core.step(&world.head()) else { panic!("history is first") };
+    let CursorStep::ReadHistory(after) = core.step(&world.head()) else {
+        panic!("history is first")
+    };
     assert!(
-        matches!(core.step(&world.head()), Step::ReadHistory(again) if again == after),
+        matches!(core.step(&world.head()), CursorStep::ReadHistory(again) if again == after),
         "a step that was not carried out is asked for again"
     );
     let piece = core.source().history(after).unwrap();
     assert_eq!(core.take_history(piece).expect("it tells").items.len(), 1);
-    assert!(matches!(core.step(&world.head()), Step::Wait), "the live end is not known");
+    assert!(matches!(core.step(&world.head()), CursorStep::Wait), "the live end is not known");
     core.confirm(world.head());
-    assert!(matches!(core.step(&world.head()), Step::Deliver(update) if update.caught_up));
+    assert!(matches!(core.step(&world.head()), CursorStep::Deliver(update) if update.caught_up));
     world.put("a2");
-    assert!(matches!(core.step(&world.head()), Step::Deliver(update) if update.items.len() == 1));
+    assert!(
+        matches!(core.step(&world.head()), CursorStep::Deliver(update) if update.items.len() == 1)
+    );
 }
 
 #[test]
@@ -227,7 +231,7 @@ fn a_reader_that_falls_out_of_the_feed_within_a_revision_continues_in_history_an
     for fall in 0..5 {
         for with_prev in [false, true] {
             let world = World::new();
-            let changes = world.changes().with_prev(with_prev).in_pieces_of(1);
+            let changes = world.changes().with_prev(with_prev).with_piece_bytes(1);
             let mut core = changes.core_caught_up(Revision::ZERO);
             world.apply(put_together(&keys));
             world.put("a5");
@@ -241,7 +245,7 @@ fn a_reader_that_falls_out_of_the_feed_within_a_revision_continues_in_history_an
                     panic!("one change at a time: {update:?}")
                 };
                 assert_eq!(update.fragment, turn < 3, "all parts but the last: {update:?}");
-                assert_eq!(update.place.whole(), Revision::new([0, 0, 0, 1, 2][turn]));
+                assert_eq!(update.read_position.whole(), Revision::new([0, 0, 0, 1, 2][turn]));
                 notified.push(String::from_utf8(change.kv.key.to_vec()).expect("text"));
             }
             assert_eq!(notified, expected, "falls at {fall}");
@@ -277,7 +281,12 @@ fn events_come_from_a_version_and_end_where_a_trim_overtakes_the_reader() {
     let refused = stream().core_starting_at(2).poll(&world.head()).decided();
     assert_eq!(refused.unwrap_err().reason(), Reason::Trimmed);
     assert_eq!(versions(&mut stream().core_starting_at(0)), Some(vec![3, 4]), "what is kept");
-    let place = EventPlace { position: Position::new(5), version: 4, ..EventPlace::default() };
-    assert_eq!(versions(&mut stream().core_caught_up(place)), None, "told to be the live end");
+    let read_position =
+        EventPlace { position: Position::new(5), version: 4, ..EventPlace::default() };
+    assert_eq!(
+        versions(&mut stream().core_caught_up(read_position)),
+        None,
+        "told to be the live end"
+    );
     assert_eq!(world.head().index, LogIndex::new(6));
 }

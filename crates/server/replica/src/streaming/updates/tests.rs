@@ -6,7 +6,7 @@ use super::*;
 use crate::streaming::cursor::tests::Numbers;
 use quorate_net::{Quota, Resource};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn scope() -> StreamScope {
     StreamScope {
@@ -29,11 +29,11 @@ fn stream(
     opening: Vec<Response>,
     cursor: Cursor<Numbers>,
 ) -> Updates<Response> {
-    follow(scope, opening, cursor, |update| (update.items, update.place, update.caught_up))
+    follow(scope, opening, cursor, |update| (update.items, update.read_position, update.caught_up))
 }
 
 async fn next(updates: &mut Updates<Response>) -> Result<Response, Refusal> {
-    let next = tokio::time::timeout(PATIENCE, updates.next());
+    let next = tokio::time::timeout(WAIT_TIMEOUT, updates.next());
     next.await.expect("a response comes").expect("the stream continues")
 }
 
@@ -43,7 +43,7 @@ async fn until(condition: impl Fn() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect("the condition comes about");
+    tokio::time::timeout(WAIT_TIMEOUT, wait).await.expect("the condition comes about");
 }
 
 #[tokio::test]
@@ -140,24 +140,24 @@ mod unconcerned {
 
     impl Source for Nothing {
         type Item = u64;
-        type Place = u64;
+        type Position = u64;
         const KIND: quorate_metrics::ReaderKind = quorate_metrics::ReaderKind::Changes;
 
-        fn number(place: u64) -> u64 {
-            place
+        fn number(read_position: u64) -> u64 {
+            read_position
         }
 
         fn history(&self, after: u64) -> Result<Piece<Self>, Error> {
-            Ok(Piece { items: Vec::new(), place: after, more: false })
+            Ok(Piece { items: Vec::new(), read_position: after, more: false })
         }
 
         fn live(&self, _after: u64) -> Option<Piece<Self>> {
-            let place = self.0.borrow().revision.value();
-            Some(Piece { items: Vec::new(), place, more: false })
+            let read_position = self.0.borrow().revision.value();
+            Some(Piece { items: Vec::new(), read_position, more: false })
         }
 
-        fn is_behind(&self, place: u64, head: &FeedHead) -> bool {
-            place < head.revision.value()
+        fn is_behind(&self, read_position: u64, head: &FeedHead) -> bool {
+            read_position < head.revision.value()
         }
     }
 
@@ -167,7 +167,7 @@ mod unconcerned {
         let advance = |to| sender.send_modify(|head| head.revision = Revision::new(to));
         let cursor =
             Cursor::caught_up(Nothing(head.clone()), head, 0).on_demand(demand.subscribe());
-        let mut updates = follow(scope(), Vec::new(), cursor, |update| update.place);
+        let mut updates = follow(scope(), Vec::new(), cursor, |update| update.read_position);
         let mut reported = async || {
             let next = tokio::time::timeout(PROGRESS_INTERVAL / 10, updates.next()).await;
             next.ok().map(|next| next.unwrap().unwrap())
@@ -187,7 +187,7 @@ mod unconcerned {
     async fn a_reader_that_nothing_concerns_receives_its_position() {
         let (sender, head) = watch::channel(FeedHead::default());
         let cursor = Cursor::caught_up(Nothing(head.clone()), head, 0);
-        let respond = |update: Update<_>| (update.items, update.place, false);
+        let respond = |update: Update<_>| (update.items, update.read_position, false);
         let pace = Duration::from_millis(5);
         let mut updates = updates(scope(), async move |queue: Queue<Response>| {
             deliver_paced(&queue, cursor, respond, &Metrics::new(), pace).await

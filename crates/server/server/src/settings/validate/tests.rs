@@ -33,15 +33,15 @@ fn what_is_missing_is_named() {
     assert!(refusal(|c| c.initial_cluster = "1=http://a:1".into()).ends_with("is not HOST:PORT"));
     assert!(refusal(|c| c.data_dir = PathBuf::new()).starts_with("--data-dir"));
     assert!(refusal(|c| c.initial_cluster = String::new()).starts_with("--bootstrap"));
-    let why = refusal(|c| (c.initial_cluster, c.restore) = (String::new(), "backup".into()));
-    assert!(why.starts_with("--restore") && why.contains("--initial-cluster"), "{why}");
+    let reason = refusal(|c| (c.initial_cluster, c.restore) = (String::new(), "backup".into()));
+    assert!(reason.starts_with("--restore") && reason.contains("--initial-cluster"), "{reason}");
 }
 
 #[test]
 fn another_address_than_loopback_has_to_be_meant() {
     for open in ["0.0.0.0:7401", "10.1.2.3:7401", "[::]:7401"] {
-        let why = refusal(|c| c.listen = open.to_owned());
-        assert!(why.contains("--insecure-listen"), "{why}");
+        let reason = refusal(|c| c.listen = open.to_owned());
+        assert!(reason.contains("--insecure-listen"), "{reason}");
         let mut config = good();
         config.listen = open.to_owned();
         config.insecure_listen = true;
@@ -101,11 +101,11 @@ fn faults_on_purpose_stay_on_this_machine() {
         |c, open| c.admin_listen = open,
     ];
     for set in at {
-        let why = refusal(|c| {
+        let reason = refusal(|c| {
             (c.lab, c.insecure_listen) = (true, true);
             set(c, open.clone());
         });
-        assert!(why.starts_with("--lab") && why.contains("0.0.0.0:7401"), "{why}");
+        assert!(reason.starts_with("--lab") && reason.contains("0.0.0.0:7401"), "{reason}");
     }
     assert!(Config { lab: true, ..good() }.validate().is_ok());
 }
@@ -128,21 +128,21 @@ fn the_members_must_fit() {
         ("2=nowhere", "is not HOST:PORT"),
     ];
     for (members, expected) in cases {
-        let why = refusal(|c| c.initial_cluster = members.to_owned());
-        assert!(why.starts_with("--initial-cluster") && why.contains(expected), "{why}");
+        let reason = refusal(|c| c.initial_cluster = members.to_owned());
+        assert!(reason.starts_with("--initial-cluster") && reason.contains(expected), "{reason}");
     }
 }
 
 #[test]
 fn spans_go_to_a_collector_only_where_the_program_can_send_them() {
-    let why = refusal(|c| c.otlp_endpoint = "collector:4317".into());
-    assert!(why.starts_with("--otlp-endpoint"), "{why}");
+    let reason = refusal(|c| c.otlp_endpoint = "collector:4317".into());
+    assert!(reason.starts_with("--otlp-endpoint"), "{reason}");
     let fit = Config { otlp_endpoint: "http://127.0.0.1:4317".into(), ..good() };
     assert_eq!(fit.validate().is_ok(), cfg!(feature = "otel"));
-    let why = |endpoint, has_otel| check_collector(endpoint, has_otel).unwrap_err().to_string();
-    assert!(why("collector:4317", true).contains("is not http://HOST:PORT"));
-    assert!(why("https://h:4317", true).contains("http://"));
-    assert!(why("http://h:4317", false).contains("--features otel"));
+    let reason = |endpoint, has_otel| check_collector(endpoint, has_otel).unwrap_err().to_string();
+    assert!(reason("collector:4317", true).contains("is not http://HOST:PORT"));
+    assert!(reason("https://h:4317", true).contains("http://"));
+    assert!(reason("http://h:4317", false).contains("--features otel"));
     assert!(check_collector("http://h:4317", true).is_ok());
 }
 

@@ -10,7 +10,9 @@ use bytes::Bytes;
 
 use super::outbox::{LATE_MS_MAX, Outbox, Purpose};
 use crate::invariants::{Broken, KAFKA_GROUPS, KafkaGroups};
-use quorate_kafka::coordinator::{Answer, Coordinator, Identity, Input, Join, Ready, Rejection};
+use quorate_kafka::coordinator::{
+    Coordinator, GroupResponse, Identity, Input, Join, Ready, Rejection,
+};
 use quorate_proto::{
     command::v1::{Reason, command::Op, outcome::Result as Done},
     kafka::v1::{CommitOffsetsRequest, Group},
@@ -27,7 +29,7 @@ pub(in crate::world) struct Consumers {
     current: usize,
     rival_until: Instant,
     /// The answers for members, by ticket.
-    answers: Vec<(u64, Answer)>,
+    answers: Vec<(u64, GroupResponse)>,
 }
 
 /// A front end.
@@ -42,7 +44,7 @@ struct Host {
 struct Saving {
     number: u64,
     until: Instant,
-    answers: Vec<(u64, Answer)>,
+    answers: Vec<(u64, GroupResponse)>,
 }
 
 #[derive(Debug, Default)]
@@ -166,7 +168,7 @@ impl Consumers {
 
 impl Host {
     /// Steps the coordinator until it has to save the group.
-    fn work(&mut self, outbox: &mut Outbox, delivered: &mut Vec<(u64, Answer)>) {
+    fn work(&mut self, outbox: &mut Outbox, delivered: &mut Vec<(u64, GroupResponse)>) {
         let Some(coordinator) = self.coordinator.as_mut().filter(|_| self.saving.is_none()) else {
             return;
         };
@@ -227,16 +229,16 @@ impl Member {
 
     fn answered(
         &mut self,
-        answer: Answer,
+        answer: GroupResponse,
         outbox: &mut Outbox,
         model: &KafkaGroups,
     ) -> Result<(), Broken> {
-        let pause = if answer == Answer::Alive { 600 } else { 40 };
+        let pause = if answer == GroupResponse::Alive { 600 } else { 40 };
         let pause = if outbox.fails(40) { LATE_MS_MAX } else { pause };
         (self.ticket, self.due) = (0, outbox.within(pause));
         let id = &mut self.identity.member_id;
         match answer {
-            Answer::Joined(joined) => {
+            GroupResponse::Joined(joined) => {
                 (*id, self.generation) = (joined.member_id, joined.generation);
                 let assign = |(it, _): (Identity, Bytes)| {
                     (it.member_id, Bytes::from(outbox.number().to_string()))
@@ -244,12 +246,12 @@ impl Member {
                 self.stage = Stage::Syncing(joined.members.into_iter().map(assign).collect());
                 model.check_answer(&(self.generation, id.clone(), None))?;
             }
-            Answer::Synced(assignment) => {
+            GroupResponse::Synced(assignment) => {
                 self.stage = Stage::Consuming;
                 model.check_answer(&(self.generation, id.clone(), Some(assignment)))?;
             }
-            Answer::Alive | Answer::Left(_) => {}
-            Answer::Rejected(rejection) => {
+            GroupResponse::Alive | GroupResponse::Left(_) => {}
+            GroupResponse::Rejected(rejection) => {
                 self.stage = Stage::Joining;
                 match rejection {
                     Rejection::MemberIdRequired(offered) => *id = offered,

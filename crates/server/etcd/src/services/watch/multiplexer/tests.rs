@@ -98,7 +98,7 @@ impl World {
             ..WatchCreateRequest::default()
         };
         let is_taken = request.watch_id != 0 && self.watches.contains_key(&request.watch_id);
-        assert_eq!(self.multiplexer.objection(&request).is_some(), is_taken);
+        assert_eq!(self.multiplexer.rejection_reason(&request).is_some(), is_taken);
         if !is_taken {
             let id = self.multiplexer.create(&request, self.revision, ());
             let after = if request.start_revision == 0 {
@@ -162,7 +162,7 @@ impl World {
 
     fn ask(&mut self) {
         self.asked_at.get_or_insert(self.revision);
-        self.multiplexer.ask_for_progress();
+        self.multiplexer.request_progress();
     }
 
     /// Checks all responses, and begins the rounds that are due.
