@@ -31,7 +31,7 @@ class Counters(quorate.ShardHandler):
         self.shards: dict[int, tuple[threading.Lock, dict[bytes, int]]] = {}
 
     def acquire(self, grant: quorate.ShardGrant) -> None:
-        values = {it.key: int(it.value) for it in client.kv.scan(f"{SET}/{grant.shard}/")}
+        values = {entry.key: int(entry.value) for entry in client.kv.scan(f"{SET}/{grant.shard}/")}
         self.shards[grant.shard] = (threading.Lock(), values)
 
     def release(self, grant: quorate.ShardGrant) -> None:
@@ -72,7 +72,7 @@ def serve(instance_id: str) -> None:
 
     methods = {"Increment": increment, "FreezeAndIncrement": lambda *call: increment(call[0], call[1], freezes=True)}
     codec = (Counter.FromString, Count.SerializeToString)
-    handlers = {name: grpc.unary_unary_rpc_method_handler(it, *codec) for name, it in methods.items()}
+    handlers = {name: grpc.unary_unary_rpc_method_handler(method, *codec) for name, method in methods.items()}
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(SERVICE, handlers)])
     server.start()
     with member:

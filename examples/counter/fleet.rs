@@ -101,7 +101,10 @@ impl Fleet {
             let request = DescribeRequest { name: SET.to_owned(), ..Default::default() };
             let DescribeResponse { shards, .. } = self.client.shards().describe(request).await?;
             let share = |id: &str| {
-                shards.iter().filter(|it| it.state() == State::Owned && it.owner == id).count()
+                shards
+                    .iter()
+                    .filter(|shard| shard.state() == State::Owned && shard.owner == id)
+                    .count()
             };
             if members.iter().all(|id| share(id) * members.len() == shards.len()) {
                 return Ok(shards.into_iter().map(|shard| shard.owner).collect());

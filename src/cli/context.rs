@@ -232,13 +232,13 @@ mod tests {
             Context::with_variable(globals, &written, variable).expect("valid").credentials.token
         };
         let none = Globals::default();
-        assert!(matches!(source(&none, None), Some(TokenSource::File(it)) if it == admin));
+        assert!(matches!(source(&none, None), Some(TokenSource::File(path)) if path == admin));
         assert!(matches!(source(&none, Some(token.expose())), Some(TokenSource::Fixed(_))));
         assert!(source(&none, Some("")).is_none());
         let other = Globals { endpoints: Some(vec!["127.0.0.1:1".into()]), ..Default::default() };
         assert!(source(&other, None).is_none());
         let flag = Globals { token_file: Some(own.clone()), ..Default::default() };
-        assert!(matches!(source(&flag, Some("")), Some(TokenSource::File(it)) if it == own));
+        assert!(matches!(source(&flag, Some("")), Some(TokenSource::File(path)) if path == own));
         let mistaken = Globals { token_file: Some(token.expose().into()), ..Default::default() };
         let error = Context::with_variable(&mistaken, &written, None).expect_err("it is no file");
         assert!(!error.to_string().contains(token.expose()), "{error}");

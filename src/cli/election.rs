@@ -149,12 +149,14 @@ impl ElectionCommand {
             Self::Proclaim { name, value, fencing_token } => {
                 let request = ProclaimRequest { name, fencing_token, value, ..Default::default() };
                 let answer = elections.proclaim(request).await?;
-                show.answer(&answer, |it| format!("proclaimed, revision {}", it.revision).into())
+                show.answer(&answer, |done| {
+                    format!("proclaimed, revision {}", done.revision).into()
+                })
             }
             Self::Resign { name, fencing_token } => {
                 let request = ResignRequest { name, fencing_token, ..Default::default() };
                 let answer = elections.resign(request).await?;
-                show.answer(&answer, |it| format!("resigned, revision {}", it.revision).into())
+                show.answer(&answer, |done| format!("resigned, revision {}", done.revision).into())
             }
         }
     }
@@ -186,16 +188,22 @@ fn candidates_table(name: &str, answer: &DescribeResponse) -> Shown {
         let cells = [place, optional(value), optional(owner), id(token), since];
         table.row(cells.map(Into::into));
     };
-    if let Some(it) = &lock.holder {
-        let since = time(it.acquire_time.as_ref());
-        row("leader".to_owned(), &it.value, &it.owner, it.fencing_token, since);
+    if let Some(holder) = &lock.holder {
+        let since = time(holder.acquire_time.as_ref());
+        row("leader".to_owned(), &holder.value, &holder.owner, holder.fencing_token, since);
     }
-    for it in &lock.delayed {
-        let until = format!("until {}", time(it.end_time.as_ref()));
-        row("lock delay".to_owned(), "", &it.owner, it.fencing_token, until);
+    for delay in &lock.delayed {
+        let until = format!("until {}", time(delay.end_time.as_ref()));
+        row("lock delay".to_owned(), "", &delay.owner, delay.fencing_token, until);
     }
-    for it in &lock.waiters {
-        row(format!("waiter {}", it.position), "", &it.owner, 0, time(it.enqueue_time.as_ref()));
+    for waiter in &lock.waiters {
+        row(
+            format!("waiter {}", waiter.position),
+            "",
+            &waiter.owner,
+            0,
+            time(waiter.enqueue_time.as_ref()),
+        );
     }
     table.into()
 }

@@ -233,19 +233,19 @@ fn describe(context: &Context, id: &str, description: &Description) -> Result<()
     let Description { state, error, open, history, .. } = description;
     let mut all = summary(id, state.as_str(), open.as_ref(), error);
     if context.show.is_json() {
-        let entry = |it: &saga::Entry| {
-            let at = it.time.to_timestamp().to_string();
-            json!({"time": at, "type": it.kind.as_str(), "step": it.step, "error": it.error})
+        let entry = |entry: &saga::Entry| {
+            let at = entry.time.to_timestamp().to_string();
+            json!({"time": at, "type": entry.kind.as_str(), "step": entry.step, "error": entry.error})
         };
         all["history"] = history.iter().map(entry).collect();
         return context.show.json(&all);
     }
     context.show.built(|| {
         let facts = FIELDS.into_iter().map(|field| (field, cell(&all, field)));
-        let events = history.iter().map(|it| {
-            let at = time(Some(&it.time.to_timestamp()));
+        let events = history.iter().map(|entry| {
+            let at = time(Some(&entry.time.to_timestamp()));
             let mut words =
-                vec![at.as_str(), it.kind.as_str(), it.step.as_str(), it.error.as_str()];
+                vec![at.as_str(), entry.kind.as_str(), entry.step.as_str(), entry.error.as_str()];
             words.retain(|word| !word.is_empty());
             ("event", printable(&words.join(" ")))
         });
@@ -273,7 +273,7 @@ async fn list(context: &Context, sagas: &Sagas, only_stuck: bool) -> Result<(), 
     let mut add = |listed: Listed| {
         if listed.is_stuck() || !only_stuck {
             rows.push(match &listed.saga {
-                Ok(it) => summary(&listed.id, it.state.as_str(), Some(it), &it.error),
+                Ok(saga) => summary(&listed.id, saga.state.as_str(), Some(saga), &saga.error),
                 Err(invalid) => summary(&listed.id, "malformed", None, &invalid.to_string()),
             });
         }

@@ -118,12 +118,14 @@ impl SessionCommand {
             Self::Open(OpenArgs { ttl, owner }) => {
                 let (ttl, owner) = (Some(to_proto(ttl, "--ttl")?), owner.unwrap_or_default());
                 let request = OpenSessionRequest { ttl, owner, ..Default::default() };
-                show.answer(&sessions.open(request).await?, |it| it.session_id.to_string().into())
+                show.answer(&sessions.open(request).await?, |opened| {
+                    opened.session_id.to_string().into()
+                })
             }
             Self::Renew(args) => {
                 let answer = sessions.keep_alive(args.session(context).await?).await?;
-                show.answer(&answer, |it| {
-                    format!("renewed {} for {}", args.id, duration(it.ttl.as_ref())).into()
+                show.answer(&answer, |renewed| {
+                    format!("renewed {} for {}", args.id, duration(renewed.ttl.as_ref())).into()
                 })
             }
             Self::Keep(args) => {
@@ -208,7 +210,7 @@ fn description(answer: &DescribeResponse) -> Shown {
         answer
             .instances
             .iter()
-            .map(|it| ("instance", format!("{}/{}", it.service, it.instance_id))),
+            .map(|instance| ("instance", format!("{}/{}", instance.service, instance.instance_id))),
     );
     facts.extend(answer.keys.iter().map(|key| ("key", text(key))));
     facts.extend(answer.waits.iter().map(|name| ("waits for lock", name.clone())));

@@ -387,18 +387,22 @@ fn change(event: &ShardEvent) -> Option<String> {
     };
     Some(match event.change.as_ref()? {
         Change::Set(set) => format!("set {}  {} shards", printable(&set.name), set.shard_count),
-        Change::Member(it) => {
-            let state = word(it.state().as_str_name());
-            format!("member {}  {state}{}", printable(&it.instance_id), part("", &it.address))
+        Change::Member(member) => {
+            let state = word(member.state().as_str_name());
+            format!(
+                "member {}  {state}{}",
+                printable(&member.instance_id),
+                part("", &member.address)
+            )
         }
-        Change::Shard(it) => format!(
+        Change::Shard(shard) => format!(
             "shard {}  {}{}  token {}{}{}",
-            it.number,
-            word(it.state().as_str_name()),
-            part("", &it.owner),
-            id(it.fencing_token),
-            part("next ", &it.next),
-            part("pin ", &it.pin),
+            shard.number,
+            word(shard.state().as_str_name()),
+            part("", &shard.owner),
+            id(shard.fencing_token),
+            part("next ", &shard.next),
+            part("pin ", &shard.pin),
         ),
         Change::RemovedMember(instance) => format!("member {}  removed", printable(instance)),
         Change::Deleted(_) => "set deleted".to_owned(),

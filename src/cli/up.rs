@@ -109,7 +109,10 @@ impl UpArgs {
             tls: self.tls,
             auth: self.auth,
             dns: self.dns,
-            adapters: adapters.into_iter().filter_map(|(is_on, it)| is_on.then_some(it)).collect(),
+            adapters: adapters
+                .into_iter()
+                .filter_map(|(is_on, adapter)| is_on.then_some(adapter))
+                .collect(),
             lab,
             node_flags: self.node_flags,
             program,

@@ -15,10 +15,12 @@ async fn next(subscription: &mut EventSubscription, count: usize) -> String {
     while all.len() < count {
         let response = timeout(LIMIT, subscription.next()).await.expect("in time");
         let response = response.expect("unbroken").expect("it has no end");
-        all.extend(response.events.iter().map(|it| format!("{}@{}", it.stream, it.version)));
-        all.extend(response.deletions.iter().map(|it| {
-            let what = if it.redacted { "redacted" } else { "deleted" };
-            format!("{} {what}@{}", it.stream, it.version)
+        all.extend(
+            response.events.iter().map(|event| format!("{}@{}", event.stream, event.version)),
+        );
+        all.extend(response.deletions.iter().map(|deletion| {
+            let what = if deletion.redacted { "redacted" } else { "deleted" };
+            format!("{} {what}@{}", deletion.stream, deletion.version)
         }));
     }
     all.join(", ")

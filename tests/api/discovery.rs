@@ -208,7 +208,10 @@ async fn an_instance_that_stays_critical_is_removed_also_by_a_new_leader() {
         Some(discovery.resolve(request).await.ok()?.instances).filter(|left| left.len() <= 2)
     })
     .await;
-    assert_eq!(Vec::from_iter(left.iter().map(|it| it.instance_id.as_str())), ["healthy", "held"]);
+    assert_eq!(
+        Vec::from_iter(left.iter().map(|instance| instance.instance_id.as_str())),
+        ["healthy", "held"]
+    );
 
     let kept = discovery
         .register("kept", &web.address)

@@ -64,7 +64,12 @@ async fn has_no_lock(client: &Client) -> bool {
 
 async fn sessions_of(client: &Client, owner: &str) -> Vec<u64> {
     let listed = client.sessions().list(session::ListRequest::default()).await.expect("listed");
-    listed.sessions.iter().filter(|it| it.owner == owner).map(|it| it.key_count).collect()
+    listed
+        .sessions
+        .iter()
+        .filter(|session| session.owner == owner)
+        .map(|session| session.key_count)
+        .collect()
 }
 
 #[tokio::test]
@@ -242,7 +247,7 @@ async fn each_setting_of_the_client_has_a_result_for_zero_and_for_its_largest_va
     }
     for (number, refusal) in refusals.iter().enumerate() {
         assert_eq!(
-            refusal.as_ref().map(|it| it.code()),
+            refusal.as_ref().map(|status| status.code()),
             Some(Code::InvalidArgument),
             "{number}: {refusal:?}"
         );

@@ -59,7 +59,8 @@ impl Participant {
     }
 
     fn runner(&self, cluster: &Cluster) -> Runner {
-        let allowed = ["http", "grpc"].map(|it| self.url(it, "").parse().expect("it is valid"));
+        let allowed =
+            ["http", "grpc"].map(|scheme| self.url(scheme, "").parse().expect("it is valid"));
         allowed.into_iter().fold(Runner::new(&cluster.client(), Queue::default()), Runner::allow)
     }
 
@@ -117,51 +118,65 @@ async fn run(sagas: &Sagas, id: &str, steps: Vec<Step>) -> (State, String) {
 
 #[tokio::test]
 async fn a_saga_is_completed_or_compensated_over_http_and_grpc() {
-    let (cluster, it) = (Cluster::start(1).await, Participant::start().await);
+    let (cluster, participant) = (Cluster::start(1).await, Participant::start().await);
     let sagas = Sagas::new(&cluster.client(), Queue::default());
-    tokio::spawn(it.runner(&cluster).run(pending()));
+    tokio::spawn(participant.runner(&cluster).run(pending()));
     for scheme in ["http", "grpc"] {
         let id = |name: &str| format!("{scheme}-{name}");
-        let first = it.step("a", scheme, "ok").payload(json!({"n": 1}));
+        let first = participant.step("a", scheme, "ok").payload(json!({"n": 1}));
 
-        let tcc = vec![first.clone().confirm(it.url(scheme, "ok")), it.step("b", scheme, "ok")];
+        let tcc = vec![
+            first.clone().confirm(participant.url(scheme, "ok")),
+            participant.step("b", scheme, "ok"),
+        ];
         assert_eq!(run(&sagas, &id("tcc"), tcc).await, (State::Completed, String::new()));
-        assert_eq!(it.calls(&id("tcc")), "action a, action b, confirm a");
-        let (call, payload) = it.calls.lock().unwrap().last().cloned().unwrap();
+        assert_eq!(participant.calls(&id("tcc")), "action a, action b, confirm a");
+        let (call, payload) = participant.calls.lock().unwrap().last().cloned().unwrap();
         assert_eq!((call.queue.as_str(), &payload[..]), ("sagas", &br#"{"n":1}"#[..]));
 
-        let steps = vec![first.clone(), it.step("b", scheme, "no"), it.step("c", scheme, "ok")];
+        let steps = vec![
+            first.clone(),
+            participant.step("b", scheme, "no"),
+            participant.step("c", scheme, "ok"),
+        ];
         let (state, error) = run(&sagas, &id("no"), steps).await;
         assert!(state == State::Compensated && error.ends_with(": sold out"), "{error}");
-        assert_eq!(it.calls(&id("no")), "action a, action b, compensate b, compensate a");
+        assert_eq!(participant.calls(&id("no")), "action a, action b, compensate b, compensate a");
 
-        let hanging = it.step("b", scheme, "hang").timeout(Duration::from_secs(1));
+        let hanging = participant.step("b", scheme, "hang").timeout(Duration::from_secs(1));
         let (state, error) = run(&sagas, &id("hang"), vec![first.clone(), hanging]).await;
         assert!(state == State::Compensated && error.contains("no success within"), "{error}");
-        assert!(it.calls(&id("hang")).ends_with("compensate b, compensate a"));
+        assert!(participant.calls(&id("hang")).ends_with("compensate b, compensate a"));
 
-        let steps = vec![first.clone(), Step::new("b", format!("{scheme}://{}/x/y", it.address))];
+        let steps =
+            vec![first.clone(), Step::new("b", format!("{scheme}://{}/x/y", participant.address))];
         let (state, error) = run(&sagas, &id("forbidden"), steps).await;
         assert!(state == State::Stuck && error.contains("--allow"), "{error}");
-        assert_eq!(it.calls(&id("forbidden")), "");
+        assert_eq!(participant.calls(&id("forbidden")), "");
 
-        it.is_repaired.store(false, Relaxed);
-        let steps = vec![first.compensation(it.url(scheme, "broken")), it.step("b", scheme, "no")];
+        participant.is_repaired.store(false, Relaxed);
+        let steps = vec![
+            first.compensation(participant.url(scheme, "broken")),
+            participant.step("b", scheme, "no"),
+        ];
         assert_eq!(run(&sagas, &id("stuck"), steps).await.0, State::Stuck);
-        it.is_repaired.store(true, Relaxed);
+        participant.is_repaired.store(true, Relaxed);
         sagas.retry(&id("stuck")).await.unwrap();
         assert_eq!(end(&sagas, &id("stuck")).await.0, State::Compensated);
-        assert_eq!(it.calls(&id("stuck")).matches("compensate a").count(), 3);
+        assert_eq!(participant.calls(&id("stuck")).matches("compensate a").count(), 3);
         assert!(matches!(sagas.retry(&id("stuck")).await, Err(Error::Ended(_))));
     }
     let open = sagas.list(None).await.unwrap().sagas;
-    assert_eq!(Vec::from_iter(open.iter().map(|it| &it.id)), ["grpc-forbidden", "http-forbidden"]);
+    assert_eq!(
+        Vec::from_iter(open.iter().map(|saga| &saga.id)),
+        ["grpc-forbidden", "http-forbidden"]
+    );
     assert!(matches!(sagas.wait("other").await, Err(Error::NotFound(_))));
 }
 
 #[tokio::test]
 async fn two_runners_run_each_saga_once_despite_second_starts_and_malformed_ones() {
-    let (cluster, it) = (Cluster::start(1).await, Participant::start().await);
+    let (cluster, participant) = (Cluster::start(1).await, Participant::start().await);
     let client = cluster.client();
     let sagas = Sagas::new(&client, Queue::default());
     client.kv().set("sagas/junk", "no JSON").await.unwrap();
@@ -170,7 +185,8 @@ async fn two_runners_run_each_saga_once_despite_second_starts_and_malformed_ones
             Event { r#type: "SagaStarted".into(), key: Some(key.into()), ..Event::default() };
         client.events().append(Append::to("sagas").push(event)).await.unwrap();
     }
-    let definition = Definition::new([it.step("a", "http", "ok"), it.step("b", "grpc", "ok")]);
+    let definition =
+        Definition::new([participant.step("a", "http", "ok"), participant.step("b", "grpc", "ok")]);
     let start_again = async || {
         assert_eq!(sagas.start("0", &definition).await.unwrap(), Started::Existed);
         let other = sagas.start("0", &definition.clone().attempts(1)).await;
@@ -182,39 +198,42 @@ async fn two_runners_run_each_saga_once_despite_second_starts_and_malformed_ones
     }
     start_again().await;
     let counts = [(); 2].map(|()| {
-        let runner = it.runner(&cluster).concurrency(4);
+        let runner = participant.runner(&cluster).concurrency(4);
         let counts = runner.counts();
         tokio::spawn(runner.run(pending()));
         counts
     });
     eventually("all sagas", async || {
-        let completed: u64 = counts.iter().map(|it| it.completed()).sum();
-        let malformed: u64 = counts.iter().map(|it| it.malformed()).sum();
+        let completed: u64 = counts.iter().map(|counts| counts.completed()).sum();
+        let malformed: u64 = counts.iter().map(|counts| counts.malformed()).sum();
         (completed == 40 && malformed == 2).then_some(())
     })
     .await;
     start_again().await;
     for id in &ids {
-        assert_eq!(it.calls(id), "action a, action b", "{id}");
+        assert_eq!(participant.calls(id), "action a, action b", "{id}");
     }
 }
 
 #[tokio::test]
 async fn a_hanging_participant_stalls_no_other_and_a_dead_runner_is_replaced() {
-    let (cluster, it) = (Cluster::start(1).await, Participant::start().await);
+    let (cluster, participant) = (Cluster::start(1).await, Participant::start().await);
     let sagas = Sagas::new(&cluster.client(), Queue::default());
     let slow = Step::new("b", "local://slow").timeout(100 * LIMIT);
-    let definition = Definition::new([it.step("a", "http", "ok"), slow]);
+    let definition = Definition::new([participant.step("a", "http", "ok"), slow]);
     for id in ["1", "2"] {
         sagas.start(id, &definition).await.unwrap();
     }
-    let runner = it.runner(&cluster).concurrency(2).ack_timeout(Duration::from_secs(1));
+    let runner = participant.runner(&cluster).concurrency(2).ack_timeout(Duration::from_secs(1));
     let runner = runner.local("slow", |_: saga::Request| pending::<Outcome>());
     let first = tokio::spawn(runner.run(pending()));
-    assert_eq!(run(&sagas, "3", vec![it.step("a", "http", "ok")]).await.0, State::Completed);
+    assert_eq!(
+        run(&sagas, "3", vec![participant.step("a", "http", "ok")]).await.0,
+        State::Completed
+    );
     first.abort();
     let repaired = |_: saga::Request| async { Outcome::Succeeded };
-    tokio::spawn(it.runner(&cluster).local("slow", repaired).run(pending()));
+    tokio::spawn(participant.runner(&cluster).local("slow", repaired).run(pending()));
     for id in ["1", "2"] {
         assert_eq!(end(&sagas, id).await.0, State::Completed);
     }
@@ -222,10 +241,11 @@ async fn a_hanging_participant_stalls_no_other_and_a_dead_runner_is_replaced() {
 
 #[tokio::test]
 async fn the_commands_work_with_the_grants_of_a_namespace_and_not_outside_it() {
-    let (cluster, it) = (Cluster::builder(1).auth().start().await, Participant::start().await);
+    let (cluster, participant) =
+        (Cluster::builder(1).auth().start().await, Participant::start().await);
     let shell = Shell::new(&cluster.endpoints());
-    let stuck = it.step("a", "http", "no").compensation(it.url("http", "broken"));
-    for (file, step) in [("good", it.step("a", "http", "ok")), ("stuck", stuck)] {
+    let stuck = participant.step("a", "http", "no").compensation(participant.url("http", "broken"));
+    for (file, step) in [("good", participant.step("a", "http", "ok")), ("stuck", stuck)] {
         let json = Definition::new([step]).attempts(1).to_json().unwrap();
         fs::write(shell.dir.path().join(file), json).unwrap();
     }
@@ -239,7 +259,7 @@ async fn the_commands_work_with_the_grants_of_a_namespace_and_not_outside_it() {
         shell.expect(&format!("{saga} {rest}"), code, text).await;
     };
     expect("start good --id 1 --wait 10ms", 68, "`quorate saga run --queue shop/sagas`").await;
-    let allow = format!("--allow {}", it.url("http", ""));
+    let allow = format!("--allow {}", participant.url("http", ""));
     let runner = shell.start(&format!(
         "{saga} run {allow} --metrics-listen 127.0.0.1:0 & echo $! > pid; wait $!; echo drained"
     ));
@@ -259,7 +279,7 @@ async fn the_commands_work_with_the_grants_of_a_namespace_and_not_outside_it() {
     let metrics = shell.expect(&scrape, 0, "quorate_saga_stuck{queue=\"shop/sagas\"} 1\n").await;
     assert!(metrics.contains("outcome=\"completed\"} 1\n"), "{metrics}");
 
-    it.is_repaired.store(true, Relaxed);
+    participant.is_repaired.store(true, Relaxed);
     expect("retry 2 --wait", 74, "SagaCompensated step a: refused: HTTP 409").await;
     expect("describe 2 -o json", 0, r#""type": "SagaRetried""#).await;
     for rest in ["start good".to_owned(), "list".to_owned(), format!("run {allow}")] {

@@ -119,12 +119,14 @@ impl Search {
         let channel = Channel::from_shared(format!("http://{address}")).expect("an address");
         let channel = channel.connect().await.expect("it listens");
         let services = schema.pool().services();
-        let services =
-            services.filter(|it| !OMITTED.iter().any(|of| it.full_name().starts_with(of)));
-        let methods = Vec::from_iter(services.flat_map(|it| Vec::from_iter(it.methods())));
+        let services = services
+            .filter(|service| !OMITTED.iter().any(|of| service.full_name().starts_with(of)));
+        let methods =
+            Vec::from_iter(services.flat_map(|service| Vec::from_iter(service.methods())));
         // SQL has one RPC for all its statements.
         let weight = |method: &MethodDescriptor| if method.name() == "Execute" { 8 } else { 1 };
-        let methods = Vec::from_iter(methods.iter().flat_map(|it| vec![it; weight(it)]));
+        let methods =
+            Vec::from_iter(methods.iter().flat_map(|method| vec![method; weight(method)]));
         for _ in (0..).take_while(|calls| self.continues(*calls)) {
             let method = pick(&mut rng, &methods);
             let (input, output) = (method.input(), method.output());

@@ -96,7 +96,8 @@ async fn all_is_copied_and_old_watchers_start_again(source: &Cluster, target: &C
 
     let sessions = client.sessions().list(ListRequest::default()).await.expect("listed").sessions;
     let seconds = |ttl: Option<prost_types::Duration>| ttl.expect("a TTL").seconds.unsigned_abs();
-    let mut leases = Vec::from_iter(sessions.iter().map(|it| (it.lease_id, seconds(it.ttl))));
+    let mut leases =
+        Vec::from_iter(sessions.iter().map(|session| (session.lease_id, seconds(session.ttl))));
     leases.sort_unstable();
     assert_eq!(leases, LEASES);
     let listed = run(&mut quorate(&target.endpoint(1), ["session", "list"])).await;

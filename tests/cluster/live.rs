@@ -47,11 +47,13 @@ impl Page {
             for event in serde_json::from_str::<Vec<Event>>(&batch).expect("it has events") {
                 match event.what.clone() {
                     What::Node(node) => drop(self.nodes.insert(node.id, node)),
-                    What::Fault(it) if it.until <= event.t + 1.0 => {
-                        drop(self.faults.remove(&it.id))
+                    What::Fault(fault) if fault.until <= event.t + 1.0 => {
+                        drop(self.faults.remove(&fault.id))
                     }
-                    What::Fault(it) => drop(self.faults.insert(it.id, it)),
-                    What::Verdict(it) => drop(self.verdicts.insert(it.rule.clone(), it)),
+                    What::Fault(fault) => drop(self.faults.insert(fault.id, fault)),
+                    What::Verdict(verdict) => {
+                        drop(self.verdicts.insert(verdict.rule.clone(), verdict))
+                    }
                     _ => {}
                 }
                 self.all.push(event.what);
@@ -72,7 +74,9 @@ impl Page {
     }
 
     async fn verdicts(&mut self, held: Option<bool>) {
-        let all = |page: &Self| page.verdicts.values().filter(|it| it.held == held).count() == 4;
+        let all = |page: &Self| {
+            page.verdicts.values().filter(|verdict| verdict.held == held).count() == 4
+        };
         self.until(&format!("verdicts {held:?}"), all).await;
     }
 }
@@ -129,17 +133,26 @@ async fn an_operator_sees_logs_messages_and_any_clients_requests_but_no_values()
     }
     page.role(leader, "leader").await;
     cluster.client().kv().set("password", "hunter2").await.unwrap();
-    page.event("the put", |it| matches!(it, What::Op(op) if op.text == "Put password: OK")).await;
+    page.event("the put", |what| matches!(what, What::Op(op) if op.text == "Put password: OK"))
+        .await;
     for id in 1..=3 {
-        page.event("its entry", |it| {
-            let What::Node(node) = it else { return false };
+        page.event("its entry", |what| {
+            let What::Node(node) = what else { return false };
             node.id == id
-                && node.log.iter().flatten().any(|it| it.1 == node.term && it.2 == "Put password")
+                && node
+                    .log
+                    .iter()
+                    .flatten()
+                    .any(|entry| entry.1 == node.term && entry.2 == "Put password")
         })
         .await;
     }
-    page.event("an append", |it| matches!(it, What::Message(it) if it.from == leader && it.kind == "append" && !it.lost)).await;
-    page.event("its latency", |it| matches!(it, What::Sample(it) if it.chart == "Latency")).await;
+    page.event("an append", |what| matches!(what, What::Message(sent) if sent.from == leader && sent.kind == "append" && !sent.lost)).await;
+    page.event(
+        "its latency",
+        |what| matches!(what, What::Sample(sample) if sample.chart == "Latency"),
+    )
+    .await;
     assert!(!format!("{:?}", page.all).contains("hunter2"));
 
     let fault = FaultRequest { kind: FaultKind::SlowDisk { node: 1, ms: 1 }, for_ms: 60_000 };
@@ -163,7 +176,7 @@ async fn members_are_followed_as_they_change_and_without_a_quorum() {
     page.role(1, "down").await;
     page.role(2, "down").await;
     page.role(3, "pre-candidate").await;
-    page.event("a lost vote", |it| matches!(it, What::Message(it) if (it.from, it.to, &*it.kind, it.lost) == (3, 1, "vote", true))).await;
+    page.event("a lost vote", |what| matches!(what, What::Message(sent) if (sent.from, sent.to, &*sent.kind, sent.lost) == (3, 1, "vote", true))).await;
 }
 
 #[tokio::test]
@@ -239,8 +252,10 @@ async fn the_page_and_the_command_line_see_and_end_each_others_faults() {
 
     run("clock --node 1 --offset -5m --for 5m").await;
     inject(&live, FaultKind::Clock { node: 1, ms: 60_000 }).await;
-    page.node(1, "the sum", |node| node.details.get("clock").is_some_and(|it| it == "-240 s"))
-        .await;
+    page.node(1, "the sum", |node| {
+        node.details.get("clock").is_some_and(|clock| clock == "-240 s")
+    })
+    .await;
     run("disk --node 1 --delay 60s --for 5m").await;
     let write = tokio::spawn(async move { node.kv().set("a", "b").await });
     page.node(1, "the running sync", |node| node.disk_ms > Some(700.0)).await;
@@ -321,6 +336,6 @@ async fn verdicts_are_green_when_proven_open_without_a_quorum_and_red_after_a_vi
     () = page.until("red", |page| page.verdicts[rule].held == Some(false)) => {}
     }
     let culprit = page.verdicts[rule].ops[0];
-    page.event("its operation", |it| matches!(it, What::Op(op) if op.id == culprit)).await;
-    assert_eq!(page.verdicts.values().filter(|it| it.held == Some(false)).count(), 1);
+    page.event("its operation", |what| matches!(what, What::Op(op) if op.id == culprit)).await;
+    assert_eq!(page.verdicts.values().filter(|verdict| verdict.held == Some(false)).count(), 1);
 }

@@ -22,7 +22,8 @@ pub(crate) fn installed(program: &str) -> bool {
 /// of skipping.
 pub(crate) fn unless_missing(program: &str, is_found: bool) -> bool {
     if let Some(list) = env::var_os("QUORATE_OPTIONAL_TESTS") {
-        let [folder, tests] = [env::current_dir(), env::current_exe()].map(|it| it.expect("known"));
+        let [folder, tests] =
+            [env::current_dir(), env::current_exe()].map(|path| path.expect("known"));
         let line = format!("{}\t{}\t{}\n", folder.display(), tests.display(), test());
         let list = File::options().append(true).create(true).open(list);
         list.and_then(|mut list| list.write_all(line.as_bytes())).expect("the list is writable");

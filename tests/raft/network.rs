@@ -387,7 +387,7 @@ impl Network {
     pub(crate) fn deliver_one(&mut self) -> bool {
         let Some(packet) = self.packets.pop_front() else { return false };
         let has_entries =
-            matches!(&packet.message, Message::AppendRequest(it) if !it.entries.is_empty());
+            matches!(&packet.message, Message::AppendRequest(append) if !append.entries.is_empty());
         if has_entries && self.append_delay > Duration::ZERO {
             self.delayed.push((self.now.after(self.append_delay), packet));
         } else {

@@ -30,7 +30,8 @@ macro_rules! scenarios {
 /// The folder of the scenarios, which tests of several crates play.
 pub(crate) fn root() -> PathBuf {
     let folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-    let mut found = folders.map(|folder| folder.join("tests/scenarios")).filter(|it| it.is_dir());
+    let mut found =
+        folders.map(|folder| folder.join("tests/scenarios")).filter(|folder| folder.is_dir());
     found.next().expect("the crate lies in the repository")
 }
 

@@ -17,13 +17,16 @@ pub(crate) fn check(sources: &[Source]) -> Vec<String> {
     for Source { path, text } in sources {
         let is_test =
             path.starts_with("tests/") || path.starts_with("crates/") && path.contains("/tests");
-        if !is_test || !path.ends_with(".rs") || ELSEWHERE.iter().any(|it| path.starts_with(it)) {
+        if !is_test
+            || !path.ends_with(".rs")
+            || ELSEWHERE.iter().any(|folder| path.starts_with(folder))
+        {
             continue;
         }
         for rest in text.split(concat!("Command::new", "(\"")).skip(1) {
             let program = rest.split('"').next().unwrap_or_default();
             let look_up = format!("installed(\"{program}\")");
-            if !basic().any(|it| it == program) && !text.contains(&look_up) {
+            if !basic().any(|known| known == program) && !text.contains(&look_up) {
                 found.push(format!("{path}: `{program}` is optional: ask `skip::{look_up}` first"));
             }
         }

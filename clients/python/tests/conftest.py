@@ -110,16 +110,16 @@ class Proxy:
 
     def cut(self) -> None:
         """Breaks the connections, and discards what was held back."""
-        for it in list(self._sockets):
+        for sock in list(self._sockets):
             with contextlib.suppress(OSError):
-                it.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
         self.passing.set()
 
     def close(self) -> None:
         self._sockets.append(self._listener)
         self.cut()
-        for it in self._sockets:
-            it.close()
+        for sock in self._sockets:
+            sock.close()
 
 
 @pytest.fixture

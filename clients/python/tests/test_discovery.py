@@ -29,7 +29,7 @@ def test_a_removed_instance_returns_with_its_state_and_never_removes_its_success
         eventually(lambda: old.error and old.error.reason == "INSTANCE_REPLACED")
         assert not old.registered
     new.set_health("warning", "slow")
-    assert [(it.address, it.health) for it in client.services.resolve("web")] == [("b:1", "warning")]
+    assert [(instance.address, instance.health) for instance in client.services.resolve("web")] == [("b:1", "warning")]
     new.close()
     assert client.services.resolve("web") == []
 
@@ -37,6 +37,10 @@ def test_a_removed_instance_returns_with_its_state_and_never_removes_its_success
 def test_the_options_of_a_probe_reach_the_cluster(cluster: Cluster, client: quorate.Client) -> None:
     probe = quorate.Probe("http", tls=True, tls_server_name="web", headers={"authorization": "secret"})
     with client.registration("probed", cluster.endpoints[0], probe=probe, deregister_critical_after=600):
-        [it] = client.call(pb.discovery.ResolveRequest(service="probed")).instances
-    assert (it.probe.tls, it.probe.tls_server_name, list(it.probe.headers)) == (True, "web", ["authorization"])
-    assert it.deregister_critical_after.seconds == 600
+        [instance] = client.call(pb.discovery.ResolveRequest(service="probed")).instances
+    assert (instance.probe.tls, instance.probe.tls_server_name, list(instance.probe.headers)) == (
+        True,
+        "web",
+        ["authorization"],
+    )
+    assert instance.deregister_critical_after.seconds == 600

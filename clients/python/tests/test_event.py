@@ -252,11 +252,11 @@ def test_a_script_keeps_its_temporary_views_and_reports_notes(client: quorate.Cl
 def test_an_event_goes_to_the_stream_of_the_append_or_is_refused(client: quorate.Client) -> None:
     client.events.append("origin", [Event("T", {"d": Decimal("2.50"), "t": NOON}, id="copied")])
     client.events.append("dead", client.events.subscribe("origin", start="start").next("1m"))
-    assert [it.json() for it in client.events.read("dead")] == [{"d": "2.50", "t": NOON.isoformat()}]
+    assert [event.json() for event in client.events.read("dead")] == [{"d": "2.50", "t": NOON.isoformat()}]
     with pytest.raises(ValueError, match="several streams"):
         client.events.append("dead", Event("T", stream="origin"))
     client.events.append("", Event("T", stream="dead"), Event("T", stream="origin"), expected_version=1)
-    assert [client.events.describe(it).version for it in ("dead", "origin")] == [2, 2]
+    assert [client.events.describe(stream).version for stream in ("dead", "origin")] == [2, 2]
     with pytest.raises(ValueError, match="datetime"):
         client.events.subscribe("dead", start="first")  # type: ignore[arg-type]
 
@@ -273,7 +273,10 @@ def test_a_change_that_is_repeated_with_its_request_id_takes_effect_once(client:
 
 def test_an_absent_key_or_header_value_differs_from_an_empty_one(client: quorate.Client) -> None:
     client.events.append("null", Event("T", headers=[("h", None)]), Event("T", key="", headers=[("h", "")]))
-    assert [(it.key, it.headers) for it in client.events.read("null")] == [(None, [("h", None)]), (b"", [("h", b"")])]
+    assert [(event.key, event.headers) for event in client.events.read("null")] == [
+        (None, [("h", None)]),
+        (b"", [("h", b"")]),
+    ]
 
 
 def test_a_subscriber_gets_a_deletion_between_the_events_of_its_stream(client: quorate.Client) -> None:

@@ -55,7 +55,7 @@ def test_the_four_tasks_take_25_lines_and_survive_a_frozen_node_and_a_killed_lea
 def test_trap_2_one_live_endpoint_among_dead_and_silent_ones_is_enough(cluster: Cluster) -> None:
     with socket.socket() as dead, socket.create_server(("127.0.0.1", 0)) as silent:
         dead.bind(("127.0.0.1", 0))
-        others = ",".join(f"127.0.0.1:{it.getsockname()[1]}" for it in (dead, silent))
+        others = ",".join(f"127.0.0.1:{sock.getsockname()[1]}" for sock in (dead, silent))
         with cluster.client(endpoints=f"{others},{cluster.endpoints[0]}") as client:
             assert client.kv.put("live", "x")
         # Nothing was sent, so the outcome is known.

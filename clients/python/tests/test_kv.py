@@ -16,7 +16,7 @@ from quorate.testing import Cluster, eventually
 def test_trap_11_a_prefix_selects_only_its_keys(client: quorate.Client) -> None:
     for key in (b"p/1", b"p/\xff", b"p/\xff\xff1", b"p0", b"q"):
         client.kv.put(key, "")
-    assert [it.key for it in client.kv.scan(b"p/\xff")] == [b"p/\xff", b"p/\xff\xff1"]
+    assert [entry.key for entry in client.kv.scan(b"p/\xff")] == [b"p/\xff", b"p/\xff\xff1"]
     assert client.kv.delete("p/", prefix=True) == 3
     assert [client.kv.get(key) for key in ("p/1", "p0", "q")] == [None, b"", b""]
     with pytest.raises(ValueError, match="all keys"):
@@ -35,7 +35,7 @@ def test_a_scan_shows_one_revision_across_its_pages(client: quorate.Client) -> N
         client.kv.put(f"pages/{n}", bytes(1_200_000))
     with client.kv.scan("pages/") as entries:
         client.kv.delete("pages/", prefix=True)
-        assert [len(it.value) for it in entries] == [1_200_000] * 4
+        assert [len(entry.value) for entry in entries] == [1_200_000] * 4
 
 
 def test_a_watch_that_is_cut_within_a_revision_repeats_and_omits_nothing(
@@ -50,7 +50,7 @@ def test_a_watch_that_is_cut_within_a_revision_repeats_and_omits_nothing(
         proxy.cut()
         client.kv.put("parts/end", "")
         seen += [watch.next(60) for _ in keys]
-    assert [it.key for it in seen] == [*keys, b"parts/end"]
+    assert [entry.key for entry in seen] == [*keys, b"parts/end"]
     assert seen[0].value is None and seen[0].previous
 
 
@@ -86,7 +86,7 @@ def test_repeated_puts_with_a_ttl_collect_no_leases(client: quorate.Client) -> N
     for _ in range(3):
         client.kv.put("cached", "x", ttl=3600)
     request = pb.session.ListRequest()
-    eventually(lambda: sum(it.ttl.seconds == 3600 for it in client.call(request).sessions) == 1)
+    eventually(lambda: sum(session.ttl.seconds == 3600 for session in client.call(request).sessions) == 1)
 
 
 def test_a_session_is_renewed_and_its_keys_end_with_it(client: quorate.Client) -> None:

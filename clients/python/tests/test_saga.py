@@ -51,15 +51,18 @@ def database(request: pytest.FixtureRequest) -> Database:
 )
 def test_the_barrier_makes_repeated_and_reordered_calls_harmless(database: Database, calls: str) -> None:
     saga = uuid.uuid4().hex
-    operations = [it.partition(":")[0] for it in calls.split()]
-    assert " ".join(f"{it}:{call(database, Barrier('q', saga, 's', it))}" for it in operations) == calls
+    operations = [text.partition(":")[0] for text in calls.split()]
+    assert (
+        " ".join(f"{operation}:{call(database, Barrier('q', saga, 's', operation))}" for operation in operations)
+        == calls
+    )
 
 
 def test_racing_calls_leave_an_action_with_its_compensation_or_neither(database: Database) -> None:
     with ThreadPoolExecutor(4) as pool:
         for _ in range(5):
             saga = uuid.uuid4().hex
-            barriers = [Barrier("q", saga, "s", it) for it in ("action", "compensate") * 2]
+            barriers = [Barrier("q", saga, "s", operation) for operation in ("action", "compensate") * 2]
             results = list(pool.map(lambda barrier: call(database, barrier), barriers))
             assert results[0::2].count("ran") == results[1::2].count("ran") <= 1
 
@@ -123,8 +126,8 @@ def test_the_runner_carries_out_sagas_from_python(cluster: Cluster, client: quor
 
     assert (good.state, bad.state) == ("completed", "compensated")
     assert "409" in bad.cause
-    assert [it.step for it in bad.history if it.type == "StepCompensated"] == ["book", "pay"]
-    work = {it for (it,) in orders.run("SELECT id FROM items WHERE id LIKE 'good %' OR id LIKE 'bad %'")}
+    assert [event.step for event in bad.history if event.type == "StepCompensated"] == ["book", "pay"]
+    work = {id for (id,) in orders.run("SELECT id FROM items WHERE id LIKE 'good %' OR id LIKE 'bad %'")}
     assert work == {"good pay action", "good pay confirm", "bad pay action", "bad pay compensate"}
     assert not sagas.start("good", [pay])
     with pytest.raises(quorate.AlreadyExists):
@@ -135,7 +138,7 @@ def test_the_runner_carries_out_sagas_from_python(cluster: Cluster, client: quor
 
 def test_a_start_has_the_event_id_that_rust_gives_it(client: quorate.Client) -> None:
     client.sagas().start("order-7", [SagaStep("pay", "http://[::1]:80/pay?a=%20")])
-    [event] = [it for it in client.events.read("sagas") if it.key == b"order-7"]
+    [event] = [event for event in client.events.read("sagas") if event.key == b"order-7"]
     assert event.id == "4c1dcb9f-ed39-858e-b6c2-bd63b34d415e"
 
 

@@ -53,19 +53,19 @@ class Recorder(quorate.ShardHandler):
 def settle(client: quorate.Client, name: str, **expected: int) -> quorate.Assignment:
     def settled() -> quorate.Assignment | None:
         found = client.shards.describe(name)
-        return found if Counter(it.owner for it in found.shards if it.state == "owned") == expected else None
+        return found if Counter(shard.owner for shard in found.shards if shard.state == "owned") == expected else None
 
     return eventually(settled)
 
 
 def test_keys_hash_to_the_shards_of_the_published_vectors() -> None:
     lines = (ROOT / "proto/quorate/shard/v1/vectors.txt").read_text().splitlines()
-    vectors = [it.split() for it in lines if not it.startswith("#")]
+    vectors = [line.split() for line in lines if not line.startswith("#")]
     assert len(vectors) > 5
     for key, digest, *shards in vectors:
         data = bytes.fromhex(key.strip("-"))
         assert shard_of(data, 1 << 64) == int(digest, 16)
-        for count, shard in (it.split(":") for it in shards):
+        for count, shard in (pair.split(":") for pair in shards):
             assert shard_of(data, int(count)) == int(shard)
     assert shard_of("grüße", 1024) == 173
 
@@ -84,7 +84,7 @@ def test_a_set_is_defined_watched_and_deleted(client: quorate.Client) -> None:
         shards.router("sets/b").start()
 
     with shards.watch("sets/a") as changes:
-        assert [it.state for it in changes.next(60).shards] == ["unowned"] * 3
+        assert [shard.state for shard in changes.next(60).shards] == ["unowned"] * 3
         with shards.router("sets/a") as router, pytest.raises(quorate.Unavailable, match="has no owner"):
             router.channel("k").unary_unary("/a/b")(b"", timeout=0.05)
         with shards.member("sets/a", "a:1", handler, zone="east", weight=2) as member:

@@ -118,7 +118,10 @@ def test_a_failed_callback_of_a_shard_is_reported_and_repeated(client: quorate.C
 def test_an_observer_that_fails_after_the_commit_does_not_look_like_a_rollback(client: quorate.Client) -> None:
     with client.transaction(observer=lambda step, _: 1 / (step != Step.DECIDED)) as tx:
         tx.put("observed", "1")
-    with pytest.raises(ZeroDivisionError), client.transaction(observer=lambda it, _: 1 / (it != Step.PREPARED)) as tx:
+    with (
+        pytest.raises(ZeroDivisionError),
+        client.transaction(observer=lambda step, _: 1 / (step != Step.PREPARED)) as tx,
+    ):
         tx.put("observed", "2")
     assert client.kv.get("observed") == b"1"
 
@@ -273,7 +276,7 @@ def test_ctrl_c_at_the_end_of_a_block_still_releases(client: quorate.Client, mon
 def test_requests_that_are_cancelled_at_any_moment_leave_nothing_held(cluster: Cluster, client: quorate.Client) -> None:
     def held() -> list[object]:
         sessions = client.call(pb.session.ListRequest()).sessions
-        return [*(it for it in sessions if it.owner == "hasty"), *client.services.resolve("hasty")]
+        return [*(session for session in sessions if session.owner == "hasty"), *client.services.resolve("hasty")]
 
     async def give_up() -> None:
         async with cluster.aio_client() as hasty:
@@ -299,7 +302,7 @@ def test_an_interrupted_consumer_returns_the_rest_of_its_batch(client: quorate.C
     with pytest.raises(KeyboardInterrupt):
         client.groups.consumer("returned", batch=3).run(interrupt)
     fetch = pb.group.FetchRequest(group="returned", consumer="next", max=3)
-    assert [it.event.version for it in client.call(fetch).deliveries] == [1, 2, 3]
+    assert [delivery.event.version for delivery in client.call(fetch).deliveries] == [1, 2, 3]
 
 
 def test_a_reader_does_not_continue_in_a_restored_history(tmp_path: Path) -> None:

@@ -86,11 +86,13 @@ def test_a_write_has_both_keys_and_events_or_neither(client: quorate.Client) -> 
 
     done = write("first", If.absent("both"), 0)
     assert done and done.events
-    assert [(it.value, it.revision) for it in [client.kv.entry("both")] if it] == [(b"first", done.revision)]
+    assert [(entry.value, entry.revision) for entry in [client.kv.entry("both")] if entry] == [
+        (b"first", done.revision)
+    ]
     assert not write("second", If.absent("both"), 1)
     with pytest.raises(quorate.WrongExpectedVersion):
         write("third", If.exists("both"), 0)
-    assert (client.kv.get("both"), [it.type for it in client.events.read("both")]) == (b"first", ["first"])
+    assert (client.kv.get("both"), [event.type for event in client.events.read("both")]) == (b"first", ["first"])
 
 
 def test_a_commit_reaches_all_stores_and_closing_the_client_finishes_it(cluster: Cluster, shop: Shop) -> None:
@@ -114,9 +116,9 @@ def test_a_commit_reaches_all_stores_and_closing_the_client_finishes_it(cluster:
         "begun preparing branch-prepared branch-prepared prepared commit-sent decided "
         "branch-committed branch-committed committed finished"
     )
-    branches = sorted(shop.client.transactions.describe(tx.id).branches, key=lambda it: it.number)
-    assert [(it.resource.name, it.finished) for it in branches] == [("orders", True), ("stock", True)]
-    first, second = (f"{uuid.UUID(it.resource.resource_id).hex}:{it.number}" for it in branches)
+    branches = sorted(shop.client.transactions.describe(tx.id).branches, key=lambda branch: branch.number)
+    assert [(branch.resource.name, branch.finished) for branch in branches] == [("orders", True), ("stock", True)]
+    first, second = (f"{uuid.UUID(branch.resource.resource_id).hex}:{branch.number}" for branch in branches)
     assert xids == [f"'quorate:{tx.id}:{first}'", f"'{tx.id}','{second}',20820"]
 
 
@@ -201,7 +203,9 @@ def test_a_commit_whose_second_phase_fails_succeeds_and_stays_in_doubt(cluster: 
     kill = at(Step.DECIDED, lambda _: shop.databases[0].run(terminate))
     with cluster.client() as client, client.transaction(observer=kill) as tx:
         shop.order(tx)
-    assert [it.resource for it in shop.client.transactions.list() if it.branch.transaction_id == tx.id] == ["orders"]
+    assert [listed.resource for listed in shop.client.transactions.list() if listed.branch.transaction_id == tx.id] == [
+        "orders"
+    ]
     shop.resolve(tx.id)
     assert shop.written(tx.id) == [True] * 4
 
@@ -235,7 +239,7 @@ def test_an_interrupt_closes_the_connections_and_leaves_a_decision(shop: Shop, s
     if step != Step.PREPARING:
         shop.resolve(tx.id)
     outcomes = {Step.COMMIT_SENT: (False, True), Step.DECIDED: (True,), Step.BRANCH_COMMITTED: (True,)}
-    assert shop.written(tx.id) in [[it] * 4 for it in outcomes.get(step, (False,))]
+    assert shop.written(tx.id) in [[outcome] * 4 for outcome in outcomes.get(step, (False,))]
 
 
 @pytest.mark.parametrize("abort_fails", [False, True])
@@ -285,10 +289,10 @@ def test_asyncio_commits_and_a_cancellation_aborts(cluster: Cluster, shop: Shop)
                 order(client, ids, Step.BRANCH_PREPARED),
                 order(client, ids, None, True),
             ]
-            results = [(await asyncio.gather(it, return_exceptions=True))[0] for it in orders]
+            results = [(await asyncio.gather(order, return_exceptions=True))[0] for order in orders]
             # The session is still open, so only an Abort can have decided it.
             await asyncio.to_thread(shop.resolve, ids[1])
-            return [type(it) for it in results]
+            return [type(result) for result in results]
 
     ids: list[str] = []
     assert asyncio.run(main(ids)) == [type(None), asyncio.CancelledError, quorate.TransactionAborted]

@@ -119,7 +119,8 @@ impl Settings {
             return Ok(vec![Target::new(name.unwrap_or("database"), url, None)?]);
         }
         let mut targets = Vec::new();
-        for entry in self.file.database.iter().filter(|it| name.is_none_or(|name| it.name == name))
+        for entry in
+            self.file.database.iter().filter(|entry| name.is_none_or(|name| entry.name == name))
         {
             let url = self
                 .url(entry)

@@ -73,8 +73,9 @@ async fn check(
             Err(Error::Database { error, .. }) => vec![Finding::error(printable(&error))],
             Err(error) => return Err(error.into()),
         };
-        let (errors, warnings): (Vec<_>, Vec<_>) = findings.into_iter().partition(|it| it.is_error);
-        let texts = |all: &[Finding]| Vec::from_iter(all.iter().map(|it| it.message.clone()));
+        let (errors, warnings): (Vec<_>, Vec<_>) =
+            findings.into_iter().partition(|finding| finding.is_error);
+        let texts = |all: &[Finding]| Vec::from_iter(all.iter().map(|found| found.message.clone()));
         if !errors.is_empty() {
             failed.push(database.name());
         }
@@ -126,7 +127,8 @@ async fn settle(
     let mut prepared = Vec::new();
     for database in databases {
         let resource = database.open(client).await?;
-        let branches = resource.scan().await?.into_iter().filter(|it| it.transaction_id == id);
+        let branches =
+            resource.scan().await?.into_iter().filter(|branch| branch.transaction_id == id);
         prepared.extend(branches.map(|branch| (resource.clone(), branch)));
     }
     if prepared.is_empty() {

@@ -127,8 +127,9 @@ impl<'a> Actor<'a> {
 
     async fn issue(&self, plan: &Certificate) -> Result<()> {
         let (names, old) = (&self.snapshot.names, self.snapshot.tls.as_ref());
-        let earlier = old.and_then(|it| serde_json::from_str(annotation(it, ISSUED)).ok());
-        let keeps_ca = earlier.is_some_and(|it: Certificate| it.ca_issued == plan.ca_issued);
+        let earlier = old.and_then(|secret| serde_json::from_str(annotation(secret, ISSUED)).ok());
+        let keeps_ca =
+            earlier.is_some_and(|issued: Certificate| issued.ca_issued == plan.ca_issued);
         let kept = Kept { ca_key: text(old, CA_KEY), ca: text(old, CA).filter(|_| keeps_ca) };
         let mut secret = self.secret(old, names.tls(), certificate::issue(names, plan, kept)?);
         secret.annotations_mut().insert(ISSUED.to_owned(), serde_json::to_string(plan)?);

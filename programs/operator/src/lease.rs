@@ -88,7 +88,11 @@ impl Leadership {
         lease.metadata.name = Some(OPERATOR.to_owned());
         let version = lease.resource_version();
         let spec = lease.spec.get_or_insert_default();
-        if spec.holder_identity.as_ref().is_some_and(|it| !it.is_empty() && *it != self.identity) {
+        if spec
+            .holder_identity
+            .as_ref()
+            .is_some_and(|holder| !holder.is_empty() && *holder != self.identity)
+        {
             *self.renewed.lock().expect("no holder panics") = None;
             sighting.take_if(|(seen, _)| *seen != version);
             if sighting.get_or_insert((version, Instant::now())).1.elapsed() < DURATION {

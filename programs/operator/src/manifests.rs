@@ -118,7 +118,7 @@ impl Manifests<'_> {
             }
             // These values have the same form in JSON and TOML.
             let lines: String =
-                settings.iter().map(|(key, it)| format!("{key} = {it}\n")).collect();
+                settings.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
             data[format!("{}.toml", self.names.pod(*index))] = format!("[node]\n{lines}").into();
         }
         data
@@ -174,7 +174,7 @@ impl Manifests<'_> {
         ];
         volumes.extend(founding.then(|| ("admin", ADMIN, secret(&names.admin(), &[TOKEN]))));
         // The founder verifies the backup in a temporary file beside it.
-        volumes.extend(restore.map(|it| ("backups", BACKUPS, claim(&it.claim_name))));
+        volumes.extend(restore.map(|restore| ("backups", BACKUPS, claim(&restore.claim_name))));
         let mut pod = self.pod(template, image, self.node_flags(template), volumes);
         pod["terminationGracePeriodSeconds"] = 20.into();
         pod["topologySpreadConstraints"] = json!([
@@ -188,7 +188,7 @@ impl Manifests<'_> {
         container["env"] =
             json!([field("POD_NAME", "metadata.name"), field("POD_IP", "status.podIP")]);
         container["ports"] =
-            ports.map(|(name, it)| json!({ "name": name, "containerPort": it })).collect();
+            ports.map(|(name, port)| json!({ "name": name, "containerPort": port })).collect();
         // Ten minutes for recovering the log, or an hour for a restore.
         container["startupProbe"] =
             probe("/startupz", 2, if restore.is_some() { 1800 } else { 300 });

@@ -131,7 +131,7 @@ impl Names {
     /// Whether an object has the labels of this cluster.
     pub fn has_labelled(&self, metadata: &ObjectMeta) -> bool {
         let has = |key, value| {
-            metadata.labels.iter().any(|all| all.get(key).is_some_and(|it| it == value))
+            metadata.labels.iter().any(|all| all.get(key).is_some_and(|label| label == value))
         };
         has(MANAGED_BY, OPERATOR) && has(CLUSTER, self.name.as_str())
     }
@@ -142,7 +142,8 @@ impl Names {
 
     /// Whether an object is being deleted, or will be because it belongs to an earlier resource.
     pub fn is_doomed(&self, metadata: &ObjectMeta) -> bool {
-        let is_earlier = |it: &OwnerReference| it.kind == resource().kind && it.uid != self.uid;
+        let is_earlier =
+            |owner: &OwnerReference| owner.kind == resource().kind && owner.uid != self.uid;
         metadata.deletion_timestamp.is_some()
             || metadata.owner_references.iter().flatten().any(is_earlier)
     }

@@ -52,15 +52,15 @@ impl Nodes {
             Ok(status) => status,
             Err(error) => return Cluster::Silent(error.to_string()),
         };
-        let member = |it: &pb::Member| member(names, it);
+        let member = |listed: &pb::Member| member(names, listed);
         Cluster::Answered(View {
             id: status.cluster_id,
             leader: status.leader_id,
             nodes: status
                 .nodes
                 .iter()
-                .filter(|it| it.reachable)
-                .map(|it| node(names, it))
+                .filter(|status| status.reachable)
+                .map(|status| node(names, status))
                 .collect(),
             members: members.ok().map(|list| list.members.iter().filter_map(member).collect()),
             tokens: caller.ok().and_then(|caller| caller.user).map(|user| self.tokens(&user)),
@@ -72,8 +72,8 @@ impl Nodes {
         &self,
         list: Option<&pb::ListMembersResponse>,
     ) -> Result<pb::StatusResponse, Error> {
-        let leader =
-            list.and_then(|list| list.members.iter().find(|it| it.node_id == list.leader_id));
+        let leader = list
+            .and_then(|list| list.members.iter().find(|member| member.node_id == list.leader_id));
         if let Some(leader) = leader {
             let client = self.builder.clone().endpoints([leader.client_address.clone()]);
             if let Ok(client) = client.build()
@@ -86,9 +86,9 @@ impl Nodes {
     }
 
     fn tokens(&self, user: &auth::User) -> Tokens {
-        let find = |token| user.tokens.iter().find(|it| it.label == label(token));
+        let find = |token| user.tokens.iter().find(|known| known.label == label(token));
         Tokens {
-            expires: find(&self.token).and_then(|it| it.expire_time?.seconds.try_into().ok()),
+            expires: find(&self.token).and_then(|token| token.expire_time?.seconds.try_into().ok()),
             knows_next: self.next_token.as_ref().and_then(find).is_some(),
         }
     }
@@ -116,7 +116,8 @@ fn label(token: &Token) -> String {
 
 fn node(names: &Names, status: &pb::NodeStatus) -> Node {
     // A rollout is the cure for a full index, and log time does not affect it.
-    let matters = |it: &pb::Alarm| !matches!(it, pb::Alarm::IndexFull | pb::Alarm::LogTimeAhead);
+    let matters =
+        |alarm: &pb::Alarm| !matches!(alarm, pb::Alarm::IndexFull | pb::Alarm::LogTimeAhead);
     let problem = if status.draining { "it is stopping" } else { &status.problem };
     Node {
         id: status.node_id,

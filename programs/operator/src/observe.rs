@@ -134,8 +134,9 @@ impl Snapshot {
             !names.has_labelled(&object.metadata) || names.is_doomed(&object.metadata)
         };
         let has_foreign_job = self.objects.get(&Kind::BackupJob).filter(is_foreign).is_some();
-        let objects =
-            || self.objects.iter().filter(|it| !(has_foreign_job && *it.0 == Kind::BackupJob));
+        let objects = || {
+            self.objects.iter().filter(|entry| !(has_foreign_job && *entry.0 == Kind::BackupJob))
+        };
         let foreign = objects().map(|(_, object)| object).find(is_foreign).map(|object| {
             let kind = object.types.as_ref().map_or("object", |types| &types.kind);
             format!("the {kind} {}", object.name_any())
@@ -153,12 +154,13 @@ impl Snapshot {
             renew: annotation(resource, RENEW).to_owned(),
             status: plan::Status::deserialize(&resource.data["status"]).unwrap_or_default(),
             record: record.with_context(|| format!("invalid {RECORD}; delete its ConfigMap"))?,
-            objects: objects().map(|(kind, it)| (*kind, self.existing(it))).collect(),
+            objects: objects().map(|(kind, object)| (*kind, self.existing(object))).collect(),
             foreign: foreign.or_else(|| self.foreign_secret()),
             has_foreign_job,
-            backup_failed: objects().any(|(kind, it)| *kind == Kind::BackupJob && has_failed(it)),
-            pods: self.pods.iter().map(|(index, it)| (*index, pod(it))).collect(),
-            claims: self.claims.iter().map(|(index, it)| (*index, self.claim(it))).collect(),
+            backup_failed: objects()
+                .any(|(kind, object)| *kind == Kind::BackupJob && has_failed(object)),
+            pods: self.pods.iter().map(|(index, seen)| (*index, pod(seen))).collect(),
+            claims: self.claims.iter().map(|(index, claim)| (*index, self.claim(claim))).collect(),
             tls: self.tls.as_ref().map(|secret| plan::Tls {
                 ca: ca(secret),
                 missing_key: [CERTIFICATE, KEY, CA]
@@ -170,7 +172,8 @@ impl Snapshot {
             admin: self.admin.as_ref().map(|secret| plan::Admin {
                 ca: ca(secret),
                 has_next: text(Some(secret), NEXT_TOKEN).is_some(),
-                has_token: text(Some(secret), TOKEN).is_some_and(|it| it.parse::<Token>().is_ok()),
+                has_token: text(Some(secret), TOKEN)
+                    .is_some_and(|token| token.parse::<Token>().is_ok()),
                 given: !names.has_labelled(&secret.metadata),
                 owned: names.owns(&secret.metadata),
             }),
@@ -181,9 +184,11 @@ impl Snapshot {
     /// A Secret that the operator must not overwrite, or that Kubernetes is about to delete.
     fn foreign_secret(&self) -> Option<String> {
         let issues = self.spec.as_ref().is_ok_and(|spec| spec.tls.secret_name.is_none());
-        let tls = self.tls.iter().filter(|it| issues && !it.annotations().contains_key(ISSUED));
+        let tls =
+            self.tls.iter().filter(|secret| issues && !secret.annotations().contains_key(ISSUED));
         let all = self.tls.iter().chain(&self.admin);
-        let secret = tls.chain(all.filter(|it| self.names.is_doomed(&it.metadata))).next()?;
+        let secret =
+            tls.chain(all.filter(|secret| self.names.is_doomed(&secret.metadata))).next()?;
         Some(format!("the Secret {}", secret.name_any()))
     }
 
@@ -199,12 +204,15 @@ impl Snapshot {
     }
 
     fn claim(&self, claim: &PersistentVolumeClaim) -> plan::Claim {
-        let requests = claim.spec.as_ref().and_then(|it| it.resources.as_ref()?.requests.as_ref());
+        let requests =
+            claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
         let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
         plan::Claim {
             member: annotation(claim, MEMBER).parse().ok(),
             // A size in another form was set by hand, and stays.
-            bytes: requests.and_then(|it| plan::bytes(&it.get("storage")?.0)).unwrap_or(u64::MAX),
+            bytes: requests
+                .and_then(|requests| plan::bytes(&requests.get("storage")?.0))
+                .unwrap_or(u64::MAX),
             bound: phase == Some("Bound"),
             owned: self.names.owns(&claim.metadata),
             terminating: self.names.is_doomed(&claim.metadata),
@@ -219,7 +227,7 @@ fn object_api(client: &Client, names: &Names, kind: Kind) -> (Api<DynamicObject>
 
 /// The part of the annotation [`APPLIED`] that notes the replicas of a StatefulSet.
 pub fn replicas(object: &DynamicObject) -> String {
-    object.data["spec"]["replicas"].as_u64().map(|it| format!(" x{it}")).unwrap_or_default()
+    object.data["spec"]["replicas"].as_u64().map(|count| format!(" x{count}")).unwrap_or_default()
 }
 
 /// Whether the last run of a CronJob has ended without success. Its times sort as text.
@@ -231,17 +239,18 @@ fn has_failed(job: &DynamicObject) -> bool {
 
 fn pod(pod: &Pod) -> plan::Pod {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let container = pod.status.as_ref().and_then(|it| it.container_statuses.as_ref()?.first());
-    let waiting = container.and_then(|it| it.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
+    let container = pod.status.as_ref().and_then(|seen| seen.container_statuses.as_ref()?.first());
+    let waiting =
+        container.and_then(|status| status.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
     plan::Pod {
         uid: pod.uid().unwrap_or_default(),
         revision: annotation(pod, REVISION).to_owned(),
         version: annotation(pod, VERSION).to_owned().try_into().ok(),
         image: annotation(pod, IMAGE).to_owned(),
-        has_crashed: container.is_some_and(|it| it.restart_count > 0),
+        has_crashed: container.is_some_and(|status| status.restart_count > 0),
         lacks_image: waiting.is_some_and(|reason| reason.contains("Image")),
         founding: annotation(pod, FOUNDING) == "true",
-        ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
+        ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
         terminating: pod.metadata.deletion_timestamp.is_some(),
     }
 }

@@ -78,7 +78,9 @@ async fn round(cached: &Watched, context: &Context) -> Result<Duration> {
     let namespace = cached.namespace().unwrap_or_default();
     let api = Api::<DynamicObject>::namespaced_with(client.clone(), &namespace, &names::resource());
     let resource = api.get_opt(&name).await?;
-    let Some(mut resource) = resource.filter(|it| it.metadata.deletion_timestamp.is_none()) else {
+    let Some(mut resource) =
+        resource.filter(|resource| resource.metadata.deletion_timestamp.is_none())
+    else {
         return Ok(PAUSE_IDLE);
     };
     let snapshot = Snapshot::read(client, &resource).await?;
@@ -117,7 +119,7 @@ async fn round(cached: &Watched, context: &Context) -> Result<Duration> {
                 // A refusal may last, and must not hide a fault of the cluster.
                 let (reason, message) = match status
                     .condition("Degraded")
-                    .filter(|it| is_warning(it))
+                    .filter(|condition| is_warning(condition))
                 {
                     Some(fault) => (fault.reason.clone(), format!("{}; {message}", fault.message)),
                     None => ("ActionFailed".to_owned(), message),
@@ -134,7 +136,7 @@ async fn round(cached: &Watched, context: &Context) -> Result<Duration> {
     if status != seen.status {
         resource.data["status"] = serde_json::to_value(&status)?;
         api.replace_status(&name, &PostParams::default(), &resource).await?;
-        for new in status.conditions.iter().filter(|it| is_warning(it)) {
+        for new in status.conditions.iter().filter(|condition| is_warning(condition)) {
             let old = seen.status.condition(&new.r#type);
             if old.is_none_or(|old| old.reason != new.reason) {
                 warn!(cluster = title(&resource), new.reason, new.message, "needs attention");

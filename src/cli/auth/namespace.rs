@@ -97,7 +97,10 @@ impl NamespaceCommand {
                 show.answer(&auth.delete_namespace(request).await?, |_| done.into())
             }
             Self::Describe { name } => {
-                let found = list(context, &name).await?.into_iter().find(|it| it.name == name);
+                let found = list(context, &name)
+                    .await?
+                    .into_iter()
+                    .find(|namespace| namespace.name == name);
                 let found = found.ok_or_else(|| not_found("namespace", &name))?;
                 show.answer(&found, |found| table(std::slice::from_ref(found)))
             }

@@ -105,7 +105,7 @@ pub(crate) fn check_program(program: &OsStr) -> Result<(), Error> {
     };
     files.retain(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok());
     for file in &files {
-        let Some(missing) = interpreter(file).filter(|it| !Path::new(it).exists()) else {
+        let Some(missing) = interpreter(file).filter(|path| !Path::new(path).exists()) else {
             return Ok(());
         };
         (why, code) = (format!("its interpreter {missing:?} was not found"), NOT_FOUND);

@@ -77,7 +77,7 @@ impl Tree {
             return false;
         }
         // A listing misses a process that replaces itself by a child meanwhile; the next has it.
-        (0..2).all(|_| match (self.members(), self.own_group().map(|it| killpg(it, None))) {
+        (0..2).all(|_| match (self.members(), self.own_group().map(|group| killpg(group, None))) {
             // `/proc` may hide the processes of other users.
             (_, Some(Err(Errno::EPERM))) | (None, Some(Ok(()))) => false,
             (members, _) => members.is_none_or(|members| members.is_empty()),
@@ -92,7 +92,7 @@ impl Tree {
                 Ok(None) => return true,
                 Err(_) => return false,
             };
-            if self.running.take_if(|it| it.as_raw() == pid.as_raw_nonzero().get()).is_some() {
+            if self.running.take_if(|own| own.as_raw() == pid.as_raw_nonzero().get()).is_some() {
                 self.status = Some(match status.terminating_signal() {
                     Some(signal) => Status::Killed(signal as u8),
                     None => Status::Exited(status.exit_status().unwrap_or(1) as u8),
@@ -113,7 +113,8 @@ impl Tree {
             return;
         };
         // Once a group is empty, its id may be used again.
-        let group = self.own_group().filter(|group| members.iter().any(|it| it.group == *group));
+        let group =
+            self.own_group().filter(|group| members.iter().any(|member| member.group == *group));
         if let Some(group) = group.filter(|_| to.group) {
             let _ = killpg(group, signal);
         }

@@ -128,7 +128,7 @@ impl Watch {
             environment: &start.environment,
             input: start.input,
             errors: None,
-            blocked: start.blocked.iter().filter_map(|&it| Signal::try_from(it).ok()).collect(),
+            blocked: start.blocked.iter().filter_map(|&raw| Signal::try_from(raw).ok()).collect(),
             group,
         }
         .start();

@@ -116,8 +116,8 @@ impl MembersCommand {
         match self {
             Self::Members { wait, .. } => {
                 if wait {
-                    let changes = |it: &Member| {
-                        !matches!(it.state(), MemberState::Voter | MemberState::Learner)
+                    let changes = |member: &Member| {
+                        !matches!(member.state(), MemberState::Voter | MemberState::Learner)
                     };
                     list = wait_while(context, &list, changes).await?;
                 }
@@ -127,7 +127,9 @@ impl MembersCommand {
                 let request =
                     AddMemberRequest { node_id: id, peer_address, learner, priority, request_id };
                 let answer = cluster.add_member(request).await?;
-                show.answer(&answer, |it| how_to_start(context, it.member.as_ref(), &list, &model))
+                show.answer(&answer, |added| {
+                    how_to_start(context, added.member.as_ref(), &list, &model)
+                })
             }
             Self::Replace { id, peer_address, new_id } => {
                 let peer_address = peer_address.unwrap_or_default();
@@ -138,29 +140,37 @@ impl MembersCommand {
                     request_id,
                 };
                 let answer = cluster.replace_member(request).await?;
-                show.answer(&answer, |it| how_to_start(context, it.member.as_ref(), &list, &model))
+                show.answer(&answer, |added| {
+                    how_to_start(context, added.member.as_ref(), &list, &model)
+                })
             }
             Self::Remove { id, no_wait } => {
                 let mut answer =
                     cluster.remove_member(RemoveMemberRequest { node_id: id, request_id }).await?;
                 if !no_wait {
-                    wait_while(context, &list, |it| it.node_id == id).await?;
+                    wait_while(context, &list, |member| member.node_id == id).await?;
                     answer.member.get_or_insert_default().set_state(MemberState::Removed);
                 }
-                show.answer(&answer, |it| Shown::Lines(it.member.iter().map(sentence).collect()))
+                show.answer(&answer, |done| {
+                    Shown::Lines(done.member.iter().map(sentence).collect())
+                })
             }
             Self::Promote { id, no_wait } => {
                 let mut answer = cluster
                     .promote_member(PromoteMemberRequest { node_id: id, request_id })
                     .await?;
                 if !no_wait {
-                    let waits = |it: &Member| it.node_id == id && it.state() != MemberState::Voter;
+                    let waits = |member: &Member| {
+                        member.node_id == id && member.state() != MemberState::Voter
+                    };
                     let members = wait_while(context, &list, waits).await?.members;
-                    let member = members.into_iter().find(|it| it.node_id == id);
+                    let member = members.into_iter().find(|member| member.node_id == id);
                     let removed = || Error::failed(format!("node {id} was removed meanwhile"));
                     answer.member = Some(member.ok_or_else(removed)?);
                 }
-                show.answer(&answer, |it| Shown::Lines(it.member.iter().map(sentence).collect()))
+                show.answer(&answer, |done| {
+                    Shown::Lines(done.member.iter().map(sentence).collect())
+                })
             }
             Self::Priority { id, priority } => {
                 let answer = cluster
@@ -185,7 +195,7 @@ async fn wait_while(
     loop {
         let list = cluster.members(ListMembersRequest::default()).await?;
         let open: Vec<String> =
-            list.members.iter().filter(|it| pending(it)).map(sentence).collect();
+            list.members.iter().filter(|member| pending(member)).map(sentence).collect();
         if open.is_empty() {
             return Ok(list);
         }

@@ -59,8 +59,10 @@ fn split(address: &str) -> (&str, u16) {
 }
 
 fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Values {
-    let of_model = |name: &str| model.iter().find(|it| it.name == name).map_or("", |it| &it.value);
-    let file = model.iter().find_map(|it| it.source.strip_prefix("file "));
+    let of_model = |name: &str| {
+        model.iter().find(|setting| setting.name == name).map_or("", |setting| &setting.value)
+    };
+    let file = model.iter().find_map(|setting| setting.source.strip_prefix("file "));
     let mut values = Values::from_iter(file.map(|file| ("config".to_owned(), file.to_owned())));
     set(&mut values, "id", new.node_id.to_string());
 
@@ -75,8 +77,9 @@ fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Valu
     set(&mut values, "data_dir", dir.display().to_string());
 
     let (same, others): (Vec<_>, Vec<_>) =
-        list.members.iter().partition(|it| it.peer_address == new.peer_address);
-    let client = same.iter().map(|it| it.client_address.clone()).find(|it| !it.is_empty());
+        list.members.iter().partition(|member| member.peer_address == new.peer_address);
+    let client =
+        same.iter().map(|node| node.client_address.clone()).find(|address| !address.is_empty());
     let client = client.unwrap_or_else(|| format!("{host}:{}", port.saturating_sub(PORT_DISTANCE)));
     // The model's address of an optional listener, on the new host. One host cannot share a port.
     let moved = |listen: &str, distance: u16| match split(of_model(listen)) {
@@ -107,7 +110,8 @@ fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Valu
         let (host, port) = split(&address);
         let is_ip = address.parse::<SocketAddr>().is_ok();
         let model = of_model(listen).parse::<SocketAddr>();
-        let is_private = advertise.is_empty() && model.is_ok_and(|it| it.ip().is_loopback());
+        let is_private =
+            advertise.is_empty() && model.is_ok_and(|address| address.ip().is_loopback());
         let ip = match host {
             _ if is_private && !is_local => "127.0.0.1",
             _ if is_ip => host,
@@ -123,8 +127,8 @@ fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Valu
             set(&mut values, advertise, address);
         }
     }
-    let voters = others.iter().filter(|it| it.state() == MemberState::Voter);
-    let peers = voters.map(|it| &*it.peer_address).filter(|it| !it.is_empty());
+    let voters = others.iter().filter(|voter| voter.state() == MemberState::Voter);
+    let peers = voters.map(|voter| &*voter.peer_address).filter(|address| !address.is_empty());
     set(&mut values, "join", Vec::from_iter(peers).join(","));
 
     if file.is_some() && !of_model("zone").is_empty() {

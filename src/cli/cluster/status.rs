@@ -129,8 +129,8 @@ pub(super) async fn describe(context: &Context, node_id: u64) -> Result<(), Erro
     };
     let mut facts = vec![
         ("id", node_id.to_string()),
-        ("state", member.map_or("", |it| state_name(it.state())).to_owned()),
-        ("priority", member.map(|it| it.priority.to_string()).unwrap_or_default()),
+        ("state", member.map_or("", |member| state_name(member.state())).to_owned()),
+        ("priority", member.map(|member| member.priority.to_string()).unwrap_or_default()),
         ("client address", node.client_address.clone()),
         ("peer address", node.peer_address.clone()),
         ("etcd", roster.etcd_url(node).to_owned()),
@@ -172,7 +172,8 @@ fn trouble(answer: &StatusResponse) -> Option<String> {
     let unfit =
         answering().filter(|node| (is_led && !node.problem.is_empty()) || cannot_apply(node));
     let unfit = unfit.map(|node| format!("node {} {}", node.node_id, node.problem));
-    let invalid = answering().filter(|node| node.alarms().any(|it| it == Alarm::SettingsInvalid));
+    let invalid =
+        answering().filter(|node| node.alarms().any(|alarm| alarm == Alarm::SettingsInvalid));
     let invalid = invalid.map(|node| {
         format!("node {} would not start again: see `quorate node --check` there", node.node_id)
     });

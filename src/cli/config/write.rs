@@ -254,7 +254,8 @@ impl Mirror {
 fn update(path: &Path, content: &[u8], seen: Option<&fs::Metadata>) -> io::Result<bool> {
     let path = Output::from(path).target();
     let may_be_equal = |old: fs::Metadata| old.is_file() && old.len() == content.len() as u64;
-    if fs::metadata(&path).is_ok_and(may_be_equal) && fs::read(&path).is_ok_and(|it| it == content)
+    if fs::metadata(&path).is_ok_and(may_be_equal)
+        && fs::read(&path).is_ok_and(|existing| existing == content)
     {
         return Ok(false);
     }

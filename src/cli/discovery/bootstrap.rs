@@ -65,7 +65,7 @@ pub(super) async fn bootstrap(context: &Context, args: BootstrapArgs) -> Result<
         if args.servers.is_empty() { published(context).await? } else { args.servers };
     if args.c_core {
         if credentials["type"] == "tls"
-            || servers.iter().any(|it| it.parse::<SocketAddrV4>().is_err())
+            || servers.iter().any(|server| server.parse::<SocketAddrV4>().is_err())
         {
             let what = "--c-core needs IPv4 addresses without TLS; omit it, and use a DNS name";
             return Err(Error::Usage(what.to_owned()));

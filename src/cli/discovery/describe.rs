@@ -32,7 +32,7 @@ pub(super) async fn describe(context: &Context, args: DescribeArgs) -> Result<()
     let request = ResolveRequest { service: name.clone(), stale, ..Default::default() };
     let answer = context.client.discovery().resolve_all(request).await?;
     let missing = match instance_id {
-        Some(id) => match answer.instances.iter().find(|it| it.instance_id == id) {
+        Some(id) => match answer.instances.iter().find(|instance| instance.instance_id == id) {
             Some(found) => return context.show.answer(found, instance),
             None => format!("service {name:?} has no instance {id:?}"),
         },
@@ -43,9 +43,12 @@ pub(super) async fn describe(context: &Context, args: DescribeArgs) -> Result<()
 }
 
 fn service(name: String, ResolveResponse { instances, .. }: &ResolveResponse) -> Shown {
-    let count = |health| instances.iter().filter(|it| it.health() == health).count().to_string();
+    let count = |health| {
+        instances.iter().filter(|instance| instance.health() == health).count().to_string()
+    };
     let distinct = |field: fn(&Instance) -> &str| {
-        let mut values = Vec::from_iter(instances.iter().map(field).filter(|it| !it.is_empty()));
+        let mut values =
+            Vec::from_iter(instances.iter().map(field).filter(|text| !text.is_empty()));
         values.sort_unstable();
         values.dedup();
         values.join(",")
@@ -58,8 +61,8 @@ fn service(name: String, ResolveResponse { instances, .. }: &ResolveResponse) ->
         ("critical", count(Health::Critical)),
         ("draining", count(Health::Draining)),
         ("maintenance", count(Health::Maintenance)),
-        ("zones", distinct(|it| it.zone.as_str())),
-        ("versions", distinct(|it| it.version.as_str())),
+        ("zones", distinct(|instance| instance.zone.as_str())),
+        ("versions", distinct(|instance| instance.version.as_str())),
     ])
 }
 
@@ -71,25 +74,25 @@ fn probe(probe: &Probe) -> String {
     Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join(" ")
 }
 
-fn instance(it: &Instance) -> Shown {
+fn instance(instance: &Instance) -> Shown {
     let mut facts = vec![
-        ("service", it.service.clone()),
-        ("instance", it.instance_id.clone()),
-        ("address", it.address.clone()),
-        ("health", health_word(it.health())),
-        ("checked health", health_word(it.checked_health())),
-        ("detail", it.health_detail.clone()),
-        ("probe", it.probe.as_ref().map(probe).unwrap_or_default()),
-        ("zone", it.zone.clone()),
-        ("weight", it.weight.to_string()),
-        ("version", it.version.clone()),
-        ("ttl", duration(it.ttl.as_ref())),
-        ("session", id(it.session_id)),
-        ("registration", id(it.registration_id)),
-        ("registered", time(it.register_time.as_ref())),
+        ("service", instance.service.clone()),
+        ("instance", instance.instance_id.clone()),
+        ("address", instance.address.clone()),
+        ("health", health_word(instance.health())),
+        ("checked health", health_word(instance.checked_health())),
+        ("detail", instance.health_detail.clone()),
+        ("probe", instance.probe.as_ref().map(probe).unwrap_or_default()),
+        ("zone", instance.zone.clone()),
+        ("weight", instance.weight.to_string()),
+        ("version", instance.version.clone()),
+        ("ttl", duration(instance.ttl.as_ref())),
+        ("session", id(instance.session_id)),
+        ("registration", id(instance.registration_id)),
+        ("registered", time(instance.register_time.as_ref())),
     ];
     let mut metadata =
-        Vec::from_iter(it.metadata.iter().map(|(k, v)| ("meta", format!("{k}={v}"))));
+        Vec::from_iter(instance.metadata.iter().map(|(k, v)| ("meta", format!("{k}={v}"))));
     metadata.sort();
     facts.extend(metadata);
     fields(facts)

@@ -67,8 +67,14 @@ impl ProbeArgs {
             tls_server_name: self.probe_tls_server_name.unwrap_or_default(),
             tls_skip_verify: self.probe_tls_skip_verify,
             address: self.probe_address.unwrap_or_default(),
-            interval: self.probe_interval.map(|it| to_proto(it, "--probe-interval")).transpose()?,
-            timeout: self.probe_timeout.map(|it| to_proto(it, "--probe-timeout")).transpose()?,
+            interval: self
+                .probe_interval
+                .map(|interval| to_proto(interval, "--probe-interval"))
+                .transpose()?,
+            timeout: self
+                .probe_timeout
+                .map(|timeout| to_proto(timeout, "--probe-timeout"))
+                .transpose()?,
             failure_threshold: self.probe_failures.unwrap_or_default(),
             success_threshold: self.probe_successes.unwrap_or_default(),
             ..probe

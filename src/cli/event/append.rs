@@ -127,7 +127,8 @@ pub(super) async fn append(context: &Context, args: AppendArgs) -> Result<(), Er
 /// A stream may have the name of any other file.
 fn is_file_of_rows(path: &Path) -> bool {
     let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
-    ["csv", "tsv", "json", "jsonl", "ndjson"].iter().any(|it| extension == *it) && path.is_file()
+    ["csv", "tsv", "json", "jsonl", "ndjson"].iter().any(|known| extension == *known)
+        && path.is_file()
 }
 
 fn advised(error: Error, existing: Existing) -> Error {

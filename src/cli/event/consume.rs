@@ -63,8 +63,8 @@ pub(super) async fn consume(context: &Context, args: ConsumeArgs) -> Result<(), 
     if !command.is_empty() {
         return Handler::new(context, &fetcher, handler, command).run(fetcher).await;
     }
-    let is_pipe =
-        fstat(io::stdout()).is_ok_and(|it| FileType::from_raw_mode(it.st_mode) == FileType::Fifo);
+    let is_pipe = fstat(io::stdout())
+        .is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo);
     let mut needs_note = is_pipe && limit != 1;
     let batch_size = batch_size.unwrap_or(if is_pipe { 1 } else { BATCH_SIZE });
     let consumer = context.client.groups().consumer(group, name);

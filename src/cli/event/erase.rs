@@ -126,6 +126,6 @@ fn shown(erasure: &Erasure) -> Shown {
     ];
     let remainders = erasure.remainders.iter();
     let remainders =
-        remainders.map(|it| printable(&format!("{} {}: {}", it.kind, it.name, it.detail)));
+        remainders.map(|left| printable(&format!("{} {}: {}", left.kind, left.name, left.detail)));
     fields(facts.into_iter().chain(remainders.map(|text| ("not erased", text))))
 }

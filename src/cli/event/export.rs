@@ -169,7 +169,8 @@ struct Export {
 pub(crate) async fn export(context: &Context, args: ExportArgs) -> Result<(), Error> {
     let ExportArgs { file: output, stream, filter, allow_gaps, format } = args;
     let events = context.client.events();
-    let is_named_csv = output.path().extension().is_some_and(|it| it.eq_ignore_ascii_case("csv"));
+    let is_named_csv =
+        output.path().extension().is_some_and(|extension| extension.eq_ignore_ascii_case("csv"));
     if is_named_csv || context.show.format == OutputFormat::Csv {
         let what = "an export has JSON lines; for CSV, use `quorate -o csv sql`";
         return Err(Error::Usage(what.to_owned()));
@@ -183,7 +184,10 @@ pub(crate) async fn export(context: &Context, args: ExportArgs) -> Result<(), Er
     } else {
         let request = DescribeStreamRequest { stream: stream.clone(), stale: false };
         let found = events.describe_stream(request).await?.stream.unwrap_or_default();
-        (found.first_version..found.version + 1, found.limits.is_some_and(|it| it.compact()))
+        (
+            found.first_version..found.version + 1,
+            found.limits.is_some_and(|limits| limits.compact()),
+        )
     };
     let filters = filter.clone().into_filters();
     let cluster_id =

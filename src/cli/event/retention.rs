@@ -259,7 +259,8 @@ fn words(limits: Option<StreamLimits>) -> Vec<String> {
     let age = span("age", max_age);
     let compact = compact.unwrap_or(false).then(|| "compacted".to_owned());
     let (lag, tombstones) = (span("lag", compaction_lag), span("tombstones", tombstone_age));
-    let count = max_count.filter(|count| *count != KEEP_ALL_COUNT).map(|it| format!("count {it}"));
+    let count =
+        max_count.filter(|count| *count != KEEP_ALL_COUNT).map(|count| format!("count {count}"));
     let bytes = max_bytes.map(|bytes| format!("bytes {bytes}"));
     let words: Vec<String> =
         [age, count, bytes, compact, lag, tombstones].into_iter().flatten().collect();

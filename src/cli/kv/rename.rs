@@ -47,7 +47,9 @@ pub(super) async fn rename(context: &Context, args: RenameArgs) -> Result<(), Er
         }
         let answer = kv.txn(moved).await?;
         if answer.succeeded {
-            return context.show.answer(&answer, |it| format!("revision {}", it.revision).into());
+            return context
+                .show
+                .answer(&answer, |done| format!("revision {}", done.revision).into());
         }
     }
     let busy = Status::aborted(format!("key {key:?} changes too often, and was not renamed"));

@@ -106,7 +106,8 @@ impl Claim {
     /// Whether the claim `last` belongs to an earlier schedule.
     fn is_due(&self, last: &str) -> Result<bool, Error> {
         let key = &self.key;
-        let Some(time) = last.split(' ').next().and_then(|it| it.parse::<Timestamp>().ok()) else {
+        let Some(time) = last.split(' ').next().and_then(|word| word.parse::<Timestamp>().ok())
+        else {
             let what = format!("--once-per needs the key {key:?}, which has another use");
             return Err(Error::with_hint(what, "choose another name for the lock"));
         };

@@ -135,7 +135,7 @@ impl Serialize for Field<'_> {
             Value::String(text) => text.serialize(out),
             Value::Bytes(bytes) => lines::binary(bytes).serialize(out),
             Value::EnumNumber(number) => {
-                match kind.as_enum().and_then(|it| it.get_value(*number)) {
+                match kind.as_enum().and_then(|descriptor| descriptor.get_value(*number)) {
                     Some(known) => known.name().serialize(out),
                     None => number.serialize(out),
                 }
@@ -200,7 +200,8 @@ fn canonical(json: &RawValue, of: &MessageDescriptor) -> serde_json::Result<serd
     for (name, json) in given {
         let text = json.get();
         let encoded = name.strip_suffix("Base64").or_else(|| name.strip_suffix("_base64"));
-        let encoded = encoded.filter(|name| field(name).is_some_and(|it| it.kind() == Kind::Bytes));
+        let encoded = encoded
+            .filter(|name| field(name).is_some_and(|descriptor| descriptor.kind() == Kind::Bytes));
         let value = match field(&name).map(|field| field.kind()) {
             Some(Kind::Bytes) if text.starts_with('"') => {
                 BASE64.encode(serde_json::from_str::<String>(text)?).into()

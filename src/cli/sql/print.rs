@@ -171,7 +171,8 @@ impl Printer {
         } else if self.style == Style::Csv {
             let columns = self.header.as_ref().map_or(&[][..], |header| &header.columns[..]);
             lines.extend(rows.iter().map(|row| {
-                let cells = csv::from_json(&row.json, columns.iter().map(|it| it.name.as_str()));
+                let cells =
+                    csv::from_json(&row.json, columns.iter().map(|column| column.name.as_str()));
                 if updating { format!("{},{cells}", symbol(row)) } else { cells }
             }));
         } else {
@@ -238,7 +239,8 @@ impl Printer {
         }
         self.flush()?;
         let mut lines = self.live_lines(window());
-        let has_read = self.rows > 0 || self.progress.as_ref().is_some_and(|it| it.events > 0);
+        let has_read =
+            self.rows > 0 || self.progress.as_ref().is_some_and(|progress| progress.events > 0);
         let is_table = self.style == Style::Table && self.header.is_some() && (has_read || !failed);
         if is_table && self.needs_names && lines.is_empty() {
             lines.push(self.show.bold(&self.grid.line(&self.grid.names())));

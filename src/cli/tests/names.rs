@@ -56,7 +56,7 @@ fn a_flag_is_a_switch_everywhere_or_nowhere_and_one_idea_has_one_flag() {
             assert!(!["owner", "author", "instance-id"].contains(&name), "`{path}`: use --as");
             if name == "require-lock" {
                 let mut flags = command.get_arguments();
-                assert!(flags.any(|it| it.get_long() == Some("fencing-token")), "`{path}`");
+                assert!(flags.any(|flag| flag.get_long() == Some("fencing-token")), "`{path}`");
             }
         }
     }

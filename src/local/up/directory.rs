@@ -209,7 +209,7 @@ pub(super) fn check_ports(specs: &[NodeSpec]) -> Result<(), Error> {
     for spec in specs {
         let Addresses { client, peer, admin, dns, .. } = spec.addresses;
         let always = [(client, "clients"), (peer, "peers"), (admin, "admin HTTP")];
-        let adapters = spec.addresses.adapters().map(|(it, at)| (at, it.info().listen_flag));
+        let adapters = spec.addresses.adapters().map(|(kind, at)| (at, kind.info().listen_flag));
         let optional = adapters.chain(dns.zip(Some("DNS")));
         for (address, use_of) in always.into_iter().chain(optional) {
             check_port(address).map_err(|why| {

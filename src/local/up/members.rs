@@ -44,7 +44,7 @@ fn directories(dir: &Path) -> Vec<(u64, PathBuf)> {
     });
     let mut nodes: Vec<_> = nodes.filter(|(id, _)| *id != 0).collect();
     nodes.sort_by_cached_key(|(id, dir)| {
-        (fs::metadata(dir.join("addresses")).and_then(|it| it.modified()).ok(), *id)
+        (fs::metadata(dir.join("addresses")).and_then(|file| file.modified()).ok(), *id)
     });
     nodes
 }
@@ -73,7 +73,7 @@ pub(super) fn current(dir: &Path, founders: &[NodeSpec]) -> Result<Vec<NodeSpec>
                 ..founders.first()?.clone()
             })
         };
-        let Some(spec) = founders.iter().find(|it| it.id == id).cloned().or_else(joined) else {
+        let Some(spec) = founders.iter().find(|spec| spec.id == id).cloned().or_else(joined) else {
             continue;
         };
         // A successor has taken the address of its predecessor.
@@ -87,7 +87,7 @@ pub(super) fn current(dir: &Path, founders: &[NodeSpec]) -> Result<Vec<NodeSpec>
             "start the members with `quorate node`, or use another --data-dir",
         ));
     }
-    for id in founders.iter().map(|it| it.id).filter(|id| !removed.contains(id)) {
+    for id in founders.iter().map(|founder| founder.id).filter(|id| !removed.contains(id)) {
         if specs.iter().all(|spec| spec.id != id) {
             say(format_args!("node {id} has lost its data; run `quorate cluster replace {id}`"));
         }
@@ -162,7 +162,7 @@ impl Members {
         };
         let mut list = answer.members;
         list.retain(|member| member.state() != MemberState::Reserved);
-        gone.retain(|id| !self.is_removed(*id) && list.iter().all(|it| it.node_id != *id));
+        gone.retain(|id| !self.is_removed(*id) && list.iter().all(|member| member.node_id != *id));
         if list.is_empty() || (list == self.list && gone.is_empty()) {
             return;
         }
@@ -179,9 +179,11 @@ impl Members {
             directory::replace(&directory.dir().join(REMOVED_FILE), &(lines.join("\n") + "\n"))?;
             say(format_args!("node {id} was removed from the cluster"));
         }
-        let serving = self.list.iter().filter(|it| it.state() != MemberState::CatchingUp);
-        let endpoints: Vec<&str> =
-            serving.map(|it| &*it.client_address).filter(|it| !it.is_empty()).collect();
+        let serving = self.list.iter().filter(|member| member.state() != MemberState::CatchingUp);
+        let endpoints: Vec<&str> = serving
+            .map(|node| &*node.client_address)
+            .filter(|address| !address.is_empty())
+            .collect();
         directory.update_endpoints(&endpoints.join(","))
     }
 }

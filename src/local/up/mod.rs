@@ -123,7 +123,7 @@ impl UpOptions {
                     local(ADMIN_OFFSET, id),
                 )
             }
-            .with(self.all_adapters().map(|it| (it, local(it.info().port_offset, id)))),
+            .with(self.all_adapters().map(|kind| (kind, local(kind.info().port_offset, id)))),
             members: members.clone(),
             join: Vec::new(),
             bootstrap,
@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(specs[0].addresses.adapters().count(), 2);
         let all = UpOptions { adapters: Adapter::ALL.into(), ..options() };
         let first = all.specs("d".as_ref(), true, None)[0].addresses;
-        assert!(first.adapters().map(|it| it.1.port()).eq([7431, 7441, 7461, 7471, 7481]));
+        assert!(first.adapters().map(|pair| pair.1.port()).eq([7431, 7441, 7461, 7471, 7481]));
     }
 
     #[test]

@@ -101,7 +101,9 @@ fn table(specs: &[NodeSpec], leader: u64) -> String {
 fn adapters(specs: &[NodeSpec]) -> String {
     let line = |adapter: Adapter| {
         let all = specs.iter().flat_map(|spec| spec.addresses.adapters());
-        let own = Vec::from_iter(all.filter(|it| it.0 == adapter).map(|it| it.1.to_string()));
+        let own = Vec::from_iter(
+            all.filter(|listener| listener.0 == adapter).map(|listener| listener.1.to_string()),
+        );
         (adapter != Adapter::Etcd && !own.is_empty())
             .then(|| format!("{}: {}\n", adapter.info().name, own.join(",")))
     };

@@ -84,7 +84,7 @@ async fn run_in(
     if directory.is_founded() {
         specs = members::current(directory.dir(), &specs)?;
         let stopped: Vec<_> =
-            specs.iter().filter(|it| !runs_by_hand(it, options)).cloned().collect();
+            specs.iter().filter(|spec| !runs_by_hand(spec, options)).cloned().collect();
         directory::check_ports(&stopped)?;
     }
     let listener = page::bind(options).await?;
@@ -245,7 +245,7 @@ impl Supervisor {
         interrupts: &mut Interrupts,
     ) -> Result<(), Error> {
         let own: Vec<u64> =
-            self.nodes.iter().filter(|it| it.1.is_some()).map(|it| it.0.id).collect();
+            self.nodes.iter().filter(|node| node.1.is_some()).map(|node| node.0.id).collect();
         loop {
             let follow = async {
                 members.refresh(directory).await;
@@ -311,7 +311,8 @@ impl Supervisor {
         members: &Members,
     ) -> Result<(), String> {
         let by_hand = || format!("node {id} was started by hand, so `up` cannot kill or pause it");
-        let (spec, slot) = self.nodes.iter_mut().find(|it| it.0.id == id).ok_or_else(by_hand)?;
+        let (spec, slot) =
+            self.nodes.iter_mut().find(|node| node.0.id == id).ok_or_else(by_hand)?;
         match (action, slot.as_mut()) {
             (Action::Kill, Some(process)) => {
                 process.signal(Kill::KILL);
@@ -392,7 +393,8 @@ async fn elected(specs: &[NodeSpec], progress: &mut Progress) -> u64 {
         let answers = probe::all(specs.iter().map(|spec| spec.addresses.admin)).await;
         for readiness in answers.into_iter().flatten() {
             ready += usize::from(readiness.ready);
-            let elsewhere = readiness.ready && specs.iter().all(|it| it.id != readiness.leader_id);
+            let elsewhere =
+                readiness.ready && specs.iter().all(|spec| spec.id != readiness.leader_id);
             leader = leader.or((readiness.leads || elsewhere).then_some(readiness.leader_id));
         }
         let (of, who) = (specs.len(), if leader.is_some() { "" } else { ", no leader yet" });

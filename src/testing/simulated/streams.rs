@@ -266,7 +266,7 @@ fn a_reader_that_was_away_beyond_a_compaction_is_notified_and_gets_no_gap() {
         let refused = soon("the refusal", reading).await.expect("no gap");
         assert_eq!((refused.code(), refused.reason()), (Code::OutOfRange, Some(Reason::Compacted)));
         let next: u64 =
-            refused.fact("compact_revision").map_or(0, |it| it.parse().expect("digits"));
+            refused.fact("compact_revision").map_or(0, |text| text.parse().expect("digits"));
         assert_eq!(next, revision, "it says from where on history is kept: {refused}");
     });
 }

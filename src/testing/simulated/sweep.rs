@@ -87,7 +87,7 @@ fn run(seed: u64, count: u64) -> Vec<String> {
         // There is one holder after the other; a token is never granted twice.
         let distinct: BTreeSet<_> = tokens.iter().collect();
         assert_eq!(distinct.len(), tokens.len(), "a token was given twice");
-        let count = |outcome| outcomes.values().filter(|it| **it == outcome).count();
+        let count = |outcome| outcomes.values().filter(|seen| **seen == outcome).count();
         world.note(format!(
             "{} appended, {} unknown, {} refused, {} grants, {} events",
             count(WriteOutcome::Appended),

@@ -25,7 +25,9 @@ fn environments() -> impl Iterator<Item = (&'static str, bool)> {
 async fn each_signal_for_quorate_or_its_group_reaches_the_command_once() {
     search(environments(), async |mut trial, (inherited, has_terminal)| {
         let signals = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM];
-        let traps = signals.map(|it| format!("trap 'echo {it} >>got' {}\n", it as i32)).concat();
+        let traps = signals
+            .map(|signal| format!("trap 'echo {signal} >>got' {}\n", signal as i32))
+            .concat();
         trial.write("cmd", &format!("{traps}echo $$ >pid; {LOOP}; exit 7"));
         let quorate = trial.quorate("60s");
         trial.start(has_terminal, &format!("{inherited} {quorate} env --default-signal sh cmd"));
@@ -53,8 +55,8 @@ async fn the_command_inherits_the_signals_and_descriptors_that_it_gets_from_floc
     search(environments(), async |mut trial, (inherited, has_terminal)| {
         let show = "grep -e SigBlk -e SigIgn /proc/self/status";
         let script =
-            [("flock -o lock", "flock"), (&trial.quorate("60s"), "ours")].map(|(it, out)| {
-                format!("env {inherited} {it} {show} >{out}; {it} ls /proc/self/fd >>{out} 7<run\n")
+            [("flock -o lock", "flock"), (&trial.quorate("60s"), "ours")].map(|(command, out)| {
+                format!("env {inherited} {command} {show} >{out}; {command} ls /proc/self/fd >>{out} 7<run\n")
             });
         trial.write("script", &script.concat());
         trial.start(has_terminal, "sh script");

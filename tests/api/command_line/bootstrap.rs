@@ -10,7 +10,7 @@ const COMMAND: [&str; 2] = ["service", "xds-bootstrap"];
 fn uris(file: &str) -> Vec<String> {
     let file: Value = serde_json::from_str(file).unwrap_or_default();
     let servers = file["xds_servers"].as_array().into_iter().flatten();
-    servers.map(|it| it["server_uri"].as_str().expect("it is text").to_owned()).collect()
+    servers.map(|server| server["server_uri"].as_str().expect("it is text").to_owned()).collect()
 }
 
 #[tokio::test]

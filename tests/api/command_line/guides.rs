@@ -157,7 +157,10 @@ fn each_guide_with_commands_is_typed_or_has_a_reason() {
             let page = format!("{folder}/{}", entry.unwrap().file_name().into_string().unwrap());
             if !PAGES.contains(&&*page) {
                 let has_commands = has(&read(&page), &["```sh\n", "```console\n", "```sql\n"]);
-                assert!(!has_commands || NOT_TYPED.iter().any(|it| it.0 == page), "add {page}");
+                assert!(
+                    !has_commands || NOT_TYPED.iter().any(|exempt| exempt.0 == page),
+                    "add {page}"
+                );
             }
         }
     }
@@ -190,7 +193,7 @@ impl Reader {
         if page
             .lines()
             .find(|line| line.starts_with("$ "))
-            .is_some_and(|it| has(it, &self.missing_tools))
+            .is_some_and(|line| has(line, &self.missing_tools))
         {
             return println!("skipped: {name}");
         }

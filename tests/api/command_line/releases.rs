@@ -8,7 +8,7 @@ use crate::{ports::free_base_port, shell::Shell};
 async fn check_each(setup: &str, flags: &str) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let entries = fs::read_dir(folder).expect("it exists");
-    let fixtures = Vec::from_iter(entries.map(|it| it.expect("it is readable").path()));
+    let fixtures = Vec::from_iter(entries.map(|entry| entry.expect("it is readable").path()));
     assert!(!fixtures.is_empty());
     for fixture in fixtures {
         let base = free_base_port();

@@ -34,7 +34,7 @@ pub(super) fn encode(layout: &str, value: &Value, out: &mut Vec<u8>) {
     let fields = fields(layout);
     if fields.len() != 1 {
         assert_eq!(fields.len(), items(value).len(), "{layout}: {value}");
-        return fields.iter().zip(items(value)).for_each(|(field, it)| encode(field, it, out));
+        return fields.iter().zip(items(value)).for_each(|(field, part)| encode(field, part, out));
     }
     if let Ok(size) = layout.parse() {
         return out.put_int(number(value), size);

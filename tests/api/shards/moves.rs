@@ -95,7 +95,7 @@ async fn a_silent_owner_and_a_broken_lock_lose_their_tokens(client: &Client) {
     set.join("b", "", 1).await;
     set.set_state("a", InstanceState::Draining).await;
     let third =
-        eventually("b", async || set.shards().await.pop().filter(|it| it.owner == "b")).await;
+        eventually("b", async || set.shards().await.pop().filter(|shard| shard.owner == "b")).await;
     assert_fenced(&set, &second).await;
     set.write("k", &third).await.expect("the new owner writes");
 }

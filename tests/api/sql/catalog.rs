@@ -44,7 +44,7 @@ async fn a_replacement_updates_its_views_but_breaks_none_and_changes_no_persiste
     }
     assert_eq!(select(&client, "SELECT * FROM v").await.unwrap(), [json!({"n": 1, "m": 2})]);
     let listed = client.sql_definitions(Default::default()).await.unwrap().definitions;
-    assert!(listed.iter().map(|it| it.columns.len()).eq([2, 2, 1]));
+    assert!(listed.iter().map(|definition| definition.columns.len()).eq([2, 2, 1]));
 
     assert_eq!(refused(&client, &source("m INT")).await, Some(Reason::DefinitionInUse));
     let view = |name, from| format!("CREATE OR REPLACE VIEW {name} AS SELECT 1 AS n {from}");
@@ -84,7 +84,7 @@ async fn a_statement_set_starts_all_its_queries_or_none() {
             select(&client, "SELECT n FROM back ORDER BY n")
                 .await
                 .ok()
-                .filter(|it| it.len() >= count)
+                .filter(|rows| rows.len() >= count)
         };
         eventually("the results", has_all).await
     };

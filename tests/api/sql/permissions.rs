@@ -280,9 +280,10 @@ async fn queries_end_or_pause_at_a_revocation(tenants: &mut Tenants, admin: &Cli
     ] {
         ada.sql(sql).await.expect(sql);
     }
-    let events = |query: &QueryStatus| query.progress.as_ref().map_or(0, |it| it.events);
+    let events =
+        |query: &QueryStatus| query.progress.as_ref().map_or(0, |progress| progress.events);
     for name in ["shop/copy", "shop/trap"] {
-        query(ada, name, |it| events(it) == 1).await;
+        query(ada, name, |status| events(status) == 1).await;
     }
 
     tenants.set_read(Kind::Sql, "bank/t", false).await;
@@ -291,7 +292,7 @@ async fn queries_end_or_pause_at_a_revocation(tenants: &mut Tenants, admin: &Cli
     append(admin, "bank/t", json!({"n": 2, "text": MARKER})).await;
     assert_ends_denied(direct).await;
     for name in ["shop/copy", "shop/trap"] {
-        let paused = query(ada, name, |it| it.state() == QueryState::Paused).await;
+        let paused = query(ada, name, |status| status.state() == QueryState::Paused).await;
         assert!(events(&paused) == 1 && !format!("{paused:?}").contains(MARKER), "{paused:?}");
     }
     let shown = rows(ada, "SHOW QUERIES").await.expect("rows");
@@ -303,6 +304,6 @@ async fn queries_end_or_pause_at_a_revocation(tenants: &mut Tenants, admin: &Cli
 
     tenants.set_read(Kind::Stream, "bank/t", true).await;
     ada.sql("RESUME QUERY `shop/copy`").await.expect("allowed");
-    query(ada, "shop/copy", |it| events(it) == 2).await;
+    query(ada, "shop/copy", |status| events(status) == 2).await;
     assert_eq!(copied().await, [json!({"n": 1}), json!({"n": 2})]);
 }

@@ -40,7 +40,7 @@ impl Run {
                     run.items.extend(part.rows.iter().map(|row| format!("{row:?}")))
                 }
                 Part::Late(part) => {
-                    run.items.extend(part.events.iter().map(|it| it.position.to_string()))
+                    run.items.extend(part.events.iter().map(|event| event.position.to_string()))
                 }
                 Part::Progress(progress) => run.events = progress.events,
                 other => panic!("{other:?}"),

@@ -68,7 +68,10 @@ async fn each_event_is_stored_once_in_any_mode_and_nothing_of_a_malformed_batch(
     }
     let cli = Cli::of(&cluster);
     let events = exported(&cli, "shop/paid").await;
-    assert_eq!(Value::from_iter(events.iter().map(|it| it["id"].clone())), json!(["1", "2", "3"]));
+    assert_eq!(
+        Value::from_iter(events.iter().map(|event| event["id"].clone())),
+        json!(["1", "2", "3"])
+    );
     assert_eq!(json!([events[0]["subject"], events[0]["data"]]), json!(["a\"€", "hello"]));
 
     let overlapping = Vec::from_iter((0..6).map(|n| batch(n * 20..n * 20 + 100)));

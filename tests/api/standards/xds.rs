@@ -79,7 +79,11 @@ impl Xds {
     async fn next<M: Message + Default>(&mut self, kind: Kind) -> Vec<M> {
         let response = self.response().await.expect("the stream is open");
         assert_eq!(response.type_url, kind.type_url());
-        response.resources.into_iter().map(|it| M::decode(it.value).expect("it is valid")).collect()
+        response
+            .resources
+            .into_iter()
+            .map(|resource| M::decode(resource.value).expect("it is valid"))
+            .collect()
     }
 
     /// The next assignments, as `NAME PRIORITY/IP:PORT ...`.
@@ -89,8 +93,13 @@ impl Xds {
             words.push(assignment.cluster_name);
             for locality in assignment.endpoints {
                 let endpoints = locality.lb_endpoints.into_iter();
-                for it in endpoints.filter_map(|it| it.endpoint?.address?.socket_address) {
-                    words.push(format!("{}/{}:{}", locality.priority, it.address, it.port_value));
+                for socket in
+                    endpoints.filter_map(|endpoint| endpoint.endpoint?.address?.socket_address)
+                {
+                    words.push(format!(
+                        "{}/{}:{}",
+                        locality.priority, socket.address, socket.port_value
+                    ));
                 }
             }
         }
@@ -100,10 +109,10 @@ impl Xds {
     /// The routes of the next response, which must have one listener.
     async fn routes(&mut self) -> Vec<(pb::RouteMatch, pb::RouteAction)> {
         let listener = self.next::<pb::Listener>(Kind::Listener).await.remove(0);
-        let manager = listener.api_listener.and_then(|it| it.api_listener).expect("a manager");
+        let manager = listener.api_listener.and_then(|api| api.api_listener).expect("a manager");
         let manager = pb::HttpConnectionManager::decode(manager.value).expect("it is valid");
         let routes = manager.route_config.expect("inline routes").virtual_hosts.remove(0).routes;
-        routes.into_iter().filter_map(|it| it.r#match.zip(it.route)).collect()
+        routes.into_iter().filter_map(|route| route.r#match.zip(route.route)).collect()
     }
 
     /// The status that ends the stream, before any further response.
@@ -124,8 +133,10 @@ fn policy(name: &str, yaml: &str) -> PublishRequest {
 
 async fn shows_metric(cluster: &Cluster, line: &str) {
     let address = cluster.admin_address(1);
-    eventually(line, async || metrics(address).await.lines().any(|it| it == line).then_some(()))
-        .await;
+    eventually(line, async || {
+        metrics(address).await.lines().any(|metric| metric == line).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -144,7 +155,8 @@ async fn a_client_gets_each_change_once_and_nothing_for_an_acknowledgement_or_a_
     shows_metric(&cluster, "quorate_xds_rejections_total 30").await;
     let lines = eventually("the log", async || {
         let log = cluster.log(1);
-        let lines = log.lines().filter(|it| it.contains("the-client") && it.contains("the-reason"));
+        let lines =
+            log.lines().filter(|line| line.contains("the-client") && line.contains("the-reason"));
         Some(lines.count()).filter(|count| *count > 0)
     });
     assert!(lines.await < 30);
@@ -196,13 +208,13 @@ async fn a_policy_and_its_rollback_change_the_routes_and_remove_nothing_that_is_
     let routes = xds.routes().await;
     let [(matched, _), (_, split)] = &routes[..] else { panic!("{routes:?}") };
     assert_eq!((&*matched.path, &*matched.headers[0].name), ("/a.B/C", "x"));
-    let weights = split.weighted_clusters.iter().flat_map(|it| &it.clusters);
-    let weights = weights.map(|it| format!("{}={}", it.name, it.weight.unwrap()));
+    let weights = split.weighted_clusters.iter().flat_map(|weighted| &weighted.clusters);
+    let weights = weights.map(|cluster| format!("{}={}", cluster.name, cluster.weight.unwrap()));
     assert_eq!(Vec::from_iter(weights), ["shop/web@v1=90", "shop/web@v2=10"]);
     let retry = split.retry_policy.as_ref().unwrap();
     assert_eq!((&*retry.retry_on, retry.num_retries), ("deadline-exceeded", Some(2)));
     let changed = xds.next::<pb::Cluster>(Kind::Cluster).await;
-    let ejects = changed.iter().map(|it| it.outlier_detection.is_some());
+    let ejects = changed.iter().map(|cluster| cluster.outlier_detection.is_some());
     assert_eq!(Vec::from_iter(ejects), [false, true], "a response has all clusters");
     register(&client, "shop/web", "10.0.0.2:2", "", "v2").await;
     assert_eq!(xds.endpoints().await, "shop/web@v2 0/10.0.0.2:2 1/10.0.0.1:1");
@@ -236,7 +248,7 @@ async fn a_stream_needs_read_on_each_service_and_its_policy_for_as_long_as_it_is
     let (client, token) = (cluster.client(), Token::generate());
     let auth = client.auth();
     let of_policy = Grant::exact(Access::Read, Document, "shop/xds/web");
-    let [web, db] = ["shop/web", "shop/db"].map(|it| Grant::exact(Access::Read, Service, it));
+    let [web, db] = ["shop/web", "shop/db"].map(|name| Grant::exact(Access::Read, Service, name));
     let of_bank = Grant::exact(Access::Read, Document, "bank/xds/web");
     let grants = vec![web, db, of_policy.clone(), of_bank];
     let role = CreateRoleRequest { name: "r".into(), grants, ..Default::default() };
@@ -250,7 +262,7 @@ async fn a_stream_needs_read_on_each_service_and_its_policy_for_as_long_as_it_is
 
     for wrong in ["", Token::generate().expose()] {
         let refused = Xds::open(&cluster, wrong, &["shop/web@*"]).await.err();
-        assert_eq!(refused.map(|it| it.code()), Some(Code::Unauthenticated));
+        assert_eq!(refused.map(|status| status.code()), Some(Code::Unauthenticated));
     }
     // The administrator's stream makes the node follow the other tenant's service.
     let admin = Token::from_file(&cluster.token_file()).unwrap();

@@ -103,7 +103,8 @@ async fn probes_verify_certificates_and_send_headers_that_no_reader_sees() {
     let ca = format!("--probe-tls-ca {}", ours.ca());
     let headers = format!("--probe-header @{}", file.display());
     // As `openssl req -x509` does, these mark a server's certificate as that of a CA.
-    let as_ca = |it: &mut CertificateParams| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let as_ca =
+        |params: &mut CertificateParams| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let own = theirs.sign_with("own", as_ca);
     let old = theirs.sign_with("own-old", |params| {
         as_ca(params);
@@ -144,7 +145,10 @@ async fn probes_verify_certificates_and_send_headers_that_no_reader_sees() {
         let request = ResolveRequest { service: "web".into(), ..Default::default() };
         let found = discovery.resolve(request).await.ok()?.instances;
         let has_result = |health, detail: &str| health == Health::Passing || !detail.is_empty();
-        found.iter().all(|it| has_result(it.health(), &it.health_detail)).then_some(found)
+        found
+            .iter()
+            .all(|instance| has_result(instance.health(), &instance.health_detail))
+            .then_some(found)
     })
     .await;
     assert_eq!(found.len(), cases.len());

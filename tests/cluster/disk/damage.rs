@@ -203,8 +203,9 @@ async fn prepare(purges: bool) -> (Cluster, BTreeMap<u64, Files>, BTreeMap<u64, 
         cluster.kill(BEHIND).await;
         copy(&cluster);
         printed(&cluster, &["events", "erase", "erased", "--no-wait"]).await;
-        let waits =
-            async || erasure(&cluster, 1).await.filter(|it| it.waiting_node_ids == [BEHIND]);
+        let waits = async || {
+            erasure(&cluster, 1).await.filter(|erasure| erasure.waiting_node_ids == [BEHIND])
+        };
         eventually("the others to purge their files", waits).await;
     } else {
         for number in 0..66 {
@@ -306,7 +307,9 @@ async fn run_matrix(purges: bool) {
                 &format!("the events and the end of the erasure after {case}"),
                 async || {
                     has_events(&cluster, BEHIND).await?;
-                    erasure(&cluster, 1).await.filter(|it| it.state() == ErasureState::Done)
+                    erasure(&cluster, 1)
+                        .await
+                        .filter(|erasure| erasure.state() == ErasureState::Done)
                 },
             )
             .await;

@@ -85,7 +85,7 @@ impl Node {
         let log = fs::File::options().append(true).create(true).open(dir.with_file_name("log"));
         let mut node = Command::new(PROGRAM);
         node.args(["node", "--data-dir"]).arg(dir).args(flags).kill_on_drop(true);
-        node.args(["--listen", "--admin-listen"].map(|it| format!("{it}=127.0.0.1:0")));
+        node.args(["--listen", "--admin-listen"].map(|flag| format!("{flag}=127.0.0.1:0")));
         node.env("QUORATE_PEER_LISTEN", "127.0.0.1:0");
         node.args([&format!("--min-free-disk={RESERVE_MIB}MiB"), "--retained-log-bytes=1MiB"]);
         let process = node.stderr(log.expect("it is writable")).spawn().expect("it starts");
@@ -99,7 +99,8 @@ impl Node {
     }
 
     async fn found(dir: &Path) -> Self {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr());
+        let free =
+            std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
         let peer = free.expect("a port is free");
         let (listen, members) =
             (format!("--peer-listen={peer}"), format!("--initial-cluster=1={peer}"));

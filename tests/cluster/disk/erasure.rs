@@ -68,15 +68,18 @@ async fn an_erasure_waits_for_every_member_and_leaves_nothing_in_their_files() {
 
     printed(&cluster, &["events", "delete", NAME, "--all"]).await;
     printed(&cluster, &["events", "redact", "orders", "2"]).await;
-    for (id, text) in members.iter().flat_map(|id| [NAME, DELETED, REDACTED].map(|it| (*id, it))) {
+    for (id, text) in
+        members.iter().flat_map(|id| [NAME, DELETED, REDACTED].map(|text| (*id, text)))
+    {
         assert_ne!(files_with(cluster.data_dir(id), text), "", "node {id} lacks {text:?}");
     }
     for stream in [NAME, "orders"] {
         printed(&cluster, &["events", "erase", stream, "--no-wait"]).await;
     }
     for number in [1, 2] {
-        let waits =
-            async || erasure(&cluster, number).await.filter(|it| it.waiting_node_ids == [absent]);
+        let waits = async || {
+            erasure(&cluster, number).await.filter(|erasure| erasure.waiting_node_ids == [absent])
+        };
         let waiting = eventually("the running members to purge their files", waits).await;
         assert_eq!((waiting.state(), waiting.erases_name), (ErasureState::Purging, number == 1));
     }
@@ -91,8 +94,8 @@ async fn an_erasure_waits_for_every_member_and_leaves_nothing_in_their_files() {
     }
     let hash = erasure(&cluster, 1).await.expect("it is kept").stream_hash;
     let audit = events(&cluster, leader, "$audit").await.expect("it is read");
-    let audit = audit.iter().filter(|it| String::from_utf8_lossy(it.data()).contains(&hash));
-    let actions = Vec::from_iter(audit.map(|it| it.r#type.as_str()));
+    let audit = audit.iter().filter(|event| String::from_utf8_lossy(event.data()).contains(&hash));
+    let actions = Vec::from_iter(audit.map(|event| event.r#type.as_str()));
     assert_eq!(actions, ["DeleteStream", "EraseStream", "FinishErasure"]);
     for &id in &members {
         cluster.kill(id).await;
@@ -105,7 +108,7 @@ async fn an_erasure_waits_for_every_member_and_leaves_nothing_in_their_files() {
     }
     for &id in &members {
         let orders = eventually("a read", async || events(&cluster, id, "orders").await).await;
-        let found = Vec::from_iter(orders.iter().map(|it| (it.data(), it.redacted)));
+        let found = Vec::from_iter(orders.iter().map(|event| (event.data(), event.redacted)));
         assert_eq!(found, [(KEPT.as_bytes(), false), (&[][..], true), (KEPT.as_bytes(), false)]);
         assert_eq!(metric(&cluster, id, "erasures_running"), 0);
     }

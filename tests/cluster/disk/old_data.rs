@@ -36,7 +36,7 @@ fn is_refused(dir: &Path, version: u32) {
     let mut node = Command::new(PROGRAM);
     node.args(["node", "--id=1", "--data-dir"]).arg(dir);
     node.args(
-        ["--listen", "--peer-listen", "--admin-listen"].map(|it| format!("{it}=127.0.0.1:0")),
+        ["--listen", "--peer-listen", "--admin-listen"].map(|flag| format!("{flag}=127.0.0.1:0")),
     );
     let output = node.output().expect("it runs");
     let error = String::from_utf8_lossy(&output.stderr);

@@ -68,7 +68,9 @@ impl Saved {
 
 /// The time of the last change of each file and folder, and the hash of each file.
 fn fingerprint(path: &Path) -> BTreeMap<PathBuf, (SystemTime, Option<u64>)> {
-    let Ok(modified) = fs::metadata(path).and_then(|it| it.modified()) else { return [].into() };
+    let Ok(modified) = fs::metadata(path).and_then(|file| file.modified()) else {
+        return [].into();
+    };
     let hash = fs::read(path).ok().map(|bytes| xxh3_64(&bytes));
     let below = fs::read_dir(path).into_iter().flatten();
     let below = below.flat_map(|entry| fingerprint(&entry.expect("it is readable").path()));
@@ -226,7 +228,8 @@ fn an_incremental_snapshot_that_was_not_merged_is_part_of_the_backup() {
     let dir = member(5, 5, (1..=8).map(put));
     let [old, new] = [5, 20].map(|last| apply_puts(Arc::new(MemoryStore::new()), last));
     let chunks = DeltaWriter::new(new.snapshot(), 7).chunks_for(&*old).expect("read");
-    let framed = chunks.iter().map(|it| [&(it.len() as u32).to_le_bytes()[..], it].concat());
+    let framed =
+        chunks.iter().map(|chunk| [&(chunk.len() as u32).to_le_bytes()[..], chunk].concat());
     fs::write(dir.path().join("state/delta"), Vec::from_iter(framed).concat()).expect("written");
     fs::write(dir.path().join("state/incoming"), "a start deletes this").expect("written");
     let saved = save(dir.path(), None);
@@ -245,7 +248,8 @@ fn a_directory_that_cannot_be_written_is_enough() {
         command.args(is_root.then_some("--user")).arg(program);
         command
     };
-    if !unprivileged(PROGRAM).arg("--version").output().is_ok_and(|it| it.status.success()) {
+    if !unprivileged(PROGRAM).arg("--version").output().is_ok_and(|output| output.status.success())
+    {
         return crate::skip::because("root cannot give up its rights");
     }
     assert!(chmod("a-w").success());
@@ -339,7 +343,7 @@ async fn memory_does_not_grow_with_the_log() {
     let ended = eventually("the backup", async || {
         let status = fs::read_to_string(&status).unwrap_or_default();
         let resident = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-        let kib = resident.and_then(|it| it.trim_end_matches("kB").trim().parse().ok());
+        let kib = resident.and_then(|text| text.trim_end_matches("kB").trim().parse().ok());
         peak_kib = peak_kib.max(kib.unwrap_or(0));
         child.try_wait().expect("its state is known")
     });

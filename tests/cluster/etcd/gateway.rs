@@ -43,7 +43,10 @@ pub(super) async fn patroni_takes_and_watches_its_leader_key(cluster: &Cluster) 
     let post = async |path: &str, body: Value| Posted::to(address, path, body).await.next().await;
     eventually("the members' URLs", async || {
         let list = post("cluster/member/list", json!({})).await;
-        let urls = list["members"].as_array()?.iter().filter_map(|it| it["clientURLs"][0].as_str());
+        let urls = list["members"]
+            .as_array()?
+            .iter()
+            .filter_map(|member| member["clientURLs"][0].as_str());
         let urls = Vec::from_iter(urls);
         (urls.len() == 3 && urls.contains(&format!("http://{address}").as_str())).then_some(())
     })

@@ -69,7 +69,9 @@ pub(super) async fn nested_comparisons_see_the_state_before_the_transaction(etcd
     let outer =
         TxnRequest { success: vec![put_op(put("nested/a", "")), inner], ..Default::default() };
     let done = etcd.kv().txn(outer).await.expect("it runs").into_inner();
-    assert!(matches!(&done.responses[1].response, Some(Response::ResponseTxn(it)) if it.succeeded));
+    assert!(
+        matches!(&done.responses[1].response, Some(Response::ResponseTxn(txn)) if txn.succeeded)
+    );
     let written = etcd.get("nested/b").await.expect("it exists");
     assert_eq!((&written.value[..], written.mod_revision), (&b"absent"[..], revision(done.header)));
 }

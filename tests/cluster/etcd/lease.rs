@@ -17,7 +17,8 @@ pub(super) async fn a_follower_knows_the_time_to_live(follower: &Etcd, leader: &
         follower.leases().lease_time_to_live(request).await.expect("it is read").into_inner()
     };
     let aged =
-        eventually("the lease to age", async || Some(time().await).filter(|it| it.ttl < 600)).await;
+        eventually("the lease to age", async || Some(time().await).filter(|lease| lease.ttl < 600))
+            .await;
     assert!(aged.ttl > 0 && aged.granted_ttl == 600 && aged.keys == ["ttl"], "{aged:?}");
     let renewals = stream::iter([-7, 404].map(|id| LeaseKeepAliveRequest { id }));
     let renewed = follower.leases().lease_keep_alive(renewals).await;
@@ -62,7 +63,9 @@ pub(super) async fn the_keys_of_a_full_lease_are_read_at_once_and_end_in_one_rev
         events.extend(response.events);
     }
     let ended = kv_of(&events[0]).mod_revision;
-    assert!(events.iter().all(|it| kv_of(it).mod_revision == ended && it.prev_kv.is_some()));
+    assert!(
+        events.iter().all(|event| kv_of(event).mod_revision == ended && event.prev_kv.is_some())
+    );
     assert_eq!(shapes.iter().filter(|(id, _)| *id == 0).count(), 1, "the parts are joined");
     shapes.dedup();
     let (joined, part, last) = ((0, false), (1, true), (1, false));

@@ -15,7 +15,10 @@ const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted"
 
 /// The watch and the revision of each event, and whether it has the previous value.
 fn outline(events: &[(i64, Event)]) -> Vec<(i64, i64, bool)> {
-    events.iter().map(|(id, it)| (*id, kv_of(it).mod_revision, it.prev_kv.is_some())).collect()
+    events
+        .iter()
+        .map(|(id, event)| (*id, kv_of(event).mod_revision, event.prev_kv.is_some()))
+        .collect()
 }
 
 fn from(start_revision: i64, text: &str) -> WatchCreateRequest {

@@ -56,7 +56,7 @@ async fn status(cluster: &Cluster, id: u64) -> Option<NodeStatus> {
 
 /// Waits until a node has stopped at an entry.
 async fn stopped(cluster: &Cluster, id: u64) -> NodeStatus {
-    let has_stopped = |it: &NodeStatus| it.problem.starts_with("cannot apply entry");
+    let has_stopped = |node: &NodeStatus| node.problem.starts_with("cannot apply entry");
     eventually("the node to stop", async || status(cluster, id).await.filter(has_stopped)).await
 }
 
@@ -77,7 +77,8 @@ impl Bench {
         let kv = cluster.client().kv();
         let revision = async || Some(kv.range(Range::prefix("none")).await.ok()?.revision);
         let from = eventually("a revision", &revision).await;
-        eventually("writes", async || revision().await.filter(|it| *it > from + 100)).await;
+        eventually("writes", async || revision().await.filter(|revision| *revision > from + 100))
+            .await;
     }
 
     async fn finds_all_writes(self, cluster: &Cluster) {
@@ -105,7 +106,10 @@ async fn stop_all(cluster: &Cluster, user: &str) -> u64 {
         let is_logged = |log: &String| log.contains(&format!("index={index} work={work}"));
         let log = eventually("the log", async || Some(cluster.log(id)).filter(is_logged)).await;
         // Each slow request is logged with the beginning of its key.
-        assert!(log.lines().all(|it| !it.contains(KEY) || it.contains("slow request")), "{log}");
+        assert!(
+            log.lines().all(|line| !line.contains(KEY) || line.contains("slow request")),
+            "{log}"
+        );
         let (code, reason) = page(cluster.admin_address(id), "/readyz").expect("it is up");
         assert!(
             code == 503 && reason.contains(&format!("entry {index}: the command Put panicked"))
@@ -116,8 +120,9 @@ async fn stop_all(cluster: &Cluster, user: &str) -> u64 {
         let refusals = async || {
             let (write, read) = tokio::join!(kv.set("after", "1"), kv.get("before"));
             let both = [write.expect_err("it is refused"), read.expect_err("it may be stale")];
-            Some(both)
-                .filter(|both| both.iter().all(|it| it.reason() != Some(Reason::DeadlineExceeded)))
+            Some(both).filter(|both| {
+                both.iter().all(|error| error.reason() != Some(Reason::DeadlineExceeded))
+            })
         };
         for refused in eventually("both refusals", refusals).await {
             assert_eq!(
@@ -163,7 +168,7 @@ async fn all_nodes_stop_at_one_entry_and_a_corrected_program_continues_there() {
     assert!(has_metric(&cluster, 1, "the command Put of user anonymous", index));
     let client = cluster.client().with_timeout(Duration::from_secs(1));
     let watch = client.kv().watch(WatchRequest { key: KEY.into(), ..Default::default() }).await;
-    assert_eq!(watch.err().and_then(|it| it.reason()), Some(Reason::NoQuorum));
+    assert_eq!(watch.err().and_then(|error| error.reason()), Some(Reason::NoQuorum));
 
     // A node that meets the entry again stays up too, whether it was drained or killed.
     cluster.stop(1).await;
@@ -274,7 +279,7 @@ async fn a_node_that_has_stopped_continues_after_a_snapshot_that_covers_the_entr
     let index = stopped(&cluster, 1).await.applied_index + 1;
     // It stores the commit index with the next entry, and so meets the panic again at its start.
     client.kv().set("next", "1").await.expect("written");
-    let is_stored = |it: &NodeStatus| it.commit_index > index;
+    let is_stored = |node: &NodeStatus| node.commit_index > index;
     eventually("the next entry", async || status(&cluster, 1).await.filter(is_stored)).await;
     cluster.kill(1).await;
     let last = status(&cluster, 2).await.expect("it is up").last_index;
@@ -313,7 +318,8 @@ async fn a_learner_that_cannot_apply_the_log_gets_no_vote_until_it_is_corrected(
         assert_eq!(state().await, Some(MemberState::CatchingUp));
     }
     cluster.restart_as(id, PROGRAM, &[]).await;
-    eventually("the vote", async || state().await.filter(|it| *it == MemberState::Voter)).await;
+    eventually("the vote", async || state().await.filter(|state| *state == MemberState::Voter))
+        .await;
     bench.finds_all_writes(&cluster).await;
 }
 
@@ -336,7 +342,9 @@ async fn the_level_does_not_rise_while_a_member_cannot_apply() {
         assert_eq!(status(&cluster, 2).await.map(level), Some(1));
     }
     cluster.restart_as(1, PROGRAM, &raised).await;
-    eventually("the raise", async || status(&cluster, 2).await.map(level).filter(|it| *it == 2))
-        .await;
+    eventually("the raise", async || {
+        status(&cluster, 2).await.map(level).filter(|level| *level == 2)
+    })
+    .await;
     bench.finds_all_writes(&cluster).await;
 }

@@ -125,7 +125,8 @@ async fn a_pod_of_the_manifest_passes_its_probes_and_serves_tls_under_its_names(
     for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
         let get = &set["template"]["spec"]["containers"][0][probe]["httpGet"];
         assert_eq!(get["port"], "admin");
-        let passes = async || page(local(bound.admin), text(&get["path"])).filter(|it| it.0 == 200);
+        let passes =
+            async || page(local(bound.admin), text(&get["path"])).filter(|answer| answer.0 == 200);
         eventually(probe, passes).await;
     }
 
@@ -170,7 +171,10 @@ async fn a_node_without_a_quorum_notifies_systemd_of_its_start_liveness_and_stop
     let node = Command::new(PROGRAM)
         .args(["node", "--id=1", "--bootstrap", "--log-level=error"])
         .arg("--initial-cluster=1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3")
-        .args(["--listen", "--peer-listen", "--admin-listen"].map(|it| format!("{it}=127.0.0.1:0")))
+        .args(
+            ["--listen", "--peer-listen", "--admin-listen"]
+                .map(|flag| format!("{flag}=127.0.0.1:0")),
+        )
         .env("QUORATE_DATA_DIR", &data)
         .env("NOTIFY_SOCKET", path)
         .env("WATCHDOG_USEC", "1000000")
@@ -186,7 +190,7 @@ async fn a_node_without_a_quorum_notifies_systemd_of_its_start_liveness_and_stop
         assert_eq!(next().await, message);
     }
     let admin = Addresses::read(&data).unwrap().admin;
-    eventually("startup", async || page(admin, "/startupz").filter(|it| it.0 == 200)).await;
+    eventually("startup", async || page(admin, "/startupz").filter(|answer| answer.0 == 200)).await;
     assert_eq!(page(admin, "/readyz").unwrap().0, 503);
     let (code, body) = page(admin, "/livez").unwrap();
     assert!(code == 200 && body.contains("event_loop") && !body.contains("leader"), "{body}");

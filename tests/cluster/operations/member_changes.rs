@@ -37,14 +37,15 @@ fn unnamed(dir: &Path, flags: &[&str]) -> Command {
     let mut node = Command::new(PROGRAM);
     node.args(["node", "--data-dir"]).arg(dir).args(flags).kill_on_drop(true);
     node.args(
-        ["--listen", "--peer-listen", "--admin-listen"].map(|it| format!("{it}=127.0.0.1:0")),
+        ["--listen", "--peer-listen", "--admin-listen"].map(|flag| format!("{flag}=127.0.0.1:0")),
     );
     node.stderr(fs::File::create(dir.join("log")).expect("it can be written"));
     node
 }
 
 async fn ready(dir: &Path) {
-    let ready = async || page(Addresses::read(dir).ok()?.admin, "/readyz").filter(|it| it.0 == 200);
+    let ready =
+        async || page(Addresses::read(dir).ok()?.admin, "/readyz").filter(|answer| answer.0 == 200);
     eventually("the node to be ready", ready).await;
 }
 

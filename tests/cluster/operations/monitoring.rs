@@ -36,8 +36,8 @@ const SLOW_DISK: &str = "QuorateSlowDisk";
 #[test]
 fn each_alert_has_a_runbook_entry_and_a_case_in_which_it_fires() {
     let rules =
-        Vec::from_iter(ALERTS.split("- alert: ").skip(1).filter_map(|it| it.split_once('\n')));
-    let entries = RUNBOOK.split("\n### ").skip(1).filter_map(|it| it.split_once('\n'));
+        Vec::from_iter(ALERTS.split("- alert: ").skip(1).filter_map(|rule| rule.split_once('\n')));
+    let entries = RUNBOOK.split("\n### ").skip(1).filter_map(|entry| entry.split_once('\n'));
     let entries = Vec::from_iter(entries);
     assert!(!rules.is_empty());
     assert_eq!(
@@ -192,7 +192,7 @@ async fn run_the_runbook(cluster: &Cluster, dir: &Path) {
 async fn succeed(command: &mut Command) {
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
     let output = timeout(4 * LIMIT, output).await.expect("it ends").expect("it starts");
-    let [out, err] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    let [out, err] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert!(output.status.success(), "{out}{err}");
 }
 
@@ -257,7 +257,7 @@ impl Prometheus {
         let address = eventually("Prometheus to log its address", async || {
             let log = fs::read_to_string(dir.join("log")).ok()?;
             let (line, _) = log.split_once("\"Listening on\"")?.1.split_once('\n')?;
-            line.split_whitespace().find_map(|it| it.strip_prefix("address="))?.parse().ok()
+            line.split_whitespace().find_map(|word| word.strip_prefix("address="))?.parse().ok()
         })
         .await;
         let prometheus = Self { address, _process: process };

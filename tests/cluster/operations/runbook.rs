@@ -131,7 +131,8 @@ async fn one_settings_file_serves_the_first_start_restarts_replacements_and_a_re
         let blocks = DEPLOY.split(&format!("```{kind}\n")).skip(1).collect::<Vec<_>>();
         Vec::from_iter(blocks.into_iter().filter_map(|block| block.split("```").next()))
     };
-    let block = |kind, part: &str| *blocks(kind).iter().find(|it| it.contains(part)).expect(part);
+    let block =
+        |kind, part: &str| *blocks(kind).iter().find(|block| block.contains(part)).expect(part);
     let base = free_base_port();
     let mut script = block("sh", "openssl req").replace("10.0.0.$n", "127.0.0.1");
     script += &format!("cat > client.toml << END\n{}END\n", block("toml", "[client]"));

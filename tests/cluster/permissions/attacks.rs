@@ -167,7 +167,9 @@ fn choices(class: &str, field: &FieldDescriptor, old: &Value, victim: &Guesses) 
         "position" if field.kind() == Kind::Int64 => [-1, 0, 1].map(Value::I64).map(plain).into(),
         "position" => vec![plain(Value::U64(0)), plain(Value::U64(1))],
         "switch" => match field.kind() {
-            Kind::Enum(of) => of.values().map(|it| plain(Value::EnumNumber(it.number()))).collect(),
+            Kind::Enum(of) => {
+                of.values().map(|variant| plain(Value::EnumNumber(variant.number()))).collect()
+            }
             _ => vec![plain(Value::Bool(false)), plain(Value::Bool(true))],
         },
         _ => panic!("{} has the unknown class {class}", name_of(field)),

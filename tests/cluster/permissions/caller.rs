@@ -35,7 +35,9 @@ pub(super) static RPCS: LazyLock<BTreeMap<String, MethodDescriptor>> = LazyLock:
         pool.decode_file_descriptor_set(set).expect("they are generated");
     }
     let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
-    methods.map(|it| (format!("{}/{}", area(it.full_name()), it.name()), it)).collect()
+    methods
+        .map(|method| (format!("{}/{}", area(method.full_name()), method.name()), method))
+        .collect()
 });
 
 /// The `kv` of `quorate.kv.v1.PutRequest`, or `etcd`.
@@ -129,7 +131,7 @@ impl Call {
                     answer.wire += &format!("{}{details}{:?}", status.message(), status.metadata());
                     let info = status.get_details_error_info();
                     let metadata: BTreeMap<_, _> =
-                        info.iter().flat_map(|it| &it.metadata).collect();
+                        info.iter().flat_map(|info| &info.metadata).collect();
                     answer.error = format!("{} {metadata:?}", status.message());
                     if let Some(sentence) = status.metadata().get("quorate-message") {
                         answer.error += sentence.to_str().expect("it is printable");
@@ -242,7 +244,7 @@ impl Caller {
                 || last["caught_up"] == true
                 || is_endless && last["progress"]["caught_up"] == true
         };
-        call.until(|it| it.messages.last().is_some_and(has_caught_up)).await;
+        call.until(|answer| answer.messages.last().is_some_and(has_caught_up)).await;
         call.answer.conclude()
     }
 

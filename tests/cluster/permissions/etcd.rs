@@ -65,7 +65,7 @@ pub(super) async fn a_watch_of_etcd_ends_at_a_revocation(tenants: &Tenants) {
     let (caller, id) = add_token(&tenants.admin, "shop/boss", 3_600).await;
     let mut watch =
         caller.open("etcd/Watch", parse("etcd/Watch", "create_request<key:'shop/own'>"));
-    let created = watch.until(|it| !it.messages.is_empty()).await;
+    let created = watch.until(|answer| !answer.messages.is_empty()).await;
     assert!(created.reason.is_empty() && created.messages[0]["canceled"].is_null(), "{created:?}");
     tenants.admin.ok("auth/RevokeToken", &format!("user:'shop/boss' token_id:{id}")).await;
     tenants.shop.ok("etcd/Put", "key:'shop/own' value:'afterwards'").await;

@@ -167,10 +167,10 @@ impl Findings {
         let Attack { field, request, twin, is_forbidden, .. } = attack;
         self.attacked.insert(field);
         // Errors show lease ids in hexadecimal.
-        let outline = |it: &Answer| {
+        let outline = |answer: &Answer| {
             let error =
-                it.error.replace("vague", "vault").replace(|c: char| c.is_ascii_hexdigit(), "");
-            format!("{} {error}", it.reason)
+                answer.error.replace("vague", "vault").replace(|c: char| c.is_ascii_hexdigit(), "");
+            format!("{} {error}", answer.reason)
         };
         for shop in shop.in_each_protocol(rpc) {
             let answer = self.send(&shop, rpc, &request).await;
@@ -281,7 +281,8 @@ async fn no_attack_on_any_field_reads_or_changes_what_another_tenant_has() {
         // The victim's own request has all its names, ids and tokens at once.
         let replay = victim.identified(line);
         let switched = attacks(&replay, &guesses).into_iter();
-        let switched = switched.filter(|it| CLASSES[&it.field] == "switch").map(|it| it.request);
+        let switched =
+            switched.filter(|case| CLASSES[&case.field] == "switch").map(|case| case.request);
         for request in switched.chain([replay]) {
             for shop in shop.in_each_protocol(line.rpc) {
                 let answer = findings.send(&shop, line.rpc, &request).await;
@@ -319,7 +320,9 @@ async fn every_rpc_needs_a_credential(own: &Pass, script: &[Line]) {
         for caller in callers {
             let (answer, token) = (caller.send(rpc, own.request(line)).await, &caller.token);
             match rpc {
-                "auth/Status" => assert!(answer.messages.iter().all(|it| it["user"].is_null())),
+                "auth/Status" => {
+                    assert!(answer.messages.iter().all(|message| message["user"].is_null()))
+                }
                 "auth/Init" | "etcd/Authenticate" => assert_ne!(answer.reason, "OK"),
                 _ if is_public(rpc) => assert_eq!(answer.reason, "OK", "{rpc} {token:?}"),
                 // This is etcd's error for a call without a credential.

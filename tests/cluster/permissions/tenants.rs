@@ -36,7 +36,8 @@ impl Tenants {
 
     /// Creates a user and a role of this name, with grants such as `read key shop/*`.
     pub(super) async fn user(&self, name: &str, grants: &[&str]) -> Caller {
-        let grants: String = grants.iter().map(|it| format!(" grants<{}>", grant(it))).collect();
+        let grants: String =
+            grants.iter().map(|text| format!(" grants<{}>", grant(text))).collect();
         self.admin.ok("auth/CreateRole", &format!("name:'{name}'{grants}")).await;
         user_with(&self.admin, name, name).await
     }

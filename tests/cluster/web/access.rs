@@ -128,7 +128,8 @@ async fn without_a_lab_the_page_reads_and_changes_nothing() {
     let reads: Vec<_> = reads.split(' ').collect();
     let pool = prost_reflect::DescriptorPool::decode(quorate_proto::DESCRIPTORS).unwrap();
     for service in pool.services() {
-        for method in service.methods().filter(|it| !reads.iter().any(|r| it.name().starts_with(r)))
+        for method in
+            service.methods().filter(|method| !reads.iter().any(|r| method.name().starts_with(r)))
         {
             let route = format!("POST /api/rpc/{}/{}", service.full_name(), method.name());
             page.call(&route, json!({}), 404).await;
@@ -182,6 +183,7 @@ async fn bodies_streams_and_connections_are_bounded() {
     };
     assert_eq!(answer().await, None, "a connection too many is closed");
     drop((streams, idle));
-    eventually("free slots", async || answer().await.filter(|it| it.ends_with(b"200"))).await;
+    eventually("free slots", async || answer().await.filter(|answer| answer.ends_with(b"200")))
+        .await;
     up.end(Signal::INT).await;
 }

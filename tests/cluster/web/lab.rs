@@ -28,7 +28,10 @@ async fn inject(page: Page, kind: &str, node: u64, for_ms: u64) -> Value {
 
 async fn is_ready(page: Page, node: u16) {
     let admin = ([127, 0, 0, 1], page.0 + 20 + node).into();
-    eventually("readiness", async || crate::page(admin, "/readyz").filter(|it| it.0 == 200)).await;
+    eventually("readiness", async || {
+        crate::page(admin, "/readyz").filter(|answer| answer.0 == 200)
+    })
+    .await;
 }
 
 /// A plan without faults and clients.
@@ -122,7 +125,8 @@ async fn simulations_are_bounded_and_kill_9_leaves_neither_them_nor_a_paused_nod
         requests.push(page.send("POST /api/sim/run", OWN, &endless).await);
     }
     let jobs = async |count: usize| {
-        eventually("jobs", async || Some(children(up.pid)).filter(|it| it.len() == count + 1)).await
+        eventually("jobs", async || Some(children(up.pid)).filter(|pids| pids.len() == count + 1))
+            .await
     };
     jobs(4).await;
     page.call("POST /api/sim/plan", json!({"seed": 1}), 429).await;
@@ -143,7 +147,9 @@ async fn the_simulator_draws_runs_and_shrinks_plans_that_keep_their_bug() {
     page.call("POST /api/experiments/../../Cargo.toml", json!({"variant": "bug"}), 404).await;
 
     let all = page.call("GET /api/experiments", Value::Null, 200).await;
-    assert!(all.as_array().unwrap().iter().any(|it| it["name"] == "isolated-leader"));
+    assert!(
+        all.as_array().unwrap().iter().any(|experiment| experiment["name"] == "isolated-leader")
+    );
     for (variant, held) in [("bug", false), ("fixed", true)] {
         let route = "POST /api/experiments/isolated-leader";
         assert_eq!(page.call(route, json!({"variant": variant}), 200).await["held"], held);

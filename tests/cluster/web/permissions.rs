@@ -20,7 +20,8 @@ const RANGE: &str = "POST /api/rpc/quorate.kv.v1.KvService/Range";
 const WORKLOAD: &str = "qlab-";
 
 async fn ask(page: Page, token: Option<&Token>, route: &str, body: &Value) -> Response {
-    let header = token.map(|it| format!("\r\nQuorate-Token: {}", it.expose())).unwrap_or_default();
+    let header =
+        token.map(|token| format!("\r\nQuorate-Token: {}", token.expose())).unwrap_or_default();
     let body = if body.is_null() { String::new() } else { body.to_string() };
     page.ask(route, &format!("{OWN}{header}"), &body).await
 }

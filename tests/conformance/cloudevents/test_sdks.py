@@ -42,7 +42,7 @@ def batch(texts):
 
 def content(event):
     attributes = event.get_attributes().items()
-    return {name: it for name, it in attributes if not name.startswith("quorate")}, event.get_data()
+    return {name: value for name, value in attributes if not name.startswith("quorate")}, event.get_data()
 
 
 def javascript(*arguments, text):
@@ -73,15 +73,15 @@ class Sdks(unittest.TestCase):
 
     def test_python_sends_in_each_mode_and_repeats_in_the_others(self):
         binary, structured, batched = events("a"), events("b"), events("c")
-        self.assertEqual([self.post(to_binary_event(it)) for it in binary], [1] * 4)
-        self.assertEqual([self.post(to_structured_event(it)) for it in structured], [1] * 4)
+        self.assertEqual([self.post(to_binary_event(event)) for event in binary], [1] * 4)
+        self.assertEqual([self.post(to_structured_event(event)) for event in structured], [1] * 4)
         sent = binary + structured + batched
         self.assertEqual(self.post(batch(texts(sent + batched))), 4)
         self.nodes.node(1).kill()
         self.nodes.leader()
         for mode in to_binary_event, to_structured_event:
-            self.assertEqual([self.post(mode(it)) for it in sent], [0] * 12)
-        self.assertEqual(self.exported(), [content(it) for it in sent])
+            self.assertEqual([self.post(mode(event)) for event in sent], [0] * 12)
+        self.assertEqual(self.exported(), [content(event) for event in sent])
 
     def test_javascript_sends_in_both_of_its_modes(self):
         # This SDK does not encode headers, and cannot send the bytes that it has read from data_base64.
@@ -89,7 +89,7 @@ class Sdks(unittest.TestCase):
         for appended in "1", "0":
             answers = javascript("send", self.url(), text="\n".join(texts(sent)))
             self.assertEqual(answers, [appended] * 4)
-        self.assertEqual(self.exported(), [content(it) for it in sent])
+        self.assertEqual(self.exported(), [content(event) for event in sent])
 
     def test_a_malformed_batch_stores_nothing(self):
         good = texts(events("a"))
@@ -105,7 +105,7 @@ class Sdks(unittest.TestCase):
         native = {"type": "T", "data": [1], "tags": ["t"], "metadata": {"Odd-Name": "x", "by": "me"}}
         self.nodes.run("events", "append", "orders", text=json.dumps(native))
         *imported, (attributes, data) = self.exported()
-        self.assertEqual(imported, [content(it) for it in sent])
+        self.assertEqual(imported, [content(event) for event in sent])
         self.assertEqual((attributes["source"], attributes["by"], data), ("/quorate/streams/orders", "me", [1]))
 
 

@@ -88,7 +88,7 @@ class Flink:
         # The time zone shows whether a script depends on that of the machine.
         command = ["java", "-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
         command += ["-Duser.timezone=Asia/Kathmandu", "-Dfile.encoding=UTF-8"]
-        command += [f"--add-opens=java.base/java.{it}=ALL-UNNAMED" for it in ("lang", "util")]
+        command += [f"--add-opens=java.base/java.{package}=ALL-UNNAMED" for package in ("lang", "util")]
         command += ["-cp", os.environ["WORK"] + "/jars/*", f"org.apache.flink.{MAIN[role]}"]
         command += [] if role == "gateway" else ["--configDir", self.folder]
         environment = os.environ | {"FLINK_CONF_DIR": str(self.folder)}

@@ -34,7 +34,9 @@ macro_rules! check {
                 call(&saga, Action),
                 call(&saga, Compensate),
             );
-            let runs = |pair: [Decision; 2]| pair.iter().filter(|it| **it == Decision::Run).count();
+            let runs = |pair: [Decision; 2]| {
+                pair.iter().filter(|decision| **decision == Decision::Run).count()
+            };
             assert!(runs([a, c]) <= 1 && runs([a, c]) == runs([b, d]), "{:?}", [a, b, c, d]);
             assert_eq!(call(&saga, Action).await, Decision::Refuse);
         }

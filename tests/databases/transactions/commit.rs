@@ -274,6 +274,9 @@ async fn postgresql_without_prepared_transactions_is_refused_with_the_setting() 
     let database = Database::postgres("off", pool);
     assert_refused(database.init(&client, false).await, SETTING);
     let findings = database.check(&client).await.unwrap();
-    assert!(findings.iter().any(|it| it.is_error && it.message.contains(SETTING)), "{findings:?}");
+    assert!(
+        findings.iter().any(|finding| finding.is_error && finding.message.contains(SETTING)),
+        "{findings:?}"
+    );
     assert_refused(Resolver::new(&client, database).round().await, SETTING);
 }

@@ -10,7 +10,9 @@ use tokio::{
     time::timeout,
 };
 
-use crate::rig::{Db, FOREIGN_ID, WAIT_TIMEOUT, client, decide, endpoint, events, eventually, program};
+use crate::rig::{
+    Db, FOREIGN_ID, WAIT_TIMEOUT, client, decide, endpoint, events, eventually, program,
+};
 
 /// Nothing listens on this port.
 const DOWN: &str = "postgres://user:hunter2@127.0.0.1:1/down";
@@ -70,7 +72,7 @@ async fn ends(child: Child, code: i32, part: &str) -> String {
     let output = timeout(WAIT_TIMEOUT, child.wait_with_output()).await;
     let output = output.expect("it ends").expect("it is read");
     let [data, errors] =
-        [output.stdout, output.stderr].map(|it| String::from_utf8(it).expect("text"));
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
     let all = format!("{data}{errors}");
     assert_eq!(output.status.code(), Some(code), "{all}");
     assert!(all.contains(part) && !all.contains("hunter2"), "expected {part:?}: {all}");

@@ -67,7 +67,7 @@ def convert(value: Any, kind: Any, path: str = "") -> Any:
             is_fixed = origin is tuple and arguments and arguments[-1] is not ...
             kinds = arguments if is_fixed else [arguments[0] if arguments else Any] * len(value)
             if len(kinds) == len(value):
-                return _COLLECTIONS[origin](convert(it, kinds[n], _at(path, n)) for n, it in enumerate(value))
+                return _COLLECTIONS[origin](convert(element, kinds[n], _at(path, n)) for n, element in enumerate(value))
     elif type(value) is kind:
         return value
     elif kind is float and type(value) is int:
@@ -125,6 +125,6 @@ def _merged(default: Any, value: Any, hint: Any, path: str) -> Any:
         return convert(value, hint, path)
     current: Any = default
     value, hints = _by_field(value, current, path), typing.get_type_hints(type(current))
-    named = [it.name for it in dataclasses.fields(current) if it.init and value.get(it.name) is not None]
-    changes = {it: _merged(getattr(current, it), value[it], hints[it], _at(path, it)) for it in named}
+    named = [field.name for field in dataclasses.fields(current) if field.init and value.get(field.name) is not None]
+    changes = {name: _merged(getattr(current, name), value[name], hints[name], _at(path, name)) for name in named}
     return dataclasses.replace(current, **changes)

@@ -161,7 +161,7 @@ class Nodes:
         return min(ready, key=lambda node: (to_leader and node.address != self.leader, node.failed_at))
 
     def unreachable(self) -> Unavailable:
-        causes = "; ".join(f"{it.address}: {it.error}" for it in self.all.values() if not it.is_ready)
+        causes = "; ".join(f"{node.address}: {node.error}" for node in self.all.values() if not node.is_ready)
         return Unavailable(f"no node responds ({causes})", code=Code.UNAVAILABLE)
 
     def avoid(self, node: Node) -> None:

@@ -42,9 +42,9 @@ class Document:
         return parse(self.content, self.format)
 
 
-def _document(it: pb.config.Document) -> Document:
-    format: Any = pb.config.Format.Name(it.format).removeprefix("FORMAT_").lower()
-    return Document(it.name, it.version, format, it.content)
+def _document(document: pb.config.Document) -> Document:
+    format: Any = pb.config.Format.Name(document.format).removeprefix("FORMAT_").lower()
+    return Document(document.name, document.version, format, document.content)
 
 
 async def _versions(core: Core, name: str) -> AsyncGenerator[list[Document | None]]:
@@ -56,7 +56,7 @@ async def _versions(core: Core, name: str) -> AsyncGenerator[list[Document | Non
         async for response, is_first in responses:
             if is_first:
                 current, is_complete = None, False
-            changes = [None if it.deleted else _document(it.document) for it in response.events]
+            changes = [None if event.deleted else _document(event.document) for event in response.events]
             current = changes[-1] if changes else current
             # Until the node has caught up, it may report older versions than the reader has.
             if not is_complete:

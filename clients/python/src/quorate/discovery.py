@@ -60,9 +60,17 @@ class Instance:
     metadata: Mapping[str, str]
 
 
-def _instance(it: pb.discovery.Instance) -> Instance:
-    health: Any = pb.discovery.Health.Name(it.health).removeprefix("HEALTH_").lower()
-    return Instance(it.instance_id, it.address, health, it.zone, it.weight, it.version, dict(it.metadata))
+def _instance(instance: pb.discovery.Instance) -> Instance:
+    health: Any = pb.discovery.Health.Name(instance.health).removeprefix("HEALTH_").lower()
+    return Instance(
+        instance.instance_id,
+        instance.address,
+        health,
+        instance.zone,
+        instance.weight,
+        instance.version,
+        dict(instance.metadata),
+    )
 
 
 def _health(name: Health) -> "pb.discovery.Health.ValueType":
@@ -202,10 +210,10 @@ class Services(Handle[F]):
                     if is_first:
                         known, is_complete = {}, False
                     for event in response.events:
-                        it = event.instance
-                        known.pop(it.instance_id, None)
-                        if event.kind == event.KIND_REGISTERED and (not wanted or it.health in wanted):
-                            known[it.instance_id] = _instance(it)
+                        instance = event.instance
+                        known.pop(instance.instance_id, None)
+                        if event.kind == event.KIND_REGISTERED and (not wanted or instance.health in wanted):
+                            known[instance.instance_id] = _instance(instance)
                     is_complete |= response.caught_up
                     if is_complete and known != last:
                         last = dict(known)

@@ -101,8 +101,8 @@ def _texts(texts: Sequence[str]) -> Sequence[str]:
 
 def _filters(filters: Iterable[Filter]) -> list[pb.event.EventFilter]:
     return [
-        pb.event.EventFilter(stream_prefix=it.stream_prefix, types=_texts(it.types), tags=_texts(it.tags))
-        for it in filters
+        pb.event.EventFilter(stream_prefix=filter.stream_prefix, types=_texts(filter.types), tags=_texts(filter.tags))
+        for filter in filters
     ]
 
 
@@ -157,7 +157,10 @@ def _encoded(event: Event | RecordedEvent, stream: str) -> pb.event.Event:
         key=None if event.key is None else encode(event.key),
         tags=_texts(event.tags),
         metadata=event.metadata,
-        headers=[pb.event.Header(name=name, value=None if it is None else encode(it)) for name, it in event.headers],
+        headers=[
+            pb.event.Header(name=name, value=None if content is None else encode(content))
+            for name, content in event.headers
+        ],
         content_type=content_type,
         event_time=timestamp(event.event_time),
         stream=own,
@@ -172,7 +175,7 @@ def _append(
     after: int = 0,
     lock: Fenced | None = None,
 ) -> pb.event.AppendRequest:
-    encoded = [_encoded(it, stream) for item in events for it in (item if isinstance(item, Sequence) else [item])]
+    encoded = [_encoded(event, stream) for item in events for event in (item if isinstance(item, Sequence) else [item])]
     request = pb.event.AppendRequest(
         stream=stream or (encoded[0].stream if encoded else ""),
         events=encoded,
@@ -198,7 +201,7 @@ def _recorded(event: pb.event.RecordedEvent) -> RecordedEvent:
         key=event.key if event.HasField("key") else None,
         tags=list(event.tags),
         metadata=dict(event.metadata),
-        headers=[(it.name, it.value if it.HasField("value") else None) for it in event.headers],
+        headers=[(header.name, header.value if header.HasField("value") else None) for header in event.headers],
         content_type=event.content_type,
         record_time=_time(event.record_time),
         event_time=_time(event.event_time) if event.HasField("event_time") else None,
@@ -369,7 +372,9 @@ class Events(Handle[F]):
                     last = response.events[-1]
                     passed = max(passed, last.version if request.stream else last.position)
                 if request.stream and (response.events or response.caught_up):
-                    request.last_position = max([response.position, *(it.position for it in response.events[-1:])])
+                    request.last_position = max(
+                        [response.position, *(event.position for event in response.events[-1:])]
+                    )
                 elif passed >= getattr(request, "from"):
                     request.last_position = 0  # A filter has passed over events whose positions are not known.
                 # A reader at the end of a stream has a position in it, even without events.
@@ -390,9 +395,9 @@ class Events(Handle[F]):
         with suppress(Trimmed, StreamNotFound):
             async with aclosing(self._core.stream(request, pb.event.ReadResponse, ends=True)) as responses:
                 async for response, _ in responses:
-                    for it in response.events:
-                        if (it.version if stream else it.position) == number:
-                            is_same = (it.id, it.record_time) == (seen.id, seen.record_time)
+                    for event in response.events:
+                        if (event.version if stream else event.position) == number:
+                            is_same = (event.id, event.record_time) == (seen.id, seen.record_time)
         if not is_same:
             message = "the cluster was restored during the read, and has lost events that it delivered; read again"
             raise WrongIdentity(message, code=Code.FAILED_PRECONDITION, reason="WRONG_IDENTITY")

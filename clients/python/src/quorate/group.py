@@ -55,9 +55,11 @@ class Skip(Exception):
     """Raised by a handler: the event is not processed, and not delivered again."""
 
 
-def _delivery(it: pb.group.Delivery) -> Delivery:
-    park_time = _time(it.park_time) if it.HasField("park_time") else None
-    return Delivery(**vars(_recorded(it.event)), attempt=it.attempt, reason=it.reason, park_time=park_time)
+def _delivery(delivery: pb.group.Delivery) -> Delivery:
+    park_time = _time(delivery.park_time) if delivery.HasField("park_time") else None
+    return Delivery(
+        **vars(_recorded(delivery.event)), attempt=delivery.attempt, reason=delivery.reason, park_time=park_time
+    )
 
 
 def _settlement(delivery: pb.group.Delivery, error: BaseException | None) -> pb.group.Settlement:
@@ -217,7 +219,7 @@ class Consumer(Handle[F]):
             else:
                 self._has_fetched, outage_began = True, None
                 self._waiting.extend(fetched.deliveries)
-        self._open = {it.event.position: it.delivery_id for it in self._waiting}
+        self._open = {delivery.event.position: delivery.delivery_id for delivery in self._waiting}
         self._extending = self._core.runner.background(self._extend())
 
     async def _extend(self) -> None:
@@ -225,7 +227,7 @@ class Consumer(Handle[F]):
         pause = _PAUSE_SECONDS
         while self._open and not self._core.runner.is_closed:
             await asyncio.sleep(pause)
-            extensions = [pb.group.Extension(position=at, delivery_id=it) for at, it in self._open.items()]
+            extensions = [pb.group.Extension(position=at, delivery_id=id) for at, id in self._open.items()]
             request = pb.group.ExtendRequest(group=self._request.group, extensions=extensions)
             sent, pause = now(), _PAUSE_SECONDS
             try:
@@ -265,15 +267,15 @@ class Consumer(Handle[F]):
         self._core.runner.cleanups.discard(self._finish)
         if self._fetching:
             self._fetching.cancel()
-        unhandled = {it.event.position: it.delivery_id for it in self._waiting}
+        unhandled = {delivery.event.position: delivery.delivery_id for delivery in self._waiting}
         # When the client is closed, a handler may still be at work on the event that it has taken.
         if not self._core.runner.is_closed:
             unhandled |= self._open
         for settled in self._settlements.copy():
             unhandled.pop(settled.position, None)
         self._settlements.extend(
-            pb.group.Settlement(position=at, delivery_id=it, action=pb.group.ACTION_RETRY, reason="its consumer ended")
-            for at, it in unhandled.items()
+            pb.group.Settlement(position=at, delivery_id=id, action=pb.group.ACTION_RETRY, reason="its consumer ended")
+            for at, id in unhandled.items()
         )
         self._waiting.clear()
         with contextlib.suppress(QuorateError):

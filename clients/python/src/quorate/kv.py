@@ -53,8 +53,8 @@ class TxnResult:
         return self.succeeded
 
 
-def _entry(it: pb.kv.KeyValue) -> Entry:
-    return Entry(it.key, it.value, it.mod_revision, it.create_revision, it.version)
+def _entry(kv: pb.kv.KeyValue) -> Entry:
+    return Entry(kv.key, kv.value, kv.mod_revision, kv.create_revision, kv.version)
 
 
 def _range(key: Data, prefix: bool) -> dict[str, Any]:
@@ -253,7 +253,7 @@ class Kv(Handle[F]):
         """
         request = pb.kv.TxnRequest(compare=when, success=then, failure=otherwise, request_id=as_uuid(request_id))
         done = await self._core.call(request, pb.kv.TxnResponse)
-        return TxnResult(done.succeeded, done.revision, [_entry(it) for op in done.responses for it in op.range.kvs])
+        return TxnResult(done.succeeded, done.revision, [_entry(kv) for op in done.responses for kv in op.range.kvs])
 
     @operation
     async def watch(

@@ -164,7 +164,7 @@ class Sagas(Handle[F]):
         if stored:
             known = [stored["definition"]]
         else:
-            known = [it.json() for it in await self._events(id) if it.type == "SagaStarted"]
+            known = [event.json() for event in await self._events(id) if event.type == "SagaStarted"]
         if not known or _meaning(known[-1]) != _meaning(json.loads(definition)):
             raise AlreadyExists(
                 f"saga {id!r} was started with other steps; choose another id", code=Code.ALREADY_EXISTS

@@ -63,7 +63,7 @@ def _converter(text: str) -> tuple[_Convert, str]:
     convert: _Convert
     if match[0] == "ARRAY<":
         item, rest = _converter(rest)
-        convert, rest = lambda items: [item(it) for it in items], rest[1:]
+        convert, rest = lambda items: [item(element) for element in items], rest[1:]
     elif match[0] == "MAP<":
         # JSON has only strings as keys; any other key is its JSON text.
         is_text = rest.startswith(("STRING", "BYTES", "DATE", "TIME"))
@@ -74,13 +74,13 @@ def _converter(text: str) -> tuple[_Convert, str]:
         def read(name: str) -> Any:
             return name if is_nested else key(name if is_text else json.loads(name, parse_float=str))
 
-        convert, rest = lambda entries: {read(name): item(it) for name, it in entries.items()}, rest[1:]
+        convert, rest = lambda entries: {read(name): item(cell) for name, cell in entries.items()}, rest[1:]
     elif match[0] == "ROW<":
         fields: dict[str, _Convert] = {}
         # Names are not quoted, so one ends where a type begins.
         while not rest.startswith(">") and (name := re.match(rf"(?:, )?(.+?) (?={_TYPE})", rest, re.S)):
             fields[name[1]], rest = _converter(rest[name.end() :])
-        convert, rest = lambda row: {name: fields[name](it) for name, it in row.items()}, rest[1:]
+        convert, rest = lambda row: {name: fields[name](cell) for name, cell in row.items()}, rest[1:]
     else:
         convert = _SCALARS.get(match[1], lambda value: value)
     return lambda value: None if value is None else convert(value), rest
@@ -154,11 +154,11 @@ class _Query:
         async with aclosing(parts):
             async for part, _ in parts:
                 if part.HasField("header"):
-                    self.columns = {it.name: it.type for it in part.header.columns}
+                    self.columns = {column.name: column.type for column in part.header.columns}
                     converters = {name: _converter(kind)[0] for name, kind in self.columns.items()}
                     self._request.inferred[:] = part.header.inferred
                 self._take(part)
-                yield [_row(it, converters) for it in part.rows.rows]
+                yield [_row(row, converters) for row in part.rows.rows]
 
     def _take(self, part: pb.sql.ExecuteResponse) -> None:
         if part.HasField("progress"):

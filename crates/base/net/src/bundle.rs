@@ -62,7 +62,7 @@ impl OwnCertificate {
 
     /// The certificate and its intermediates. Clients use their own copy of a root.
     fn dated(&self) -> impl Iterator<Item = &Fields> {
-        self.path[..1].iter().chain(self.path[1..].iter().filter(|it| !it.is_self_issued()))
+        self.path[..1].iter().chain(self.path[1..].iter().filter(|cert| !cert.is_self_issued()))
     }
 
     pub(crate) fn expiry(&self) -> OffsetDateTime {
@@ -137,7 +137,7 @@ impl OwnCertificate {
             return Some(format!("it has none of the names in use, {}", before.names.join(", ")));
         }
         let top = self.path.last().expect("a path has one at least");
-        let is_dropped = |it: &Fields| it.subject == top.issuer;
+        let is_dropped = |cert: &Fields| cert.subject == top.issuer;
         (!top.is_self_issued() && old.dated().skip(1).any(is_dropped))
             .then(|| "the file lacks the intermediate certificate".to_owned())
     }
@@ -167,7 +167,7 @@ impl TrustedCas {
     /// Why none of the certificates is a valid CA at this time.
     pub(crate) fn problem(&self, now: OffsetDateTime) -> Option<String> {
         let mut problem = "contains no certificate of a CA".to_owned();
-        for ca in self.fields.iter().filter(|it| it.is_ca || it.is_self_issued()) {
+        for ca in self.fields.iter().filter(|cert| cert.is_ca || cert.is_self_issued()) {
             problem = format!("contains no valid CA: one {}", date_problem(ca, now)?);
         }
         Some(problem)
@@ -184,7 +184,7 @@ impl TrustedCas {
 impl PartialEq for TrustedCas {
     fn eq(&self, other: &Self) -> bool {
         // A renewed CA differs only in its dates.
-        let dates = |it: &Fields| (it.not_before, it.not_after);
+        let dates = |cert: &Fields| (cert.not_before, cert.not_after);
         self.roots.roots == other.roots.roots
             && self.fields.iter().map(dates).eq(other.fields.iter().map(dates))
     }

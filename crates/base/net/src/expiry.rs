@@ -73,7 +73,7 @@ mod tests {
         };
         let hours = [-505, -504, -503, -498, -1, 0, 1, 2, 7];
         assert_eq!(
-            hours.into_iter().filter(|it| warns(*it)).collect::<Vec<_>>(),
+            hours.into_iter().filter(|hour| warns(*hour)).collect::<Vec<_>>(),
             [-504, -498, -1, 1, 7]
         );
     }

@@ -107,7 +107,10 @@ mod tests {
     #[test]
     fn answers_are_written_together_once_no_more_follow() {
         let (mut gather, mut sent) = (Gather::default(), Vec::new());
-        assert_eq!([&b"a"[..], b"b", b""].map(|it| answer(&mut gather, &mut sent, it)), [0, 0, 2]);
+        assert_eq!(
+            [&b"a"[..], b"b", b""].map(|bytes| answer(&mut gather, &mut sent, bytes)),
+            [0, 0, 2]
+        );
         answer(&mut gather, &mut sent, b"c");
         answer(&mut gather, &mut sent, &[b'd'; BYTES_MAX]);
         assert!(

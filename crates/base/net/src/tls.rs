@@ -180,7 +180,7 @@ impl Tls {
                 tracing::warn!(listener, %cert, flaw = %problem, "clients may reject the certificate");
             }
         }
-        if let Some(Err(error)) = configs.trusted.as_ref().map(|it| purpose.check_cas(it, now)) {
+        if let Some(Err(error)) = configs.trusted.as_ref().map(|cas| purpose.check_cas(cas, now)) {
             tracing::warn!(listener, %error, "callers may be rejected");
         }
         Ok(Arc::new(Self {

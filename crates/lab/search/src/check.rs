@@ -77,16 +77,17 @@ impl Checker {
         }
         self.index += 1;
         if step.sends_snapshot {
-            self.follower = self.require("snapshot-continues", |this| this.leader.copy())?;
+            self.follower = self.require("snapshot-continues", |checker| checker.leader.copy())?;
         }
-        let (entry, applied) = self.require("entry-applies", |this| this.leader.follow(step))?;
+        let (entry, applied) =
+            self.require("entry-applies", |checker| checker.leader.follow(step))?;
         if step.restores {
-            self.require("snapshot-continues", |this| this.follower.follow(step))?;
+            self.require("snapshot-continues", |checker| checker.follower.follow(step))?;
         } else {
             self.backlog.push(entry);
         }
-        self.require("tables-as-declared", |this| check_entry(&this.leader.state()))?;
-        self.require("erased-name-is-gone", |this| this.follow_erasure(step, &applied))?;
+        self.require("tables-as-declared", |checker| check_entry(&checker.leader.state()))?;
+        self.require("erased-name-is-gone", |checker| checker.follow_erasure(step, &applied))?;
         Ok(applied)
     }
 
@@ -99,12 +100,12 @@ impl Checker {
         if step.command.windows(name.len()).any(|part| part == name) {
             match step.result(applied) {
                 Some(outcome::Result::Refusal(_)) => {}
-                Some(outcome::Result::EraseStream(EraseStreamResponse { erasure: Some(it) })) => {
-                    if it.erasure_id > self.last_erasure {
-                        self.last_erasure = it.erasure_id;
+                Some(outcome::Result::EraseStream(EraseStreamResponse { erasure: Some(new) })) => {
+                    if new.erasure_id > self.last_erasure {
+                        self.last_erasure = new.erasure_id;
                         // Level 1 misses some rows, and cannot change.
-                        let is_complete = it.erases_name && applied.feature_level >= 2;
-                        self.erasure = is_complete.then_some(it.erasure_id);
+                        let is_complete = new.erases_name && applied.feature_level >= 2;
+                        self.erasure = is_complete.then_some(new.erasure_id);
                     }
                 }
                 _ => self.erasure = None,
@@ -130,9 +131,9 @@ impl Checker {
     /// Checks the invariants that read the whole state.
     pub(crate) fn finish(&mut self) -> Result<(), Failure> {
         self.require("snapshot-continues", Self::catch_up)?;
-        self.require("counters-equal-rows", |this| Ok(this.leader.view().recount()?))?;
-        self.require("tables-as-declared", |this| {
-            this.tables.check_restore(&this.leader.restored()?)
+        self.require("counters-equal-rows", |checker| Ok(checker.leader.view().recount()?))?;
+        self.require("tables-as-declared", |checker| {
+            checker.tables.check_restore(&checker.leader.restored()?)
         })
     }
 

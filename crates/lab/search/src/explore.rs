@@ -120,7 +120,7 @@ pub fn explore(seed: u64, Options { level, has_old_bug }: Options) -> Exploratio
             .for_each(|weight| *weight = 10 * (*weight).min(2));
     }
     let weighted =
-        operations().zip(weights).flat_map(|(it, weight)| core::iter::repeat_n(it, weight));
+        operations().zip(weights).flat_map(|(op, weight)| core::iter::repeat_n(op, weight));
     let weighted = weighted.collect();
     let mut explorer = Explorer {
         checker: Checker::new(&log),
@@ -315,8 +315,9 @@ impl Explorer {
 
     /// Moves the membership to the roster, as a leader does.
     fn change_membership(&mut self, mut step: Step) -> Result<(), Failure> {
-        let roster =
-            self.checker.require("state-is-readable", |it| Ok(it.leader.view().roster()?))?;
+        let roster = self
+            .checker
+            .require("state-is-readable", |checker| Ok(checker.leader.view().roster()?))?;
         for member in roster.members() {
             match member.state() {
                 MemberState::Leaving | MemberState::Reserved => {}
@@ -346,13 +347,16 @@ impl Explorer {
         let level = self.checker.leader.machine.feature_level().max(1);
         loop {
             let operation = pick(&mut self.rng, &self.weighted);
-            let message = self.generator.generate(&operation.message, |it| operation.is_valid(it));
+            let message =
+                self.generator.generate(&operation.message, |encoded| operation.is_valid(encoded));
             let Some((op, needed)) = operation.decode(&message) else { continue };
             let new_level = match &op {
-                Op::FoundCluster(it) => it.state_format,
-                Op::RaiseStateFormat(it) => it.state_format,
+                Op::FoundCluster(request) => request.state_format,
+                Op::RaiseStateFormat(request) => request.state_format,
                 // An owner writes only its query's streams, and only those are exceptions to an erasure.
-                Op::CommitQuery(it) if it.events.iter().any(|it| it.stream == PERSONAL_STREAM) => {
+                Op::CommitQuery(request)
+                    if request.events.iter().any(|event| event.stream == PERSONAL_STREAM) =>
+                {
                     continue;
                 }
                 _ => 0,
@@ -370,7 +374,7 @@ impl Explorer {
         if self.actors.is_empty() || chance(&mut self.rng, if is_own { 98 } else { 20 }) {
             return None;
         }
-        let tenant = TENANTS.iter().position(|it| self.generator.focus().starts_with(it));
+        let tenant = TENANTS.iter().position(|tenant| self.generator.focus().starts_with(tenant));
         Some(match tenant {
             _ if chance(&mut self.rng, 8) => pick(&mut self.rng, &self.actors),
             Some(tenant) if chance(&mut self.rng, 70) => self.actors[1 + tenant],
@@ -398,12 +402,14 @@ impl Explorer {
         if !is_accepted {
             return Ok(());
         }
-        if let (Op::AssignQueries(it), Some(outcome::Result::OpenSession(offer))) = (&op, result) {
-            self.offers.insert(it.node_id, offer.session_id);
+        if let (Op::AssignQueries(request), Some(outcome::Result::OpenSession(offer))) =
+            (&op, result)
+        {
+            self.offers.insert(request.node_id, offer.session_id);
         }
-        if let Op::Acquire(it) = &op {
+        if let Op::Acquire(request) = &op {
             let [node_id, boot, sequence] = [origin.node_id, origin.boot, sequence].map(Into::into);
-            let name = it.name.as_str().into();
+            let name = request.name.as_str().into();
             let call =
                 [("name", name), ("node_id", node_id), ("boot", boot), ("sequence", sequence)];
             self.generator.note(call);

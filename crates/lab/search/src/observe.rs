@@ -73,8 +73,8 @@ pub(crate) fn observe(view: &View, generator: &mut Generator, rng: &mut Rng) -> 
         }
         4 => {
             let sessions = view.sessions()?;
-            if let Some(it) = sessions.get(rng.below(sessions.len() as u64 + 1) as usize) {
-                let (id, epoch) = (it.session.value().into(), it.epoch.into());
+            if let Some(session) = sessions.get(rng.below(sessions.len() as u64 + 1) as usize) {
+                let (id, epoch) = (session.session.value().into(), session.epoch.into());
                 let term = head.term.value().into();
                 generator.note([("session_id", id), ("epoch", epoch), ("term", term)]);
             }

@@ -51,7 +51,7 @@ impl Feature {
 
 /// The commands up to a feature level.
 pub fn commands(level: u32) -> impl Iterator<Item = &'static str> {
-    OPERATIONS.iter().filter(move |it| it.level <= level).map(|operation| &*operation.name)
+    OPERATIONS.iter().filter(move |op| op.level <= level).map(|operation| &*operation.name)
 }
 
 impl Recording {
@@ -76,7 +76,9 @@ impl Recording {
             };
             let Some(best) = (0..candidates.len()).max_by_key(gain) else { return recording };
             let (size, log, features) = candidates.swap_remove(best);
-            candidates.iter_mut().for_each(|(_, _, new)| new.retain(|it| !features.contains(it)));
+            candidates
+                .iter_mut()
+                .for_each(|(_, _, new)| new.retain(|feature| !features.contains(feature)));
             bytes += size;
             recording.logs.push(log);
         }
@@ -165,8 +167,9 @@ fn stamp(log: &mut Log) -> Result<BTreeSet<Feature>, Error> {
         let has_effect = match op {
             None | Some(Op::AdvanceTime(_)) => {
                 for &kind in &fired {
-                    features
-                        .extend(tables().map(|(table, it)| Feature::TimerChange(kind, table, it)));
+                    features.extend(
+                        tables().map(|(table, change)| Feature::TimerChange(kind, table, change)),
+                    );
                 }
                 !fired.is_empty()
             }

@@ -46,7 +46,7 @@ impl State {
         }
         let mut start = Bound::Included(Bytes::copy_from_slice(start));
         let mut end =
-            end.map_or(Bound::Unbounded, |it| Bound::Excluded(Bytes::copy_from_slice(it)));
+            end.map_or(Bound::Unbounded, |key| Bound::Excluded(Bytes::copy_from_slice(key)));
         Box::new(core::iter::from_fn(move || {
             let mut rows = self.rows.range::<Bytes, _>((start.as_ref(), end.as_ref()));
             let (key, value) = if backwards { rows.next_back() } else { rows.next() }?;
@@ -82,7 +82,7 @@ impl Store for HashedStore {
             if old != new {
                 let seed = xxh3_64(&key);
                 let of = |value: &Option<Bytes>| {
-                    value.as_ref().map_or(0, |it| xxh3_64_with_seed(it, seed))
+                    value.as_ref().map_or(0, |bytes| xxh3_64_with_seed(bytes, seed))
                 };
                 *hash = hash.wrapping_add(of(&new)).wrapping_sub(of(&old));
                 changed.push((key, new));

@@ -113,7 +113,7 @@ impl Access {
             method == Method::GET && path == "/" && header("sec-fetch-dest") == Some("document");
         // Requests for images and scripts have no Origin.
         let is_foreign = !matches!(header("sec-fetch-site"), None | Some("same-origin" | "none"));
-        if header("origin").is_some_and(|it| it != origin) || (is_foreign && !is_link) {
+        if header("origin").is_some_and(|sent| sent != origin) || (is_foreign && !is_link) {
             let why = "requests from other sites are refused";
             return Err(Failure::new(StatusCode::FORBIDDEN, why));
         }
@@ -122,8 +122,8 @@ impl Access {
             return Err(Failure::new(StatusCode::UNAUTHORIZED, "the login is missing or wrong"));
         }
         // Another site can send this type only after a preflight request, which is refused.
-        let media_type = header("content-type").and_then(|it| it.split(';').next());
-        let is_json = media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case(JSON));
+        let media_type = header("content-type").and_then(|header| header.split(';').next());
+        let is_json = media_type.is_some_and(|media| media.trim().eq_ignore_ascii_case(JSON));
         if method == Method::POST && !is_json {
             let why = format!("a POST needs the header Content-Type: {JSON}");
             return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));

@@ -46,7 +46,8 @@ impl<S: Sync> FromRequestParts<S> for Viewer {
     type Rejection = Failure;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Failure> {
-        let text = parts.headers.get(TOKEN_HEADER).map(|it| it.to_str().unwrap_or_default());
+        let text =
+            parts.headers.get(TOKEN_HEADER).map(|header| header.to_str().unwrap_or_default());
         text.map(str::parse::<Token>).transpose().map(Self).map_err(Failure::needs_token)
     }
 }
@@ -59,7 +60,8 @@ impl Viewer {
     /// The client with this viewer's rights. Nodes ignore the certificate of a call that has the
     /// header, even without a token.
     pub(crate) fn client(&self, server: &Client) -> Client {
-        let text = self.0.as_ref().map_or("Bearer".into(), |it| format!("Bearer {}", it.expose()));
+        let text =
+            self.0.as_ref().map_or("Bearer".into(), |token| format!("Bearer {}", token.expose()));
         let mut value = MetadataValue::try_from(text).expect("a token is ASCII");
         value.set_sensitive(true);
         let mut metadata = MetadataMap::new();
@@ -102,7 +104,9 @@ impl Checks {
         if wanted == Use::Picture {
             // Without an answer the picture shows only that, and the nodes authorize each sample.
             let answer = self.ask(viewer, wanted, SHORT_LIMIT).await;
-            return Ok(answer.filter(|it| it.as_ref().is_err_and(is_denial)).unwrap_or(Ok(()))?);
+            return Ok(answer
+                .filter(|result| result.as_ref().is_err_and(is_denial))
+                .unwrap_or(Ok(()))?);
         }
         let hash = viewer.hash();
         let is_own = |known: &[u8; 32]| *known == hash || *known == Viewer::default().hash();

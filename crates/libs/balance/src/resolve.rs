@@ -121,7 +121,9 @@ async fn send_changes<R: Resolver>(
                 // Only a change shows the balancer that the error is over.
                 if std::mem::take(&mut has_failed) && changes.is_empty() {
                     let same = known.iter().next();
-                    changes.extend(same.map(|(id, it)| Change::Insert(Arc::clone(id), it.clone())));
+                    changes.extend(
+                        same.map(|(id, endpoint)| Change::Insert(Arc::clone(id), endpoint.clone())),
+                    );
                 }
                 // Reports an empty first list too, because callers may be waiting for it.
                 if known.is_empty() && changes.is_empty() {

@@ -223,7 +223,8 @@ impl Balancer {
         let mut published = self.shared.published.subscribe();
         loop {
             let snapshot = self.snapshot();
-            if let Some(place) = snapshot.ready.iter().position(|it| it.endpoint().id() == id) {
+            if let Some(place) = snapshot.ready.iter().position(|ready| ready.endpoint().id() == id)
+            {
                 return Ok(self.shared.picked(&snapshot, place));
             }
             let is_over = snapshot.state == Connectivity::Shutdown;

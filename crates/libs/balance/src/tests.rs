@@ -262,7 +262,8 @@ async fn an_answer_that_ends_before_its_status_is_a_failure_that_may_have_been_c
     let balance = round_robin(&fleet);
     let cut = fleet.call(&balance).await.expect_err("it has no status");
     assert_eq!(cut.code(), Code::Unavailable);
-    let mut causes = core::iter::successors(std::error::Error::source(&cut), |it| it.source());
+    let mut causes =
+        core::iter::successors(std::error::Error::source(&cut), |cause| cause.source());
     assert!(!causes.any(|cause| cause.is::<crate::NotSent>()), "it was sent");
     assert_eq!(balance.view().endpoints[0].failures, 1);
 }

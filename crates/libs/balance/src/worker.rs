@@ -412,7 +412,8 @@ where
     fn candidates(&self, one: bool) -> (Vec<usize>, bool) {
         let serves = self.serving();
         let with = |health| -> Vec<usize> {
-            let is = |it: &Member| it.is_ready() && serves(it) && it.health == health;
+            let is =
+                |member: &Member| member.is_ready() && serves(member) && member.health == health;
             (0..self.members.len()).filter(|at| is(&self.members[*at])).collect()
         };
         let serving = with(Health::Serving);
@@ -427,7 +428,8 @@ where
         if (chosen.len() as f64) < threshold * serving.len() as f64 {
             return (serving, true);
         }
-        let is_pending = |it: &Member| serves(it) && !it.is_ready() && !it.has_failed;
+        let is_pending =
+            |member: &Member| serves(member) && !member.is_ready() && !member.has_failed;
         if serving.is_empty() && threshold > 0.0 && !self.members.iter().any(is_pending) {
             let sick = with(Health::NotServing);
             let panics = !sick.is_empty();

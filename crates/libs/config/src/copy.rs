@@ -74,7 +74,9 @@ impl LocalCopy {
                     *documents = layers.iter().filter_map(saved).collect();
                 } else {
                     let deleted: Vec<_> = layers.iter().filter_map(missing).collect();
-                    documents.retain(|name, it| it.version == 0 || !deleted.contains(&&**name));
+                    documents.retain(|name, document| {
+                        document.version == 0 || !deleted.contains(&&**name)
+                    });
                 }
             });
         })

@@ -60,7 +60,7 @@ impl File {
     fn read(&self) -> Content {
         // A pipe has its content only once.
         if matches!(self.last, Ok(Some(_)))
-            && fs::metadata(&self.path).is_ok_and(|it| !it.is_file() && !it.is_dir())
+            && fs::metadata(&self.path).is_ok_and(|file| !file.is_file() && !file.is_dir())
         {
             return self.last.clone();
         }

@@ -114,7 +114,8 @@ struct State<T> {
 
 impl<T> State<T> {
     fn accepted(good: Snapshot<T>, layers: &[Layer]) -> Self {
-        let uses_local_copy = layers.iter().any(|it| matches!(it.source, Source::LocalCopy { .. }));
+        let uses_local_copy =
+            layers.iter().any(|layer| matches!(layer.source, Source::LocalCopy { .. }));
         Self { good: Arc::new(good), error: None, stopped: None, uses_local_copy }
     }
 

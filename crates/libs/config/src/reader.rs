@@ -53,7 +53,9 @@ impl<'a> Node<'a> {
         let Some((key, rest)) = path.split_first() else { return *self = new };
         *self = mem::replace(self, Self::Invalid).expand();
         let child = match self {
-            Self::Table(entries) => entries.iter_mut().find(|it| it.0 == key).map(|it| &mut it.1),
+            Self::Table(entries) => {
+                entries.iter_mut().find(|entry| entry.0 == key).map(|entry| &mut entry.1)
+            }
             Self::List(items) => key.parse().ok().and_then(|index: usize| items.get_mut(index)),
             _ => None,
         };
@@ -65,9 +67,9 @@ impl<'a> Node<'a> {
     fn expand(self) -> Self {
         match self {
             Self::Value(Value::Array(items)) => Self::List(items.iter().map(Self::Value).collect()),
-            Self::Value(Value::Object(table)) => {
-                Self::Table(table.iter().map(|(key, it)| (key.as_str(), Self::Value(it))).collect())
-            }
+            Self::Value(Value::Object(table)) => Self::Table(
+                table.iter().map(|(key, value)| (key.as_str(), Self::Value(value))).collect(),
+            ),
             other => other,
         }
     }
@@ -98,7 +100,8 @@ pub(crate) struct Trace {
 impl Trace {
     /// The errors about [`Node::Invalid`]. There is one if the type has a field in its place.
     pub(crate) fn refusals(&self) -> Vec<&str> {
-        let is_refusal = |it: &&str| it.contains(": byte array, ") || it.contains("\u{fffd}probe");
+        let is_refusal =
+            |line: &&str| line.contains(": byte array, ") || line.contains("\u{fffd}probe");
         self.errors.iter().map(String::as_str).filter(is_refusal).collect()
     }
 

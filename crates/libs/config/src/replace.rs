@@ -29,7 +29,8 @@ pub fn replace_file(path: &Path, content: &[u8], permissions: Permissions<'_>) -
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error),
     };
-    let folder = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let folder =
+        path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // A pattern such as `conf.d/*` does not match this name.
     let fresh = folder.join(format!(".quorate-{:016x}.tmp", RandomState::new().hash_one(path)));
     let like = match permissions {

@@ -21,7 +21,8 @@ pub(crate) fn resolve<T: DeserializeOwned>(
     layers: Vec<Layer>,
     rules: &[Rule<T>],
 ) -> Result<Snapshot<T>, Error> {
-    if let Some((layer, fault)) = layers.iter().find_map(|it| Some((it, it.value.as_ref().err()?)))
+    if let Some((layer, fault)) =
+        layers.iter().find_map(|layer| Some((layer, layer.value.as_ref().err()?)))
     {
         return Err(Error { layer: Some(layer.source.clone()), fault: fault.clone() });
     }
@@ -129,7 +130,9 @@ impl Draft {
     /// Reads one refused value in its other way, if there is one.
     fn reinterpret(&mut self, failure: Option<&Failure>, trace: &Trace) -> bool {
         let needs_text = |(_, variable, keys): &(usize, &Variable, Vec<String>)| {
-            let reason = failure.filter(|it| it.keys == *keys).map(|it| it.fault.reason.as_str());
+            let reason = failure
+                .filter(|failure| failure.keys == *keys)
+                .map(|failure| failure.fault.reason.as_str());
             let is_mismatch = |reason: &str| reason.starts_with(&mismatch("type", &variable.value));
             variable.value != variable.text
                 && (reason.is_some_and(is_mismatch)
@@ -184,7 +187,8 @@ impl Draft {
 
     fn attribute(&self, Failure { keys, fault }: Failure, trace: &Trace) -> Error {
         let is_general = keys.is_empty() || fault.reason.starts_with("missing field");
-        let refused = self.refused_variable(trace).filter(|it| it.fault.reason == fault.reason);
+        let refused =
+            self.refused_variable(trace).filter(|refused| refused.fault.reason == fault.reason);
         refused.unwrap_or_else(|| {
             self.error(last_with(&self.layers, &keys).filter(|_| !is_general), fault)
         })
@@ -230,9 +234,9 @@ fn non_finite_strings<'a>(
 ) {
     let children: Vec<_> = match value {
         Value::Array(items) => {
-            items.iter().enumerate().map(|(n, it)| (n.to_string(), it)).collect()
+            items.iter().enumerate().map(|(n, child)| (n.to_string(), child)).collect()
         }
-        Value::Object(table) => table.iter().map(|(key, it)| (key.clone(), it)).collect(),
+        Value::Object(table) => table.iter().map(|(key, child)| (key.clone(), child)).collect(),
         _ => return found.extend(non_finite(value).map(|_| (path.clone(), value))),
     };
     for (key, child) in children {

@@ -48,7 +48,7 @@ pub fn parse(name: &str, text: &str) -> Result<File, Fault> {
              never read it"
         )),
     };
-    let parts = parts.map_err(Fault::new)?.into_iter().map(|it| Part::new(it, &mut budget));
+    let parts = parts.map_err(Fault::new)?.into_iter().map(|list| Part::new(list, &mut budget));
     let parts = parts.collect::<Result<_, _>>()?;
     Ok(File { parts, bytes: budget.used() })
 }

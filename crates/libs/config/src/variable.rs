@@ -101,7 +101,7 @@ impl Search<'_> {
     }
 
     fn among(&self, names: &[&str], path: &[Step], segment: &str, control: &Trace) -> Option<Step> {
-        let exact = spellings(segment).into_iter().find(|it| names.contains(&it.as_str()));
+        let exact = spellings(segment).into_iter().find(|name| names.contains(&name.as_str()));
         let similar = || names.iter().find(|name| letters(name) == letters(segment));
         let key = exact.or_else(|| similar().map(|name| (*name).to_owned()))?;
         if control.is_enum {
@@ -125,8 +125,8 @@ impl Search<'_> {
         let variants = is_variant.then(|| self.probe(path, vec![(NO_FIELD, Node::Invalid)], true));
         let mentioned = &variants.as_ref().unwrap_or(control).mentioned;
         let mut candidates = spellings(segment);
-        for name in known.iter().chain(mentioned).filter(|it| letters(it) == letters(segment)) {
-            if !candidates.iter().any(|it| it == name) {
+        for name in known.iter().chain(mentioned).filter(|name| letters(name) == letters(segment)) {
+            if !candidates.iter().any(|candidate| candidate == name) {
                 candidates.push((*name).to_owned());
             }
         }
@@ -155,7 +155,7 @@ impl Search<'_> {
                 known
                     .iter()
                     .copied()
-                    .find(|it| words(it) == words(segment) || it.to_lowercase() == lower)
+                    .find(|key| words(key) == words(segment) || key.to_lowercase() == lower)
             });
         let step = Step { key: existing.unwrap_or(&lower).to_owned(), is_variant: false };
         (!control.refusals().is_empty() && !segment.is_empty()).then_some(step)
@@ -243,7 +243,7 @@ fn spellings(name: &str) -> Vec<String> {
     let joined = ["_", "-", "", "."].map(|separator| words.join(separator));
     let first = if name.contains(char::is_lowercase) { name.into() } else { name.to_lowercase() };
     let styles = [first, camel.collect(), words.iter().map(capitalize).collect(), name.into()];
-    let upper = joined.clone().map(|it| it.to_uppercase());
+    let upper = joined.clone().map(|name| name.to_uppercase());
     let mut all = Vec::new();
     for spelling in styles.into_iter().chain(joined).chain(upper) {
         if !all.contains(&spelling) {

@@ -87,7 +87,8 @@ impl Removal {
             return Ok(first.version <= self.version || first.position - 1 > floor);
         }
         let stream = store.describe(&self.stream).await?;
-        Ok(stream.is_none_or(|it| it.version < self.version || it.last_position > floor))
+        Ok(stream
+            .is_none_or(|stream| stream.version < self.version || stream.last_position > floor))
     }
 }
 
@@ -137,7 +138,7 @@ async fn deleted(
     after: u64,
     floor: u64,
 ) -> Result<Vec<Removal>, StoreError> {
-    let last = store.removals(prefix).await?.map_or(u64::MAX, |it| it.last_deletion_position);
+    let last = store.removals(prefix).await?.map_or(u64::MAX, |known| known.last_deletion_position);
     if last <= after {
         return Ok(Vec::new());
     }
@@ -192,10 +193,15 @@ impl Checks {
     ) -> Result<Option<Gap>, StoreError> {
         let (_, prefixes, tolerance) = &key;
         let removals = try_join_all(prefixes.iter().map(|prefix| store.removals(prefix))).await?;
-        let stamps: Option<Vec<u64>> = removals.into_iter().map(|it| Some(it?.stamp)).collect();
+        let stamps: Option<Vec<u64>> =
+            removals.into_iter().map(|removal| Some(removal?.stamp)).collect();
         let Some(stamps) = stamps else { return find(store, prefixes, *tolerance, records).await };
-        let known =
-            || self.results().get(&key).filter(|it| it.stamps == stamps).map(|it| it.gap.clone());
+        let known = || {
+            self.results()
+                .get(&key)
+                .filter(|cached| cached.stamps == stamps)
+                .map(|cached| cached.gap.clone())
+        };
         if known() == Some(None) {
             return Ok(None);
         }

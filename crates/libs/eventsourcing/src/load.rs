@@ -200,7 +200,7 @@ impl Source<'_> {
                 Ok(None) => break,
                 Err(StoreError::Trimmed(_)) => {
                     let stream = self.store.describe(self.stream).await?;
-                    return gap(stream.map_or(next, |it| next.max(it.first_version - 1)));
+                    return gap(stream.map_or(next, |stream| next.max(stream.first_version - 1)));
                 }
                 Err(error) => return Err(error.into()),
             };

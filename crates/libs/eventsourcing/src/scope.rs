@@ -130,7 +130,10 @@ impl Scope {
         let becomes_selected = |event: &RecordedEvent| match A::upcast(event) {
             Ok(current) => current.iter().flatten().any(|current| {
                 let as_type = |(r#type, _)| RecordedEvent { r#type, ..event.clone() };
-                crate::codec::encode(current).map(as_type).ok().is_none_or(|it| is_selected(&it))
+                crate::codec::encode(current)
+                    .map(as_type)
+                    .ok()
+                    .is_none_or(|kind| is_selected(&kind))
             }),
             Err(_) => true,
         };

@@ -328,7 +328,7 @@ async fn old_events_become_none_one_or_several() {
     let error = repository.load::<Account>("a").await.expect_err("this type is unknown");
     let message = error.to_string();
     assert!(
-        matches!(&error, Error::UnknownType(it) if it.version == 5 && it.kind == "Closed"),
+        matches!(&error, Error::UnknownType(unknown) if unknown.version == 5 && unknown.kind == "Closed"),
         "{message}"
     );
 }

@@ -223,10 +223,12 @@ impl Runner {
             match self.client.groups().create(group).await {
                 Ok(response) => {
                     let actual = response.group.and_then(|group| group.ack_timeout);
-                    return Ok(actual.and_then(|it| it.try_into().ok()).unwrap_or(PAUSE));
+                    return Ok(actual.and_then(|timeout| timeout.try_into().ok()).unwrap_or(PAUSE));
                 }
                 // An existing group keeps its timeout.
-                Err(it) if it.reason() == Some(Reason::GroupExists) && ack_timeout.is_some() => {
+                Err(error)
+                    if error.reason() == Some(Reason::GroupExists) && ack_timeout.is_some() =>
+                {
                     ack_timeout = None;
                 }
                 Err(error) => pause_after(error).await?,
@@ -426,8 +428,10 @@ impl Shared {
                     return Ok(Some(Duration::ZERO));
                 }
                 Output::Call(request) => {
-                    let route =
-                        self.routes.iter().find(|it| it.origin.has_origin_of(&request.target));
+                    let route = self
+                        .routes
+                        .iter()
+                        .find(|route| route.origin.has_origin_of(&request.target));
                     match route.expect("each allowed target has a route").call(request).await {
                         Some(outcome) => Input::Called(outcome),
                         None => return Ok(Some(BUSY_PAUSE)),

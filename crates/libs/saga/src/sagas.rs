@@ -212,7 +212,8 @@ impl Sagas {
         let mut read = self.client.events().read(EventsOf::all().matching(self.queue.filter(id)?));
         let mut events = Vec::new();
         while let Some(batch) = read.next().await? {
-            events.extend(batch.events.into_iter().filter(|it| it.stream == self.queue.name()));
+            events
+                .extend(batch.events.into_iter().filter(|event| event.stream == self.queue.name()));
         }
         Ok(events)
     }

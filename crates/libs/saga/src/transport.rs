@@ -147,11 +147,13 @@ fn of_http(status: StatusCode, body: &[u8]) -> Outcome {
 
 /// tonic's own parser panics on malformed details.
 fn of_grpc(status: StatusCode, trailers: &HeaderMap) -> Outcome {
-    let Some(code) = trailers.get("grpc-status").map(|it| Code::from_bytes(it.as_bytes())) else {
+    let Some(code) = trailers.get("grpc-status").map(|header| Code::from_bytes(header.as_bytes()))
+    else {
         return Outcome::Unknown(format!("HTTP {} without a gRPC status", status.as_u16()));
     };
     let why = || {
-        let message = trailers.get("grpc-message").map(|it| it.as_bytes()).unwrap_or_default();
+        let message =
+            trailers.get("grpc-message").map(|header| header.as_bytes()).unwrap_or_default();
         let message = percent_encoding::percent_decode(message).decode_utf8_lossy();
         explained(format!("gRPC {code:?}"), &message)
     };

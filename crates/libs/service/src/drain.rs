@@ -131,7 +131,7 @@ impl Lifecycle {
             result
         };
         let mut result = self.result.get_or_init(start).await.clone();
-        let result = result.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        let result = result.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
         result.unwrap_or_else(|| Err(Error::Task("the drain's task has stopped".to_owned())))
     }
 
@@ -207,8 +207,9 @@ async fn report_health(registration: &Registration, mut health: watch::Receiver<
     loop {
         let changed = health.wait_for(|now| Some(now.report(Probe::Readiness).ok) != reported);
         let Ok(report) = changed.await.map(|now| now.report(Probe::Readiness)) else { return };
-        let mut down = report.checks.iter().filter(|(_, it)| it.critical && !it.state.is_up());
-        let detail = down.next().map(|(name, it)| format!("check {name} is {}", it.state));
+        let mut down =
+            report.checks.iter().filter(|(_, check)| check.critical && !check.state.is_up());
+        let detail = down.next().map(|(name, check)| format!("check {name} is {}", check.state));
         let state = if report.ok { v1::Health::Passing } else { v1::Health::Critical };
         reported = match registration.set_health(state, detail.unwrap_or_default()).await {
             Ok(_) => Some(report.ok),

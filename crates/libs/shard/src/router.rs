@@ -85,7 +85,8 @@ fn endpoint_id(member: &Member) -> String {
 
 /// Draining members are not marked, because they still get the calls for their shards.
 fn endpoints(assignment: &Assignment) -> Vec<Endpoint> {
-    let endpoint = |it: &Member| Some(Endpoint::new(&it.address).ok()?.with_id(endpoint_id(it)));
+    let endpoint =
+        |member: &Member| Some(Endpoint::new(&member.address).ok()?.with_id(endpoint_id(member)));
     assignment.members().filter_map(endpoint).collect()
 }
 
@@ -116,7 +117,7 @@ impl Router {
         let (fail, error) = watch::channel(None);
         let take = move |news: ShardUpdate| {
             let of_shards =
-                news.events.iter().all(|it| matches!(it.change, Some(Change::Shard(_))));
+                news.events.iter().all(|event| matches!(event.change, Some(Change::Shard(_))));
             let has_members = news.is_snapshot || !of_shards;
             publish.send_modify(|assignment| update(assignment, news));
             if has_members {
@@ -176,7 +177,9 @@ impl Router {
                     let message = format!("shard set {:?} was deleted; define it again", self.set);
                     return Err(NotSent::status(message.into(), None));
                 };
-                assignment.member(&shard.owner).map(|it| (endpoint_id(it), shard.fencing_token))
+                assignment
+                    .member(&shard.owner)
+                    .map(|owner| (endpoint_id(owner), shard.fencing_token))
             };
             let changed = self.assignment.changed();
             let Some((id, token)) = owner else {
@@ -193,7 +196,9 @@ impl Router {
 
     /// Waits until the key's shard has another grant than `token`, or for `pause`.
     async fn moved(&mut self, hash: u64, token: u64, pause: Duration) {
-        let moved = |it: &Assignment| it.locate(hash).is_none_or(|it| it.fencing_token != token);
+        let moved = |assignment: &Assignment| {
+            assignment.locate(hash).is_none_or(|shard| shard.fencing_token != token)
+        };
         // The next attempt follows in any case.
         let _ = timeout(pause, self.assignment.wait_for(moved)).await;
     }
@@ -206,8 +211,8 @@ impl Router {
         let why = match (assignment.member(&shard.owner), last) {
             (None, _) => "it has no owner".to_owned(),
             (Some(_), Some(last)) => format!("the last attempt failed: {}", last.message()),
-            (Some(it), None) => {
-                format!("its owner {:?} at {} is not connected", it.instance_id, it.address)
+            (Some(owner), None) => {
+                format!("its owner {:?} at {} is not connected", owner.instance_id, owner.address)
             }
         };
         format!("shard {number} of {set:?} was not served in time: {why}")

@@ -13,7 +13,8 @@ impl Query {
             None if self.plan.updating => "Changes",
             None => "Inserts",
         };
-        let mut text = mode.to_owned() + &list("", self.columns.iter().map(|it| it.name.clone()));
+        let mut text =
+            mode.to_owned() + &list("", self.columns.iter().map(|column| column.name.clone()));
         if let Some(table) = &self.table {
             text += &order(&table.order, &self.plan.columns);
             text.extend(table.limit.map(|limit| format!(" limit={limit}")));

@@ -54,7 +54,7 @@ impl Query {
         use Step::{Filter, Project, Scan, Union};
         let mut steps = self.plan.operators().map(|plan| &plan.step);
         self.is_continuous()
-            && steps.all(|it| matches!(it, Scan { .. } | Filter(_) | Project(_) | Union))
+            && steps.all(|step| matches!(step, Scan { .. } | Filter(_) | Project(_) | Union))
     }
 
     /// What the author of the statement should know, although it is no error.

@@ -142,7 +142,9 @@ impl Database {
     }
 
     pub(crate) async fn connect(&self, limit: Duration) -> Result<Box<dyn Connection>, Error> {
-        within(limit, self.driver.connect()).await.map_err(|it| Error::database(self.name(), it))
+        within(limit, self.driver.connect())
+            .await
+            .map_err(|error| Error::database(self.name(), error))
     }
 
     async fn inspect(
@@ -150,7 +152,9 @@ impl Database {
         connection: &mut dyn Connection,
         limit: Duration,
     ) -> Result<Inspection, Error> {
-        within(limit, connection.inspect()).await.map_err(|it| Error::database(self.name(), it))
+        within(limit, connection.inspect())
+            .await
+            .map_err(|error| Error::database(self.name(), error))
     }
 
     /// The resource that a connection leads to, if its server is fit for transactions.

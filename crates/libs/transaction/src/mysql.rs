@@ -327,7 +327,7 @@ impl Connection for MySqlBranch {
         let sql = "SHOW GLOBAL VARIABLES WHERE Variable_name IN \
                    ('innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', 'wsrep_on')";
         let settings = self.rows::<2>(sql).await.map_err(failed)?;
-        let is = |name: &str, value: &str| settings.iter().any(|it| *it == [name, value]);
+        let is = |name: &str, value: &str| settings.iter().any(|setting| *setting == [name, value]);
         if is("wsrep_on", "ON") {
             findings.push(Finding::error(
                 "Galera does not support XA; use a server with wsrep_on = OFF",
@@ -386,7 +386,7 @@ fn literal(xid: &Xid) -> String {
 /// The server's number of an error; 0 if it is not the server's.
 fn number(error: &sqlx::Error) -> u16 {
     let error =
-        error.as_database_error().and_then(|it| it.try_downcast_ref::<MySqlDatabaseError>());
+        error.as_database_error().and_then(|error| error.try_downcast_ref::<MySqlDatabaseError>());
     error.map_or(0, MySqlDatabaseError::number)
 }
 

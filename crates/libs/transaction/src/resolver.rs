@@ -174,7 +174,10 @@ impl Resolver {
         Ok(Some(match action {
             Action::List(request) => {
                 let page = cluster.list(request).await?;
-                self.notify(Step::Listed, page.branches.first().and_then(|it| it.branch.as_ref()));
+                self.notify(
+                    Step::Listed,
+                    page.branches.first().and_then(|doubt| doubt.branch.as_ref()),
+                );
                 Input::Listed(page)
             }
             Action::Scan => {
@@ -185,7 +188,8 @@ impl Resolver {
                 Input::Scanned(branches)
             }
             Action::Finish(request) => {
-                let first = request.resources.first().and_then(|it| it.branches.first()).cloned();
+                let first =
+                    request.resources.first().and_then(|group| group.branches.first()).cloned();
                 cluster.finish(request).await?;
                 self.notify(Step::ResolverFinished, first.as_ref());
                 Input::Done

@@ -54,7 +54,8 @@ impl Transaction {
     /// # Errors
     /// If the branch cannot begin, or would be the 17th. The transaction can no longer commit then.
     pub async fn branch(&mut self, resource: &Resource) -> Result<&mut dyn Connection, Error> {
-        let known = self.run.branches.iter().position(|it| it.resource.id() == resource.id());
+        let known =
+            self.run.branches.iter().position(|branch| branch.resource.id() == resource.id());
         let at = known.unwrap_or(self.run.branches.len());
         if known.is_none() {
             match self.begin_branch(resource).await {

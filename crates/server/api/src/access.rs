@@ -138,7 +138,8 @@ impl Api {
             return Err(self.auth.refused("", call.label(), denial));
         }
         let find = || -> Result<Option<(Principal, Vec<u8>)>, Refusal> {
-            let secrets = self.node.view().secrets_of(user).map_err(|it| from_store_error(&it))?;
+            let secrets =
+                self.node.view().secrets_of(user).map_err(|error| from_store_error(&error))?;
             Ok(secrets.iter().find_map(|secret| {
                 let signature = proof.verify(secret.scram.as_ref()?)?;
                 Some((Principal::Token(secret.sha256[..].try_into().ok()?), signature))
@@ -248,7 +249,8 @@ impl Api {
         request: &(dyn Requires + Sync),
     ) -> Result<(Arc<Rights>, Authorization), Refusal> {
         let limit = Instant::now() + CATCH_UP_MAX;
-        let is_current = self.barrier(Some(call.deadline.map_or(limit, |it| it.min(limit)))).await;
+        let is_current =
+            self.barrier(Some(call.deadline.map_or(limit, |deadline| deadline.min(limit)))).await;
         let view = self.node.view();
         let rights = self.auth.rights(&view, &call.principal, None)?;
         match (self.auth.authorize(&view, &rights, request)?, is_current) {

@@ -155,10 +155,12 @@ fn operation(op: pb::RequestOp, max: usize) -> Result<kv::RequestOp, EtcdError> 
     use pb::request_op::Request;
 
     let request = match op.request.ok_or(status::KEY_NOT_FOUND)? {
-        Request::RequestRange(it) => Native::Range(kv::RangeRequest { stale: false, ..range(it)? }),
-        Request::RequestPut(it) => Native::Put(put(it)?),
-        Request::RequestDeleteRange(it) => Native::DeleteRange(deletion(it)?),
-        Request::RequestTxn(it) => Native::Txn(nested_txn(it, max)?),
+        Request::RequestRange(inner) => {
+            Native::Range(kv::RangeRequest { stale: false, ..range(inner)? })
+        }
+        Request::RequestPut(inner) => Native::Put(put(inner)?),
+        Request::RequestDeleteRange(inner) => Native::DeleteRange(deletion(inner)?),
+        Request::RequestTxn(inner) => Native::Txn(nested_txn(inner, max)?),
     };
     Ok(kv::RequestOp { request: Some(request) })
 }
@@ -262,10 +264,10 @@ fn operation_response(op: kv::ResponseOp) -> pb::ResponseOp {
     let bare =
         |revision: u64| Some(ResponseHeader { revision: signed(revision), ..Default::default() });
     let response = op.response.map(|response| match response {
-        Native::Range(it) => Response::ResponseRange(range_response(it, bare)),
-        Native::Put(it) => Response::ResponsePut(put_response(it, bare)),
-        Native::DeleteRange(it) => Response::ResponseDeleteRange(deletion_response(it, bare)),
-        Native::Txn(it) => Response::ResponseTxn(txn_response(it, |_: u64| bare(0))),
+        Native::Range(inner) => Response::ResponseRange(range_response(inner, bare)),
+        Native::Put(inner) => Response::ResponsePut(put_response(inner, bare)),
+        Native::DeleteRange(inner) => Response::ResponseDeleteRange(deletion_response(inner, bare)),
+        Native::Txn(inner) => Response::ResponseTxn(txn_response(inner, |_: u64| bare(0))),
     });
     pb::ResponseOp { response }
 }
@@ -276,7 +278,7 @@ mod tests {
     use pb::request_op::Request;
 
     fn of(operations: Vec<Request>) -> pb::TxnRequest {
-        let success = operations.into_iter().map(|it| pb::RequestOp { request: Some(it) });
+        let success = operations.into_iter().map(|op| pb::RequestOp { request: Some(op) });
         pb::TxnRequest { success: success.collect(), ..Default::default() }
     }
 

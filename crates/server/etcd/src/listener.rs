@@ -68,7 +68,7 @@ impl Handler for Frontend {
     fn call(&self, connection: Caller, request: Request<Body>) -> ResponseFuture {
         let content_type = request.headers().get(CONTENT_TYPE);
         if request.version() == Version::HTTP_2
-            && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+            && content_type.is_some_and(|header| header.as_bytes().starts_with(b"application/grpc"))
         {
             return self.calls.call(connection, request);
         }

@@ -70,7 +70,8 @@ mod tests {
             }
         }
         let streams = |row: &Operation| matches!(row.kind, Kind::Stream | Kind::HealthWatch);
-        let mut rows = Vec::from_iter(METHODS.iter().map(|it| (it.name.to_owned(), streams(it))));
+        let mut rows =
+            Vec::from_iter(METHODS.iter().map(|method| (method.name.to_owned(), streams(method))));
         rpcs.sort();
         rows.sort();
         assert_eq!(rows, rpcs);

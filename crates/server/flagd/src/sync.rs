@@ -77,7 +77,7 @@ impl FlagSyncService for Translator {
 /// The name of the document that a call selects. As in flagd, the header wins over the field.
 fn document(headers: &http::HeaderMap, field: &str) -> String {
     let header = headers.get("flagd-selector").filter(|header| !header.is_empty());
-    let selector = header.map_or(field.into(), |it| String::from_utf8_lossy(it.as_bytes()));
+    let selector = header.map_or(field.into(), |value| String::from_utf8_lossy(value.as_bytes()));
     // Providers that were set up for flagd name a flag set in this form.
     let selector = selector.strip_prefix("flagSetId=").unwrap_or(&selector);
     match selector.rsplit_once('/') {

@@ -64,7 +64,7 @@ fn at(ip: IpAddr, id: u16) -> Addresses {
 }
 
 fn listeners(node: &Addresses) -> impl Iterator<Item = SocketAddr> + use<> {
-    [node.client, node.peer, node.admin].into_iter().chain(node.adapters().map(|it| it.1))
+    [node.client, node.peer, node.admin].into_iter().chain(node.adapters().map(|pair| pair.1))
 }
 
 fn are_free(addresses: &Addresses) -> io::Result<()> {
@@ -84,7 +84,10 @@ fn drawn(nodes: u8) -> Vec<Addresses> {
         address
     };
     (1..=nodes)
-        .map(|_| Addresses::new(draw(), draw(), draw()).with(Adapter::ALL.map(|it| (it, draw()))))
+        .map(|_| {
+            Addresses::new(draw(), draw(), draw())
+                .with(Adapter::ALL.map(|adapter| (adapter, draw())))
+        })
         .collect()
 }
 
@@ -108,7 +111,7 @@ mod tests {
     fn drawn_addresses_all_differ() {
         let addresses = drawn(3);
         let mut ports: Vec<u16> =
-            addresses.iter().flat_map(listeners).map(|it| it.port()).collect();
+            addresses.iter().flat_map(listeners).map(|address| address.port()).collect();
         ports.sort_unstable();
         ports.dedup();
         assert_eq!(ports.len(), 3 * (3 + Adapter::ALL.len()));

@@ -42,7 +42,8 @@ pub(crate) fn basic_as_bearer(headers: &mut HeaderMap) {
 pub(crate) fn refuse_browsers(request: &Request<Body>, has_tls: bool) -> Result<(), Refusal> {
     let headers = request.headers();
     let denied = |message: String| Err(refusal(Reason::PermissionDenied, message));
-    if headers.contains_key(ORIGIN) || headers.get("sec-fetch-site").is_some_and(|it| it != "none")
+    if headers.contains_key(ORIGIN)
+        || headers.get("sec-fetch-site").is_some_and(|site| site != "none")
     {
         return denied("requests from web pages are refused".to_owned());
     }

@@ -54,12 +54,13 @@ pub(crate) async fn post(
 
 /// The body's media type, in lower case and without parameters.
 fn media_type(headers: &HeaderMap) -> String {
-    let value = headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let value =
+        headers.get(CONTENT_TYPE).and_then(|header| header.to_str().ok()).unwrap_or_default();
     value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
 fn unsupported(headers: &HeaderMap) -> Option<String> {
-    if headers.get(CONTENT_ENCODING).is_some_and(|it| it != "identity") {
+    if headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
         return Some("the body has a Content-Encoding; send it uncompressed".to_owned());
     }
     let media = media_type(headers);

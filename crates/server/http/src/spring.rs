@@ -41,7 +41,8 @@ pub(crate) async fn get(
 ) -> Result<Response<Bytes>, Refusal> {
     let query = Query::parse(&request.uri().path()[PATH.len()..])?;
     let mut accepted = request.headers().get_all(ACCEPT).iter();
-    let has_origins = accepted.any(|it| it.to_str().is_ok_and(|it| it.contains(WITH_ORIGINS)));
+    let has_origins =
+        accepted.any(|header| header.to_str().is_ok_and(|text| text.contains(WITH_ORIGINS)));
     let answer = api.read_documents(call, move |find| {
         let mut files = Files { find, searched: BTreeSet::new(), found: Vec::new(), bytes: 0 };
         let profiles = files.load_all(&query)?;
@@ -62,8 +63,9 @@ struct Query {
 
 impl Query {
     fn parse(path: &str) -> Result<Self, Refusal> {
-        let is_file =
-            |it: &str| it.ends_with(".json") || EXTENSIONS.iter().any(|end| it.ends_with(end));
+        let is_file = |name: &str| {
+            name.ends_with(".json") || EXTENSIONS.iter().any(|end| name.ends_with(end))
+        };
         let parts = Vec::from_iter(path.splitn(4, '/'));
         let (applications, profiles, label) = match parts[..] {
             [applications, profiles] if !is_file(profiles) => (applications, profiles, None),
@@ -90,7 +92,7 @@ impl Query {
         if query
             .label
             .as_ref()
-            .is_some_and(|it| it.is_empty() || it.ends_with('/') || it.contains(','))
+            .is_some_and(|label| label.is_empty() || label.ends_with('/') || label.contains(','))
         {
             return Err(invalid(
                 "the label must be one prefix of documents, without its last slash",
@@ -199,7 +201,9 @@ fn write(
     );
     let comma = |text: &str| if text.ends_with(['[', '{']) { "" } else { "," };
     for File { name, parts, .. } in files.iter().rev() {
-        for (index, part) in parts.iter().enumerate().rev().filter(|it| it.1.is_active(profiles)) {
+        for (index, part) in
+            parts.iter().enumerate().rev().filter(|part| part.1.is_active(profiles))
+        {
             let name = match parts.len() {
                 1 => name.clone(),
                 _ => format!("{name} (document #{index})"),

@@ -50,7 +50,8 @@ fn fixed<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], Error> {
 /// One member (RFC 1952).
 fn gzip(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
     let [0x1f, 0x8b, 8, flags, ..] = fixed::<10>(&mut input)? else { return Err(Error::Corrupt) };
-    let [has_checksum, has_extra, has_name, has_comment] = [2, 4, 8, 16].map(|it| flags & it != 0);
+    let [has_checksum, has_extra, has_name, has_comment] =
+        [2, 4, 8, 16].map(|bit| flags & bit != 0);
     if has_extra {
         let length = u16::from_le_bytes(fixed(&mut input)?);
         take(&mut input, length.into())?;
@@ -114,7 +115,7 @@ fn lz4(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
         return Err(Error::Corrupt);
     };
     let [has_dictionary, has_size, has_checksums] =
-        [1, 8, 16].map(|it| usize::from(flags & it != 0));
+        [1, 8, 16].map(|bit| usize::from(flags & bit != 0));
     take(&mut input, 8 * has_size + 4 * has_dictionary + 1)?;
     let (mut output, mut filled) = (Vec::new(), 0);
     loop {

@@ -89,7 +89,7 @@ pub(crate) async fn handle(
         }));
     }
     // The names are copied for each partition, so they may take far more than the request.
-    let waiting: usize = fetch.partitions.iter().map(|it| it.topic.len() + WAITING_BYTES).sum();
+    let waiting: usize = fetch.partitions.iter().map(|part| part.topic.len() + WAITING_BYTES).sum();
     let mut held = None;
     let counted = if waiting > Memory::UNCOUNTED_MAX {
         context.memory.hold_request(&mut held, waiting)

@@ -100,7 +100,8 @@ fn a_batch_with_a_flipped_bit_is_corrupt() {
 fn fuzz_kafka_batches() {
     let mut good = Vec::from(compressed().map(|(codec, records)| checked(codec, &records)));
     good.push(checked(0, b"\x2e\0\0\0\x01\x02v\x02\x18quorate-type\x04Ty"));
-    good.iter().for_each(|it| drop(batch::events(&batch::decode(&sealed(it)).unwrap()).unwrap()));
+    good.iter()
+        .for_each(|bytes| drop(batch::events(&batch::decode(&sealed(bytes)).unwrap()).unwrap()));
     // A few bytes may expand to the limit of a batch, in a buffer that grows.
     Target::new("kafka batches", 600).allocating(128, 32 << 20).damaged(&good, |input| {
         let _ = batch::decode(&sealed(input)).and_then(|batch| batch::events(&batch));
@@ -128,7 +129,7 @@ fn fuzz_kafka_requests() {
     ];
     let decode = |input: &[u8]| {
         let text = String::from_utf8_lossy(input);
-        let _ = (plain(&text), Challenge::new(&text, "").and_then(|it| it.proof(&text)));
+        let _ = (plain(&text), Challenge::new(&text, "").and_then(|scram| scram.proof(&text)));
         let header = Header::decode(&Bytes::copy_from_slice(input)).ok()?;
         let (version, mut body) = (header.version, header.body());
         match header.row().key {

@@ -35,8 +35,9 @@ pub(crate) async fn handle(
     for (topic, partitions) in &topics {
         // No topic has an empty name.
         let topic = context.topic(topic).unwrap_or_default();
-        offsets_at
-            .extend(partitions.iter().map(|(it, at)| (topic.clone(), it.cast_unsigned(), *at)));
+        offsets_at.extend(
+            partitions.iter().map(|(index, at)| (topic.clone(), index.cast_unsigned(), *at)),
+        );
     }
     let found = match context.call() {
         Ok(call) => context.api.kafka().offsets(offsets_at, &call).await,

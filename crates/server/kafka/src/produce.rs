@@ -70,7 +70,9 @@ impl<'a> Request<'a> {
             request.nullable_string()?;
         }
         let (acks, timeout_ms) = (request.i16()?, request.i32()?);
-        let partition = |it: &mut Reader<'a>| Ok((it.i32()?, it.bytes().map(|all| it.share(all))?));
+        let partition = |reader: &mut Reader<'a>| {
+            Ok((reader.i32()?, reader.bytes().map(|all| reader.share(all))?))
+        };
         let topics = request.array(|topic| Ok((topic.string()?, topic.array(partition)?)))?;
         let timeout = Duration::from_millis(timeout_ms.max(0) as u64).max(TIMEOUT_MIN);
         Ok(Self { acks, timeout, topics })

@@ -127,7 +127,7 @@ impl Login {
     async fn advance(&mut self, context: &Context, message: &[u8]) -> Result<String, Refusal> {
         let state = std::mem::replace(&mut self.state, SaslState::Failed);
         let malformed = || refusal(Reason::Unauthenticated, "the SASL message is malformed");
-        let message = str::from_utf8(message).ok().filter(|it| it.len() <= MESSAGE_BYTES_MAX);
+        let message = str::from_utf8(message).ok().filter(|text| text.len() <= MESSAGE_BYTES_MAX);
         let message = message.ok_or_else(malformed)?;
         let (principal, reply) = match state {
             SaslState::First(None) => {

@@ -139,7 +139,9 @@ impl Incoming {
             };
             // The trailers of a request are ignored.
             let Ok(data) = frame.into_data() else { continue };
-            if let Some(messages) = self.add(data).map_err(|it| self.protocol.body_error(it))? {
+            if let Some(messages) =
+                self.add(data).map_err(|error| self.protocol.body_error(error))?
+            {
                 return Poll::Ready(Ok(Some(messages)));
             }
         }

@@ -151,12 +151,12 @@ impl Server {
         if is_http2 {
             let io = TokioIo::new(connection.gathering().ignoring_authority());
             let served = self.http2().serve_connection(io, service);
-            return until_closed(served, |it| it.graceful_shutdown(), &self.stop).await;
+            return until_closed(served, |served| served.graceful_shutdown(), &self.stop).await;
         }
         // HTTP/1.1 has no pings, and an idle watch of a client that has vanished must end.
         connection.keep_alive(&self.limits);
         let served = self.http1().serve_connection(TokioIo::new(connection), service);
-        until_closed(served, |it| it.graceful_shutdown(), &self.stop).await
+        until_closed(served, |connection| connection.graceful_shutdown(), &self.stop).await
     }
 
     fn http2(&self) -> http2::Builder<TokioExecutor> {

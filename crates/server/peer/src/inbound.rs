@@ -76,8 +76,11 @@ async fn refuse(
     let from = NodeId::new(identity.map_or(0, |identity| identity.from_node));
     // A successor listens at its predecessor's address, to which the leader still sends for a while.
     let (directory, peers) = (&shared.directory, shared.directory.peers());
-    let meant = identity.map(|it| NodeId::new(it.to_node)).filter(|to| *to != directory.node_id);
-    let was_here = |to| peers.get(&to).is_none_or(|it| it.peer_address == directory.peer_address);
+    let meant = identity
+        .map(|identity| NodeId::new(identity.to_node))
+        .filter(|to| *to != directory.node_id);
+    let was_here =
+        |to| peers.get(&to).is_none_or(|peer| peer.peer_address == directory.peer_address);
     if !meant.is_some_and(was_here) && shared.should_log(from.value(), &reason) {
         warn!(node = %shared.directory.node_id, peer = %from, reason, "append rejected");
     }

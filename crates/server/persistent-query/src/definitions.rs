@@ -69,7 +69,7 @@ impl Definitions {
     pub fn add_local(&mut self, sql: &str) -> Result<String, SqlError> {
         let (object, name) = defined_by(sql)?;
         self.catalog.insert(&name, sql);
-        self.local.retain(|it| it.name != name);
+        self.local.retain(|definition| definition.name != name);
         let (kind, sql) = (kind(object).into(), sql.to_owned());
         self.local.push(Definition { name: name.clone(), kind, sql, ..Definition::default() });
         Ok(name)
@@ -266,8 +266,9 @@ impl Definitions {
         }
         stored.catalog.insert(name, sql);
         let mut members = vec![new];
-        let reads = |it: &&Definition| it.uses.iter().any(|used| used == name);
-        for view in self.all.iter().filter(|it| it.kind() == ObjectKind::View).filter(reads) {
+        let reads = |definition: &&Definition| definition.uses.iter().any(|used| used == name);
+        for view in self.all.iter().filter(|stored| stored.kind() == ObjectKind::View).filter(reads)
+        {
             let refuse = |why: String| {
                 let message = format!("view \"{}\" reads \"{name}\", {why}", view.name);
                 refusal(Reason::DefinitionInUse, message)
@@ -311,7 +312,10 @@ impl Definitions {
             sql: sql.trim().to_owned(),
             columns: columns(result),
             uses: stored.clone().cloned().collect(),
-            temporaries: uses.iter().filter_map(|it| Some(self.local(it)?.sql.clone())).collect(),
+            temporaries: uses
+                .iter()
+                .filter_map(|used| Some(self.local(used)?.sql.clone()))
+                .collect(),
             ..Definition::default()
         };
         let used_ids = stored.map(|name| self.get(name).map_or(0, |used| used.id)).collect();
@@ -356,8 +360,8 @@ pub fn message(op: &Op, CatalogChanged { changed, replaced }: CatalogChanged) ->
         Op::CreateDefinitions(CreateDefinitions { members, or_replace, .. }) => {
             let all = members.iter().filter_map(|member| member.definition.as_ref());
             let Some(new) = all.clone().next().filter(|_| *or_replace || members.len() == 1) else {
-                let names = Vec::from_iter(all.map(|it| it.name.as_str())).join(", ");
-                let some = members.iter().any(|it| it.if_not_exists);
+                let names = Vec::from_iter(all.map(|member| member.name.as_str())).join(", ");
+                let some = members.iter().any(|member| member.if_not_exists);
                 return match changed {
                     true => format!(
                         "created {}queries {names}",

@@ -34,7 +34,8 @@ impl Raft {
         let is_quorum = |counts: &dyn Fn(NodeId) -> bool| {
             quorum::vote_result(&self.membership, |id| Some(counts(id))) == VoteResult::Won
         };
-        let responses = |id| leading.progress.get(&id).is_some_and(|it| self.is_recent(it.contact));
+        let responses =
+            |id| leading.progress.get(&id).is_some_and(|progress| self.is_recent(progress.contact));
         let receives = |id| {
             leading.progress.get(&id).is_some_and(|member| {
                 member.matched > commit

@@ -183,7 +183,7 @@ impl Raft {
         if self.accept_member_response(from, response.term, response.round, ready) {
             self.clocks.report(from, response.clock, self.now);
             if let Role::Leader(leading) = &mut self.role {
-                leading.progress.entry(from).and_modify(|it| it.intact = !response.damaged);
+                leading.progress.entry(from).and_modify(|peer| peer.intact = !response.damaged);
             }
             self.confirm_rounds(ready);
         }

@@ -77,7 +77,8 @@ impl Published {
                 found.sort_unstable();
             }
         }
-        let scanned = scanned.iter().filter(|it| filter.matches(it.keyspace, &it.kv.key));
+        let scanned =
+            scanned.iter().filter(|change| filter.matches(change.keyspace, &change.kv.key));
         found.into_iter().map(|at| &self.changes[at]).chain(scanned)
     }
 
@@ -181,9 +182,10 @@ impl Feed {
         let sleepers: Option<Vec<Sleeper>> = streams.iter().map(sleep).collect();
         async move {
             let Some(sleepers) = sleepers else { return };
-            let mut all: Vec<_> = sleepers.iter().map(|it| Box::pin(it.woken())).collect();
+            let mut all: Vec<_> =
+                sleepers.iter().map(|sleeper| Box::pin(sleeper.woken())).collect();
             core::future::poll_fn(|context| {
-                let is_woken = all.iter_mut().any(|it| it.as_mut().poll(context).is_ready());
+                let is_woken = all.iter_mut().any(|woken| woken.as_mut().poll(context).is_ready());
                 if is_woken { core::task::Poll::Ready(()) } else { core::task::Poll::Pending }
             })
             .await;
@@ -271,8 +273,12 @@ impl Feed {
             *head = FeedHead { index, revision, kv_revision, position, notices, ..*head };
         });
         // Readers are woken after the head has moved, so that a woken reader finds the batch.
-        let changes = batch.changes.iter().map(|it| (Topic::Changes(it.keyspace), &it.kv.key[..]));
-        let streams = batch.events.iter().map(Block::stream).chain(noticed.iter().map(|it| &**it));
+        let changes = batch
+            .changes
+            .iter()
+            .map(|change| (Topic::Changes(change.keyspace), &change.kv.key[..]));
+        let streams =
+            batch.events.iter().map(Block::stream).chain(noticed.iter().map(|stream| &**stream));
         let events = streams.map(|stream| (Topic::Events, stream.as_bytes()));
         self.sleepers.wake(changes.chain(events), self.head().counters());
     }

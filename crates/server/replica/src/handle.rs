@@ -365,7 +365,10 @@ impl Handle {
             (MemberState::Voter, "voter"),
             (MemberState::Leaving, "leaving"),
         ] {
-            metrics.set_members(name, roster.members().filter(|it| it.state() == state).count());
+            metrics.set_members(
+                name,
+                roster.members().filter(|member| member.state() == state).count(),
+            );
         }
     }
 

@@ -184,11 +184,11 @@ async fn metrics(
         if let Ok(running) = view.running_erasures() {
             api.metrics().set_erasures(running);
         }
-        if let Ok(it) = view.transaction_counts() {
+        if let Ok(counts) = view.transaction_counts() {
             let [oldest, scan] =
-                [it.oldest_in_doubt, it.oldest_scan].map(|at| now.since(at.unwrap_or(now)));
-            api.metrics().set_decisions(it.commits, it.aborts);
-            api.metrics().set_in_doubt(it.in_doubt, oldest, scan);
+                [counts.oldest_in_doubt, counts.oldest_scan].map(|at| now.since(at.unwrap_or(now)));
+            api.metrics().set_decisions(counts.commits, counts.aborts);
+            api.metrics().set_in_doubt(counts.in_doubt, oldest, scan);
         }
         let check = |principal| api.check(&principal, &Vec::<RequiredAccess<'_>>::new(), "metrics");
         Ok::<_, Refusal>(named(&view, principal.map(check).transpose()?, failure.as_deref()))
@@ -224,19 +224,20 @@ fn named(
     let named = failure_series(failure, rights.is_restricted());
     let view = if rights.is_restricted() { view.clone().for_viewer(rights) } else { view.clone() };
     // A cluster has no more groups or namespaces than fit into a page.
-    for it in view.groups(&ListRequest::default())?.groups {
-        let counts = GroupCounts { lag: it.lag, parked: it.parked_count, missed: it.missed_count };
-        named.add_group(&it.group.unwrap_or_default().name, counts);
+    for group in view.groups(&ListRequest::default())?.groups {
+        let counts =
+            GroupCounts { lag: group.lag, parked: group.parked_count, missed: group.missed_count };
+        named.add_group(&group.group.unwrap_or_default().name, counts);
     }
-    for it in view.shard_counts()? {
-        named.add_shard_set(&it.name, it.unowned, it.moves, it.broken);
+    for set in view.shard_counts()? {
+        named.add_shard_set(&set.name, set.unowned, set.moves, set.broken);
     }
-    for it in view.namespaces(&ListNamespacesRequest::default())?.namespaces {
-        let (usage, quotas) = (it.usage.unwrap_or_default(), it.quotas.unwrap_or_default());
-        named.add_quota(&it.name, "bytes", Some(usage.bytes), quotas.bytes());
-        named.add_quota(&it.name, "keys", Some(usage.keys), quotas.keys());
-        named.add_quota(&it.name, "sessions", Some(usage.sessions), quotas.sessions());
-        named.add_quota(&it.name, "writes_per_second", None, quotas.writes_per_second());
+    for row in view.namespaces(&ListNamespacesRequest::default())?.namespaces {
+        let (usage, quotas) = (row.usage.unwrap_or_default(), row.quotas.unwrap_or_default());
+        named.add_quota(&row.name, "bytes", Some(usage.bytes), quotas.bytes());
+        named.add_quota(&row.name, "keys", Some(usage.keys), quotas.keys());
+        named.add_quota(&row.name, "sessions", Some(usage.sessions), quotas.sessions());
+        named.add_quota(&row.name, "writes_per_second", None, quotas.writes_per_second());
     }
     Ok(named.encode())
 }

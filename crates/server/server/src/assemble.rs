@@ -386,7 +386,7 @@ impl Certificates {
         let admin = config.tls.clone().filter(|_| config.given.admin_tls);
         let admin = admin.map(Tls::for_scrapers).transpose()?;
         let hosts = dialled_hosts(config.peer_advertise.as_deref(), config.peer_listen);
-        let peer = config.peer_tls.clone().map(|it| Tls::for_peers(it.files, hosts, it.name));
+        let peer = config.peer_tls.clone().map(|tls| Tls::for_peers(tls.files, hosts, tls.name));
         let peer = peer.transpose()?;
         if let (Some(client), Some(peer)) = (&client, &peer) {
             Tls::keep_apart(peer, client)?;

@@ -142,7 +142,9 @@ mod tests {
     fn each_problem_of_a_node_has_its_own_check() {
         let problems = |status: NodeStatus, registered| {
             let verdicts = outcomes(&status, registered, false).map(|outcome| outcome.verdict);
-            Vec::from_iter(CHECKS.into_iter().zip(verdicts).filter(|it| it.1 != Verdict::Passing))
+            Vec::from_iter(
+                CHECKS.into_iter().zip(verdicts).filter(|check| check.1 != Verdict::Passing),
+            )
         };
         let good = || NodeStatus {
             leader_id: 1,

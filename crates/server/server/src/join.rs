@@ -136,7 +136,8 @@ async fn query_founders(
         incarnation: disk.map(|disk| disk.incarnation.to_string()).unwrap_or_default(),
         peer_address: own.clone(),
     };
-    let others = config.initial_cluster.values().chain(&config.join).filter(|it| **it != own);
+    let others =
+        config.initial_cluster.values().chain(&config.join).filter(|address| **address != own);
     let mut asked = JoinSet::new();
     for address in BTreeSet::from_iter(others) {
         let (address, request, tls) = (address.clone(), request.clone(), tls.cloned());
@@ -169,7 +170,8 @@ pub(crate) async fn join(
     let mut addresses: BTreeSet<String> = config.join.iter().cloned().collect();
     let mut report_at = Instant::now();
     loop {
-        addresses.retain(|it| ![&request.peer_address, &request.client_address].contains(&it));
+        addresses
+            .retain(|address| ![&request.peer_address, &request.client_address].contains(&address));
         if addresses.is_empty() {
             return Err(Error::Start("--join names no other node than this one".to_owned()));
         }
@@ -180,7 +182,8 @@ pub(crate) async fn join(
                 Ok(Ok(JoinReply::Refused(why))) => return Err(Error::Refused(why)),
                 Ok(Ok(JoinReply::Peers(peers))) => {
                     let free = ADDRESSES_MAX.saturating_sub(addresses.len());
-                    addresses.extend(peers.into_iter().filter(|it| !it.is_empty()).take(free));
+                    addresses
+                        .extend(peers.into_iter().filter(|address| !address.is_empty()).take(free));
                 }
                 Ok(Err(why)) => reasons.push(why),
                 Err(_) => reasons.push(format!("no response from {address}")),
@@ -219,7 +222,7 @@ async fn request_join(
     match ClusterServiceClient::new(channel).list_members(ListMembersRequest { stale: true }).await
     {
         Ok(list) => Ok(JoinReply::Peers(
-            list.into_inner().members.into_iter().map(|it| it.peer_address).collect(),
+            list.into_inner().members.into_iter().map(|member| member.peer_address).collect(),
         )),
         Err(status) if status.code() == Code::Unimplemented => {
             Err(format!("{address} is another program, or a version that cannot add members"))
@@ -233,11 +236,12 @@ fn record(data: &DataDir, response: JoinResponse) -> Result<(), Error> {
     let cluster = ClusterId::parse(&response.cluster_id).filter(|_| !node.is_zero());
     let cluster =
         cluster.ok_or_else(|| Error::Start("the answer to --join is malformed".to_owned()))?;
-    let members = response.members.into_iter().filter(|it| it.state() != MemberState::Reserved);
+    let members =
+        response.members.into_iter().filter(|member| member.state() != MemberState::Reserved);
     data.join(
         node,
         cluster,
-        &members.map(|it| (NodeId::new(it.node_id), it.peer_address)).collect(),
+        &members.map(|member| (NodeId::new(member.node_id), member.peer_address)).collect(),
     )?;
     tracing::info!(%node, %cluster, "joined");
     Ok(())

@@ -149,9 +149,9 @@ impl DataDir {
                 .map_err(|error| Error::io("create", shown(), error))?;
         }
         let disks = Disks::read(path)?.into();
-        let this = Inner { path: path.into(), identity: identity.into(), disks, lock };
-        this.remove_leftovers().map_err(|error| Error::io("clean", shown(), error))?;
-        Ok(Self { inner: Arc::new(this) })
+        let opened = Inner { path: path.into(), identity: identity.into(), disks, lock };
+        opened.remove_leftovers().map_err(|error| Error::io("clean", shown(), error))?;
+        Ok(Self { inner: Arc::new(opened) })
     }
 
     /// Reads the identity of a directory without a lock or a change; `None` if it is empty or absent.
@@ -174,13 +174,15 @@ impl DataDir {
     pub fn check_usable(path: &Path) -> Result<(), Error> {
         let failed = |error| Error::io("write to", path.display().to_string(), error);
         let absolute = std::path::absolute(path).map_err(failed)?;
-        let nearest = absolute.ancestors().find(|it| it.exists()).unwrap_or(&absolute);
+        let nearest = absolute.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(&absolute);
         access(nearest.join("."), Access::WRITE_OK).map_err(|error| failed(error.into()))?;
         if path.join(LOCK_FILE).exists() {
             // Another user, usually root, may have run a node here.
             OpenOptions::new().write(true).open(path.join(LOCK_FILE)).map_err(failed)?;
         }
-        if Identity::read(path)?.is_some_and(|it| it.log_begun) && !has_files(path, WAL_DIRECTORY) {
+        if Identity::read(path)?.is_some_and(|identity| identity.log_begun)
+            && !has_files(path, WAL_DIRECTORY)
+        {
             return Err(Error::Missing { what: format!("the log in {}", path.display()) });
         }
         Ok(())

@@ -18,7 +18,11 @@ impl DataDir {
         let directory = self.incoming_path();
         let scan = || -> io::Result<bool> {
             for entry in fs::read_dir(&directory)? {
-                if entry?.path().extension().is_some_and(|it| it == Self::INCOMING_EXTENSION) {
+                if entry?
+                    .path()
+                    .extension()
+                    .is_some_and(|extension| extension == Self::INCOMING_EXTENSION)
+                {
                     return Ok(true);
                 }
             }

@@ -63,8 +63,8 @@ pub(crate) fn targets<'a>(
             *known = instance;
         }
     }
-    newest.retain(|_, it| {
-        it.health() != Health::Maintenance && it.checked_health() != Health::Critical
+    newest.retain(|_, instance| {
+        instance.health() != Health::Maintenance && instance.checked_health() != Health::Critical
     });
     let targets = newest.into_iter().map(|(address, instance)| Target {
         address,
@@ -88,19 +88,19 @@ pub(crate) fn localities(
     zone: &str,
 ) -> Vec<pb::LocalityLbEndpoints> {
     let default_versions = &policy.routes.last().expect("a policy has a route for all calls").split;
-    let is_default_version = |it: &Target| {
-        default_versions.is_empty() || default_versions.iter().any(|part| part.0 == it.version)
+    let is_default_version = |target: &Target| {
+        default_versions.is_empty() || default_versions.iter().any(|part| part.0 == target.version)
     };
     let (own, mut others): (Vec<&Target>, Vec<&Target>) =
-        targets.iter().partition(|it| version.is_none_or(|version| version == it.version));
-    let mut preferred = own.iter().chain(others.iter().filter(|it| is_default_version(it)));
-    if preferred.any(|it| it.health != Health::Draining) {
-        others.retain(|it| is_default_version(it));
+        targets.iter().partition(|target| version.is_none_or(|version| version == target.version));
+    let mut preferred = own.iter().chain(others.iter().filter(|target| is_default_version(target)));
+    if preferred.any(|target| target.health != Health::Draining) {
+        others.retain(|target| is_default_version(target));
     }
     let mut tiers: [Vec<&Target>; TIERS.len()] = Default::default();
     for (first, group) in [(0, own), (3, others)] {
         // As in our own client: a few passing instances could not take the load of many others.
-        let count = |health: Health| group.iter().filter(|it| it.health == health).count();
+        let count = |health: Health| group.iter().filter(|target| target.health == health).count();
         let excludes_warning = count(Health::Warning) <= count(Health::Passing);
         for target in group {
             let tier = match target.health {
@@ -175,12 +175,12 @@ mod tests {
 
     /// Each locality as `PRIORITY*WEIGHT:PORTS`.
     fn shown(targets: &[Target], policy: &Policy, version: Option<&str>, zone: &str) -> String {
-        let show = |it: pb::LocalityLbEndpoints| {
-            let ports = it.lb_endpoints.into_iter().filter_map(|it| {
-                Some(it.endpoint?.address?.socket_address?.port_value.to_string())
+        let show = |locality: pb::LocalityLbEndpoints| {
+            let ports = locality.lb_endpoints.into_iter().filter_map(|endpoint| {
+                Some(endpoint.endpoint?.address?.socket_address?.port_value.to_string())
             });
-            let weight = it.load_balancing_weight.unwrap_or(0);
-            format!("{}*{weight}:{}", it.priority, String::from_iter(ports))
+            let weight = locality.load_balancing_weight.unwrap_or(0);
+            format!("{}*{weight}:{}", locality.priority, String::from_iter(ports))
         };
         Vec::from_iter(localities(targets, policy, version, zone).into_iter().map(show)).join(" ")
     }
@@ -204,7 +204,9 @@ mod tests {
         let hashed = Policy { hash_header: Some("user".to_owned()), ..Policy::default() };
         assert_eq!(shown(&targets, &hashed, None, ""), "0*1:123");
         let endpoints = localities(&targets, &hashed, None, "").remove(0).lb_endpoints;
-        assert!(endpoints.iter().map(|it| it.load_balancing_weight).eq([1, 3, 3].map(Some)));
+        assert!(
+            endpoints.iter().map(|endpoint| endpoint.load_balancing_weight).eq([1, 3, 3].map(Some))
+        );
     }
 
     #[test]

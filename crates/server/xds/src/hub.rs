@@ -233,7 +233,8 @@ impl Publisher {
 
     fn publish(&mut self, state: ServiceState) {
         let ServiceState { revision, instances, has_more, policy } = state;
-        let (targets, unresolved) = endpoints::targets(&instances, &|it| self.hosts.address(it));
+        let (targets, unresolved) =
+            endpoints::targets(&instances, &|host| self.hosts.address(host));
         let omitted = unresolved.len() + usize::from(has_more);
         if omitted != self.omitted {
             let reason = match unresolved.first() {
@@ -245,7 +246,8 @@ impl Publisher {
         }
         let last = Arc::clone(&self.snapshot.borrow());
         if last.serial == 0 || last.policy != policy || last.targets != targets {
-            let zones = targets.iter().filter(|_| policy.prefer_zone).map(|it| it.zone.clone());
+            let zones =
+                targets.iter().filter(|_| policy.prefer_zone).map(|target| target.zone.clone());
             let zones = zones.collect();
             let (serial, encoded) = (last.serial + 1, Mutex::default());
             let snapshot = Snapshot { serial, revision, policy, targets, zones, encoded };

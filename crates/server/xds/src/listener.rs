@@ -113,7 +113,7 @@ impl AggregatedDiscoveryService for Ads {
             return Err(Status::deadline_exceeded(message));
         };
         let mut node = first.node.take().unwrap_or_default();
-        let token = node.metadata.take().and_then(|mut it| it.fields.remove(TOKEN_FIELD));
+        let token = node.metadata.take().and_then(|mut fields| fields.fields.remove(TOKEN_FIELD));
         let token = token.unwrap_or_default().string_value;
         let call = self.api.authenticate_stream(call, &token).await?;
         let hub = Arc::clone(&self.hub);

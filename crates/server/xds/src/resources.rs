@@ -70,7 +70,7 @@ pub(crate) fn cluster_names(service: &str, policy: &Policy) -> Vec<String> {
     let mut names = Vec::new();
     for route in &policy.routes {
         names.extend(route.split.is_empty().then(|| cluster_name(service, None)));
-        names.extend(route.split.iter().map(|it| cluster_name(service, Some(it.0.as_str()))));
+        names.extend(route.split.iter().map(|share| cluster_name(service, Some(share.0.as_str()))));
     }
     names
 }

@@ -143,7 +143,7 @@ impl Session {
     /// In order, and each once.
     fn wanted_services(&self) -> Vec<String> {
         let resources = self.wanted.iter().flat_map(BTreeMap::values);
-        BTreeSet::from_iter(resources.map(|it| &it.service)).into_iter().cloned().collect()
+        BTreeSet::from_iter(resources.map(|entry| &entry.service)).into_iter().cloned().collect()
     }
 
     /// Gives each listener its new policy once the client has the clusters for it, and returns when
@@ -151,26 +151,28 @@ impl Session {
     /// fails the calls in between. So it first gets the new routes behind the old ones.
     fn switch_routes(&mut self) -> Option<Instant> {
         let [listeners, _, assignments] = &mut self.wanted;
-        let is_sent = |name: &String| assignments.get(name).is_some_and(|it| it.sent.is_some());
+        let is_sent =
+            |name: &String| assignments.get(name).is_some_and(|resource| resource.sent.is_some());
         for listener in listeners.values_mut() {
             let next = Arc::clone(&self.services[&listener.service].snapshot().policy);
             if listener.policy.as_ref() == Some(&next) {
                 listener.switch_at = None;
                 continue;
             }
-            let has = |it: &Policy| cluster_names(&listener.service, it).iter().all(is_sent);
+            let has =
+                |policy: &Policy| cluster_names(&listener.service, policy).iter().all(is_sent);
             let waits = !has(&next) && listener.policy.as_deref().is_some_and(has);
             let now = Instant::now();
             if !waits || now >= *listener.switch_at.get_or_insert(now + ROUTE_SWITCH_TIMEOUT) {
                 (listener.policy, listener.switch_at, listener.serial) = (Some(next), None, 0);
             }
         }
-        listeners.values().filter_map(|it| it.switch_at).min()
+        listeners.values().filter_map(|listener| listener.switch_at).min()
     }
 
     fn is_outdated(&self, kind: Kind) -> bool {
         let mut resources = self.wanted[kind as usize].values();
-        resources.any(|it| it.serial != self.services[&it.service].snapshot().serial)
+        resources.any(|entry| entry.serial != self.services[&entry.service].snapshot().serial)
     }
 
     /// The next response of a kind, unless the client has all that was examined.
@@ -178,7 +180,7 @@ impl Session {
         self.switch_routes();
         // A client deletes the listeners and clusters that a response omits.
         let is_whole = kind != Kind::Assignment;
-        let zone = self.node.locality.as_ref().map_or("", |it| it.zone.as_str());
+        let zone = self.node.locality.as_ref().map_or("", |locality| locality.zone.as_str());
         let mut resources = Vec::new();
         let (mut is_changed, mut bytes, mut revision) = (false, 0, 0);
         for (name, resource) in &mut self.wanted[kind as usize] {
@@ -186,11 +188,11 @@ impl Session {
             if !is_whole && (resource.serial == snapshot.serial || bytes > ASSIGNMENTS_BYTES) {
                 continue;
             }
-            let (value, hash) = match resource.policy.as_ref().filter(|it| **it != snapshot.policy)
-            {
-                Some(earlier) => snapshot.announcement(name, earlier),
-                None => snapshot.resource(kind, name, zone),
-            };
+            let (value, hash) =
+                match resource.policy.as_ref().filter(|policy| **policy != snapshot.policy) {
+                    Some(earlier) => snapshot.announcement(name, earlier),
+                    None => snapshot.resource(kind, name, zone),
+                };
             bytes += value.len();
             if bytes > RESPONSE_BYTES_MAX {
                 let message = format!(

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::{
     books::{Books, Outcome},
     child::{ROUND_INTERVAL, STATEMENT_TIMEOUT, with_short_timeouts},
-    process::{WAIT_TIMEOUT, Process, eventually, output, pause},
+    process::{Process, WAIT_TIMEOUT, eventually, output, pause},
     system::{Halted, System},
 };
 use crate::{
@@ -384,7 +384,7 @@ async fn restore(system: &mut System) -> Result<()> {
     let (books, id) = (&system.books, client.transaction.as_str());
     eventually(async || {
         let mut listed = books.listed().await?;
-        listed.retain(|found| found.branch.iter().any(|it| it.transaction_id == id));
+        listed.retain(|found| found.branch.iter().any(|branch| branch.transaction_id == id));
         let states = Vec::from_iter(listed.iter().map(|found| found.state()));
         let is_listed = states == [State::Unknown; 2];
         if is_listed {

@@ -11,7 +11,7 @@ use tokio::{net::TcpListener, time::timeout};
 
 use super::{
     books::{Books, Outcome},
-    process::{WAIT_TIMEOUT, Process, eventually, output},
+    process::{Process, WAIT_TIMEOUT, eventually, output},
     system::{Halted, System},
 };
 use crate::{
@@ -102,7 +102,8 @@ async fn ship(system: &System, ids: &[i64]) -> Result<Vec<i64>> {
     for &order in ids {
         let id = format!("ship-{order}");
         let ended = timeout(WAIT_TIMEOUT, sagas.wait(&id)).await;
-        let ended = ended.map_err(|_| format!("saga {id} did not end within {WAIT_TIMEOUT:?}"))??;
+        let ended =
+            ended.map_err(|_| format!("saga {id} did not end within {WAIT_TIMEOUT:?}"))??;
         match (ended.state, is_deliverable(order)) {
             (quorate_saga::State::Completed, true) => shipped.push(order),
             (quorate_saga::State::Compensated, false) => {}
@@ -129,9 +130,11 @@ async fn kill_client_after_prepare(system: &System) -> Result<()> {
     // While the client lives, the resolvers only report its branches.
     eventually(async || {
         let mut listed = system.books.listed().await?;
-        listed
-            .retain(|found| found.branch.iter().any(|it| it.transaction_id == client.transaction));
-        let is_shown = listed.len() == 2 || listed.iter().any(|it| it.state() == State::Aborted);
+        listed.retain(|found| {
+            found.branch.iter().any(|branch| branch.transaction_id == client.transaction)
+        });
+        let is_shown =
+            listed.len() == 2 || listed.iter().any(|doubt| doubt.state() == State::Aborted);
         if is_shown { Ok(()) } else { Err("the resolvers have not reported the order".into()) }
     })
     .await?;

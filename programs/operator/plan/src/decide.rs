@@ -151,7 +151,7 @@ impl Round<'_> {
     fn apply(&self, step: Step, object: Object) -> Option<Next> {
         let kind = object.kind();
         let is_current =
-            self.seen.objects.get(&kind).is_some_and(|it| it.digest == digest(&object));
+            self.seen.objects.get(&kind).is_some_and(|existing| existing.digest == digest(&object));
         let action = Action::Apply(Box::new(object));
         (!is_current).then(|| Next::act(step, action, format!("applying the {kind:?}")))
     }

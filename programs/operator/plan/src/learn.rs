@@ -18,7 +18,8 @@ impl Record {
     fn new(seen: &Observed) -> Self {
         let founded = !seen.claims.is_empty() || seen.was_founded();
         let seat = |member| Seat { member, earlier_pod: None };
-        let seats = seen.claims.iter().filter_map(|(index, it)| Some((*index, seat(it.member?))));
+        let seats =
+            seen.claims.iter().filter_map(|(index, claim)| Some((*index, seat(claim.member?))));
         Self {
             founded,
             restores: seen.spec.as_ref().is_ok_and(|spec| spec.restore.is_some()),
@@ -59,7 +60,7 @@ impl Record {
         self.seats.retain(|index, _| seated.contains_key(index));
         for (index, member) in seated {
             let is_assigned =
-                seen.claims.get(&index).is_some_and(|it| it.member == Some(member.id))
+                seen.claims.get(&index).is_some_and(|claim| claim.member == Some(member.id))
                     || view.node(member.id).is_some();
             if is_assigned && self.seats.get(&index).is_none_or(|seat| seat.member != member.id) {
                 let earlier_pod = seen.pods.get(&index).map(|pod| pod.uid.clone());
@@ -91,16 +92,16 @@ impl Record {
             let size = &spec.storage.size;
             return Err(format!("storage.size is {size}, but volumes cannot shrink; set it back"));
         }
-        if let Some(lower) = spec.feature_level.filter(|it| *it < level) {
+        if let Some(lower) = spec.feature_level.filter(|wanted| *wanted < level) {
             return Err(format!("featureLevel is {lower}, but the cluster has {level}; set that"));
         }
-        if let Some(floor) = self.level_version.filter(|it| wanted.release() < it.release()) {
+        if let Some(floor) = self.level_version.filter(|floor| wanted.release() < floor.release()) {
             return Err(format!(
                 "version {wanted} may not read data of feature level {level}; use {floor} or later"
             ));
         }
         let ready = seen.pods.values().filter(|pod| pod.ready).filter_map(|pod| pod.version);
-        match ready.chain(self.version).find(|it| !it.runs_with(wanted)) {
+        match ready.chain(self.version).find(|version| !version.runs_with(wanted)) {
             Some(far) => Err(format!(
                 "version {wanted} skips a release after or before {far}; change one release at a time"
             )),

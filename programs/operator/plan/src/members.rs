@@ -44,15 +44,17 @@ impl<'a> Members<'a> {
     }
 
     fn name(&self, member: &Member) -> String {
-        member.index.map_or_else(|| format!("member {}", member.id), |it| self.seen.pod_name(it))
+        member
+            .index
+            .map_or_else(|| format!("member {}", member.id), |index| self.seen.pod_name(index))
     }
 
     /// Why a quorum cannot count on `member`.
     fn why_down(&self, member: &Member) -> Option<&str> {
         let Some(node) = self.view.node(member.id) else { return Some("does not respond") };
-        let committed = self.view.nodes.iter().map(|it| it.commit_index).max().unwrap_or(0);
+        let committed = self.view.nodes.iter().map(|node| node.commit_index).max().unwrap_or(0);
         let is_ready =
-            |index| self.seen.pods.get(&index).is_some_and(|it| it.ready && !it.terminating);
+            |index| self.seen.pods.get(&index).is_some_and(|pod| pod.ready && !pod.terminating);
         if node.problem.is_some() || !member.index.is_none_or(is_ready) {
             Some("is not ready")
         } else {
@@ -91,7 +93,8 @@ impl<'a> Members<'a> {
 
     /// Why the cluster is not at rest, apart from the pod `except`.
     fn unrest(&self, except: Option<u32>) -> Option<String> {
-        let mut others = self.all.iter().filter(|it| except.is_none() || it.index != except);
+        let mut others =
+            self.all.iter().filter(|member| except.is_none() || member.index != except);
         others.find_map(|member| {
             let why = match member.state {
                 MemberState::Voter => self.why_down(member)?,
@@ -106,9 +109,10 @@ impl<'a> Members<'a> {
     /// Why the voter in a pod, if it has one, must stay.
     fn why_needed(&self, index: u32) -> Option<String> {
         // A member that is leaving may still count for a quorum, and may stop at any time.
-        let votes = |it: &&Member| matches!(it.state, MemberState::Voter | MemberState::Leaving);
-        let voter = self.all.iter().filter(votes).find(|it| it.index == Some(index))?;
-        let up = self.voters().filter(|it| it.id != voter.id && self.is_up(it)).count();
+        let votes =
+            |member: &&Member| matches!(member.state, MemberState::Voter | MemberState::Leaving);
+        let voter = self.all.iter().filter(votes).find(|member| member.index == Some(index))?;
+        let up = self.voters().filter(|member| member.id != voter.id && self.is_up(member)).count();
         if up <= self.all.iter().filter(votes).count() / 2 {
             return Some(format!("the quorum needs {}", self.name(voter)));
         }
@@ -121,9 +125,10 @@ impl<'a> Members<'a> {
             return None;
         }
         // If it has an alarm itself, the change may be the cure for all.
-        let alarmed = self.voters().find(|it| self.alarm(it).is_some());
+        let alarmed = self.voters().find(|member| self.alarm(member).is_some());
         let alarmed = alarmed.filter(|_| self.alarm(voter).is_none());
-        self.unrest(Some(index)).or(alarmed.map(|it| format!("{} has an alarm", self.name(it))))
+        self.unrest(Some(index))
+            .or(alarmed.map(|member| format!("{} has an alarm", self.name(member))))
     }
 
     /// Deletes a pod, or waits while there is an `objection`.
@@ -186,9 +191,9 @@ impl<'a> Members<'a> {
     /// Removes first the members that no quorum needs, and the leader last.
     fn shrink(&self, spec: &Spec) -> Option<Next> {
         let wait = |message| Some(Next::wait(Step::Shrinking, message));
-        if let Some(leaving) = self.all.iter().find(|it| it.state == MemberState::Leaving) {
+        if let Some(leaving) = self.all.iter().find(|member| member.state == MemberState::Leaving) {
             let message = format!("waiting for member {} to leave", leaving.id);
-            let is_replaced = self.all.iter().any(|it| it.replaces == leaving.id);
+            let is_replaced = self.all.iter().any(|member| member.replaces == leaving.id);
             return if is_replaced {
                 Some(Next::wait(Step::Replacing, message))
             } else {
@@ -208,7 +213,9 @@ impl<'a> Members<'a> {
             None
         } else if rest().filter(|voter| self.is_up(voter)).count() <= rest().count() / 2 {
             Some("the other voters have no majority".to_owned())
-        } else if self.is_up(member) && (0..spec.size).any(|it| !self.seated.contains_key(&it)) {
+        } else if self.is_up(member)
+            && (0..spec.size).any(|index| !self.seated.contains_key(&index))
+        {
             Some("a member is missing".to_owned())
         } else {
             self.why_unwise(index, member)
@@ -225,7 +232,7 @@ impl<'a> Members<'a> {
     fn roll(&self, spec: &Spec) -> Option<Next> {
         let revision = spec.template.revision();
         let is_outdated = |index: &u32| {
-            self.seen.pods.get(index).is_some_and(|it| it.revision != revision)
+            self.seen.pods.get(index).is_some_and(|pod| pod.revision != revision)
                 || self.seen.needs_image(*index, &spec.template)
         };
         let outdated = self.seated.iter().rev().filter(|(index, _)| is_outdated(index));

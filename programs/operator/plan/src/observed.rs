@@ -224,7 +224,9 @@ impl View {
     /// The member that each pod should run. A successor shares its pod with the member that it replaces.
     pub(crate) fn seated(&self) -> BTreeMap<u32, &Member> {
         let mut members: Vec<_> = self.members.iter().flatten().collect();
-        members.sort_by_key(|it| (it.state != MemberState::Leaving, self.is_successor(it)));
+        members.sort_by_key(|member| {
+            (member.state != MemberState::Leaving, self.is_successor(member))
+        });
         members.into_iter().filter_map(|member| Some((member.index?, member))).collect()
     }
 

@@ -18,10 +18,12 @@ impl Status {
             cluster_id: seen.record.as_ref().unwrap_or(record).cluster_id.clone(),
             version: record.version,
             feature_level: Some(record.level).filter(|level| *level > 0),
-            leader: members.as_ref().and_then(|it| pod(it.view.node(it.view.leader)?.index)),
+            leader: members
+                .as_ref()
+                .and_then(|members| pod(members.view.node(members.view.leader)?.index)),
             ready_members: members.as_ref().map_or(0, Members::up_voters),
             members: all
-                .map(|it| MemberStatus { pod: pod(it.index), id: it.id, state: it.state })
+                .map(|node| MemberStatus { pod: pod(node.index), id: node.id, state: node.state })
                 .collect(),
             step: next.step,
             conditions: Vec::new(),

@@ -73,14 +73,14 @@ impl Status {
             observed_generation: self.observed_generation,
             last_transition_time: String::new(),
         };
-        match self.conditions.iter_mut().find(|it| it.r#type == r#type) {
+        match self.conditions.iter_mut().find(|condition| condition.r#type == r#type) {
             Some(existing) => *existing = condition,
             None => self.conditions.push(condition),
         }
     }
 
     pub fn condition(&self, r#type: &str) -> Option<&Condition> {
-        self.conditions.iter().find(|it| it.r#type == r#type)
+        self.conditions.iter().find(|condition| condition.r#type == r#type)
     }
 }
 

@@ -285,7 +285,7 @@ impl Handler {
         let since = Instant::now();
         let request = ExtendRequest { group: self.group.clone(), extensions: vec![id] };
         let answer = client.groups().extend(request).await?;
-        let ack_timeout = answer.ack_timeout.and_then(|it| Duration::try_from(it).ok());
+        let ack_timeout = answer.ack_timeout.and_then(|timeout| Duration::try_from(timeout).ok());
         let lease = ack_timeout.map(|ack_timeout| Lease { since, ack_timeout });
         Ok(lease.filter(|_| answer.expired.is_empty()))
     }

@@ -31,7 +31,11 @@ const VARIABLE_BYTES_MAX: usize = 127 << 10;
 pub(super) fn variables(event: &RecordedEvent) -> Option<Vec<(&'static str, String)>> {
     let json = lines::render(&RecordedEvent { data: None, ..event.clone() });
     let text = |bytes: &[u8]| {
-        str::from_utf8(bytes).ok().filter(|it| !it.contains('\0')).unwrap_or_default().to_owned()
+        str::from_utf8(bytes)
+            .ok()
+            .filter(|text| !text.contains('\0'))
+            .unwrap_or_default()
+            .to_owned()
     };
     (json.len() <= VARIABLE_BYTES_MAX).then(|| {
         vec![

@@ -133,5 +133,9 @@ fn times_follow_their_format() {
         let time = TimeFormat::new(format).unwrap().parse(text);
         assert_eq!(time.map(|time| time.to_string()).unwrap_or_default(), expected, "{text}");
     }
-    assert!(["%Y-%m", "%Y-%m-%d %q", "%Y-%m-%d %I"].iter().all(|it| TimeFormat::new(it).is_err()));
+    assert!(
+        ["%Y-%m", "%Y-%m-%d %q", "%Y-%m-%d %I"]
+            .iter()
+            .all(|format| TimeFormat::new(format).is_err())
+    );
 }

@@ -31,11 +31,19 @@ class ShardSet:
     zones: tuple[str, ...]
 
     @staticmethod
-    def _of(it: pb.shard.ShardSet) -> "ShardSet":
-        times = (it.hand_over_timeout, it.restart_grace, it.critical_grace, it.lock_delay)
+    def _of(message: pb.shard.ShardSet) -> "ShardSet":
+        times = (message.hand_over_timeout, message.restart_grace, message.critical_grace, message.lock_delay)
         hand_over, restart, critical, delay = map(seconds, times)
         return ShardSet(
-            it.name, it.service, it.shard_count, it.moves_max, hand_over, restart, critical, delay, tuple(it.zones)
+            message.name,
+            message.service,
+            message.shard_count,
+            message.moves_max,
+            hand_over,
+            restart,
+            critical,
+            delay,
+            tuple(message.zones),
         )
 
 
@@ -51,8 +59,10 @@ class MemberStatus:
     session_id: int
 
     @staticmethod
-    def _of(it: pb.shard.Member) -> "MemberStatus":
-        return MemberStatus(it.instance_id, it.address, _state(it), it.zone, it.weight, it.session_id)
+    def _of(member: pb.shard.Member) -> "MemberStatus":
+        return MemberStatus(
+            member.instance_id, member.address, _state(member), member.zone, member.weight, member.session_id
+        )
 
 
 @dataclass(frozen=True)
@@ -70,16 +80,24 @@ class Shard:
     state_time: datetime | None = None
 
     @staticmethod
-    def _of(it: pb.shard.Shard) -> "Shard":
-        time = it.state_time.ToDatetime(timezone.utc) if it.HasField("state_time") else None
+    def _of(shard: pb.shard.Shard) -> "Shard":
+        time = shard.state_time.ToDatetime(timezone.utc) if shard.HasField("state_time") else None
         return Shard(
-            it.number, _state(it), it.owner, it.session_id, it.fencing_token, it.next, it.next_session_id, it.pin, time
+            shard.number,
+            _state(shard),
+            shard.owner,
+            shard.session_id,
+            shard.fencing_token,
+            shard.next,
+            shard.next_session_id,
+            shard.pin,
+            time,
         )
 
 
-def _state(it: pb.shard.Member | pb.shard.Shard) -> Any:
-    names: Any = it.State
-    return names.Name(it.state).removeprefix("STATE_").lower()
+def _state(message: pb.shard.Member | pb.shard.Shard) -> Any:
+    names: Any = message.State
+    return names.Name(message.state).removeprefix("STATE_").lower()
 
 
 @dataclass(frozen=True)

@@ -161,8 +161,13 @@ class Member(Scope[F]):
         return bool(self._worker.session_id)
 
     def _is_present(self) -> bool:
-        it = self._view.members.get(self.instance_id)
-        return self._is_live() and it is not None and it.session_id == self._worker.session_id and it.state != "absent"
+        member = self._view.members.get(self.instance_id)
+        return (
+            self._is_live()
+            and member is not None
+            and member.session_id == self._worker.session_id
+            and member.state != "absent"
+        )
 
     async def _open_session(self) -> None:
         runner, request = self._core.runner, pb.session.OpenSessionRequest()
@@ -182,11 +187,13 @@ class Member(Scope[F]):
 
     async def _join(self) -> None:
         """After the first time, this repeats the registration, and so replaces no other process."""
-        it = self._instance
-        it.request_id = ""
-        done = await self._core.call(it, pb.discovery.RegisterResponse)
-        it.instance_id, it.registration_id = done.instance_id, done.registration_id
-        request = pb.shard.JoinRequest(name=self._view.name, instance_id=it.instance_id, session_id=it.session_id)
+        instance = self._instance
+        instance.request_id = ""
+        done = await self._core.call(instance, pb.discovery.RegisterResponse)
+        instance.instance_id, instance.registration_id = done.instance_id, done.registration_id
+        request = pb.shard.JoinRequest(
+            name=self._view.name, instance_id=instance.instance_id, session_id=instance.session_id
+        )
         await self._core.call(request, pb.shard.JoinResponse)
 
     async def _live(self) -> None:
@@ -252,11 +259,11 @@ class Member(Scope[F]):
 
     async def _drain(self) -> None:
         """Sets the instance to draining, and waits until other members have its shards."""
-        it = self._instance
+        instance = self._instance
         request = pb.discovery.SetInstanceStateRequest(
-            service=it.service,
-            instance_id=it.instance_id,
-            registration_id=it.registration_id,
+            service=instance.service,
+            instance_id=instance.instance_id,
+            registration_id=instance.registration_id,
             state=pb.discovery.INSTANCE_STATE_DRAINING,
         )
 
@@ -282,8 +289,8 @@ class Member(Scope[F]):
     def _has_drained(self) -> bool:
         """Whether it gets no more shards, and has none or no other member can take them."""
         own = self._worker.session_id
-        takers = {it.session_id for it in self._view.members.values() if it.state in ("active", "standby")}
-        has_shards = any(own in (it.session_id, it.next_session_id) for it in self._view.shards)
+        takers = {member.session_id for member in self._view.members.values() if member.state in ("active", "standby")}
+        has_shards = any(own in (shard.session_id, shard.next_session_id) for shard in self._view.shards)
         return own not in takers and not (takers and has_shards)
 
     def _admit(self, key: bytes) -> Slot | Literal["wait", "refuse"]:

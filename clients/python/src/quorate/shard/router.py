@@ -123,7 +123,11 @@ class Router(Scope[F]):
 
     def _prune(self) -> None:
         """Closes the connections to former members, once their calls have ended."""
-        current = {(it.address, it.session_id) for it in self._view.members.values()} if self._following else set()
+        current = (
+            {(member.address, member.session_id) for member in self._view.members.values()}
+            if self._following
+            else set()
+        )
         for name, link in list(self._links.items()):
             link.is_obsolete = name not in current
             if link.is_obsolete and not link.calls:

@@ -118,7 +118,7 @@ class Shards(Handle[F]):
             request.first_shard = len(shards)
             page = await self._core.call(request, pb.shard.DescribeResponse)
             shards += page.shards
-        members = {it.instance_id: MemberStatus._of(it) for it in first.members}
+        members = {member.instance_id: MemberStatus._of(member) for member in first.members}
         return Assignment(ShardSet._of(first.set), members, tuple(map(Shard._of, shards)))
 
     @operation

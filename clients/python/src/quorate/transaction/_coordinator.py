@@ -125,17 +125,17 @@ class Coordinator(Handle[Any]):
             batch, count = [], 0
             by_resource: dict[Resource, list[pb.transaction.BranchId]] = {}
             while self._queued and count + len(self._queued[0].branches) <= _FINISH_BRANCHES_MAX:
-                batch.append(it := self._queued.popleft())
-                count += len(it.branches)
-                for resource, number in it.branches:
-                    branch = pb.transaction.BranchId(transaction_id=it.transaction_id, number=number)
+                batch.append(report := self._queued.popleft())
+                count += len(report.branches)
+                for resource, number in report.branches:
+                    branch = pb.transaction.BranchId(transaction_id=report.transaction_id, number=number)
                     by_resource.setdefault(resource, []).append(branch)
             # One call for each resource, so that the refusal of one does not affect the others.
             if not all(await asyncio.gather(*itertools.starmap(self._finish_in, by_resource.items()))):
                 # While the cluster is down, each further batch would delay the client's close by a timeout.
                 if self._core.runner.is_closed:
                     self._queued.clear()
-            elif observers := [it.notify for it in batch if it.notify]:
+            elif observers := [report.notify for report in batch if report.notify]:
                 await in_thread(functools.partial(_call_all, observers))
 
     async def _finish_in(self, resource: Resource, branches: list[pb.transaction.BranchId]) -> bool:

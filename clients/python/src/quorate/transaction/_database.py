@@ -135,7 +135,7 @@ class Database:
             await settled(cursor.execute(statement, parameters))
         rows = await settled(cursor.fetchall()) if cursor.description else []
         await settled(cursor.close())
-        return [tuple(it.decode() if isinstance(it, bytes) else it for it in row) for row in rows]
+        return [tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row) for row in rows]
 
     def close(self) -> None:
         """Never waits, never returns the connection to a pool, and allows the application's own `close`."""
@@ -210,7 +210,7 @@ class Database:
     async def _inspect_mysql(self) -> tuple[str, list[tuple[Any, ...]]]:
         [(origin, version, read_only)] = await self.run("SELECT DATABASE(), VERSION(), @@global.read_only")
         least = [10, 5, 2] if "MariaDB" in version else [5, 7, 7]
-        if [int(it) for it in re.findall(r"\d+", version)] < least:
+        if [int(part) for part in re.findall(r"\d+", version)] < least:
             advice = "use MariaDB 10.5.2, MySQL 5.7.7 or later"
             raise unfit(f"version {version} loses prepared branches at a disconnect; {advice}")
         if str(read_only) not in ("0", "OFF"):

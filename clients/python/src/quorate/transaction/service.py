@@ -52,7 +52,7 @@ class Transactions(Caller[F]):
             request_id=as_uuid(request_id),
         )
         done = await self._core.call(request, pb.transaction.WriteResponse)
-        entries = [_entry(it) for op in done.keys.responses for it in op.range.kvs]
+        entries = [_entry(kv) for op in done.keys.responses for kv in op.range.kvs]
         return WriteResult(
             done.succeeded, done.keys.revision, entries, done.events if done.HasField("events") else None
         )

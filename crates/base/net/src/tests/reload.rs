@@ -31,8 +31,8 @@ enum Kind {
 const KINDS: [Kind; 3] = [Kind::Clients, Kind::Browsers, Kind::Peers];
 const HOST: &str = "10.0.0.1";
 
-const EXPIRED: Change = |it| it.not_after = now() - Duration::days(1);
-const TOMORROW: Change = |it| it.not_before = now() + Duration::days(1);
+const EXPIRED: Change = |params| params.not_after = now() - Duration::days(1);
+const TOMORROW: Change = |params| params.not_before = now() + Duration::days(1);
 
 fn ca_params(name: &str, change: Change) -> (CertificateParams, KeyPair) {
     let mut params = CertificateParams::default();
@@ -98,10 +98,11 @@ struct Listener {
 impl Listener {
     fn new(kind: Kind, pair: &Pair, ca: &Ca) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let [cert, key, ca] = [("cert", &pair.0), ("key", &pair.1), ("ca", &ca.pem())].map(|it| {
-            fs::write(dir.path().join(it.0), it.1).unwrap();
-            dir.path().join(it.0)
-        });
+        let [cert, key, ca] =
+            [("cert", &pair.0), ("key", &pair.1), ("ca", &ca.pem())].map(|file| {
+                fs::write(dir.path().join(file.0), file.1).unwrap();
+                dir.path().join(file.0)
+            });
         let (files, hosts) = (TlsFiles { cert, key, ca: Some(ca) }, vec![HOST.to_owned()]);
         let tls = match kind {
             Kind::Clients => Tls::for_clients(files, hosts),
@@ -138,7 +139,7 @@ impl Listener {
     }
 }
 
-const UNTIL_3000: Change = |it| it.not_after = rcgen::date_time_ymd(3000, 1, 1);
+const UNTIL_3000: Change = |params| params.not_after = rcgen::date_time_ymd(3000, 1, 1);
 
 #[test]
 fn a_working_certificate_is_replaced_only_by_one_that_works() {
@@ -154,17 +155,37 @@ fn a_working_certificate_is_replaced_only_by_one_that_works() {
         ("with the root", sign(&ca, &[&ca, &top], |_| ()), true, true),
         ("from the root", sign(&top, &[], |_| ()), true, true),
         ("a spare expired intermediate", sign(&ca, &[&late, &ca], |_| ()), true, true),
-        ("only the address", leaf(|it| named(it, &[HOST])), true, true),
-        ("both uses", leaf(|it| it.extended_key_usages = vec![ServerAuth, ClientAuth]), true, true),
-        ("for servers", leaf(|it| it.extended_key_usages = vec![ServerAuth]), true, false),
-        ("for clients", leaf(|it| it.extended_key_usages = vec![ClientAuth]), false, false),
-        ("no signatures", leaf(|it| it.key_usages = vec![KeyUsagePurpose::CrlSign]), false, true),
+        ("only the address", leaf(|params| named(params, &[HOST])), true, true),
+        (
+            "both uses",
+            leaf(|params| params.extended_key_usages = vec![ServerAuth, ClientAuth]),
+            true,
+            true,
+        ),
+        ("for servers", leaf(|params| params.extended_key_usages = vec![ServerAuth]), true, false),
+        ("for clients", leaf(|params| params.extended_key_usages = vec![ClientAuth]), false, false),
+        (
+            "no signatures",
+            leaf(|params| params.key_usages = vec![KeyUsagePurpose::CrlSign]),
+            false,
+            true,
+        ),
         ("another CA", sign(&stranger, &[], |_| ()), true, false),
         ("expired", leaf(EXPIRED), false, false),
         ("not yet valid", leaf(TOMORROW), false, false),
-        ("no name", leaf(|it| named(it, &[])), false, false),
-        ("another address", leaf(|it| named(it, &["10.0.0.2", "node.example"])), false, false),
-        ("a CA", leaf(|it| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)), false, false),
+        ("no name", leaf(|params| named(params, &[])), false, false),
+        (
+            "another address",
+            leaf(|params| named(params, &["10.0.0.2", "node.example"])),
+            false,
+            false,
+        ),
+        (
+            "a CA",
+            leaf(|params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
+            false,
+            false,
+        ),
         ("no intermediate", sign(&ca, &[], |_| ()), false, false),
         ("a wrong intermediate", sign(&ca, &[&stranger], |_| ()), false, false),
         ("a namesake of the intermediate", sign(&late, &[&ca], |_| ()), false, false),
@@ -194,13 +215,13 @@ fn a_working_certificate_is_replaced_only_by_one_that_works() {
 fn a_certificate_for_a_load_balancer_is_renewed_but_keeps_a_name() {
     let ca = root("root", |_| ());
     let listener =
-        Listener::new(Kind::Clients, &sign(&ca, &[], |it| named(it, &["a.lb.test"])), &ca);
+        Listener::new(Kind::Clients, &sign(&ca, &[], |params| named(params, &["a.lb.test"])), &ca);
     let cases: [(Change, bool); 5] = [
-        (|it| named(it, &["other.test"]), false),
-        (|it| named(it, &["a.lb.test", "b.lb.test"]), true),
-        (|it| named(it, &["*.lb.test"]), true),
-        (|it| named(it, &["*.lb.test"]), true),
-        (|it| named(it, &[HOST]), true),
+        (|params| named(params, &["other.test"]), false),
+        (|params| named(params, &["a.lb.test", "b.lb.test"]), true),
+        (|params| named(params, &["*.lb.test"]), true),
+        (|params| named(params, &["*.lb.test"]), true),
+        (|params| named(params, &[HOST]), true),
     ];
     for (index, (change, works)) in cases.into_iter().enumerate() {
         assert_eq!(listener.write_pair(&sign(&ca, &[], change)).check_files(0), [works], "{index}");
@@ -231,9 +252,9 @@ fn working_cas_are_replaced_only_by_a_file_with_a_valid_ca() {
 #[test]
 fn a_certificate_is_used_once_it_becomes_valid() {
     let ca = root("root", |_| ());
-    let early = sign(&ca, &[], |it| {
-        TOMORROW(it);
-        UNTIL_3000(it);
+    let early = sign(&ca, &[], |params| {
+        TOMORROW(params);
+        UNTIL_3000(params);
     });
     for kind in KINDS {
         let listener = Listener::new(kind, &sign(&ca, &[], |_| ()), &ca);

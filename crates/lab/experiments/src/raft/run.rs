@@ -124,11 +124,13 @@ impl Cluster<'_> {
             Condition::Leads(ids) => {
                 ids.iter().filter_map(|id| self.members.get(id)).any(Member::leads)
             }
-            Condition::Joint(id) => status(id).is_some_and(|it| it.membership.is_joint()),
-            Condition::Term(id, term) => status(id).is_some_and(|it| it.term.value() == *term),
-            Condition::Last(id, index) => status(id).is_some_and(|it| it.last.value() == *index),
+            Condition::Joint(id) => status(id).is_some_and(|status| status.membership.is_joint()),
+            Condition::Term(id, term) => status(id).is_some_and(|node| node.term.value() == *term),
+            Condition::Last(id, index) => {
+                status(id).is_some_and(|status| status.last.value() == *index)
+            }
             Condition::Commit(id, index) => {
-                status(id).is_some_and(|it| it.commit.value() == *index)
+                status(id).is_some_and(|status| status.commit.value() == *index)
             }
             Condition::Ok => matches!(self.clients.latest(), Some(Reply::Written | Reply::Read(_))),
             Condition::Read(value) => {

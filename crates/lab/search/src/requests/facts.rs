@@ -83,7 +83,7 @@ impl Facts {
         read(schema, request, Vec::new(), &mut found);
         let texts = found.into_iter().rev().flatten();
         let texts =
-            texts.filter(|(role, it)| matches!(it, Value::Text(_)) && *role != "request_id");
+            texts.filter(|(role, value)| matches!(value, Value::Text(_)) && *role != "request_id");
         let texts = texts.collect();
         let mut found = Vec::new();
         read(schema, response, texts, &mut found);
@@ -126,7 +126,9 @@ fn read(
             _ => (None, decode_varint(&mut encoded).expect(WELL_FORMED) as usize),
         };
         let content = encoded.split_off(..length).expect(WELL_FORMED);
-        let Some(field) = message.fields.iter().find(|it| it.number == number) else { continue };
+        let Some(field) = message.fields.iter().find(|field| field.number == number) else {
+            continue;
+        };
         match &field.kind {
             Kind::Number => fact.extend(value.map(|value| (&*field.role, value.into()))),
             Kind::Text => fact.push((&field.role, Value::Text(Bytes::copy_from_slice(content)))),

@@ -98,7 +98,7 @@ impl Generator {
         let rng = &mut self.rng;
         let of_fact = fact.into_iter().flatten().rev().find_map(|(_, value)| {
             let Value::Text(text) = value else { return None };
-            NAMES.into_iter().chain([PERSONAL_STREAM]).find(|it| text.ends_with(it.as_bytes()))
+            NAMES.into_iter().chain([PERSONAL_STREAM]).find(|name| text.ends_with(name.as_bytes()))
         });
         self.setting.focus = match of_fact {
             Some(name) if chance(rng, 80) => name,
@@ -108,7 +108,9 @@ impl Generator {
         };
         let of_session = self.facts.with("session_id", rng).map(AsRef::as_ref);
         let mut sessions = fact.into_iter().chain(of_session);
-        if let Some(Value::Number(id)) = sessions.find_map(|it| value_of(it, "session_id")) {
+        if let Some(Value::Number(id)) =
+            sessions.find_map(|session| value_of(session, "session_id"))
+        {
             self.setting.session = *id;
         }
     }

@@ -26,7 +26,8 @@ pub(crate) struct Operation {
 pub(crate) static OPERATIONS: LazyLock<Vec<Operation>> = LazyLock::new(|| {
     let command =
         Schema::native().pool().get_message_by_name(COMMAND).expect("it is in the protos");
-    let declared = command.descriptor_proto().field.iter().filter(|it| it.oneof_index.is_some());
+    let declared =
+        command.descriptor_proto().field.iter().filter(|field| field.oneof_index.is_some());
     let fields = declared.filter_map(|field| command.get_field_by_name(field.name()));
     let operations = fields.map(|field| Operation {
         name: field.name().to_owned(),
@@ -42,7 +43,7 @@ pub(crate) fn operation_of(op: &Op) -> &'static Operation {
     let mut encoded = Vec::new();
     op.encode(&mut encoded);
     let (number, _) = prost::encoding::decode_key(&mut &encoded[..]).expect("it was just encoded");
-    OPERATIONS.iter().find(|it| it.number == number).expect("the descriptor has all operations")
+    OPERATIONS.iter().find(|op| op.number == number).expect("the descriptor has all operations")
 }
 
 /// The command with a message in this field.
@@ -62,12 +63,12 @@ impl Operation {
     /// Whether a node would propose it with this encoded message.
     pub(crate) fn is_valid(&self, message: &[u8]) -> bool {
         let command = Command::decode(&wrap(self.number, message)[..]);
-        command.is_ok_and(|it| it.op.is_some_and(|op| validate(&op).is_ok()))
+        command.is_ok_and(|command| command.op.is_some_and(|op| validate(&op).is_ok()))
     }
 }
 
 /// Whether an encoded request with this full name is well formed. One that is no command counts as such.
 #[must_use]
 pub fn is_valid_request(name: &str, request: &[u8]) -> bool {
-    OPERATIONS.iter().find(|it| it.message == name).is_none_or(|it| it.is_valid(request))
+    OPERATIONS.iter().find(|op| op.message == name).is_none_or(|op| op.is_valid(request))
 }

@@ -65,7 +65,9 @@ impl Schema {
     #[must_use]
     pub fn new(descriptors: &[u8]) -> Self {
         let pool = DescriptorPool::decode(descriptors).expect("the build wrote the descriptors");
-        let messages = pool.all_messages().map(|it| (it.full_name().to_owned(), message(&it)));
+        let messages = pool
+            .all_messages()
+            .map(|descriptor| (descriptor.full_name().to_owned(), message(&descriptor)));
         Self { messages: messages.collect(), pool }
     }
 
@@ -79,7 +81,8 @@ impl Schema {
     #[must_use]
     pub fn show(&self, name: &str, encoded: &[u8]) -> String {
         let descriptor = self.pool.get_message_by_name(name);
-        let decoded = descriptor.and_then(|it| DynamicMessage::decode(it, encoded).ok());
+        let decoded =
+            descriptor.and_then(|descriptor| DynamicMessage::decode(descriptor, encoded).ok());
         decoded.map_or_else(|| format!("{encoded:?}"), |message| message.to_text_format())
     }
 
@@ -90,13 +93,14 @@ impl Schema {
 
 fn message(descriptor: &MessageDescriptor) -> Message {
     let numbers: Vec<u32> = descriptor.fields().map(|field| field.number()).collect();
-    let position = |field: FieldDescriptor| numbers.iter().position(|it| *it == field.number());
+    let position =
+        |field: FieldDescriptor| numbers.iter().position(|number| *number == field.number());
     let oneofs = descriptor.oneofs().filter(|oneof| !oneof.is_synthetic());
     let mut roles = BTreeSet::new();
     collect_roles(descriptor, ROLE_DEPTH, &mut roles);
     Message {
         name: descriptor.full_name().to_owned(),
-        fields: descriptor.fields().map(|it| field(&it)).collect(),
+        fields: descriptor.fields().map(|declared| field(&declared)).collect(),
         oneofs: oneofs.map(|oneof| oneof.fields().filter_map(position).collect()).collect(),
         roles,
     }
@@ -140,7 +144,7 @@ fn role(field: &FieldDescriptor) -> String {
     const QUALIFIERS: &[&str] =
         &["expected_", "before_", "last_", "first_", "mod_", "create_", "skip_", "add_", "remove_"];
     let name = field.name();
-    let name = QUALIFIERS.iter().find_map(|it| name.strip_prefix(it)).unwrap_or(name);
+    let name = QUALIFIERS.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
     match name.strip_suffix('s').filter(|_| field.is_list()).unwrap_or(name) {
         "group" | "topic" | "user" | "resource" | "use" => "name",
         "used_id" => "id",

@@ -36,7 +36,8 @@ pub(crate) fn check_deletions(
         return Ok(());
     }
     let mut changes = applied.changes.iter();
-    if !changes.any(|it| it.keyspace == Keyspace::User && it.kind == ChangeKind::Delete) {
+    if !changes.any(|change| change.keyspace == Keyspace::User && change.kind == ChangeKind::Delete)
+    {
         return Ok(());
     }
     let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));

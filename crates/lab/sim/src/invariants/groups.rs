@@ -194,7 +194,8 @@ impl Groups {
                 log.erased.insert(erase.stream.clone());
             }
             (_, Done::RedactEvent(done)) if log.redacted.insert(done.position) => {
-                let given = groups.values_mut().filter_map(|it| it.given.get_mut(&done.position));
+                let given =
+                    groups.values_mut().filter_map(|group| group.given.get_mut(&done.position));
                 given.for_each(|last| last.reason.clear());
             }
             (Op::SetStreamLimits(set), Done::SetStreamLimits(done)) => {
@@ -240,15 +241,26 @@ impl Groups {
             }
             (Op::Settle(settle), Done::Settle(done)) => {
                 let model = groups.get_mut(&settle.group).expect(KNOWN);
-                for it in &settle.settlements {
-                    model.settled(log, it, !done.expired.contains(&it.position), now)?;
+                for settlement in &settle.settlements {
+                    model.settled(
+                        log,
+                        settlement,
+                        !done.expired.contains(&settlement.position),
+                        now,
+                    )?;
                 }
             }
             (Op::Extend(extend), Done::Extend(done)) => {
                 let model = groups.get_mut(&extend.group).expect(KNOWN);
-                for it in &extend.extensions {
-                    let accepted = !done.expired.contains(&it.position);
-                    model.extended(log, it.position, it.delivery_id, accepted, now)?;
+                for extension in &extend.extensions {
+                    let accepted = !done.expired.contains(&extension.position);
+                    model.extended(
+                        log,
+                        extension.position,
+                        extension.delivery_id,
+                        accepted,
+                        now,
+                    )?;
                 }
             }
             // The workload names one event at a time.
@@ -270,7 +282,8 @@ impl Groups {
             let name = progress.group.as_ref().map(|group| group.name.clone()).unwrap_or_default();
             let request = ListParkedRequest { group: name.clone(), ..Default::default() };
             let page = catch_refusal(view.parked(&request)).expect(READABLE).unwrap_or_default();
-            let position = |it: &Delivery| it.event.as_ref().map(|event| event.position);
+            let position =
+                |delivery: &Delivery| delivery.event.as_ref().map(|event| event.position);
             let listed = page.parked.iter().filter_map(position).collect();
             let model = &self.groups[&name];
             require(progress.group.as_ref() == Some(&model.settings), "group-settings", || {
@@ -305,7 +318,8 @@ impl Log {
 
     fn limit(&mut self, stream: &str, last_version: u64) {
         let own = self.max_counts.get(stream).filter(|count| **count > 0);
-        let rules = self.rules.iter().filter(|(it, count)| stream.starts_with(*it) && **count > 0);
+        let rules =
+            self.rules.iter().filter(|(prefix, count)| stream.starts_with(*prefix) && **count > 0);
         let longest = rules.max_by_key(|(prefix, _)| prefix.len()).map(|(_, count)| count);
         if let Some(count) = own.or(longest).copied() {
             self.trim(stream, last_version.saturating_sub(count));
@@ -314,7 +328,8 @@ impl Log {
 
     /// Checks where the streams begin whose prefixes have had limits.
     fn check_rules(&self, view: &View) -> Result<(), Broken> {
-        let has_rule = |stream: &&String| self.rules.keys().any(|it| stream.starts_with(it));
+        let has_rule =
+            |stream: &&String| self.rules.keys().any(|prefix| stream.starts_with(prefix));
         for stream in self.versions.keys().filter(has_rule) {
             let first = view.stream_bounds(stream).expect(READABLE).first;
             let expected = self.trimmed.get(stream).map_or(1, |version| version + 1);
@@ -425,7 +440,10 @@ impl Model {
                     && !self.given.get(position).is_some_and(|last| last.was_replayed)
             });
             require(open.is_none(), "group-order", || {
-                format!("{name} delivers event {at} before {:?} is settled", open.map(|it| it.0))
+                format!(
+                    "{name} delivers event {at} before {:?} is settled",
+                    open.map(|open| open.0)
+                )
             })?;
             let due = self.due(now);
             let last = self.given.entry(at).or_default();
@@ -459,17 +477,17 @@ impl Model {
     fn settled(
         &mut self,
         log: &Log,
-        it: &Settlement,
+        settlement: &Settlement,
         accepted: bool,
         now: u64,
     ) -> Result<(), Broken> {
-        let at = it.position;
+        let at = settlement.position;
         let must = (self.is_held(at, now) && !log.is_erased(at)) || log.is_kept(&log.events[&at]);
-        self.check_answer(at, it.delivery_id, accepted, must)?;
+        self.check_answer(at, settlement.delivery_id, accepted, must)?;
         let Some(last) = self.given.get_mut(&at).filter(|_| accepted) else { return Ok(()) };
         last.due = None;
-        last.reason.clone_from(&it.reason);
-        match it.action() {
+        last.reason.clone_from(&settlement.reason);
+        match settlement.action() {
             Action::Park => last.is_parked = true,
             Action::Retry => last.is_parked = last.is_last,
             _ => self.finish(at),

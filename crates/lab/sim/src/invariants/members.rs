@@ -68,7 +68,7 @@ impl Checks {
             Some(outcome::Result::Join(joined)) => &joined.members[..],
             _ => &[],
         });
-        for member in roster.members().chain(answers).filter(|it| !it.incarnation.is_empty()) {
+        for member in roster.members().chain(answers).filter(|node| !node.incarnation.is_empty()) {
             let (id, disk) = (member.node_id, &member.incarnation);
             let first = self.disks.entry(id).or_insert_with(|| disk.clone());
             if first != disk {

@@ -17,12 +17,14 @@ fn call(origin: &Origin) -> (u64, u64, u64) {
 
 impl Outcomes {
     pub(super) fn record(&mut self, applied: &Applied) {
-        self.0.extend(applied.outcomes.iter().map(|(origin, it)| (call(origin), it.clone())));
+        self.0.extend(
+            applied.outcomes.iter().map(|(origin, outcome)| (call(origin), outcome.clone())),
+        );
     }
 
     /// Checks that a node has decided a run of entries like the shadow.
     pub(crate) fn check(&self, rule: &str, node: usize, applied: &Applied) -> Result<(), Broken> {
-        let differs = |it: &&(Origin, Outcome)| self.0.get(&call(&it.0)) != Some(&it.1);
+        let differs = |pair: &&(Origin, Outcome)| self.0.get(&call(&pair.0)) != Some(&pair.1);
         let Some((origin, outcome)) = applied.outcomes.iter().find(differs) else { return Ok(()) };
         let message = format!("n{} alone completes {origin:?} with {outcome:?}", node + 1);
         Err(Broken::new(rule, message))

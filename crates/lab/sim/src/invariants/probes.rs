@@ -65,12 +65,12 @@ impl Probed {
 
     /// Its revision, if it has a probe.
     pub(crate) fn revision_to_probe(&self) -> Option<u64> {
-        self.instance.as_ref().filter(|it| it.probe.is_some()).map(|it| it.revision)
+        self.instance.as_ref().filter(|found| found.probe.is_some()).map(|found| found.revision)
     }
 
     /// Its registration; 0 if there is none.
     pub(crate) fn registration_id(&self) -> u64 {
-        self.instance.as_ref().map_or(0, |it| it.registration_id)
+        self.instance.as_ref().map_or(0, |instance| instance.registration_id)
     }
 
     /// Checks that the entries that follow this state made exactly the changes of the model.

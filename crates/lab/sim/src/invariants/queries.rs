@@ -165,7 +165,11 @@ pub(crate) fn check_catalog(definitions: &Definitions) -> Result<(), Broken> {
         }
         if user.kind() == ObjectKind::View {
             let planned = definitions.catalog().describe(&user.name).unwrap_or_default();
-            if !planned.iter().map(|(it, _)| &it.name).eq(user.columns.iter().map(|it| &it.name)) {
+            if !planned
+                .iter()
+                .map(|(column, _)| &column.name)
+                .eq(user.columns.iter().map(|column| &column.name))
+            {
                 let message = format!("{} is broken, or has outdated columns", user.name);
                 return Err(Broken::new("catalog-complete", message));
             }

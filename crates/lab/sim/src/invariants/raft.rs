@@ -180,9 +180,9 @@ impl Checks {
         let (hard, was) = (raft.hard_state(), promised.hard);
         let forgets = hard.term == was.term && was.vote.is_some() && hard.vote != was.vote;
         if hard.term < was.term || forgets {
-            let [was, is] = [was, hard].map(|it| match it.vote {
-                Some(vote) => format!("term {} and a vote for n{vote}", it.term),
-                None => format!("term {} and no vote", it.term),
+            let [was, is] = [was, hard].map(|state| match state.vote {
+                Some(vote) => format!("term {} and a vote for n{vote}", state.term),
+                None => format!("term {} and no vote", state.term),
             });
             let message = format!("n{} had {was} on disk, but starts with {is}", node + 1);
             return Err(Broken::new("durable-is-kept", message));

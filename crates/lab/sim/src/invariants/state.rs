@@ -69,7 +69,8 @@ impl Checks {
         limits: Limits,
     ) -> Result<(), Broken> {
         let most = (limits.keys + limits.released).saturating_mul(entries.len() as u64);
-        let changes = applied.changes.iter().filter(|it| !Shards::covers(it)).count() as u64;
+        let changes =
+            applied.changes.iter().filter(|change| !Shards::covers(change)).count() as u64;
         if changes <= most {
             return Ok(());
         }

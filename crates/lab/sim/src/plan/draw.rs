@@ -77,7 +77,9 @@ pub fn draw(seed: u64) -> Plan {
     if settings.founders > 0 {
         // Any node may come to be a majority. The operator destroys disks when one can be spared.
         (settings.skew_ms, settings.drift_ppm) = (Vec::new(), Vec::new());
-        faults.retain(|it| !it.fault.loses_disk() && !matches!(it.fault, Fault::Jump { .. }));
+        faults.retain(|planned| {
+            !planned.fault.loses_disk() && !matches!(planned.fault, Fault::Jump { .. })
+        });
     }
     // After a repair of log time, requests with ids from the wrong clocks may be applied again.
     let is_repaired = faults.iter().any(|timed| matches!(timed.fault, Fault::RepairTime { .. }));

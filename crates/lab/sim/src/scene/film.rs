@@ -66,7 +66,9 @@ impl Film {
         for event in self.events.drain(..).rev() {
             let subject = match &event.what {
                 What::Node(node) => Subject::Role(node.id, node.role.clone()),
-                What::Message(it) => Subject::Link(it.from, it.to, it.kind.clone(), it.lost),
+                What::Message(message) => {
+                    Subject::Link(message.from, message.to, message.kind.clone(), message.lost)
+                }
                 _ => {
                     faults += 1;
                     kept.extend((faults <= FAULTS_MAX).then_some(event));

@@ -62,7 +62,8 @@ fn leases_hold_if_nothing_is_planted_and_reach_each_case_of_the_model() {
         assert_eq!(report.broken, None, "seed {seed}");
         counts.add(&report.counts);
     }
-    let missing: Vec<_> = REACHED.iter().filter(|it| !counts.events.contains_key(*it)).collect();
+    let missing: Vec<_> =
+        REACHED.iter().filter(|event| !counts.events.contains_key(*event)).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
 

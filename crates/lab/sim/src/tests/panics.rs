@@ -46,7 +46,10 @@ fn members_that_have_all_stopped_keep_one_leader_and_continue_after_the_correcti
 fn a_leader_that_has_stopped_hands_over_once() {
     for seed in 0..3 {
         let counts = counts(&plan(seed, &[LEADER], WHOLE_LOG));
-        assert_eq!(["stopped at an entry", "leaders elected"].map(|it| count(&counts, it)), [1, 2]);
+        assert_eq!(
+            ["stopped at an entry", "leaders elected"].map(|event| count(&counts, event)),
+            [1, 2]
+        );
     }
 }
 
@@ -60,8 +63,9 @@ fn a_member_that_has_stopped_continues_after_a_snapshot() {
 
 #[test]
 fn panics_among_other_faults_break_no_rule() {
-    let has_panics =
-        |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, Fault::Panic { .. }));
+    let has_panics = |plan: &Plan| {
+        plan.faults.iter().any(|planned| matches!(planned.fault, Fault::Panic { .. }))
+    };
     let plans = (PANICS_FROM..PANICS_FROM + 56).map(draw).filter(has_panics);
     let stops: u64 = plans.map(|plan| count(&counts(&plan), "stopped at an entry")).sum();
     assert!(stops > 10, "{stops}");
@@ -77,6 +81,6 @@ fn a_member_that_skips_the_entry_keeps_leading_or_keeps_its_calls_is_found() {
     ] {
         let _planting = Planting::of(bug);
         let found = (0..3).find_map(|seed| run(&plan(seed, nodes, WHOLE_LOG), false).broken);
-        assert_eq!(found.map(|it| it.rule).as_deref(), Some(rule), "{bug:?}");
+        assert_eq!(found.map(|broken| broken.rule).as_deref(), Some(rule), "{bug:?}");
     }
 }

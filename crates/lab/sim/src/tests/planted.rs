@@ -488,7 +488,7 @@ fn reads_from_disk_hold_if_nothing_is_planted() {
 }
 
 fn is_short(seed: u64) -> bool {
-    draw(seed).faults.iter().any(|it| matches!(it.fault, Fault::Short { .. }))
+    draw(seed).faults.iter().any(|planned| matches!(planned.fault, Fault::Short { .. }))
 }
 
 #[test]

@@ -74,7 +74,8 @@ fn hold_and_reach(seeds: Range<u64>, commands: &str, others: &[&str]) {
     let results = |name| [format!(" {name} ok"), format!(" {name} PermissionDenied")];
     let wanted =
         commands.split(' ').flat_map(results).chain(others.iter().map(ToString::to_string));
-    let missing: Vec<_> = wanted.filter(|it| !seen.iter().any(|line| line.ends_with(it))).collect();
+    let missing: Vec<_> =
+        wanted.filter(|ending| !seen.iter().any(|line| line.ends_with(ending))).collect();
     assert!(missing.is_empty() && snapshots > 0, "{missing:?}, {snapshots} snapshots");
 }
 

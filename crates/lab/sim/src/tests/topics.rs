@@ -71,7 +71,8 @@ fn topics_hold_if_nothing_is_planted_and_reach_each_case() {
         assert_eq!(report.broken, None, "seed {seed}");
         counts.add(&report.counts);
     }
-    let missing: Vec<_> = REACHED.iter().filter(|it| !counts.events.contains_key(*it)).collect();
+    let missing: Vec<_> =
+        REACHED.iter().filter(|event| !counts.events.contains_key(*event)).collect();
     assert!(missing.is_empty(), "{missing:?} are not in {:?}", counts.events);
 }
 

@@ -120,7 +120,7 @@ impl World {
         let mut nodes: Vec<String> = self.nodes.iter().enumerate().map(stand).collect();
         if !self.members_are_settled() {
             let roster = self.newest_roster();
-            let states = roster.members().map(|it| (it.node_id, it.state(), it.priority));
+            let states = roster.members().map(|node| (node.node_id, node.state(), node.priority));
             nodes.push(format!("members (id, state, priority): {:?}", Vec::from_iter(states)));
         }
         Broken::new("heals", format!("timed out waiting for {what}: {}", nodes.join("; ")))

@@ -159,7 +159,8 @@ impl World {
         }
         self.film_message(from, to, &cargo, false);
         let peer = NodeId::new(from as u64 + 1);
-        let votes = |node: &Node| node.process.as_ref().is_some_and(|it| it.directory.may_vote());
+        let votes =
+            |node: &Node| node.process.as_ref().is_some_and(|process| process.directory.may_vote());
         match cargo {
             Cargo::Message(Message::VoteRequest(_)) if !votes(&self.nodes[to]) => {}
             Cargo::Message(message) => {

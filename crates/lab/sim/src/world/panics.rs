@@ -85,16 +85,19 @@ impl World {
         };
         let status = process.replica.status();
         let leads = status.role == RoleKind::Leader;
-        let is_own =
-            |it: &Entry| it.term == status.term && matches!(it.payload, Payload::Command(_));
-        let appends =
-            |job: &WalJob| matches!(job, WalJob::Append(it) if it.entries.iter().any(is_own));
+        let is_own = |entry: &Entry| {
+            entry.term == status.term && matches!(entry.payload, Payload::Command(_))
+        };
+        let appends = |job: &WalJob| matches!(job, WalJob::Append(append) if append.entries.iter().any(is_own));
         if (leads && jobs.wal.iter().any(appends))
             || jobs.forwards.iter().any(|(_, request)| !request.proposals.is_empty())
         {
             return broken("stopped-member-refuses", "proposes a command");
         }
-        if jobs.replies.iter().any(|(_, it)| matches!(it, Reply::ReadIndex(_) | Reply::Renewed(_)))
+        if jobs
+            .replies
+            .iter()
+            .any(|(_, reply)| matches!(reply, Reply::ReadIndex(_) | Reply::Renewed(_)))
         {
             return broken("stopped-member-refuses", "acknowledges a call");
         }
@@ -105,10 +108,10 @@ impl World {
         let voters = status.membership.voters.clone();
         let can_lead = |other: &Node| {
             let process = other.process.as_ref().filter(|_| other.panics_at.is_none());
-            process.is_some_and(|it| voters.contains(&it.directory.node_id))
+            process.is_some_and(|process| voters.contains(&process.directory.node_id))
         };
         let is_only_fault =
-            matches!(&self.plan.faults[..], [it] if matches!(it.fault, Fault::Panic { .. }));
+            matches!(&self.plan.faults[..], [only] if matches!(only.fault, Fault::Panic { .. }));
         if leads
             && self.now.since(since) > HAND_OVER_MAX
             && is_only_fault

@@ -112,7 +112,10 @@ impl World {
         let appends = appends(jobs);
         self.checks.appended(node, raft, &appends)?;
         if let Some(topics) = &mut self.checks.topics {
-            appends.iter().flat_map(|it| &it.entries).for_each(|it| topics.erasures.appended(it));
+            appends
+                .iter()
+                .flat_map(|append| &append.entries)
+                .for_each(|entry| topics.erasures.appended(entry));
         }
         let offset = process.machine.head().time_offset;
         self.checks.times.proposed_at(self.now, raft, &appends, offset, self.speeds)?;

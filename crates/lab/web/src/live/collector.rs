@@ -161,11 +161,11 @@ async fn follow(shared: &Shared, client: &Client, node: u64, seen: &ObserveRespo
                 fail("it was started without --lab, or is of an older release");
                 break;
             }
-            Step::Add { rule: Rule::Link(it), lease, .. } => {
-                lab.add_link_fault(it, lease).await.err()
+            Step::Add { rule: Rule::Link(fault), lease, .. } => {
+                lab.add_link_fault(fault, lease).await.err()
             }
-            Step::Add { rule: Rule::Node(it), lease, .. } => {
-                lab.add_node_fault(it, lease).await.err()
+            Step::Add { rule: Rule::Node(fault), lease, .. } => {
+                lab.add_node_fault(fault, lease).await.err()
             }
             Step::Clear(RuleId::Link(id)) => lab.clear_link_faults(&[id]).await.err(),
             Step::Clear(RuleId::Node(id)) => lab.clear_node_faults(&[id]).await.err(),

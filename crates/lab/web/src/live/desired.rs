@@ -176,7 +176,8 @@ impl DesiredFaults {
                 self.entries.entry(missing.remove(at).0).and_modify(|entry| entry.seen.push(place));
             } else if rule.tag().wrapping_sub(self.tags) <= self.last {
                 steps.push(Step::Clear(id));
-            } else if let Some(adopted) = self.entries.values().find(|it| it.seen.contains(&place))
+            } else if let Some(adopted) =
+                self.entries.values().find(|entry| entry.seen.contains(&place))
             {
                 steps.extend((adopted.shown.until <= now).then_some(Step::Clear(id)));
             } else {

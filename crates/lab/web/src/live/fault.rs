@@ -188,11 +188,15 @@ pub(super) enum RuleId {
 impl Rule {
     /// The active rules of a node, with their remaining time.
     pub(super) fn all(seen: &ObserveResponse) -> Vec<(RuleId, Self, Duration)> {
-        let links = seen.link_faults.iter().filter_map(|it| {
-            Some((RuleId::Link(it.fault_id), Self::Link(it.fault.clone()?), span(it.remaining)))
+        let links = seen.link_faults.iter().filter_map(|active| {
+            Some((
+                RuleId::Link(active.fault_id),
+                Self::Link(active.fault.clone()?),
+                span(active.remaining),
+            ))
         });
-        let others = seen.node_faults.iter().filter_map(|it| {
-            Some((RuleId::Node(it.fault_id), Self::Node(it.fault?), span(it.remaining)))
+        let others = seen.node_faults.iter().filter_map(|active| {
+            Some((RuleId::Node(active.fault_id), Self::Node(active.fault?), span(active.remaining)))
         });
         links.chain(others).collect()
     }

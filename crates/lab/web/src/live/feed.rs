@@ -109,7 +109,9 @@ impl Feed {
         *history_bytes += batch.iter().map(|kept| kept.json.len()).sum::<usize>();
         history.extend(batch);
         let oldest = self.now() - HISTORY_MS;
-        while history.front().is_some_and(|it| it.t < oldest || *history_bytes > HISTORY_BYTES_MAX)
+        while history
+            .front()
+            .is_some_and(|event| event.t < oldest || *history_bytes > HISTORY_BYTES_MAX)
             && let Some(mut kept) = history.pop_front()
         {
             *history_bytes -= kept.json.len();

@@ -80,7 +80,11 @@ impl Picture {
 
     /// The members' addresses for clients.
     pub(super) fn addresses(&self) -> Vec<String> {
-        self.roster.iter().map(|it| it.client_address.clone()).filter(|it| !it.is_empty()).collect()
+        self.roster
+            .iter()
+            .map(|member| member.client_address.clone())
+            .filter(|address| !address.is_empty())
+            .collect()
     }
 
     /// Forgets all but the members' addresses, because sampling stops.
@@ -103,7 +107,8 @@ impl Picture {
     /// No node responds at this address.
     pub(super) fn failed(&mut self, address: &str) {
         let mut cards = self.cards.iter_mut();
-        if let Some((&id, card)) = cards.find(|(_, it)| it.address.as_deref() == Some(address)) {
+        if let Some((&id, card)) = cards.find(|(_, card)| card.address.as_deref() == Some(address))
+        {
             card.address = None;
             self.show(id);
         }
@@ -131,7 +136,7 @@ impl Picture {
             card.skew_ms = clock.as_millis() as f64 - wall.as_millis() as f64;
         }
         let before = mem::replace(&mut card.seen, seen.clone());
-        let had = before.status.as_ref().map(|it| it.alarms.as_slice()).unwrap_or_default();
+        let had = before.status.as_ref().map(|status| status.alarms.as_slice()).unwrap_or_default();
         for alarm in status.alarms().filter(|alarm| !had.contains(&i32::from(*alarm))) {
             let text = format!("n{id} raises an alarm: {}", alarm_text(alarm));
             self.feed.emit(What::Note(Note { text, step: false }));
@@ -224,7 +229,7 @@ impl Picture {
                 self.feed.emit(What::Message(message));
             }
         }
-        for request in seen.requests.iter().filter(|it| it.ended_us > before.uptime_us) {
+        for request in seen.requests.iter().filter(|request| request.ended_us > before.uptime_us) {
             self.requests += 1;
             let outcome = match (request.ok, request.unknown) {
                 (true, _) => "ok",
@@ -275,7 +280,8 @@ impl Card {
             _ if matches!(state, MemberState::Learner | MemberState::CatchingUp) => "learner",
             Role::Follower | Role::Unspecified => "follower",
         };
-        let log = self.seen.log.iter().map(|it| Entry(it.index, it.term, it.text.clone()));
+        let log =
+            self.seen.log.iter().map(|entry| Entry(entry.index, entry.term, entry.text.clone()));
         Node {
             id,
             name: String::new(),

@@ -141,7 +141,7 @@ impl Round {
             if self.clients.any.kv().get(self.name("k0")).await.is_ok() {
                 attempts += 1;
                 let reads: JoinSet<_> =
-                    calls.into_iter().map(|it| Arc::clone(self).read(it)).collect();
+                    calls.into_iter().map(|call| Arc::clone(self).read(call)).collect();
                 calls = reads.join_all().await.into_iter().flatten().collect();
                 if calls.is_empty() {
                     return true;
@@ -244,7 +244,8 @@ impl Round {
 
     /// Executes and records a call, and shows it if it has a lane.
     async fn call(&self, client: u64, lane: Option<u64>, via: &Client, call: &Call) -> Outcome {
-        let (id, since) = self.record(|it, time| (it.call(time, client, None, call.clone()), time));
+        let (id, since) =
+            self.record(|recorder, time| (recorder.call(time, client, None, call.clone()), time));
         let show = |outcome| {
             if let Some(lane) = lane {
                 self.show(id, format!("c{lane}"), since, call, outcome);
@@ -252,7 +253,7 @@ impl Round {
         };
         show(None);
         let outcome = carry_out(via, via, &self.guarded, call).await;
-        self.record(|it, time| it.returned(time, id, outcome.clone()));
+        self.record(|recorder, time| recorder.returned(time, id, outcome.clone()));
         self.has_answers.fetch_or(matches!(outcome, Outcome::Ok(_)), Relaxed);
         show(Some(&outcome));
         outcome

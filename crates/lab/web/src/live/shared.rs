@@ -43,6 +43,7 @@ impl Shared {
 
     /// Waits until `deadline`, or until the desired faults are newer than `edition`.
     pub(super) async fn rest(&self, edition: u64, deadline: Instant) {
-        let _ = timeout_at(deadline, self.edition.subscribe().wait_for(|it| *it > edition)).await;
+        let _ = timeout_at(deadline, self.edition.subscribe().wait_for(|latest| *latest > edition))
+            .await;
     }
 }

@@ -92,7 +92,9 @@ pub(super) fn check_round(
 fn count_positions_in_stream(answer: &mut Answer) {
     match answer {
         Answer::Appended { first_version, first_position, .. } => *first_position = *first_version,
-        Answer::Events { events } => events.iter_mut().for_each(|it| it.position = it.version),
+        Answer::Events { events } => {
+            events.iter_mut().for_each(|event| event.position = event.version)
+        }
         _ => {}
     }
 }

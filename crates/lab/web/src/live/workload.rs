@@ -117,7 +117,7 @@ async fn play(round: Arc<Round>, verdicts: Arc<Mutex<Verdicts>>) {
     });
     // If a checker panics, the round is undecided.
     let mut checked = checked.await.unwrap_or_default();
-    checked.iter_mut().for_each(|it| it.is_proven &= is_complete);
+    checked.iter_mut().for_each(|verdict| verdict.is_proven &= is_complete);
     lock(&verdicts).add(checked, has_waited);
 }
 
@@ -133,7 +133,8 @@ async fn sweep(client: &Client, before: String) -> Result<(), Error> {
     let listed = events
         .list_streams(ListStreamsRequest { prefix: PREFIX.into(), ..Default::default() })
         .await?;
-    for stream in listed.streams.into_iter().map(|it| it.name).filter(|name| *name < before) {
+    for stream in listed.streams.into_iter().map(|stream| stream.name).filter(|name| *name < before)
+    {
         events.delete_stream(DeleteStreamRequest { stream, ..Default::default() }).await?;
     }
     Ok(())

@@ -76,7 +76,7 @@ async fn gateway(
     let balance = builder.connect(fleet.clone()).resolve(fleet.list());
     fleet
         .until_view(&balance, |view| {
-            view.endpoints.iter().filter(|it| it.state == "READY").count() == 3
+            view.endpoints.iter().filter(|endpoint| endpoint.state == "READY").count() == 3
         })
         .await;
     let rate = circuit_breaker::Config { consecutive_failures: None, ..Default::default() };
@@ -114,9 +114,10 @@ async fn a_caller_with_a_short_deadline_costs_the_others_nothing() {
                 let case = format!("{path} {waits:?} {layers} {others} {view:#?}");
                 assert_eq!((failed, breaker.stats().failures), (0, 0), "{case}");
                 let latency_max = if (path, others) == (SLOW, 0) { 2_100.0 } else { 60.0 };
-                for it in &view.endpoints {
+                for endpoint in &view.endpoints {
                     assert!(
-                        it.failures + it.ejections == 0 && it.latency_ms < latency_max,
+                        endpoint.failures + endpoint.ejections == 0
+                            && endpoint.latency_ms < latency_max,
                         "{case}"
                     );
                 }
@@ -133,7 +134,11 @@ async fn a_slow_method_does_not_make_its_endpoint_look_slow() {
         calls(&stack, SLOW, Waits::Indefinitely, 1_000, 1),
         calls(&stack, FAST, Waits::Indefinitely, 100, 3)
     );
-    assert!(balance.view().endpoints.iter().all(|it| it.latency_ms < 60.0), "{:?}", balance.view());
+    assert!(
+        balance.view().endpoints.iter().all(|endpoint| endpoint.latency_ms < 60.0),
+        "{:?}",
+        balance.view()
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -141,7 +146,9 @@ async fn a_method_that_no_endpoint_has_ejects_none() {
     let (fleet, balance, stack, _) = gateway(Balancer::builder(), false).await;
     fleet.each(|nature| nature.code = Code::Unimplemented);
     calls(&stack, FAST, Waits::Indefinitely, 10, 1).await;
-    assert!(balance.view().endpoints.iter().all(|it| it.ejections + it.failures == 0));
+    assert!(
+        balance.view().endpoints.iter().all(|endpoint| endpoint.ejections + endpoint.failures == 0)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -150,8 +157,14 @@ async fn one_that_hangs_is_ejected_and_returns_although_no_caller_waits() {
         for (builder, layers) in cases() {
             for has_answered in [0, 2] {
                 let (fleet, balance, stack, breaker) = gateway(builder.clone(), layers).await;
-                let ejections =
-                    || balance.view().endpoints.iter().map(|it| it.ejections).collect::<Vec<_>>();
+                let ejections = || {
+                    balance
+                        .view()
+                        .endpoints
+                        .iter()
+                        .map(|endpoint| endpoint.ejections)
+                        .collect::<Vec<_>>()
+                };
                 let case = || format!("{waits:?} {layers} {has_answered} {:#?}", balance.view());
                 calls(&stack, FAST, waits, 10, has_answered).await;
                 fleet.change(0, |nature| nature.answers_in = HOUR);

@@ -178,7 +178,7 @@ impl RegistrationRequest {
     /// passed in time; the instance is then deregistered.
     pub async fn register(self) -> Result<Registration, Error> {
         let ttl = self.ttl.map(|ttl| to_proto(ttl, "ttl")).transpose()?;
-        let limit = self.critical_limit.map(|it| to_proto(it, "deregister_critical_after"));
+        let limit = self.critical_limit.map(|limit| to_proto(limit, "deregister_critical_after"));
         let deregister_critical_after = limit.transpose()?;
         // The API would register an instance that never expires.
         if self.ttl == Some(Duration::ZERO) {
@@ -327,9 +327,10 @@ impl Registration {
         let mut detail = String::new();
         let passed = async {
             while let Some(changes) = watch.next().await? {
-                let present = changes.events.into_iter().filter(|it| it.kind() != Kind::Removed);
+                let present =
+                    changes.events.into_iter().filter(|event| event.kind() != Kind::Removed);
                 let mut instances = present.filter_map(|event| event.instance);
-                if let Some(own) = instances.rfind(|it| it.instance_id == self.instance_id()) {
+                if let Some(own) = instances.rfind(|seen| seen.instance_id == self.instance_id()) {
                     if matches!(own.checked_health(), Health::Passing | Health::Warning) {
                         return Ok(());
                     }

@@ -64,7 +64,7 @@ impl Registry {
     }
 
     fn endpoints(&self) -> Vec<Endpoint> {
-        let count = |health| self.instances.values().filter(|it| it.health() == health).count();
+        let count = |health| self.instances.values().filter(|seen| seen.health() == health).count();
         let excludes_warning = count(Health::Warning) <= count(Health::Passing);
         let endpoint = |instance: &Instance| match instance.health() {
             Health::Critical | Health::Maintenance => None,

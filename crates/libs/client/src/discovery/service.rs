@@ -249,7 +249,7 @@ impl Withdraw for RegisterRequest {
             let Ok(page) = pages.next().await else { return true };
             let Some(page) = page else { break };
             if let Some(listed) =
-                page.instances.iter().find(|it| it.instance_id == self.instance_id)
+                page.instances.iter().find(|instance| instance.instance_id == self.instance_id)
             {
                 return listed.address != self.address;
             }

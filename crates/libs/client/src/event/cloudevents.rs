@@ -154,7 +154,7 @@ pub fn from_attributes(mut all: Attributes, data: Option<Bytes>) -> Result<Event
         FIELDS.map(|name| all.remove(name).unwrap_or_default());
     let mut rest = Event::decode(&*decoded(REST, &rest)?)
         .ok()
-        .filter(|it| it.tags.len() + it.headers.len() + it.metadata.len() <= REST_PARTS_MAX)
+        .filter(|rest| rest.tags.len() + rest.headers.len() + rest.metadata.len() <= REST_PARTS_MAX)
         .ok_or_else(|| Malformed::new(REST, "is not as an export has written it"))?;
     let id = match Uuid::try_parse(&all["id"]) {
         Ok(id) if all["source"].starts_with(NATIVE_SOURCE) => {
@@ -230,7 +230,8 @@ pub fn to_json(event: &RecordedEvent) -> String {
     if rest != Event::default() {
         all.insert(REST.to_owned(), BASE64.encode(rest.encode_to_vec()));
     }
-    let is_text = media_type(&all).is_some_and(|it| it.starts_with("text/") || it.ends_with("xml"));
+    let is_text =
+        media_type(&all).is_some_and(|media| media.starts_with("text/") || media.ends_with("xml"));
     json::render(&all, event.data.as_deref(), is_json(&all), is_text)
 }
 
@@ -246,7 +247,8 @@ pub fn event_id(source: &str, id: &str) -> Uuid {
 /// Checks an attribute by the sections "Type System" and "Context Attributes" of the specification.
 fn check(name: &str, value: &str) -> Result<(), &'static str> {
     let is_name = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    let is_uri = || value.bytes().all(|it| it.is_ascii_graphic() && !br#""<>\^`{|}"#.contains(&it));
+    let is_uri =
+        || value.bytes().all(|byte| byte.is_ascii_graphic() && !br#""<>\^`{|}"#.contains(&byte));
     Err(match name {
         _ if name.is_empty() || name == "data" || !name.bytes().all(is_name) => {
             "is no name of an attribute; use a-z and 0-9"
@@ -286,5 +288,5 @@ fn media_type(attributes: &Attributes) -> Option<String> {
 
 /// Whether `data` is the payload itself, and not a string that contains it.
 fn is_json(attributes: &Attributes) -> bool {
-    media_type(attributes).is_none_or(|it| it.ends_with("/json") || it.ends_with("+json"))
+    media_type(attributes).is_none_or(|media| media.ends_with("/json") || media.ends_with("+json"))
 }

@@ -26,11 +26,11 @@ impl Groups {
             (request.group.clone(), self.client.clone(), self.client.clone());
         let call = async move {
             let limit = Limit::Waiting(client.timeout + wait);
-            client.call_waiting(limit, &mut request, |it| it.wait.as_mut(), &mut |_| ()).await
+            client.call_waiting(limit, &mut request, |fetch| fetch.wait.as_mut(), &mut |_| ()).await
         };
         let hand_back = |fetched: Result<FetchResponse, Error>| async move {
             let Some(FetchResponse { deliveries }) =
-                fetched.ok().filter(|it| !it.deliveries.is_empty())
+                fetched.ok().filter(|batch| !batch.deliveries.is_empty())
             else {
                 return;
             };

@@ -94,7 +94,9 @@ impl Kv {
     async fn close_unused(&self, lease_id: i64) -> Result<(), Error> {
         let sessions = self.client.sessions();
         let found = sessions.describe(DescribeRequest { lease_id, ..Default::default() }).await?;
-        if let Some(lease) = found.session.filter(|it| it.owner == OWNER && it.key_count == 0) {
+        if let Some(lease) =
+            found.session.filter(|session| session.owner == OWNER && session.key_count == 0)
+        {
             let close = CloseSessionRequest { session_id: lease.session_id, ..Default::default() };
             sessions.close(close).await?;
         }

@@ -160,8 +160,8 @@ fn every_numeric_keyword_agrees_with_integer_arithmetic() {
                 if draft.is_empty() { "" } else { "," }
             );
             let [yes, no] = [true, false].map(|wanted| {
-                let those = numbers.iter().filter(|n| holds(**n, bound) == wanted);
-                those.map(|n| text(*n)).collect::<Vec<_>>().join(",")
+                let matching = numbers.iter().filter(|n| holds(**n, bound) == wanted);
+                matching.map(|n| text(*n)).collect::<Vec<_>>().join(",")
             });
             let document = format!(r#"{{"yes":[{yes}],"no":[{no}]}}"#);
             assert_eq!(verdict(&schema, Format::Json, &document), Ok(()), "{rule}");

@@ -82,7 +82,7 @@ pub struct Part {
 impl Part {
     pub(super) fn new(properties: Properties, budget: &mut Budget) -> Result<Self, Fault> {
         let mut part = Self::default();
-        for property in properties.list.iter().filter(|it| it.name.starts_with(['s', 'S'])) {
+        for property in properties.list.iter().filter(|entry| entry.name.starts_with(['s', 'S'])) {
             part.interpret(property, budget).map_err(|why| {
                 Fault::at(&property.name, format!("{why}, at line {}", property.origin.0))
             })?;

@@ -222,7 +222,9 @@ impl<'a> Reader<'a> {
 /// The entries that `<<` adds with this value.
 fn merged(value: &Rc<Node>, budget: &mut Budget) -> Result<Entries, String> {
     let tables = match &value.content {
-        Content::Entries { entries, is_list: true } => entries.iter().map(|(_, it)| it).collect(),
+        Content::Entries { entries, is_list: true } => {
+            entries.iter().map(|(_, node)| node).collect()
+        }
         _ => vec![value],
     };
     let mut all = Entries::new();

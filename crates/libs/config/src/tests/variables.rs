@@ -87,23 +87,27 @@ where
         let start = format!("variable APP_{path}TYPO: ");
         assert_error::<W>(defaults, &format!("{all} {path}TYPO=1"), &start);
     }
-    let it = || expected.clone();
+    let overridden = || expected.clone();
     let plain = || (defaults.clone(), variables);
     let under = |key: &str| (json!({ key: defaults }), variables);
     let other = || (json!({ "inner": { "Other": { "size": 1 } } }), variables);
-    let external = || Nested { inner: Some(External::FullOne(it())) };
-    check(plain(), ("", ""), it());
-    check(plain(), ("", ""), Flat { inner: it() });
-    check(plain(), ("", ""), Flat { inner: Some(it()) });
-    check(plain(), ("", ""), Untagged::Full(it()));
-    check(plain(), ("", "TYPE=Full"), Tagged::Full(it()));
-    check(plain(), ("", "TYPE=Full"), Flat { inner: Tagged::Full(it()) });
-    check(under("body"), ("BODY__", "TYPE=Full"), Adjacent::Full(it()));
-    check(under("inner"), ("INNER__", ""), Nested { inner: Some(it()) });
-    check(under("inner"), ("INNER__", ""), Flat { inner: Nested { inner: Some(it()) } });
-    check(under("eu-west"), ("EU_WEST__", ""), BTreeMap::from([("eu-west".to_owned(), it())]));
-    check(under("80"), ("80__", ""), BTreeMap::from([(80, it())]));
-    check(under("FullOne"), ("FULL_ONE__", ""), External::FullOne(it()));
+    let external = || Nested { inner: Some(External::FullOne(overridden())) };
+    check(plain(), ("", ""), overridden());
+    check(plain(), ("", ""), Flat { inner: overridden() });
+    check(plain(), ("", ""), Flat { inner: Some(overridden()) });
+    check(plain(), ("", ""), Untagged::Full(overridden()));
+    check(plain(), ("", "TYPE=Full"), Tagged::Full(overridden()));
+    check(plain(), ("", "TYPE=Full"), Flat { inner: Tagged::Full(overridden()) });
+    check(under("body"), ("BODY__", "TYPE=Full"), Adjacent::Full(overridden()));
+    check(under("inner"), ("INNER__", ""), Nested { inner: Some(overridden()) });
+    check(under("inner"), ("INNER__", ""), Flat { inner: Nested { inner: Some(overridden()) } });
+    check(
+        under("eu-west"),
+        ("EU_WEST__", ""),
+        BTreeMap::from([("eu-west".to_owned(), overridden())]),
+    );
+    check(under("80"), ("80__", ""), BTreeMap::from([(80, overridden())]));
+    check(under("FullOne"), ("FULL_ONE__", ""), External::FullOne(overridden()));
     if defaults.is_null() {
         check(other(), ("INNER__FULL_ONE__", ""), external());
         check(other(), ("INNER__FULL_ONE__", ""), Flat { inner: external() });

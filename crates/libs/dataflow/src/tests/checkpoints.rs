@@ -40,7 +40,8 @@ fn each_operator_restores_only_checkpoints_of_its_own_settings() {
         Box::new(AsOfJoin::<u8, u64, i64>::default()),
     ];
     for full in [true, false] {
-        let checkpoints: Vec<_> = operators.iter_mut().map(|it| it.checkpoint(full)).collect();
+        let checkpoints: Vec<_> =
+            operators.iter_mut().map(|operator| operator.checkpoint(full)).collect();
         for (own, operator) in operators.iter_mut().enumerate() {
             for (of, checkpoint) in checkpoints.iter().enumerate() {
                 match operator.restore(checkpoint) {

@@ -45,18 +45,18 @@ proptest! {
         }
         prop_assert!(equals_batch(|| SessionAggregate::new(ms(step), Sum), &events));
 
-        let (right, left): (Vec<_>, Vec<_>) = events.iter().partition(|it| it.key == 0);
+        let (right, left): (Vec<_>, Vec<_>) = events.iter().partition(|event| event.key == 0);
         let expected: Vec<_> = left.iter().map(|event| {
-            (event.value, right.iter().rfind(|it| it.time <= event.time).map(|it| it.value))
+            (event.value, right.iter().rfind(|record| record.time <= event.time).map(|record| record.value))
         }).collect();
-        let sides = events.iter().map(|it| {
-            let record = Record::new((), it.time, it.value);
-            if it.key == 0 { Side::Right(record) } else { Side::Left(record) }
+        let sides = events.iter().map(|event| {
+            let record = Record::new((), event.time, event.value);
+            if event.key == 0 { Side::Right(record) } else { Side::Left(record) }
         });
         let joined = in_order(AsOfJoin::default(), sides.collect(), |side| match side {
-            Side::Left(it) | Side::Right(it) => it.time,
+            Side::Left(record) | Side::Right(record) => record.time,
         });
-        prop_assert_eq!(joined.into_iter().map(|it| it.value).collect::<Vec<_>>(), expected);
+        prop_assert_eq!(joined.into_iter().map(|record| record.value).collect::<Vec<_>>(), expected);
     }
 }
 
@@ -143,7 +143,8 @@ fn a_table_without_events_does_not_stop_a_join_if_it_has_an_idle_timeout() {
     let table = stream::pending::<Record<(), u8>>()
         .watermarks(Duration::ZERO, |change| change.time)
         .idle_timeout(ms(3), stream::repeat(()), || clock.next());
-    let events = stream::iter([Record::new((), 7, 1)]).watermarks(Duration::ZERO, |it| it.time);
+    let events =
+        stream::iter([Record::new((), 7, 1)]).watermarks(Duration::ZERO, |record| record.time);
     let mut joined = events.align(table).pipe(AsOfJoin::default()).events();
     assert_eq!(drive(pin!(joined.next())), Poll::Ready(Some(Record::new((), 7, (1, None)))));
 }

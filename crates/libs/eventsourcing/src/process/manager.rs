@@ -312,7 +312,9 @@ impl<P: Process> Run<'_, P> {
         let mut request = ListParkedRequest { group: group.clone(), ..Default::default() };
         loop {
             let page = cluster.client.groups().list_parked(request.clone()).await?;
-            for delivery in page.parked.into_iter().filter(|it| it.reason.starts_with(STOPPED)) {
+            for delivery in
+                page.parked.into_iter().filter(|parked| parked.reason.starts_with(STOPPED))
+            {
                 let event = cluster.strip(delivery.event.unwrap_or_default());
                 if !records.is_parked(event.position).await? {
                     self.selection.selects(&event)?;

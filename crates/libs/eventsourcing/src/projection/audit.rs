@@ -99,7 +99,8 @@ impl<V: Views, P: Projection<Target<V>>> Audit<'_, V, P> {
     /// The gap before an event whose version does not follow the last one of its stream.
     async fn jump(&self, events: &[RecordedEvent]) -> Result<Option<Gap>, ProjectionError> {
         let continuing = events.iter().filter(|event| event.version > 1);
-        let mut versions = self.versions(continuing.map(|it| digest(&it.stream)).collect()).await?;
+        let mut versions =
+            self.versions(continuing.map(|event| digest(&event.stream)).collect()).await?;
         for event in events {
             let last = versions.entry(digest(&event.stream)).or_default();
             // Another process may have applied later events.
@@ -163,7 +164,8 @@ impl<V: Views, P: Projection<Target<V>>> Audit<'_, V, P> {
                 begun.map_err(ProjectionError::View)?.1.position.unwrap_or_default().max(floor);
         }
         let is_unseen = |removal: &Removal| {
-            let is_in_batch = events.binary_search_by_key(&removal.bound, |it| it.position).is_ok();
+            let is_in_batch =
+                events.binary_search_by_key(&removal.bound, |event| event.position).is_ok();
             removal.is_exact && removal.bound > position && !is_in_batch
         };
         let mut passed = BTreeMap::new();

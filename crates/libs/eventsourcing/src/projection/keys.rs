@@ -413,7 +413,8 @@ impl Views for Keys {
             return Ok(found);
         };
         for streams in streams.chunks(CHANGES_MAX) {
-            let reads = streams.iter().map(|it| Range::key(stream_key(name, &own.place, it)));
+            let reads =
+                streams.iter().map(|stream| Range::key(stream_key(name, &own.place, stream)));
             let responses = self.kv.txn(reads.fold(Txn::new(), Txn::then)).await?.responses;
             for (stream, response) in streams.iter().zip(responses) {
                 if let Some(Response::Range(range)) = response.response

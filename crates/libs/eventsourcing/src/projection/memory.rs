@@ -171,7 +171,10 @@ impl<T: Clone + Send + Sync + 'static> Views for MemoryView<T> {
         streams: &[String],
     ) -> Result<BTreeMap<String, u64>, BoxError> {
         let versions = self.versions();
-        Ok(streams.iter().filter_map(|it| Some((it.clone(), *versions.get(it)?))).collect())
+        Ok(streams
+            .iter()
+            .filter_map(|stream| Some((stream.clone(), *versions.get(stream)?)))
+            .collect())
     }
 
     fn started(&self, store: &Arc<dyn Store>) {

@@ -107,7 +107,9 @@ impl Origin {
             0 => None,
             last => first_event(store, read_from(selection, last)).await?,
         };
-        let is_same = found.filter(|it| it.position == last).map(|it| event_digest(&it) == digest);
+        let is_same = found
+            .filter(|event| event.position == last)
+            .map(|event| event_digest(&event) == digest);
         let position = if self.store == now.store {
             // A copy of the data directories has the same identity.
             let fits =
@@ -126,7 +128,7 @@ impl Origin {
         added.retain(|filter| !self.filters.contains(&filter_digest(filter)));
         if !added.is_empty() {
             let request = ReadRequest { filters: added, ..ReadRequest::default() };
-            if first_event(store, request).await?.is_some_and(|it| it.position <= position) {
+            if first_event(store, request).await?.is_some_and(|event| event.position <= position) {
                 return Err(ProjectionError::OtherSelection);
             }
         }

@@ -225,7 +225,8 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
                     return Ok(None);
                 }
                 let (before, last) = (through, response.events.last());
-                through = through.max(response.position).max(last.map_or(0, |it| it.position));
+                through =
+                    through.max(response.position).max(last.map_or(0, |event| event.position));
                 audit.check(&origin, &response, through - before).await?;
             }
             let SubscribeResponse { events, caught_up: reached, .. } = &response;

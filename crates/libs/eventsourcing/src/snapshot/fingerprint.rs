@@ -115,11 +115,17 @@ impl Serializer for Hasher {
         of(value)
     }
 
-    fn serialize_newtype_variant<T>(self, _: &str, _: u32, name: &str, it: &T) -> Result<u64, Error>
+    fn serialize_newtype_variant<T>(
+        self,
+        _: &str,
+        _: u32,
+        name: &str,
+        value: &T,
+    ) -> Result<u64, Error>
     where
         T: Serialize + ?Sized,
     {
-        Ok(pair(hash("variant", name.as_bytes()), of(it)?))
+        Ok(pair(hash("variant", name.as_bytes()), of(value)?))
     }
 
     fn serialize_seq(self, _length: Option<usize>) -> Result<Parts, Error> {

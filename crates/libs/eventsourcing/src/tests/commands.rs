@@ -151,7 +151,10 @@ async fn a_query_stops_at_an_unknown_type_also_if_it_arrives_during_the_decision
         assert!((&mut booking).now_or_never().is_none(), "it has read, and not appended");
         store.add("seat-b", "Reserved", "", &["seat:1"]).await;
         let error = failure(booking.await);
-        assert!(matches!(&error, Error::UnknownType(it) if it.kind == "Reserved"), "{error}");
+        assert!(
+            matches!(&error, Error::UnknownType(unknown) if unknown.kind == "Reserved"),
+            "{error}"
+        );
         let ignoring = scope.ignore::<Seat>("Reserved");
         repository.execute::<Seat>(ignoring, false).await.expect("it is declared");
     }
@@ -183,13 +186,14 @@ async fn commands_of_one_process_queue_also_with_separate_repositories() {
     let repository = || Repository::new(store.clone()).attempts(0);
     let deposits =
         (1..=200).map(async |n| repository().execute::<Account>("a", Command::Deposit(n)).await);
-    let positions = join_all(deposits).await.into_iter().map(|it| it.expect("it queued").position);
+    let positions =
+        join_all(deposits).await.into_iter().map(|result| result.expect("it queued").position);
     assert_eq!(Vec::from_iter(positions), Vec::from_iter(1..=200));
 
     let bookings =
         (0..20).map(async |n| repository().execute::<Seat>(seat(&n.to_string()), false).await);
     let outcomes = join_all(bookings).await;
-    let taken = |it: &&Result<_, _>| matches!(it, Err(CommandError::Rejected(_)));
+    let taken = |result: &&Result<_, _>| matches!(result, Err(CommandError::Rejected(_)));
     assert_eq!((outcomes[0].is_ok(), outcomes.iter().filter(taken).count()), (true, 19));
     assert_eq!(queue::count(&store.location()), 0, "an idle aggregate has no queue");
 }
@@ -208,7 +212,9 @@ async fn the_queue_continues_after_dropped_and_panicking_commands() {
     let [running, waiting, panicking, last] = commands;
     execute("b", false).await.expect("another aggregate does not wait");
     drop((waiting, running));
-    assert!(matches!(failure(panicking.await), Error::Panic(it) if it.message() == "planted"));
+    assert!(
+        matches!(failure(panicking.await), Error::Panic(panic) if panic.message() == "planted")
+    );
     last.await.expect("it is the first that ends");
     assert_eq!((store.appends.load(Ordering::Relaxed), queue::count(&store.location())), (2, 0));
 }

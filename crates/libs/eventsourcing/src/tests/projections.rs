@@ -81,7 +81,7 @@ async fn a_parked_event_is_recorded_and_passed_over_also_by_a_new_view() {
         assert_eq!(projector.status().check(), Err("not running".to_owned()));
     }
     let parked = first.parked().await.expect("they can be read");
-    let parked = Vec::from_iter(parked.iter().map(|it| (it.position, it.reason.as_str())));
+    let parked = Vec::from_iter(parked.iter().map(|event| (event.position, event.reason.as_str())));
     assert_eq!(parked, [(2, "ticket 7"), (3, "")]);
 }
 
@@ -123,8 +123,8 @@ async fn a_view_is_not_continued_with_a_selection_that_would_lack_events() {
     store.add("loan-a", "Made", "", &[]).await;
     store.add("account-a", "Deposited", "1", &[]).await;
     let catch_up = async |prefixes: &[&str]| {
-        let add = |selection: Selection, it: &&str| {
-            selection.matching(Filter::default().stream_prefix(*it))
+        let add = |selection: Selection, prefix: &&str| {
+            selection.matching(Filter::default().stream_prefix(*prefix))
         };
         let selection = prefixes.iter().fold(Selection::of::<Account>(), add);
         Projector::new(store.clone(), view.clone(), Count(selection)).catch_up().await

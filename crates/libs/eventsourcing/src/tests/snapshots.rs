@@ -48,14 +48,15 @@ macro_rules! part {
     };
 }
 
-part!(HashSet<u64>, |it, n| it.insert(n));
-part!(HashMap<u64, HashSet<u64>>, |it, n| it.entry(n % 3).or_default().insert(n));
-part!(HashMap<(u64, bool), i128>, |it, n| it.insert((n, true), i128::MIN));
-part!(BTreeMap<Vec<u8>, u64>, |it, n| it.insert(n.to_le_bytes().into(), n));
-part!(u128, |it, n| *it = u128::MAX - u128::from(n));
-part!(Vec<Option<f64>>, |it, _n| it.extend([0.1 + 0.2, -0.0, f64::NAN, f64::INFINITY].map(Some)));
-part!(Vec<f32>, |it, _n| it.push(0.1));
-part!(Option<Option<u8>>, |it, _n| *it = Some(None));
+part!(HashSet<u64>, |part, n| part.insert(n));
+part!(HashMap<u64, HashSet<u64>>, |part, n| part.entry(n % 3).or_default().insert(n));
+part!(HashMap<(u64, bool), i128>, |part, n| part.insert((n, true), i128::MIN));
+part!(BTreeMap<Vec<u8>, u64>, |part, n| part.insert(n.to_le_bytes().into(), n));
+part!(u128, |part, n| *part = u128::MAX - u128::from(n));
+part!(Vec<Option<f64>>, |part, _n| part
+    .extend([0.1 + 0.2, -0.0, f64::NAN, f64::INFINITY].map(Some)));
+part!(Vec<f32>, |part, _n| part.push(0.1));
+part!(Option<Option<u8>>, |part, _n| *part = Some(None));
 
 async fn nine_deposits() -> Flaky {
     let store = Flaky::default();

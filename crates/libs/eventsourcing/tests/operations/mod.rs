@@ -104,7 +104,9 @@ impl Site {
         until(async || {
             let request = ReadRequest { stream: stream.into(), ..Default::default() };
             let read = self.client.events().read(request).next().await.expect("it can be read");
-            read.is_some_and(|read| read.events.iter().filter(|it| it.key.is_some()).count() == 1)
+            read.is_some_and(|read| {
+                read.events.iter().filter(|event| event.key.is_some()).count() == 1
+            })
         })
         .await;
     }

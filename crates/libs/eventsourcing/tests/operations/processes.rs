@@ -81,7 +81,7 @@ async fn copies(site: &Site, manager: &ProcessManager<Copier>, sum: u64) {
                 .groups()
                 .describe(request)
                 .await
-                .is_ok_and(|it| it.progress.is_some_and(|it| it.lag == 0))
+                .is_ok_and(|group| group.progress.is_some_and(|progress| progress.lag == 0))
     };
     tokio::select! {
         error = manager.run() => panic!("{error}"),
@@ -97,7 +97,9 @@ async fn an_unknown_type_stops_a_process_however_often_it_is_started() {
     let (old, _) = manager(&site, accounts());
     let stops = async || {
         let error = in_time(old.run()).await;
-        assert!(matches!(&error, ProcessError::UnknownType(it) if it.position == position));
+        assert!(
+            matches!(&error, ProcessError::UnknownType(unknown) if unknown.position == position)
+        );
         assert!(old.status().check().is_err_and(|reason| reason.contains("FeeCharged")));
     };
     stops().await;
@@ -136,7 +138,7 @@ async fn a_timer_at_zero_runs_one_at_the_maximum_is_not_saved_and_a_panic_is_rep
     site.deposit("a", &[REMINDS]).await;
     let error = in_time(manager(&site, accounts()).0.run()).await;
     assert!(
-        matches!(&error, ProcessError::Panic(it) if it.message() == "planted in a timer"),
+        matches!(&error, ProcessError::Panic(panic) if panic.message() == "planted in a timer"),
         "{error}"
     );
     let timers = site.client.kv().range(Range::prefix("eventsourcing/timers/")).await;
@@ -212,7 +214,10 @@ async fn an_unknown_type_in_the_aggregate_of_a_step_stops_a_process_at_once() {
     let position = site.append("account-copy", event("FeeCharged", 1)).await;
     let (old, _) = manager(&site, accounts().ignore::<Account>("FeeCharged"));
     let error = in_time(old.run()).await;
-    assert!(matches!(&error, ProcessError::UnknownType(it) if it.position == position), "{error}");
+    assert!(
+        matches!(&error, ProcessError::UnknownType(unknown) if unknown.position == position),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -223,7 +228,7 @@ async fn an_event_that_keeps_failing_fails_the_status() {
     site.deposit("a", &[5]).await;
     let (manager, _) = manager(&site, accounts().allow_gaps());
     let is_reported =
-        async || manager.status().check().is_err_and(|it| it.contains("keeps failing"));
+        async || manager.status().check().is_err_and(|reason| reason.contains("keeps failing"));
     tokio::select! {
         error = manager.run() => panic!("{error}"),
         () = until(is_reported) => {}

@@ -152,7 +152,7 @@ where
         }
         in_time(self.projector(site, true).catch_up())
             .await
-            .inspect_err(|it| self.explain(it))
+            .inspect_err(|error| self.explain(error))
             .is_ok()
     }
 
@@ -236,7 +236,8 @@ async fn run(seed: u64) {
             for view in others.iter_mut() {
                 view.expect_trim(last.position).await;
             }
-            let earlier = |it: &&Fact| it.stream == last.stream && it.position <= last.position;
+            let earlier =
+                |fact: &&Fact| fact.stream == last.stream && fact.position <= last.position;
             let id = last.stream.trim_start_matches("account-");
             site.repository.save_snapshot::<NewAccount>(id).await.expect("it is saved");
             site.trim(&last.stream, facts.iter().filter(earlier).count() as u64 + 1).await;

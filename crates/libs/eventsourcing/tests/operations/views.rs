@@ -14,7 +14,9 @@ async fn every_removal_of_an_unread_event_stops_a_kept_and_a_new_view_until_it_i
     let keys = Projector::new(site.client.clone(), Keys::new(&site.client), Balances::<1>);
     let kept = site.projector(&Sums::default(), accounts());
     // In a stream that the views have, and in one that they have never seen.
-    for (removal, is_known) in REMOVALS.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+    for (removal, is_known) in
+        REMOVALS.into_iter().flat_map(|removal| [(removal, true), (removal, false)])
+    {
         let id = &format!("{removal:?}{is_known}");
         site.deposit(if is_known { id } else { "other" }, &[1]).await;
         kept.catch_up().await.expect("earlier gaps are accepted");

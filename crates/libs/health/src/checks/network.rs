@@ -65,7 +65,9 @@ impl Target {
         let authority = address
             .parse::<Authority>()
             .ok()
-            .filter(|it| it.port().is_some() && !it.host().is_empty() && !address.contains('@'))
+            .filter(|parsed| {
+                parsed.port().is_some() && !parsed.host().is_empty() && !address.contains('@')
+            })
             .ok_or_else(|| Error::new("address", format!("{address:?} is not HOST:PORT")))?;
         Ok(Self {
             authority,

@@ -99,7 +99,7 @@ fn digits(json: &RawValue) -> Vec<String> {
     } else if text.starts_with('"') {
         Vec::new()
     } else {
-        let mantissa = text.chars().take_while(|it| !it.eq_ignore_ascii_case(&'e'));
+        let mantissa = text.chars().take_while(|letter| !letter.eq_ignore_ascii_case(&'e'));
         let all: String = mantissa.filter(char::is_ascii_digit).collect();
         vec![all.trim_matches('0').to_owned()]
     }

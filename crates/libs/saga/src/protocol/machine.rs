@@ -115,7 +115,8 @@ impl Machine {
     /// Why this runner must not run the saga.
     fn forbidden(&self, saga: &Saga) -> Option<String> {
         let is_allowed = |url: &&String| {
-            url.parse::<Target>().is_ok_and(|url| self.allowed.iter().any(|it| it.covers(&url)))
+            url.parse::<Target>()
+                .is_ok_and(|url| self.allowed.iter().any(|allowed| allowed.covers(&url)))
         };
         let url = saga.definition.steps.iter().flat_map(Step::urls).find(|url| !is_allowed(url))?;
         Some(format!("the runner does not allow {url}; add it with --allow, then retry the saga"))

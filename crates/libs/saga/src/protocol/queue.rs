@@ -164,7 +164,8 @@ impl Queue {
 
 /// An event of the history. Empty fields are omitted.
 pub(super) fn entry(id: &str, kind: EventType, step: &str, error: &str) -> Event {
-    let fields = [("step", step), ("error", error)].into_iter().filter(|(_, it)| !it.is_empty());
+    let fields =
+        [("step", step), ("error", error)].into_iter().filter(|(_, text)| !text.is_empty());
     let data: Map<_, _> = fields.map(|(name, text)| (name.to_owned(), Value::from(text))).collect();
     event(id, kind, Value::Object(data).to_string().into_bytes())
 }

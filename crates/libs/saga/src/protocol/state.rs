@@ -136,7 +136,8 @@ impl Entry {
     pub fn of(event: &RecordedEvent) -> Option<Self> {
         let kind = EventType::named(&event.r#type)?;
         let data = event.data.as_deref().filter(|_| kind != EventType::SagaStarted);
-        let data: Value = data.and_then(|it| serde_json::from_slice(it).ok()).unwrap_or_default();
+        let data: Value =
+            data.and_then(|bytes| serde_json::from_slice(bytes).ok()).unwrap_or_default();
         let text = |field: &str| data[field].as_str().unwrap_or_default().to_owned();
         let time = LogTime::from_timestamp(event.record_time.unwrap_or_default());
         Some(Self { kind, step: text("step"), error: text("error"), time })

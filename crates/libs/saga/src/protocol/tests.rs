@@ -31,7 +31,7 @@ impl World {
     fn write(&mut self, write: WriteRequest) -> Input {
         let keys = write.keys.expect("each write has keys");
         if let Some(compare::Target::ModRevision(expected)) = keys.compare[0].target
-            && self.stored.as_ref().map(|it| it.mod_revision) != Some(expected)
+            && self.stored.as_ref().map(|kv| kv.mod_revision) != Some(expected)
         {
             return Input::NotWritten;
         }
@@ -44,7 +44,9 @@ impl World {
             }),
             _ => None,
         };
-        self.events.extend(write.events.into_iter().flat_map(|it| it.events).map(|it| it.r#type));
+        self.events.extend(
+            write.events.into_iter().flat_map(|append| append.events).map(|event| event.r#type),
+        );
         Input::Written(self.revision)
     }
 
@@ -57,7 +59,9 @@ impl World {
                     let call = format!("{} {}", request.call.operation, request.call.step);
                     let failure = failing.iter().find(|(name, _)| *name == call);
                     self.calls.push(call);
-                    Input::Called(failure.map_or(Outcome::Succeeded, |(_, it)| it.clone()))
+                    Input::Called(
+                        failure.map_or(Outcome::Succeeded, |(_, outcome)| outcome.clone()),
+                    )
                 }
                 Output::Write(write) => self.write(write),
                 Output::Wait(until) => {
@@ -122,7 +126,7 @@ fn a_stuck_saga_continues_where_it_was_and_only_after_a_retry() {
     ] {
         let mut world = World::start(&three_steps());
         assert_eq!(world.run(failing), Some(State::Stuck));
-        assert_eq!(world.calls.iter().filter(|it| *it == call).count(), 2);
+        assert_eq!(world.calls.iter().filter(|made| *made == call).count(), 2);
         world.calls.clear();
         assert_eq!(world.run(&[]), None);
         world.write(Queue::default().retry("s", world.stored.as_ref().unwrap()).unwrap());

@@ -110,10 +110,12 @@ impl Assignment {
     /// more shards, and it owns none or no other member can take them.
     #[must_use]
     pub fn has_drained(&self, session: SessionId) -> bool {
-        let takes =
-            |it: &&Member| matches!(it.state(), member::State::Active | member::State::Standby);
-        let has = |it: &Shard| [it.session_id, it.next_session_id].contains(&session.value());
-        let takers: Vec<_> = self.members().filter(takes).map(|it| it.session_id).collect();
+        let takes = |member: &&Member| {
+            matches!(member.state(), member::State::Active | member::State::Standby)
+        };
+        let has =
+            |shard: &Shard| [shard.session_id, shard.next_session_id].contains(&session.value());
+        let takers: Vec<_> = self.members().filter(takes).map(|member| member.session_id).collect();
         !takers.contains(&session.value()) && (takers.is_empty() || !self.shards.iter().any(has))
     }
 }

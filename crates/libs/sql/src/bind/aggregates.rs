@@ -48,7 +48,7 @@ impl Scope<'_> {
             span,
             mentions: BTreeMap::new(),
             distinct: list.duplicate_treatment == Some(DuplicateTreatment::Distinct),
-            nulls: ast.null_treatment.map(|it| it == NullTreatment::RespectNulls),
+            nulls: ast.null_treatment.map(|nulls| nulls == NullTreatment::RespectNulls),
             conditions: Vec::new(),
             order: Vec::new(),
             descending: false,
@@ -71,7 +71,7 @@ impl Scope<'_> {
             caller.mentions.extend(filter.mentions);
             caller.conditions.push(filter.expr);
         }
-        let arguments = operands(ast)?.into_iter().map(|it| caller.bind(it));
+        let arguments = operands(ast)?.into_iter().map(|operand| caller.bind(operand));
         let arguments = arguments.collect::<Result<Vec<_>>>()?;
         if ast.over.is_none() && caller.is_outer(&arguments) {
             let message = format!(
@@ -98,7 +98,7 @@ impl Caller<'_, '_> {
     /// Whether the standard computes it in an enclosing query (SQL:2016 part 2, 6.9).
     fn is_outer(&self, arguments: &[Expr]) -> bool {
         let parts =
-            arguments.iter().chain(&self.conditions).chain(self.order.iter().map(|it| &it.1));
+            arguments.iter().chain(&self.conditions).chain(self.order.iter().map(|key| &key.1));
         let mut columns: BTreeSet<_> = parts.flat_map(Expr::reads).collect();
         // A subquery stands for the columns that it reads, which include only earlier subqueries.
         for (index, (deferred, _)) in self.scope.found.deferred.iter().enumerate().rev() {
@@ -129,7 +129,8 @@ impl Caller<'_, '_> {
         let text = |text: &str| literal(Value::String(text.into()), Type::String);
         let is_true = |flag: &Expr| flag.kind == ExprKind::Literal(Value::Bool(true));
         if name == "COUNT" && arguments.len() > 1 {
-            self.conditions.extend(arguments.iter().map(|it| call("IS NOT NULL", [it.clone()])));
+            self.conditions
+                .extend(arguments.iter().map(|argument| call("IS NOT NULL", [argument.clone()])));
             arguments = vec![self.typed(Expr::call("ROW", arguments))?];
         }
         match (name, &arguments[..]) {
@@ -264,13 +265,13 @@ impl Caller<'_, '_> {
             value = self.typed(value.cast(&Type::Double))?;
         }
         let frequency = match frequency {
-            Some(it) if !matches!(exact_digits(&it.ty), Some((_, 0))) => {
+            Some(count) if !matches!(exact_digits(&count.ty), Some((_, 0))) => {
                 return fail(
                     self.span,
-                    format!("expected an integer as the frequency, found {}", it.ty),
+                    format!("expected an integer as the frequency, found {}", count.ty),
                 );
             }
-            Some(it) => Some(self.operand(self.typed(it.clone().cast(&Type::Int))?)?),
+            Some(count) => Some(self.operand(self.typed(count.clone().cast(&Type::Int))?)?),
             None => None,
         };
         let is_array = matches!(fractions.ty, Type::Array(_));
@@ -316,8 +317,8 @@ impl Caller<'_, '_> {
         if !self.order.is_empty() && !function.is_ordered() {
             return fail(self.span, format!("{} does not support ORDER BY", self.name));
         }
-        let argument = argument.map(|it| self.operand(it.clone())).transpose()?;
-        let filter = all_of(self.conditions.clone()).map(|it| self.operand(it)).transpose()?;
+        let argument = argument.map(|expr| self.operand(expr.clone())).transpose()?;
+        let filter = all_of(self.conditions.clone()).map(|expr| self.operand(expr)).transpose()?;
         let order = self
             .order
             .clone()

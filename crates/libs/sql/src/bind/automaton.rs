@@ -39,7 +39,9 @@ pub(super) fn compile(pattern: &Choice, budget: &mut Budget) -> Result<Automaton
 }
 
 fn may_be_empty(choice: &Choice) -> bool {
-    choice.iter().any(|sequence| sequence.iter().all(|it| it.least == 0 || has_empty_body(it)))
+    choice
+        .iter()
+        .any(|sequence| sequence.iter().all(|factor| factor.least == 0 || has_empty_body(factor)))
 }
 
 fn has_empty_body(factor: &Factor) -> bool {
@@ -89,8 +91,8 @@ impl Builder<'_> {
         if most != Some(1) && has_empty_body(factor) {
             return fail(span, "a repeated group can match zero rows; write (A | B)* for (A? B?)*");
         }
-        let or_leave = |this: &mut Self, again: &[usize]| {
-            this.joined(if reluctant { [next, again] } else { [again, next] }, span)
+        let or_leave = |builder: &mut Self, again: &[usize]| {
+            builder.joined(if reluctant { [next, again] } else { [again, next] }, span)
         };
         let mut first = next.to_vec();
         if let Some(most) = most {

@@ -101,7 +101,7 @@ impl<'a> Binder<'a> {
         self.budget.charge(&plan, query.span)?;
         let is_unlimited =
             |step: &_| matches!(step, Step::TopN { limit: UNLIMITED, window_end: None, .. });
-        if continuous && plan.operators().any(|it| is_unlimited(&it.step)) {
+        if continuous && plan.operators().any(|operator| is_unlimited(&operator.step)) {
             let message = "in a continuous query, ROW_NUMBER needs a limit such as `<= 10`, in QUALIFY or in \
                 the WHERE of the next query, unless its order begins with a time attribute, ascending";
             return fail(self.rank.unwrap_or(query.span), message);
@@ -113,7 +113,7 @@ impl<'a> Binder<'a> {
         let notes = hints
             .iter()
             .take(MAX_NOTED_HINTS)
-            .map(|it| format!("the hint {it} has no effect"))
+            .map(|hint| format!("the hint {hint} has no effect"))
             .collect();
         Ok(plan::Query {
             plan,
@@ -212,7 +212,8 @@ impl<'a> Binder<'a> {
         query: &Query,
         around: Option<&Outer<'_>>,
     ) -> Result<(Selected, plan::Table)> {
-        let around = around.map(|it| Outer { keyed: it.keyed || query.limit.is_some(), ..*it });
+        let around =
+            around.map(|outer| Outer { keyed: outer.keyed || query.limit.is_some(), ..*outer });
         self.nested(query.span, |binder| {
             let outer = binder.with.len();
             for (alias @ Alias { name, .. }, query) in &query.with {
@@ -240,7 +241,7 @@ impl<'a> Binder<'a> {
                 _ => binder
                     .combined(query)
                     .map(table)
-                    .map_err(|it| out_of_reach(it, around.as_ref())),
+                    .map_err(|error| out_of_reach(error, around.as_ref())),
             };
             binder.with.truncate(outer);
             bound
@@ -251,16 +252,19 @@ impl<'a> Binder<'a> {
         let mut all = Relation::unit();
         for (index, (span, term, operator)) in query.terms.iter().enumerate() {
             let next = match term {
-                Term::Select(select) => self.select(select, &[], None, *span).map(|it| it.relation),
+                Term::Select(select) => {
+                    self.select(select, &[], None, *span).map(|selected| selected.relation)
+                }
                 Term::Values(rows) => from::values(rows, &mut self.budget),
                 Term::Query(query) => self.query(query),
             }?;
             // Removing duplicates once, at the last of several unions, is enough.
             let operators = query.terms[index + 1..].iter().map(|(.., operator)| *operator);
-            let mut unions = operators.take_while(|it| matches!(it, SetOperator::Union { .. }));
+            let mut unions =
+                operators.take_while(|later| matches!(later, SetOperator::Union { .. }));
             let operator = match operator {
                 SetOperator::Union { all } => SetOperator::Union {
-                    all: *all || unions.any(|it| it == SetOperator::Union { all: false }),
+                    all: *all || unions.any(|later| later == SetOperator::Union { all: false }),
                 },
                 other => *other,
             };
@@ -286,7 +290,7 @@ impl<'a> Binder<'a> {
         span: Span,
     ) -> Result<Selected> {
         let input = self.joins(&syntax.from).map_err(|error| out_of_reach(error, outer))?;
-        let subplans = syntax.subqueries.iter().map(|it| self.subplan(it, &input, outer));
+        let subplans = syntax.subqueries.iter().map(|query| self.subplan(query, &input, outer));
         let nesting = Nesting { outer, subplans: &subplans.collect::<Result<Vec<_>>>()? };
         let selected = select(input, (syntax, order), nesting, &mut self.budget, &mut self.rank);
         let selected = selected.map_err(|error| error.or_at(span))?;
@@ -355,9 +359,9 @@ fn out_of_reach(mut error: SqlError, outer: Option<&Outer<'_>>) -> SqlError {
     let name = ["unknown column `", "unknown table or column `"]
         .iter()
         .find_map(|start| error.message.strip_prefix(start)?.split('`').next().map(Ident::new));
-    let mut around = std::iter::successors(outer, |it| it.parent);
+    let mut around = std::iter::successors(outer, |level| level.parent);
     if let Some(name) =
-        name.filter(|name| around.any(|it| it.input.knows(&[name.clone(), name.clone()])))
+        name.filter(|name| around.any(|level| level.input.knows(&[name.clone(), name.clone()])))
     {
         error.message = format!(
             "`{name}` of the enclosing query is not supported in FROM, WITH or a set operation of a \

@@ -58,12 +58,12 @@ pub(super) fn arguments(function: &Function) -> Result<Vec<&ast::Expr>> {
     let list = if let FunctionArguments::List(list) = &function.args { Some(list) } else { None };
     let clause = (list.and_then(|list| list.clauses.first()).map(ToString::to_string))
         .or(function.null_treatment.map(|nulls| nulls.to_string()))
-        .or(list.and_then(|list| list.duplicate_treatment).map(|it| it.to_string()))
+        .or(list.and_then(|list| list.duplicate_treatment).map(|treatment| treatment.to_string()))
         .or(function.within_group.first().map(|_| "WITHIN GROUP".into()))
         .or(function.filter.as_ref().map(|_| "FILTER".into()));
     match clause {
-        Some(it) => {
-            fail(function.name.span(), format!("{} does not support {it}", name_of(function)))
+        Some(clause) => {
+            fail(function.name.span(), format!("{} does not support {clause}", name_of(function)))
         }
         None => operands(function),
     }
@@ -117,7 +117,7 @@ impl Scope<'_> {
                 self.found.clock.get_or_insert(span);
                 Ok(column(self.input.names.len(), &Type::Timestamp))
             }
-            "UNIX_TIMESTAMP" if !operands(function).is_ok_and(|it| it.is_empty()) => {
+            "UNIX_TIMESTAMP" if !operands(function).is_ok_and(|list| list.is_empty()) => {
                 return Ok(None);
             }
             "NOW"
@@ -131,7 +131,7 @@ impl Scope<'_> {
             "CURRENT_WATERMARK" => self.watermark(&arguments(function)?, span),
             _ if GROUP_WINDOWS.contains(&stem) => {
                 let which =
-                    ["START", "END", "ROWTIME", "PROCTIME"].iter().position(|it| *it == suffix);
+                    ["START", "END", "ROWTIME", "PROCTIME"].iter().position(|name| *name == suffix);
                 let Some(which) = which else {
                     return fail(
                         span,

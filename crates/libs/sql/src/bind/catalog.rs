@@ -177,11 +177,13 @@ impl Catalog {
                     self.persistent(insert, covered(sql, *span))?;
                     // Several INSERTs may write to one stream, but their queries need distinct names.
                     let stream = &insert.stream.value;
-                    let is_rival = |it: &Insert| it.name.is_none() && it.stream.value == *stream;
-                    let name = match inserts[..at].iter().filter(|(_, it)| is_rival(it)).count() {
-                        0 => stream.clone(),
-                        rivals => format!("{stream}_{}", rivals + 1),
-                    };
+                    let is_rival =
+                        |insert: &Insert| insert.name.is_none() && insert.stream.value == *stream;
+                    let name =
+                        match inserts[..at].iter().filter(|(_, insert)| is_rival(insert)).count() {
+                            0 => stream.clone(),
+                            rivals => format!("{stream}_{}", rivals + 1),
+                        };
                     members.push((insert.name.clone().unwrap_or(name), covered(sql, *span).into()));
                 }
                 Statement::Set(members)

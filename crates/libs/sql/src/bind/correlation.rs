@@ -40,7 +40,7 @@ fn outer_columns<'a>(exprs: impl IntoIterator<Item = &'a Expr>) -> Vec<usize> {
 
 /// The distinct values of ascending outer columns.
 fn domain(outer: &Outer<'_>, columns: &[usize]) -> Plan {
-    let levels = std::iter::successors(Some(outer), |it| it.parent).zip(1..);
+    let levels = std::iter::successors(Some(outer), |level| level.parent).zip(1..);
     let parts = levels.filter_map(|(level, depth)| {
         let own: Vec<_> =
             columns.iter().filter(|n| *n / OUTER == depth).map(|n| n % OUTER).collect();
@@ -72,16 +72,16 @@ pub(super) fn decorrelate(
 ) -> (Plan, Link, Places) {
     let Some(outer) = outer else { return (plan, Link::default(), Places::new()) };
     let is_correlated = |expr: &Expr| expr.reads().any(is_outer);
-    let moves = |it: &Expr| !keyed || !is_correlated(it) || inner_side(it).is_some();
-    if !conditions.iter().all(moves) || others.iter().any(|it| is_correlated(it)) {
-        let columns = outer_columns(others.iter().map(|it| &**it).chain(&*conditions));
+    let moves = |expr: &Expr| !keyed || !is_correlated(expr) || inner_side(expr).is_some();
+    if !conditions.iter().all(moves) || others.iter().any(|expr| is_correlated(expr)) {
+        let columns = outer_columns(others.iter().map(|expr| &**expr).chain(&*conditions));
         let width = plan.columns.len();
         let plan = plan.join(domain(outer, &columns), JoinKind::Inner, Vec::new());
         let link = Link::by_domain(&columns, plan.identity().split_off(width));
         return (plan, link, columns.into_iter().zip(width..).collect());
     }
     let mut link = Link::default();
-    for mut condition in conditions.extract_if(.., |it| is_correlated(it)) {
+    for mut condition in conditions.extract_if(.., |expr| is_correlated(expr)) {
         // The largest parts without outer columns are computed in the subquery.
         condition.replace(&mut |part| {
             let is_inner = part.reads().next().is_some() && !is_correlated(part);
@@ -104,7 +104,7 @@ impl Link {
     /// Gives an aggregate without GROUP BY its row also for the outer rows that no input belongs to.
     /// `plan` has the columns of the link, then the calls.
     pub(super) fn pad(&mut self, plan: Plan, outer: &Outer<'_>) -> Plan {
-        let calls = plan.operators().find_map(|it| match &it.step {
+        let calls = plan.operators().find_map(|node| match &node.step {
             Step::Aggregate { calls, .. } | Step::WindowAggregate { calls, .. } => Some(calls),
             _ => None,
         });
@@ -116,7 +116,7 @@ impl Link {
         places.extend(
             (INNER..).zip(self.inner.iter().filter_map(Expr::as_column).map(|n| width + n)),
         );
-        self.on.iter_mut().for_each(|it| relocate(it, &places));
+        self.on.iter_mut().for_each(|expr| relocate(expr, &places));
         let keys = plan.columns.len() - counts.len();
         let plan = domain(outer, &columns).join(plan, JoinKind::Left, std::mem::take(&mut self.on));
         let mut exprs = plan.identity();
@@ -136,7 +136,7 @@ impl Link {
     pub(super) fn conditions(mut self, width: usize) -> Vec<Expr> {
         self.on
             .iter_mut()
-            .for_each(|it| it.renumber(|n| n.checked_sub(OUTER).unwrap_or(n + width)));
+            .for_each(|expr| expr.renumber(|n| n.checked_sub(OUTER).unwrap_or(n + width)));
         self.on
     }
 }
@@ -205,7 +205,7 @@ pub(super) fn attach(
                     expr
                 };
                 let exprs = plan.identity().into_iter().chain(value.iter().map(placed)).collect();
-                let on = on.iter().flat_map(|it| placed(it).conjuncts()).collect();
+                let on = on.iter().flat_map(|expr| placed(expr).conjuncts()).collect();
                 let joined = plan.join(inner.clone(), *kind, on);
                 if kind.marks() { joined } else { joined.project(exprs) }
             }

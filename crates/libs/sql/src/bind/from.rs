@@ -45,7 +45,8 @@ pub(super) fn values(rows: &[(Span, Vec<ast::Expr>)], budget: &mut Budget) -> Re
     }
     let mut rows = Vec::new();
     for (span, row) in bound {
-        let row = row.into_iter().zip(&columns).map(|(expr, it)| constant(expr, &it.ty, span));
+        let row =
+            row.into_iter().zip(&columns).map(|(expr, column)| constant(expr, &column.ty, span));
         rows.push(row.collect::<Result<_>>()?);
     }
     let names = columns.iter().map(|column| Name::new(&column.name)).collect();
@@ -67,7 +68,8 @@ pub(super) fn combine(
     };
     let mut inputs = Vec::new();
     for plan in [left.plan, right.plan] {
-        let casts = plan.identity().into_iter().zip(&columns).map(|(expr, it)| expr.cast(&it.ty));
+        let casts =
+            plan.identity().into_iter().zip(&columns).map(|(expr, column)| expr.cast(&column.ty));
         let casts = casts.collect::<Result<_, _>>().or_else(|message| fail(span, message))?;
         match plan.project(casts) {
             Plan { step: Step::Union, inputs: parts, .. } if step == Step::Union => {
@@ -128,18 +130,20 @@ pub(super) fn unnest(
     let mut exprs = left.plan.identity();
     let outer = join.kind == JoinKind::Left;
     let plan = left.plan.append(expr).then(Step::Unnest { column, outer, kept: true });
-    let given = join.alias.as_ref().map_or(0, |it| it.columns.len());
+    let given = join.alias.as_ref().map_or(0, |alias| alias.columns.len());
     let mut names = Vec::new();
     match &element {
         // One name stands for the whole ROW.
         Type::Row(fields) if given != 1 + usize::from(numbered) || fields.len() == 1 => {
             // The columns of a map are KEY and VALUE, as in Flink.
-            let name = |it: &Column| if is_map { it.name.to_uppercase() } else { it.name.clone() };
+            let name = |field: &Column| {
+                if is_map { field.name.to_uppercase() } else { field.name.clone() }
+            };
             names.extend(fields.iter().map(|field| Name::new(name(field))));
             exprs.extend((0..fields.len()).map(|n| plan.column(column + 1).field(n)));
         }
         _ => {
-            names.push(Name::new(join.alias.as_ref().map_or("EXPR$0", |it| &it.name.value)));
+            names.push(Name::new(join.alias.as_ref().map_or("EXPR$0", |alias| &alias.name.value)));
             exprs.push(plan.column(column + 1));
         }
     }
@@ -152,7 +156,7 @@ pub(super) fn unnest(
     let both =
         Relation { plan: plan.project(exprs), names: joined_names(&left.names, &right, join)? };
     let on = Scope::new(&both, budget).condition(join.on.as_deref(), Level::Columns)?;
-    let on = on.map(|it| it.expr).filter(|on| !on.clone().conjuncts().is_empty());
+    let on = on.map(|bound| bound.expr).filter(|on| !on.clone().conjuncts().is_empty());
     if outer && on.is_some() {
         let message = "LEFT JOIN UNNEST with a condition is not supported; use ON TRUE, \
             and the condition in WHERE or CASE";
@@ -168,7 +172,7 @@ pub(super) fn unnest(
 fn joined_names(left: &[Name], right: &Relation, join: &Join) -> Result<Vec<Name>> {
     check_width(left.len() + right.names.len(), join.span)?;
     if let Some(table) =
-        right.tables().find(|table| left.iter().any(|it| it.table.as_deref() == Some(table)))
+        right.tables().find(|table| left.iter().any(|name| name.table.as_deref() == Some(table)))
     {
         return fail(join.span, format!("FROM has two tables named `{table}`; use an alias"));
     }
@@ -190,16 +194,16 @@ pub(super) fn join(
         plan: Plan::leaf(Step::Values(Vec::new()), columns),
         names: joined_names(&left.names, &right, join)?,
     };
-    let names = left.names.iter().filter(|it| join.natural && !it.hidden);
-    let names = names.map(|it| ast::Ident::with_span(join.span, &it.column));
+    let names = left.names.iter().filter(|name| join.natural && !name.hidden);
+    let names = names.map(|name| ast::Ident::with_span(join.span, &name.column));
     let shared = names.filter(|name| right.knows(std::slice::from_ref(name)));
     let using: Vec<_> = shared.chain(join.using.iter().cloned()).collect();
     let on = Scope::new(&both, budget).condition(join.on.as_deref(), Level::Columns)?;
-    let mut on = on.map(|it| it.expr.conjuncts()).unwrap_or_default();
+    let mut on = on.map(|bound| bound.expr.conjuncts()).unwrap_or_default();
     let width = left.names.len();
     lateral
         .iter_mut()
-        .for_each(|it| it.renumber(|n| n.checked_sub(INNER).map_or(n, |n| width + n)));
+        .for_each(|expr| expr.renumber(|n| n.checked_sub(INNER).map_or(n, |n| width + n)));
     on.append(&mut lateral);
     let mut merged = Vec::new();
     for name in &using {
@@ -209,7 +213,8 @@ pub(super) fn join(
         }
         pair.iter().for_each(|index| both.names[*index].hidden = true);
         let pair = pair.map(|index| both.plan.column(index));
-        let call = |function| Expr::call(function, pair.to_vec()).or_else(|it| fail(name.span, it));
+        let call =
+            |function| Expr::call(function, pair.to_vec()).or_else(|error| fail(name.span, error));
         on.push(call("=")?);
         merged.push(match join.kind {
             JoinKind::Full => call("COALESCE")?,
@@ -221,7 +226,7 @@ pub(super) fn join(
         Some(ast) => {
             let time = as_of(&left, ast, budget)?;
             temporal(left.plan, right.plan, join.kind, on, time)
-                .or_else(|it| fail(join.span, it))?
+                .or_else(|error| fail(join.span, error))?
         }
     };
     merged.extend(plan.identity().into_iter().take(both.names.len()));

@@ -71,7 +71,7 @@ impl Scope<'_> {
         if let Some(number) = ordinal(key) {
             let mut before = items.iter().take(number);
             return match items.get(number.wrapping_sub(1)) {
-                Some(Item::Expr(expr, _)) if before.all(|it| matches!(it, Item::Expr(..))) => {
+                Some(Item::Expr(expr, _)) if before.all(|item| matches!(item, Item::Expr(..))) => {
                     Ok(expr)
                 }
                 Some(_) => {
@@ -161,7 +161,7 @@ pub(super) fn aggregate(
     budget: &Budget,
 ) -> Result<Plan> {
     let Found { operands, grouping, deferred, over_operands, .. } = found;
-    let carried: Vec<_> = link.inner.iter().map(|it| intern(operands, it.clone())).collect();
+    let carried: Vec<_> = link.inner.iter().map(|expr| intern(operands, expr.clone())).collect();
     if !carried.is_empty() && grouping.window.is_none() && grouping.sets.iter().any(Vec::is_empty) {
         let message = "the empty grouping set is not supported in a correlated subquery; \
             compute the total in a subquery without GROUP BY";

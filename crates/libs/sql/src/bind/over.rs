@@ -117,8 +117,12 @@ impl Scope<'_> {
         };
         let mut known = self.windows;
         while let Some(name) = base {
-            let Some(index) = known.iter().rposition(|it| it.name.value == name.value) else {
-                return unknown("window", name, known.iter().map(|it| it.name.value.as_str()));
+            let Some(index) = known.iter().rposition(|named| named.name.value == name.value) else {
+                return unknown(
+                    "window",
+                    name,
+                    known.iter().map(|named| named.name.value.as_str()),
+                );
             };
             // Each use binds the window's text again.
             self.budget.spend(known[index].bytes / 4, span)?;
@@ -137,7 +141,7 @@ impl Scope<'_> {
                 return fail(span, "a window cannot replace a clause of the window that it names");
             }
             let mut operand = |ast| {
-                self.located(ast, Level::Aggregates).and_then(|it| self.over_operand(it, span))
+                self.located(ast, Level::Aggregates).and_then(|expr| self.over_operand(expr, span))
             };
             for ast in &spec.partition_by {
                 partition.push(operand(ast)?);
@@ -235,14 +239,18 @@ pub(super) fn overs(
     rank: &mut Option<Span>,
 ) -> Result<(Plan, Places)> {
     let mut places = Places::new();
-    let count = found.deferred.iter().filter(|(it, _)| matches!(it, Deferred::Over(..))).count();
+    let count = found
+        .deferred
+        .iter()
+        .filter(|(deferred, _)| matches!(deferred, Deferred::Over(..)))
+        .count();
     if count == 0 {
         return Ok((plan, places));
     }
     let mut exprs = plan.identity();
     let columns: Vec<_> =
-        found.over_operands.into_iter().map(|it| intern(&mut exprs, it.expr)).collect();
-    let carried: Vec<_> = carried.iter().map(|it| intern(&mut exprs, it.clone())).collect();
+        found.over_operands.into_iter().map(|operand| intern(&mut exprs, operand.expr)).collect();
+    let carried: Vec<_> = carried.iter().map(|expr| intern(&mut exprs, expr.clone())).collect();
     let mut plan = plan.project(exprs);
     let roles = plan.roles();
     let mut operators: Vec<Shared> = Vec::new();
@@ -267,7 +275,8 @@ pub(super) fn overs(
         let shares = |other: Stage| {
             other.max(stage) < Stage::Whole || (other, stage) == (Stage::Whole, Stage::Whole)
         };
-        match operators.iter_mut().find(|it| it.over == over && shares(it.stage)) {
+        match operators.iter_mut().find(|operator| operator.over == over && shares(operator.stage))
+        {
             Some(shared) => {
                 shared.stage = shared.stage.max(stage);
                 shared.calls.push((index, call));
@@ -305,8 +314,9 @@ fn analytic(
     use OverCall::{CumeDist, DenseRank, Ntile, PercentRank, Rank};
     let Over { partition, order, extent } = over;
     let window_end = window_end(&plan.roles(), &partition);
-    let ranks =
-        calls.iter().all(|it| matches!(it, Rank | DenseRank | Ntile(_) | PercentRank | CumeDist));
+    let ranks = calls
+        .iter()
+        .all(|call| matches!(call, Rank | DenseRank | Ntile(_) | PercentRank | CumeDist));
     if !(budget.ends || window_end.is_some() || ranks) {
         if let Some(first) = order.first().filter(|key| !key.descending) {
             check_time(&plan, first.column, "in a continuous query, ORDER BY in OVER", span)?;

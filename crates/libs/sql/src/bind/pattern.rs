@@ -159,7 +159,7 @@ impl<'a> Navigator<'a> {
             let members = (0..universal).map(|n| n == index || index == universal).collect();
             Variable { name, members }
         });
-        let mut this = Self {
+        let mut pattern = Self {
             input,
             budget,
             time,
@@ -171,16 +171,16 @@ impl<'a> Navigator<'a> {
             registers: Vec::new(),
         };
         for (name, list) in &syntax.subsets {
-            if this.variable(name).is_ok() {
+            if pattern.variable(name).is_ok() {
                 return fail(name.span, format!("the variable `{}` exists already", name.value));
             }
             let mut members = vec![false; universal];
             for member in list {
-                members[find(&this.variables[..universal], member)?] = true;
+                members[find(&pattern.variables[..universal], member)?] = true;
             }
-            this.variables.push(Variable { name: name.value.clone(), members });
+            pattern.variables.push(Variable { name: name.value.clone(), members });
         }
-        Ok(this)
+        Ok(pattern)
     }
 
     fn variable(&self, name: &Ident) -> Result<usize> {
@@ -301,7 +301,10 @@ impl<'a> Navigator<'a> {
             return fail(position(ast), message);
         }
         let expr = expr::bind(ast, self)?;
-        Ok((self.inside.take().and_then(|mut it| it.pop_first()).unwrap_or(self.universal), expr))
+        Ok((
+            self.inside.take().and_then(|mut inside| inside.pop_first()).unwrap_or(self.universal),
+            expr,
+        ))
     }
 
     /// The operand and the offset of FIRST, LAST or PREV.

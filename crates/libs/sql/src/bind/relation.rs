@@ -167,8 +167,8 @@ impl Relation {
 
     pub(super) fn find(&self, table: Option<&Ident>, column: &Ident) -> Result<usize> {
         let name = &column.value;
-        let visible = || self.names.iter().enumerate().filter(|(_, it)| it.is_in(table));
-        let mut found = visible().filter(|(_, it)| it.column == *name);
+        let visible = || self.names.iter().enumerate().filter(|(_, known)| known.is_in(table));
+        let mut found = visible().filter(|(_, known)| known.column == *name);
         match (found.next(), found.next()) {
             (Some((index, _)), None) => Ok(index),
             (Some((_, first)), Some((_, second))) => {
@@ -178,13 +178,13 @@ impl Relation {
                 };
                 fail(column.span, format!("the column `{name}` is ambiguous; {advice}"))
             }
-            _ => unknown("column", column, visible().map(|(_, it)| it.column.as_str())),
+            _ => unknown("column", column, visible().map(|(_, known)| known.column.as_str())),
         }
     }
 
     /// Whether a path begins with one of its columns, or with one of its tables.
     pub(super) fn knows(&self, path: &[Ident]) -> bool {
-        self.names.iter().any(|it| !it.hidden && it.column == path[0].value)
+        self.names.iter().any(|known| !known.hidden && known.column == path[0].value)
             || path.len() > 1 && self.tables().any(|table| table == path[0].value)
     }
 
@@ -197,14 +197,14 @@ impl Relation {
         let first = &path[0];
         let is_table = path.len() > 1 && self.tables().any(|table| table == first.value);
         let has = |table, column: &Ident| {
-            self.names.iter().any(|it| it.is_in(table) && it.column == column.value)
+            self.names.iter().any(|known| known.is_in(table) && known.column == column.value)
         };
         let (index, fields) = if is_table && (has(Some(first), &path[1]) || !has(None, first)) {
             (self.find(Some(first), &path[1])?, &path[2..])
         } else if path.len() == 1 || has(None, first) {
             (self.find(None, first)?, &path[1..])
         } else {
-            let columns = self.names.iter().map(|it| it.column.as_str());
+            let columns = self.names.iter().map(|known| known.column.as_str());
             return unknown("table or column", first, self.tables().chain(columns));
         };
         fields.iter().try_fold(self.plan.column(index), |expr, field| {

@@ -147,7 +147,7 @@ impl Found {
             Deferred::Bound(time, ..) => std::slice::from_mut(time),
             _ => &mut [],
         });
-        let over = self.over_operands.iter_mut().map(|it| &mut it.expr);
+        let over = self.over_operands.iter_mut().map(|operand| &mut operand.expr);
         deferred.chain(over).chain(&mut self.operands)
     }
 }
@@ -238,15 +238,16 @@ impl<'a> Scope<'a> {
     pub(super) fn attach(&mut self, column: Attached, ty: &Type, span: Span) -> Result<Expr> {
         let early = Deferred::Attached { column: column.clone(), early: true };
         let keys = &self.found.deferred[..self.found.grouping.deferred];
-        let early = self.level <= Level::Clock || keys.iter().any(|(it, _)| *it == early);
+        let early = self.level <= Level::Clock || keys.iter().any(|(key, _)| *key == early);
         self.defer(Deferred::Attached { column, early }, ty, span)
     }
 
     /// A column of the input, or else of the nearest enclosing query that has it.
     pub(super) fn column(&self, path: &[Ident]) -> Result<Expr> {
-        let around = std::iter::successors(self.outer, |outer| outer.parent).map(|it| it.input);
+        let around =
+            std::iter::successors(self.outer, |outer| outer.parent).map(|level| level.input);
         let mut inputs = std::iter::once(self.input).chain(around).enumerate();
-        let (depth, input) = inputs.find(|(_, it)| it.knows(path)).unwrap_or((0, self.input));
+        let (depth, input) = inputs.find(|(_, input)| input.knows(path)).unwrap_or((0, self.input));
         let mut expr = input.resolve(path)?;
         expr.renumber(|n| n + depth * OUTER);
         Ok(expr)

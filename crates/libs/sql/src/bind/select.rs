@@ -51,11 +51,12 @@ pub(super) fn select(
             return fail(name.span, format!("the window `{}` is defined twice", name.value));
         }
     }
-    [&select.filter, &select.having].into_iter().flatten().for_each(|it| scope.require(it));
+    [&select.filter, &select.having].into_iter().flatten().for_each(|clause| scope.require(clause));
     scope.group_by(select)?;
     let (names, mut outputs) = items(&mut scope, &select.items)?;
     let filter = scope.condition(select.filter.as_deref(), Level::Clock)?;
-    scope.aliases = names.iter().cloned().zip(outputs.iter().map(|it| it.expr.clone())).collect();
+    scope.aliases =
+        names.iter().cloned().zip(outputs.iter().map(|output| output.expr.clone())).collect();
     let mut having = scope.condition(select.having.as_deref(), Level::Aggregates)?;
     let mut qualify = scope.condition(select.qualify.as_deref(), Level::Over)?;
     let order = order.iter().map(|key| order_key(&mut scope, key, &mut outputs, select.distinct));
@@ -69,24 +70,26 @@ pub(super) fn select(
             an idle timeout; use window_time, or a PROCTIME() column of the source";
         return fail(span, message);
     }
-    let has = |test: fn(&Deferred) -> bool| found.deferred.iter().any(|(it, _)| test(it));
-    let groups = has(|it| !matches!(it, Deferred::Over(..) | Deferred::Attached { .. }))
-        || having.is_some()
-        || select.group.is_some();
+    let has =
+        |test: fn(&Deferred) -> bool| found.deferred.iter().any(|(deferred, _)| test(deferred));
+    let groups =
+        has(|deferred| !matches!(deferred, Deferred::Over(..) | Deferred::Attached { .. }))
+            || having.is_some()
+            || select.group.is_some();
     let is_single = groups && select.group.is_none();
-    let keyed = groups || select.distinct || has(|it| matches!(it, Deferred::Over(..)));
-    let keyed = keyed || outer.is_some_and(|it| it.keyed);
+    let keyed = groups || select.distinct || has(|deferred| matches!(deferred, Deferred::Over(..)));
+    let keyed = keyed || outer.is_some_and(|outer| outer.keyed);
     let mut later: Vec<_> = outputs.iter_mut().chain(&mut having).chain(&mut qualify).collect();
-    let mut conditions = filter.map(|it| it.expr.conjuncts()).unwrap_or_default();
+    let mut conditions = filter.map(|bound| bound.expr.conjuncts()).unwrap_or_default();
     let mut plan = if found.clock.is_some() { input.plan.then(Step::LogTime) } else { input.plan };
 
-    let others = later.iter_mut().map(|it| &mut it.expr).chain(found.exprs());
+    let others = later.iter_mut().map(|bound| &mut bound.expr).chain(found.exprs());
     let (mut link, mut places);
     (plan, link, places) =
         decorrelate(plan, &mut conditions, &others.collect::<Vec<_>>(), outer, keyed);
     plan = attach(plan, (&found, true), subplans, &mut places, budget)?;
-    let exprs = later.iter_mut().map(|it| &mut it.expr).chain(found.exprs());
-    exprs.chain(&mut conditions).chain(&mut link.inner).for_each(|it| relocate(it, &places));
+    let exprs = later.iter_mut().map(|bound| &mut bound.expr).chain(found.exprs());
+    exprs.chain(&mut conditions).chain(&mut link.inner).for_each(|expr| relocate(expr, &places));
     plan = plan.filter(all_of(conditions));
     if groups {
         plan = aggregate(plan, &mut found, (later, &mut link), &input.names, budget)?;
@@ -95,19 +98,19 @@ pub(super) fn select(
         }
     }
     plan = attach(plan, (&found, false), subplans, &mut places, budget)?;
-    found.exprs().for_each(|it| relocate(it, &places));
+    found.exprs().for_each(|expr| relocate(expr, &places));
     let placed = |Located { mut expr, .. }, places: &_| {
         relocate(&mut expr, places);
         expr
     };
-    plan = plan.filter(having.map(|it| placed(it, &places)));
+    plan = plan.filter(having.map(|bound| placed(bound, &places)));
     let (plan, over_places) = overs(plan, found, &link.inner, budget, rank)?;
     places.extend(over_places);
 
-    let mut outputs: Vec<_> = outputs.into_iter().map(|it| placed(it, &places)).collect();
+    let mut outputs: Vec<_> = outputs.into_iter().map(|bound| placed(bound, &places)).collect();
     let width = outputs.len();
     outputs.append(&mut link.inner);
-    let plan = plan.filter(qualify.map(|it| placed(it, &places))).project(outputs);
+    let plan = plan.filter(qualify.map(|bound| placed(bound, &places))).project(outputs);
     let plan = if select.distinct { plan.distinct() } else { plan };
     link.inner = plan.identity().split_off(width);
     let relation = Relation { plan, names: names.into_iter().map(Name::new).collect() };
@@ -124,8 +127,8 @@ fn items(scope: &mut Scope<'_>, items: &[Item]) -> Result<(Vec<String>, Vec<Loca
                     ast::Expr::CompoundIdentifier(path) => path.last(),
                     _ => None,
                 });
-                let name =
-                    name.map_or_else(|| format!("EXPR${}", outputs.len()), |it| it.value.clone());
+                let name = name
+                    .map_or_else(|| format!("EXPR${}", outputs.len()), |name| name.value.clone());
                 outputs.push((name, scope.located(ast, Level::Over)?));
             }
             Item::All(span, path) => {
@@ -143,8 +146,11 @@ fn items(scope: &mut Scope<'_>, items: &[Item]) -> Result<(Vec<String>, Vec<Loca
 /// The columns of `*` or `table.*`, or the fields of `row.*`.
 fn expand(scope: &mut Scope<'_>, path: &[Ident], span: Span) -> Result<Vec<(String, Expr)>> {
     let input = scope.input;
-    let names =
-        input.names.iter().enumerate().filter(|(_, it)| path.len() < 2 && it.is_in(path.first()));
+    let names = input
+        .names
+        .iter()
+        .enumerate()
+        .filter(|(_, name)| path.len() < 2 && name.is_in(path.first()));
     let columns: Vec<_> =
         names.map(|(n, name)| (name.column.clone(), input.plan.column(n))).collect();
     match path {
@@ -158,7 +164,11 @@ fn expand(scope: &mut Scope<'_>, path: &[Ident], span: Span) -> Result<Vec<(Stri
         return fail(span, format!("expected a table or a ROW before `.*`, found {}", row.ty));
     };
     check_width(fields.len(), span)?;
-    Ok(fields.iter().enumerate().map(|(n, it)| (it.name.clone(), row.clone().field(n))).collect())
+    Ok(fields
+        .iter()
+        .enumerate()
+        .map(|(n, field)| (field.name.clone(), row.clone().field(n)))
+        .collect())
 }
 
 fn order_key(

@@ -96,7 +96,7 @@ pub(super) fn source(
         primary_key: schema
             .primary_key
             .iter()
-            .map(|it| row.find(None, it))
+            .map(|key| row.find(None, key))
             .collect::<Result<_>>()?,
         lateness: 0,
     };
@@ -161,7 +161,8 @@ fn watermark(
 fn set(source: &mut Source, key: &Ident, value: &Ident) -> Result<()> {
     match (key.value.as_str(), &mut source.watermark) {
         ("types", _) => {
-            source.selection.types = value.value.split(',').map(|it| it.trim().into()).collect();
+            source.selection.types =
+                value.value.split(',').map(|name| name.trim().into()).collect();
             if source.selection.types.iter().any(String::is_empty) {
                 return fail(value.span, "expected event types with commas between them");
             }
@@ -175,7 +176,7 @@ fn set(source: &mut Source, key: &Ident, value: &Ident) -> Result<()> {
         }
         ("allowed-lateness", _) => source.lateness = millis(value)?,
         ("idle-timeout", Some(rule)) => {
-            rule.idle_timeout = Some(millis(value)?).filter(|it| *it > 0)
+            rule.idle_timeout = Some(millis(value)?).filter(|ms| *ms > 0)
         }
         _ => {
             return unknown(

@@ -36,7 +36,7 @@ impl<'a> Any<'a> {
                 // Each operator is beside its opposite.
                 const NAMES: [&str; 6] = ["=", "<>", "<", ">=", ">", "<="];
                 let index =
-                    [Eq, NotEq, Lt, GtEq, Gt, LtEq].iter().position(|it| it == compare_op)?;
+                    [Eq, NotEq, Lt, GtEq, Gt, LtEq].iter().position(|op| op == compare_op)?;
                 let is_all = matches!(ast, ast::Expr::AllOp { .. });
                 (left, NAMES[index ^ usize::from(is_all)], &**right, is_all)
             }
@@ -56,7 +56,7 @@ impl Scope<'_> {
                     open.extend([&**left, right])
                 }
                 ast::Expr::Nested(inner) => open.push(inner),
-                _ => self.required.extend(Any::of(next).and_then(|it| subquery_id(it.subquery))),
+                _ => self.required.extend(Any::of(next).and_then(|any| subquery_id(any.subquery))),
             }
         }
     }
@@ -73,7 +73,7 @@ impl Scope<'_> {
             return fail(position(ast), "expected one subquery in the parentheses, or values");
         };
         self.join(subplan, JoinKind::Left, None, position(ast))
-            .map(|it| Some(Expr { ty: ty.clone(), ..it }))
+            .map(|expr| Some(Expr { ty: ty.clone(), ..expr }))
     }
 
     pub(super) fn exists(&mut self, arguments: &[&ast::Expr], span: Span) -> Result<Expr> {
@@ -86,7 +86,7 @@ impl Scope<'_> {
     }
 
     fn subplan(&self, ast: &ast::Expr) -> Result<usize> {
-        let found = self.subplans.iter().position(|it| Some(it.id) == subquery_id(ast));
+        let found = self.subplans.iter().position(|subplan| Some(subplan.id) == subquery_id(ast));
         found.filter(|_| self.level > Level::Columns).map_or_else(
             || {
                 fail(
@@ -106,7 +106,7 @@ impl Scope<'_> {
         span: Span,
     ) -> Result<Expr> {
         let on: Vec<_> = self.subplans[subplan].on.iter().cloned().chain(also).collect();
-        on.iter().try_for_each(|it| self.budget.copy(it, span))?;
+        on.iter().try_for_each(|expr| self.budget.copy(expr, span))?;
         self.attach(Attached::Join { subplan, kind, on }, &Type::Boolean, span)
     }
 
@@ -150,7 +150,7 @@ impl Scope<'_> {
         let tests = values
             .iter()
             .enumerate()
-            .map(|(n, it)| Expr::call(operator, vec![it.clone(), inner(n)]));
+            .map(|(n, value)| Expr::call(operator, vec![value.clone(), inner(n)]));
         let tests = tests.collect::<Result<Vec<_>, _>>().or_else(|message| fail(span, message))?;
         let unknown = match &values[..] {
             [value] if !is_split => call(

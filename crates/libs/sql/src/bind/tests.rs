@@ -49,14 +49,16 @@ fn compare(script: &str, outcome: impl Fn(&str) -> String) {
 #[test]
 fn queries_get_the_expected_plans() {
     let catalog = catalog();
-    compare(PLANS, |sql| catalog.query(sql).map_or_else(|it| it.to_string(), |it| it.explain()));
+    compare(PLANS, |sql| {
+        catalog.query(sql).map_or_else(|error| error.to_string(), |query| query.explain())
+    });
 }
 
 #[test]
 fn patterns_get_the_expected_plans_and_errors() {
     let catalog = catalog();
     compare(include_str!("tests/patterns.sql"), |sql| {
-        catalog.query(sql).map_or_else(|it| it.to_string(), |it| it.explain())
+        catalog.query(sql).map_or_else(|error| error.to_string(), |query| query.explain())
     });
 }
 
@@ -64,14 +66,15 @@ fn patterns_get_the_expected_plans_and_errors() {
 fn errors_name_the_position_and_what_was_expected() {
     let catalog = catalog();
     compare(ERRORS, |sql| {
-        catalog.statement(sql).map_or_else(|it| it.to_string(), |_| "accepted".into())
+        catalog.statement(sql).map_or_else(|error| error.to_string(), |_| "accepted".into())
     });
 }
 
 #[test]
 fn scripts_are_split_only_outside_of_quotes_and_comments() {
     let script = "; é 'a;''b' `;` -- c;\n x /* ; */ ;\n-- only a comment\n; y 'open; ";
-    let pieces: Vec<_> = split(script).iter().map(|it| (it.text, it.offset, it.complete)).collect();
+    let pieces: Vec<_> =
+        split(script).iter().map(|piece| (piece.text, piece.offset, piece.complete)).collect();
     let last = script.find("y '").unwrap();
     assert_eq!(pieces, [("é 'a;''b' `;` -- c;\n x", 2, true), ("y 'open; ", last, false)]);
     assert!(split(" -- nothing").is_empty());
@@ -121,7 +124,8 @@ fn a_plain_create_replaces_no_definition() {
     assert!(matches!(catalog.statement(sql), Ok(Statement::Create { object: Object::View, .. })));
     assert_eq!(catalog.define(sql).unwrap_err().message, "`orders` already exists");
     catalog.define("CREATE VIEW IF NOT EXISTS orders AS SELECT 1").unwrap();
-    let remarks: Vec<_> = catalog.describe("orders").unwrap().into_iter().map(|it| it.1).collect();
+    let remarks: Vec<_> =
+        catalog.describe("orders").unwrap().into_iter().map(|column| column.1).collect();
     let time = "METADATA FROM 'event_time', WATERMARK with a delay of 0ms";
     assert_eq!(remarks, ["AS amount * 2", "NOT NULL", "", time]);
 }

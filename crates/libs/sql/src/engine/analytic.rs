@@ -152,7 +152,7 @@ impl Analytic {
 fn evaluate(call: &OverCall, rows: &[Placed<'_>], index: usize) -> Value {
     let Placed { group, first, .. } = rows[index];
     let at = |other: Option<usize>, column: usize, default: &Value| {
-        other.and_then(|other| rows.get(other)).map_or(default, |it| &it.row[column]).clone()
+        other.and_then(|other| rows.get(other)).map_or(default, |other| &other.row[column]).clone()
     };
     let share = |part: usize, whole: usize| Value::Double(part as f64 / whole.max(1) as f64);
     let before = match call {
@@ -164,7 +164,7 @@ fn evaluate(call: &OverCall, rows: &[Placed<'_>], index: usize) -> Value {
         }
         OverCall::PercentRank => return share(first, rows.len() - 1),
         OverCall::CumeDist => {
-            return share(rows.partition_point(|it| it.group <= group), rows.len());
+            return share(rows.partition_point(|peer| peer.group <= group), rows.len());
         }
         OverCall::Rank => first,
         OverCall::DenseRank => group,
@@ -213,10 +213,10 @@ impl Stage for Analytic {
         }
         let [mut old, mut new] = [old, new].map(|rows| rows.into_iter().peekable());
         while let Some(key) =
-            [old.peek(), new.peek()].into_iter().flatten().map(|it| &it.0).min().cloned()
+            [old.peek(), new.peek()].into_iter().flatten().map(|entry| &entry.0).min().cloned()
         {
             let [old, new] = [&mut old, &mut new]
-                .map(|rows| rows.next_if(|it| it.0 == key).map(|it| release(it, out)));
+                .map(|rows| rows.next_if(|entry| entry.0 == key).map(|entry| release(entry, out)));
             Change::between(old, new).try_for_each(|change| out.push(change))?;
         }
         Ok(())

@@ -209,12 +209,14 @@ impl Calls {
                 };
             }
             Aggregation::Collect => counted()
-                .map(|(count, it)| Value::List([it.clone(), Value::Int(count)].into()))
+                .map(|(count, value)| Value::List([value.clone(), Value::Int(count)].into()))
                 .collect(),
             _ => {
                 let mut seen = BTreeSet::new();
                 ordered
-                    .filter(|it| !call.distinct || seen.insert(writer.start().value(it).key()))
+                    .filter(|value| {
+                        !call.distinct || seen.insert(writer.start().value(value).key())
+                    })
                     .collect()
             }
         };

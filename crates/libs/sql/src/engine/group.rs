@@ -211,7 +211,7 @@ where
     ) -> Result<(), Stop> {
         let time = time_of(&row, self.time)?;
         let record = Record::new(self.writer.of(&row, &self.keys).key(), time, row);
-        match self.step(out, |this| this.operator.event(record, &mut this.results))? {
+        match self.step(out, |node| node.operator.event(record, &mut node.results))? {
             Ok(()) => check_bounds(self.window, time, out)?,
             Err(_) => out.late = true,
         }
@@ -219,7 +219,7 @@ where
     }
 
     fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
-        self.step(out, |this| this.operator.watermark(time, &mut this.results))
+        self.step(out, |node| node.operator.watermark(time, &mut node.results))
     }
 }
 

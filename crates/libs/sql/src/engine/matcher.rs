@@ -156,7 +156,7 @@ impl Matcher {
         let old = std::mem::take(&mut attempt.branches);
         let mut accepts = false;
         'all: for (from, cells) in
-            old.into_iter().map(|it| (Some(it.position), it.cells)).chain(empty)
+            old.into_iter().map(|old| (Some(old.position), old.cells)).chain(empty)
         {
             for index in 0..self.pattern.automaton.after(from).len() {
                 let position = self.pattern.automaton.after(from)[index];

@@ -138,12 +138,13 @@ impl Over {
             let mut results = results.iter().cloned();
             let before = partition.next.checked_sub(1).filter(|_| self.lag > 0);
             let before = before.and_then(|number| self.rows.get(&(partition.id, number)));
-            let ties =
-                before.filter(|it| it[self.time] == row[self.time] && ties(it, &row, &self.ties));
+            let ties = before.filter(|before| {
+                before[self.time] == row[self.time] && ties(before, &row, &self.ties)
+            });
             let ranks = (row.len()..).zip(&self.calls);
             row.reserve_exact(self.calls.len());
             row.extend(ranks.map(|(column, call)| {
-                match (call, ties, before.map(|it| &it[column])) {
+                match (call, ties, before.map(|before| &before[column])) {
                     (OverCall::Aggregate(_), ..) => results.next().unwrap_or_default(),
                     (OverCall::Rank | OverCall::DenseRank, Some(peer), _) => peer[column].clone(),
                     (OverCall::DenseRank, _, Some(Value::Int(rank))) => Value::Int(rank + 1),
@@ -253,7 +254,7 @@ impl Stage for Over {
             while let Some(row) = rows.next() {
                 let mut peers = vec![row];
                 while let Some(peer) =
-                    rows.next_if(|it| by_range && ties(it, &peers[0], &self.ties))
+                    rows.next_if(|next| by_range && ties(next, &peers[0], &self.ties))
                 {
                     peers.push(peer);
                 }

@@ -161,7 +161,7 @@ impl Recognizer {
     fn expire(&mut self, deadline: Time, key: Key, out: &mut Out) -> Result<(), Stop> {
         self.now = deadline;
         self.update(key, out, |_, partition, _| {
-            let due = partition.attempts.iter_mut().take_while(|it| it.deadline <= deadline);
+            let due = partition.attempts.iter_mut().take_while(|open| open.deadline <= deadline);
             due.for_each(|attempt| attempt.branches.clear());
             Ok(())
         })
@@ -184,7 +184,8 @@ impl Stage for Recognizer {
 
     fn watermark(&mut self, watermark: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
         let next = self.waiting.range(..).next().map_or(END, |((time, ..), _)| *time);
-        if let Some(((deadline, key), ())) = self.deadlines.pop_if(|it| it.0 <= next.min(watermark))
+        if let Some(((deadline, key), ())) =
+            self.deadlines.pop_if(|timer| timer.0 <= next.min(watermark))
         {
             self.expire(deadline, key, out)?;
         } else if let Some(((time, ..), row)) = self.waiting.pop_if(|_| next < watermark) {

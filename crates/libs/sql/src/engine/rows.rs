@@ -157,7 +157,8 @@ impl Stage for Stamping {
         match &mut self.given {
             Some(given) if change.kind.adds() => given.add(&change.row, vec![stamp.clone()]),
             Some(given) => {
-                stamp = given.remove(&change.row).and_then(|mut it| it.pop()).unwrap_or(stamp)
+                stamp =
+                    given.remove(&change.row).and_then(|mut stamps| stamps.pop()).unwrap_or(stamp)
             }
             None => {}
         }

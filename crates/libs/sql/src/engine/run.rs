@@ -129,15 +129,15 @@ impl Engine {
     /// A query before its first event.
     pub fn new(query: &Query, limits: Limits) -> Self {
         let (nodes, layout) = graph::build(query);
-        let those = |kind: fn(&Work) -> bool| {
+        let nodes_of = |kind: fn(&Work) -> bool| {
             (0..nodes.len()).filter(|&at| kind(&nodes[at].work)).collect()
         };
         let table = query.table.as_ref();
         Self {
             layout,
             plan_bytes: graph::plan_bytes(&query.plan),
-            scans: those(|work| matches!(work, Work::Scan(_))),
-            stages: those(|work| matches!(work, Work::Stage(_))),
+            scans: nodes_of(|work| matches!(work, Work::Scan(_))),
+            stages: nodes_of(|work| matches!(work, Work::Stage(_))),
             limits,
             follows_log_time: nodes.iter().any(|node| match &node.work {
                 Work::Scan(scan) => {
@@ -437,7 +437,9 @@ impl Engine {
             Work::Stage(stage) => {
                 let base = self.out.rows.len();
                 self.out.handle(change.row.heap_bytes())?;
-                if let Some(columns) = node.copied.get(port.side).filter(|it| !it.is_empty()) {
+                if let Some(columns) =
+                    node.copied.get(port.side).filter(|columns| !columns.is_empty())
+                {
                     self.out.reserve(columns.iter().map(|&n| change.row[n].weight()).sum())?;
                 }
                 stage.change(port, change, &mut self.out)?;

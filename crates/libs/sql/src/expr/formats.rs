@@ -141,7 +141,8 @@ fn offset(text: &mut &str) -> Option<i64> {
     };
     let hours = number(text, 2, 2).filter(|hours| *hours < 24)?;
     let has_minutes = word(text, [":"]).is_some() || text.starts_with(|c: char| c.is_ascii_digit());
-    let minutes = if has_minutes { number(text, 2, 2).filter(|it| *it < 60)? } else { 0 };
+    let minutes =
+        if has_minutes { number(text, 2, 2).filter(|minutes| *minutes < 60)? } else { 0 };
     Some(sign * (hours * HOUR + minutes * MINUTE))
 }
 
@@ -184,13 +185,16 @@ fn read(mut text: &str, pieces: &[Piece]) -> Option<i64> {
 
 /// Writes a time that is given in units of so many milliseconds.
 pub(super) fn format(a: &[Expr], size: i64, is_simple: bool) -> Resolved {
-    if a.get(1).and_then(constant).is_some_and(|it| !it.null() && is_strftime(it.str())) {
+    if a.get(1)
+        .and_then(constant)
+        .is_some_and(|pattern| !pattern.null() && is_strftime(pattern.str()))
+    {
         return Err("a format has Java's letters, without %; write '%Y-%m-%d %H:%M:%S' as \
             'yyyy-MM-dd HH:mm:ss', and a percent sign in single quotes"
             .into());
     }
     let compile = move |given: &[&Value], row: &Input<'_>| {
-        pieces(given.first().map_or("yyyy-MM-dd HH:mm:ss", |it| it.str()), is_simple, row)
+        pieces(given.first().map_or("yyyy-MM-dd HH:mm:ss", |pattern| pattern.str()), is_simple, row)
     };
     compiling(a, 1..2, Type::String, compile, move |pieces, a, _| {
         let (time, nanos) = a[0].instant();
@@ -224,12 +228,13 @@ pub(super) fn parse_then(
     finish: impl Fn(i64, &[&Value], &Input<'_>) -> Outcome<i64> + Send + Sync + 'static,
 ) -> Resolved {
     let compile = |given: &[&Value], row: &Input<'_>| {
-        given.first().map(|it| readable(it.str(), row)).transpose()
+        given.first().map(|pattern| readable(pattern.str(), row)).transpose()
     };
     compiling(a, 1..2, ty.clone(), compile, move |pieces, a, row| {
         let text = a[0].str();
         row.spend(pieces.as_ref().map_or(0, |pieces| 8 * pieces.len()))?;
-        let time = pieces.as_ref().map_or_else(|| calendar::parse(text), |it| read(text, it));
+        let time =
+            pieces.as_ref().map_or_else(|| calendar::parse(text), |pieces| read(text, pieces));
         let time = time.map(|time| finish(time, a, row)).transpose()?;
         Ok(time.and_then(|time| fit_integer(time, &ty).ok()).unwrap_or_default())
     })

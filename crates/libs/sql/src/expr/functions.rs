@@ -423,7 +423,7 @@ pub(super) const FOREIGN: &[(&str, &str)] = &[
 
 /// What to use instead of a function or operator of another system.
 pub(super) fn instead(name: &str) -> Option<&'static str> {
-    FOREIGN.iter().find(|(names, _)| names.split(' ').any(|it| it == name)).map(|row| row.1)
+    FOREIGN.iter().find(|(names, _)| names.split(' ').any(|known| known == name)).map(|row| row.1)
 }
 
 /// Why no row fits.

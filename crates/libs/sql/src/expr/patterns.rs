@@ -405,7 +405,7 @@ fn as_regex(a: &[&Value]) -> Outcome<String> {
                 .ok_or_else(|| failure(format!("expected a character after {c}")))?;
             rest = &rest[c.len_utf8()..];
         }
-        let named = rest.strip_prefix(':').and_then(|it| it.split_once(":]"));
+        let named = rest.strip_prefix(':').and_then(|rest| rest.split_once(":]"));
         match (c, in_class, named) {
             _ if is_escaped => regex_syntax::escape_into(&c.to_string(), &mut out),
             ('[', true, Some((name, after))) => {

@@ -100,7 +100,7 @@ pub(crate) fn finite(number: f64) -> Outcome {
 pub(crate) fn fit_decimal(number: Decimal, ty: &Type) -> Outcome {
     let &Type::Decimal(precision, scale) = ty else { return Err(overflow(ty)) };
     let number = number.rescaled(scale, Rounding::HalfAwayFromZero);
-    number.filter(|it| it.fits(precision)).map(Value::Decimal).ok_or_else(|| overflow(ty))
+    number.filter(|number| number.fits(precision)).map(Value::Decimal).ok_or_else(|| overflow(ty))
 }
 
 /// Checks the size of a result before it is built.

@@ -210,7 +210,7 @@ impl Action {
                     let lower = Expr::call(">=", vec![arguments[0].clone(), arguments.remove(1)])?;
                     Expr::call("AND", vec![lower, Expr::call("<=", arguments)?])?
                 } else if name == "ILIKE" {
-                    let lower = arguments.into_iter().map(|it| Expr::call("LOWER", vec![it]));
+                    let lower = arguments.into_iter().map(|expr| Expr::call("LOWER", vec![expr]));
                     Expr::call("LIKE", lower.collect::<Result<_, _>>()?)?
                 } else {
                     Expr::call(&name, arguments)?

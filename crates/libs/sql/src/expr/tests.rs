@@ -104,7 +104,9 @@ fn the_guide_lists_the_differences_from_the_recorded_outcomes_of_flink() {
         // Types are compared if the example names one.
         let (ours, theirs) = match run(sql) {
             Ok((text, ty)) if printed == format!("{text} as {ty}") => (cell(printed), theirs),
-            Ok((text, _)) => (cell(&text), theirs.rsplit_once(" as ").map_or(theirs, |it| it.0)),
+            Ok((text, _)) => {
+                (cell(&text), theirs.rsplit_once(" as ").map_or(theirs, |parts| parts.0))
+            }
             Err(error) if error.is::<SqlError>() => {
                 (cell("refused: "), theirs.split(" as ").next().unwrap())
             }

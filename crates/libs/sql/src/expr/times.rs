@@ -130,7 +130,7 @@ fn check_comparable(a: &Type, b: &Type) -> Result<(), String> {
 /// Two periods, each with a start and an end or a length. As in Flink, they include their ends.
 pub(super) fn overlaps(a: &mut [Expr]) -> Resolved {
     let is_length = [1, 3].map(|index| a[index].ty == Type::Interval);
-    (a.iter().filter(|it| it.ty != Type::Interval))
+    (a.iter().filter(|expr| expr.ty != Type::Interval))
         .try_for_each(|other| check_comparable(&a[0].ty, &other.ty))?;
     prepared(Type::Boolean, move |a| {
         let [first, second] = [0, 1].map(|period| {

@@ -111,11 +111,13 @@ pub(super) fn compiling<T: Send + Sync + 'static>(
     code: impl Fn(&T, &[&Value], &Input<'_>) -> Outcome + Send + Sync + 'static,
 ) -> Resolved {
     let range = range.start..range.end.min(arguments.len());
-    let known = arguments[range.clone()].iter().map(|it| constant(it).filter(|it| !it.null()));
+    let known =
+        arguments[range.clone()].iter().map(|expr| constant(expr).filter(|value| !value.null()));
     let Some(known) = known.collect::<Option<Vec<_>>>() else {
         return metered(ty, move |a, row| code(&compile(&a[range.clone()], row)?, a, row));
     };
-    let compiled = compile(&known, &Input::new(&[], u64::MAX)).map_err(|it| it.to_string())?;
+    let compiled =
+        compile(&known, &Input::new(&[], u64::MAX)).map_err(|error| error.to_string())?;
     metered(ty, move |a, row| code(&compiled, a, row))
 }
 

@@ -275,7 +275,7 @@ fn scalar(name: &str, numbers: &[u64]) -> Result<Type, String> {
         ("JSON" | "VARIANT" | "RAW" | "STRUCTURED", _) => {
             instead("ROW<..>, or STRING with JSON_VALUE")
         }
-        _ if NAMES.split(' ').any(|it| it == name) => {
+        _ if NAMES.split(' ').any(|known| known == name) => {
             Err(format!("the type {name} does not take this length"))
         }
         _ => Err(format!("unknown type {name}{}", suggest(name, NAMES.split(' ')))),

@@ -27,11 +27,9 @@ impl Query {
         sink: Option<&str>,
         options: &[(String, String)],
     ) -> std::result::Result<String, Untranslatable> {
-        if self
-            .table
-            .as_ref()
-            .is_some_and(|it| !it.order.is_empty() || it.limit.is_some() || it.offset > 0)
-        {
+        if self.table.as_ref().is_some_and(|table| {
+            !table.order.is_empty() || table.limit.is_some() || table.offset > 0
+        }) {
             return refuse(
                 "ORDER BY or LIMIT of a final result",
                 "a streaming job of Flink does not sort it",
@@ -40,7 +38,7 @@ impl Query {
         if self.has_subquery {
             return refuse("a subquery in an expression, or LATERAL,", UNCHECKED);
         }
-        let has = |test: fn(&Step) -> bool| self.plan.operators().any(|it| test(&it.step));
+        let has = |test: fn(&Step) -> bool| self.plan.operators().any(|node| test(&node.step));
         if sink.is_some()
             && (self.plan.updating
                 || has(|step| matches!(step, Step::Aggregate { .. } | Step::SetOperation { .. })))
@@ -181,7 +179,9 @@ fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<Vie
         (Step::Join { kind, keys, condition, timing }, [left, right]) => {
             let sides = [("l", left), ("r", right)].into_iter();
             let items: Vec<_> = sides
-                .flat_map(|(side, view)| view.columns.iter().map(move |it| format!("{side}.{it}")))
+                .flat_map(|(side, view)| {
+                    view.columns.iter().map(move |column| format!("{side}.{column}"))
+                })
                 .collect();
             let on = conditions(plan, &items, keys, condition.as_ref(), *timing)?.join("\n  AND ");
             let kind = format!("{kind:?}").to_uppercase();
@@ -384,7 +384,7 @@ fn conditions(
         |(l, r): (usize, usize)| compared(plan, columns, [l, left.columns.len() + r].into_iter());
     let mut all = keys.iter().map(|key| Ok(pair(*key)?.join(" = "))).collect::<Result<Vec<_>>>()?;
     let window = |side: &Plan| {
-        side.operators().find_map(|it| match it.step {
+        side.operators().find_map(|node| match node.step {
             Step::Windows { window, .. } | Step::WindowAggregate { window, .. } => Some(window),
             _ => None,
         })
@@ -432,6 +432,6 @@ fn conditions(
             }
         }
     }
-    all.extend(condition.map(|it| expression(it, columns)).transpose()?);
+    all.extend(condition.map(|expr| expression(expr, columns)).transpose()?);
     Ok(all)
 }

@@ -68,8 +68,9 @@ pub(super) fn column_type(ty: &Type) -> Result<String> {
         }
         Type::Array(element) => format!("ARRAY<{}>", inner(element)?),
         Type::Row(fields) => {
-            let fields =
-                fields.iter().map(|it| Ok(format!("{} {}", name(&it.name), inner(&it.ty)?)));
+            let fields = fields
+                .iter()
+                .map(|field| Ok(format!("{} {}", name(&field.name), inner(&field.ty)?)));
             format!("ROW<{}>", fields.collect::<Result<Vec<_>>>()?.join(", "))
         }
         _ => ty.to_string(),
@@ -95,7 +96,7 @@ pub(super) fn expression(expr: &Expr, columns: &[String]) -> Result<String> {
         ExprKind::Call(function, operands) => (function.name(), operands),
     };
     if let Some(reason) = difference(function, operands, &expr.ty) {
-        let types: Vec<_> = operands.iter().map(|it| it.ty.to_string()).collect();
+        let types: Vec<_> = operands.iter().map(|operand| operand.ty.to_string()).collect();
         let result = if function == "CAST" { format!(" to {}", expr.ty) } else { String::new() };
         return refuse(format!("{function} of ({}){result}", types.join(", ")), reason);
     }
@@ -118,7 +119,7 @@ pub(super) fn expression(expr: &Expr, columns: &[String]) -> Result<String> {
         ("IFNULL", _) => format!("COALESCE({})", shown.join(", ")),
         ("CASE" | "IF", [start @ .., otherwise]) => {
             let (operand, branches) = start.as_rchunks();
-            let equals = operand.first().map_or_else(String::new, |it| format!("{it} = "));
+            let equals = operand.first().map_or_else(String::new, |expr| format!("{expr} = "));
             let branches =
                 branches.iter().map(|[when, then]| format!("WHEN {equals}{when} THEN {then}"));
             format!("CASE {} ELSE {otherwise} END", branches.collect::<Vec<_>>().join(" "))
@@ -158,21 +159,21 @@ fn literal(expr: &Expr, value: &Value) -> Result<String> {
 /// Why a call may have another value in Flink.
 fn difference(function: &str, operands: &[Expr], ty: &Type) -> Option<&'static str> {
     use Type::{BigInt, Boolean, Date, Decimal, Double, Int, Interval, Timestamp};
-    let has = |ty: &Type| operands.iter().any(|it| it.ty == *ty);
+    let has = |ty: &Type| operands.iter().any(|operand| operand.ty == *ty);
     let is_whole = |ty: &Type| matches!(ty, Int | BigInt);
     let is_exact = |ty: &Type| matches!(ty, Int | BigInt | Decimal(..));
     let is_known =
-        |it: &Expr| matches!(&it.kind, ExprKind::Literal(value) if *value != Value::Null);
+        |operand: &Expr| matches!(&operand.kind, ExprKind::Literal(value) if *value != Value::Null);
     let at_least =
-        |least| operands[1..].iter().all(|it| it.ty == Int && it.as_integer() >= Some(least));
+        |least| operands[1..].iter().all(|expr| expr.ty == Int && expr.as_integer() >= Some(least));
     let (same, reason) = match (function, operands) {
-        _ if !FUNCTIONS.split(',').any(|it| it == function) => (
+        _ if !FUNCTIONS.split(',').any(|known| known == function) => (
             false,
             "it is not among the functions that are known to give the same values; see docs/guides/flink.md",
         ),
         ("[]", _) => (at_least(1), "the index must be a constant"),
         ("." | "CARDINALITY" | "IS NULL" | "IS NOT NULL", _) => return None,
-        _ if operands.iter().any(|it| is_nested(&it.ty)) => {
+        _ if operands.iter().any(|operand| is_nested(&operand.ty)) => {
             (false, "Flink has other rules for an ARRAY or ROW; use its parts")
         }
         _ if has(&Date) && has(&Timestamp) => (false, "Flink does not mix these types; use CAST"),
@@ -221,7 +222,8 @@ fn difference(function: &str, operands: &[Expr], ty: &Type) -> Option<&'static s
         ("TRIM", _) => (operands.len() == 1, "Flink agrees only for spaces"),
         ("SUBSTRING", _) => (at_least(1), "the start and the length must be constants from 1"),
         ("LIKE", _) => (
-            operands.len() == 2 && text(&operands[1]).is_some_and(|it| !it.contains(['_', '\\'])),
+            operands.len() == 2
+                && text(&operands[1]).is_some_and(|pattern| !pattern.contains(['_', '\\'])),
             "Flink agrees only for a constant pattern without _, \\ and ESCAPE",
         ),
         _ => return None,

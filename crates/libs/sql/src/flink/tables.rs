@@ -61,7 +61,8 @@ impl Script<'_> {
         rest: &str,
     ) -> View {
         let mut taken = Vec::new();
-        let columns: Vec<_> = columns.iter().map(|it| unique(&mut taken, &it.name)).collect();
+        let columns: Vec<_> =
+            columns.iter().map(|column| unique(&mut taken, &column.name)).collect();
         let list: Vec<_> = (items.iter().zip(&columns).filter(|(item, _)| !item.is_empty()))
             .map(
                 |(item, column)| {
@@ -141,10 +142,10 @@ impl Script<'_> {
     ) -> Result<View> {
         let rule = source.watermark.filter(|_| self.timed);
         check(source, self.timed)?;
-        let mut taken: Vec<_> = columns.iter().map(|it| it.name.clone()).collect();
+        let mut taken: Vec<_> = columns.iter().map(|column| column.name.clone()).collect();
         let headers = unique(&mut taken, "headers");
         let kind = format!("COALESCE(CAST({headers}[{TYPE_HEADER}] AS STRING), 'Record')");
-        let types: Vec<_> = source.selection.types.iter().map(|it| string(it)).collect();
+        let types: Vec<_> = source.selection.types.iter().map(|name| string(name)).collect();
         let selected = (!types.is_empty()).then(|| format!("{kind} IN ({})", types.join(", ")));
         // Events of other types must neither fail nor move the watermark.
         let guarded = |sql: String, otherwise: &str| match &selected {
@@ -172,8 +173,9 @@ impl Script<'_> {
                     "TIMESTAMP '0001-01-01 00:00:00.000'",
                 );
                 elements.push(format!("{column} AS {sql}"));
-                watermark = watermark.or(delay
-                    .map(|it| format!("WATERMARK FOR {column} AS {column} - {}", interval(it))));
+                watermark = watermark.or(delay.map(|delay| {
+                    format!("WATERMARK FOR {column} AS {column} - {}", interval(delay))
+                }));
             }
         }
         let (option, topics) = self.topics(&source.selection)?;
@@ -192,7 +194,7 @@ impl Script<'_> {
             .extend(optional.into_iter().filter_map(|(applies, option)| applies.then_some(option)));
         elements.extend(watermark);
         let table = self.table(&source.name, &elements, &options);
-        let filter = selected.map_or_else(String::new, |it| format!(" WHERE {it}"));
+        let filter = selected.map_or_else(String::new, |condition| format!(" WHERE {condition}"));
         Ok(self.view(&source.name, columns, &items, &format!("FROM {table}{filter}")))
     }
 
@@ -209,7 +211,7 @@ impl Script<'_> {
             ));
             items.push(if is_time { format!("CAST({item} AS STRING)") } else { item.clone() });
         }
-        let mut taken: Vec<_> = columns.iter().map(|it| it.name.clone()).collect();
+        let mut taken: Vec<_> = columns.iter().map(|column| column.name.clone()).collect();
         elements.push(format!("{} {HEADERS}", unique(&mut taken, "headers")));
         items.push(format!("MAP[{TYPE_HEADER}, CAST('INSERT' AS BYTES)]"));
         let topic = self.topic(stream)?;

@@ -93,11 +93,11 @@ impl Inspector {
     /// Inspects the next event.
     pub fn inspect(&mut self, event: &Event<'_>) {
         let selects = |source: &Source| source.selection.matches(event.stream, event.event_type);
-        self.declared.retain_mut(|it| {
-            if selects(&it.source) {
-                it.inspect(event.data);
+        self.declared.retain_mut(|check| {
+            if selects(&check.source) {
+                check.inspect(event.data);
             }
-            !it.absent.is_empty()
+            !check.absent.is_empty()
         });
         let Self { inferred, noted, updating, notes, .. } = self;
         let is_change = matches!(event.event_type, "UPDATE_BEFORE" | "UPDATE_AFTER" | "DELETE");
@@ -145,18 +145,18 @@ impl Inspector {
     /// events that it needs for now, and only once.
     pub fn take_notes(&mut self, has_read_all: bool) -> Vec<String> {
         let mut notes = std::mem::take(&mut self.notes);
-        for it in self.declared.extract_if(.., |it| has_read_all && it.events > 0) {
+        for check in self.declared.extract_if(.., |check| has_read_all && check.events > 0) {
             let is_free =
-                |name: &&String| it.source.fields.iter().all(|of| of.column.name != **name);
-            let free: Vec<_> = it.names.iter().filter(is_free).map(String::as_str).collect();
-            let (source, events) = (&it.source.name, it.events);
-            notes.extend(it.absent.iter().take(MAX_NOTES).map(|column| {
+                |name: &&String| check.source.fields.iter().all(|of| of.column.name != **name);
+            let free: Vec<_> = check.names.iter().filter(is_free).map(String::as_str).collect();
+            let (source, events) = (&check.source.name, check.events);
+            notes.extend(check.absent.iter().take(MAX_NOTES).map(|column| {
                 let hint = nearest(column, &free);
                 format!(
                     "the column `{column}` of `{source}` was absent in every event ({events} read){hint}"
                 )
             }));
-            if let more @ 1.. = it.absent.len().saturating_sub(MAX_NOTES) {
+            if let more @ 1.. = check.absent.len().saturating_sub(MAX_NOTES) {
                 notes.push(format!("{more} more columns of `{source}` were absent in every event"));
             }
         }

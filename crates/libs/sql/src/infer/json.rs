@@ -38,7 +38,7 @@ impl Digits {
     fn of(text: &str) -> Self {
         let (digits, exponent) = scientific(text);
         let count = digits.len() as i64;
-        let printed = text.parse::<f64>().ok().filter(|it| it.is_finite());
+        let printed = text.parse::<f64>().ok().filter(|number| number.is_finite());
         Self {
             whole: exponent.max(0),
             scale: (count - exponent).max(0),
@@ -96,7 +96,9 @@ fn time(text: &str) -> Form {
         return Form::Date;
     }
     let fraction = text.split_once('.').map_or("", |(_, rest)| rest);
-    Form::Timestamp(fraction.bytes().take_while(u8::is_ascii_digit).skip(3).any(|it| it != b'0'))
+    Form::Timestamp(
+        fraction.bytes().take_while(u8::is_ascii_digit).skip(3).any(|digit| digit != b'0'),
+    )
 }
 
 /// The data of an event, unless it is no JSON object.

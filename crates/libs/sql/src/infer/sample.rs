@@ -177,10 +177,10 @@ impl Shape {
     fn sql(&self) -> String {
         match self {
             Self::Scalar(Form::Boolean) => "BOOLEAN".into(),
-            Self::Scalar(Form::Number(it)) if it.is_bigint => "BIGINT".into(),
-            Self::Scalar(Form::Number(it)) if it.is_double => "DOUBLE".into(),
-            Self::Scalar(Form::Number(it)) if it.whole + it.scale <= MAX_PRECISION.into() => {
-                format!("DECIMAL({MAX_PRECISION}, {})", it.scale)
+            Self::Scalar(Form::Number(number)) if number.is_bigint => "BIGINT".into(),
+            Self::Scalar(Form::Number(number)) if number.is_double => "DOUBLE".into(),
+            Self::Scalar(Form::Number(form)) if form.whole + form.scale <= MAX_PRECISION.into() => {
+                format!("DECIMAL({MAX_PRECISION}, {})", form.scale)
             }
             Self::Scalar(Form::Date) => "DATE".into(),
             Self::Scalar(Form::Timestamp(_)) => "TIMESTAMP(3)".into(),

@@ -161,7 +161,7 @@ fn what_an_inferred_source_loses_of_a_later_event_is_noted_once() {
         let events = events(values);
         let [_, notes] = run(&inferred(&events[..1]), true, "SELECT * FROM t", &events);
         assert!(
-            matches!(&notes[..], [it] if it.contains(note) && it.contains("DESCRIBE STREAM t")),
+            matches!(&notes[..], [only] if only.contains(note) && only.contains("DESCRIBE STREAM t")),
             "{notes:?}"
         );
     }
@@ -201,14 +201,15 @@ fn changes_in_an_inferred_source_are_noted_once_with_a_clause_that_gives_the_cur
     for (position, (event_type, data)) in (1..).zip(changes) {
         let data = data.as_bytes();
         let event = Event { stream: "t", event_type, position, data, ..Event::default() };
-        inspectors.iter_mut().for_each(|it| it.inspect(&event));
+        inspectors.iter_mut().for_each(|inspector| inspector.inspect(&event));
         engine.push(&event).unwrap();
     }
     engine.finish().unwrap();
-    let rows = Vec::from_iter(std::iter::from_fn(|| engine.pop()).map(|it| it.row[0].clone()));
+    let rows =
+        Vec::from_iter(std::iter::from_fn(|| engine.pop()).map(|change| change.row[0].clone()));
     assert_eq!(rows, [Value::Int(3)]);
-    let [inferred, declared] = inspectors.map(|mut it| it.take_notes(true));
-    assert!(matches!(&inferred[..], [it] if it.contains(CURRENT_ROWS)), "{inferred:?}");
+    let [inferred, declared] = inspectors.map(|mut inspector| inspector.take_notes(true));
+    assert!(matches!(&inferred[..], [note] if note.contains(CURRENT_ROWS)), "{inferred:?}");
     assert!(declared.is_empty());
 }
 

@@ -174,7 +174,9 @@ impl Reader<'_> {
         let first = words.next().into_iter();
         let words: Vec<_> = first.chain(words.skip_while(is_modifier)).collect();
         let begins = |name: &&str| {
-            name.split(' ').enumerate().all(|(at, part)| words.get(at).is_some_and(|it| it == part))
+            name.split(' ')
+                .enumerate()
+                .all(|(at, part)| words.get(at).is_some_and(|word| word == part))
         };
         if self.sees("SET TIME ZONE") || self.sees("SET 'table.local-time-zone'") {
             return fail(self.span(), format!("SET is not supported; {ZONES}"));

@@ -19,7 +19,7 @@ pub(super) fn is_among(token: &Token, words: &str) -> bool {
 
 /// The parser of the form that comes next, if it is one of these.
 pub(super) fn prefix(parser: &Parser<'_>) -> Option<fn(&mut Parser<'_>) -> Parsed> {
-    let [next, after] = parser.peek_tokens_ref().map(|it| &it.token);
+    let [next, after] = parser.peek_tokens_ref().map(|next| &next.token);
     Some(match after {
         _ if is_among(next, "CASE") => case,
         Token::LBracket if is_among(next, "MAP") && lists_pairs(parser) => map,
@@ -68,7 +68,7 @@ fn close(parser: &mut Parser<'_>, name: Ident, arguments: Vec<Expr>) -> Parsed {
 }
 
 fn call(name: Ident, arguments: Vec<Expr>) -> Function {
-    let args = arguments.into_iter().map(|it| FunctionArg::Unnamed(FunctionArgExpr::Expr(it)));
+    let args = arguments.into_iter().map(|expr| FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)));
     Function {
         name: name.into(),
         uses_odbc_syntax: false,
@@ -87,7 +87,7 @@ fn call(name: Ident, arguments: Vec<Expr>) -> Function {
 
 /// Whether RUNNING or FINAL comes next, before a call of MATCH_RECOGNIZE.
 fn sees_semantics(parser: &Parser<'_>) -> bool {
-    let [prefix, name, open] = parser.peek_tokens_ref().map(|it| &it.token);
+    let [prefix, name, open] = parser.peek_tokens_ref().map(|next| &next.token);
     is_among(prefix, "RUNNING FINAL")
         && is_among(name, "FIRST LAST COUNT SUM AVG MIN MAX")
         && *open == Token::LParen
@@ -247,7 +247,7 @@ fn json_search(parser: &mut Parser<'_>) -> Parsed {
         let is_error = one_of(parser, "EMPTY, ERROR")? == word("ERROR");
         behaviours[usize::from(is_error)] = Some(behaviour);
     }
-    arguments.extend(behaviours.into_iter().flat_map(|it| it.unwrap_or_else(nothing)));
+    arguments.extend(behaviours.into_iter().flat_map(|given| given.unwrap_or_else(nothing)));
     close(parser, name, arguments)
 }
 
@@ -318,13 +318,13 @@ fn is_call(expr: &Expr, names: &str) -> bool {
 fn may_be_json(expr: &Expr) -> bool {
     match bare(expr) {
         Expr::Case { conditions, else_result, .. } => {
-            conditions.iter().map(|it| &it.result).chain(else_result.as_deref()).any(may_be_json)
+            conditions.iter().map(|when| &when.result).chain(else_result.as_deref()).any(may_be_json)
         }
         choice @ Expr::Function(Function { args: FunctionArguments::List(list), .. })
             if is_call(choice, "IF IFNULL COALESCE") =>
         {
             list.args.iter().any(|argument| {
-                matches!(argument, FunctionArg::Unnamed(FunctionArgExpr::Expr(it)) if may_be_json(it))
+                matches!(argument, FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) if may_be_json(expr))
             })
         }
         other => is_call(other, JSON_TEXTS),

@@ -245,7 +245,11 @@ impl Reader<'_> {
                 let start = reader.parser.index();
                 let spec = reader.with(Parser::parse_window_spec)?;
                 let tokens = (start..reader.parser.index()).map(|at| reader.parser.token_at(at));
-                Ok(NamedWindow { name, spec, bytes: tokens.map(|it| it.to_string().len()).sum() })
+                Ok(NamedWindow {
+                    name,
+                    spec,
+                    bytes: tokens.map(|token| token.to_string().len()).sum(),
+                })
             })?;
         }
         select.qualify = self.clause("QUALIFY")?;

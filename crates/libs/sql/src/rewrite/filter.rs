@@ -106,12 +106,12 @@ fn distribute(plan: &mut Plan, conditions: &mut Vec<Expr>, free: bool) -> Vec<Ve
                 let own = condition.take().into_iter().flat_map(Expr::conjuncts);
                 *condition = all_of(own.chain(conditions.drain(..)).collect());
             }
-            conditions.retain(|it| {
+            conditions.retain(|condition| {
                 let is_mark = |expr: &Expr| expr.as_column() == Some(width);
-                *kind = match it.as_call() {
+                *kind = match condition.as_call() {
                     _ if *kind != JoinKind::Mark => return true,
                     Some(("NOT", [mark])) if is_mark(mark) => JoinKind::Anti,
-                    _ if is_mark(it) => JoinKind::Semi,
+                    _ if is_mark(condition) => JoinKind::Semi,
                     _ => return true,
                 };
                 false

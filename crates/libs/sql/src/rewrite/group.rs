@@ -86,7 +86,7 @@ fn unassigned(plan: &Plan) -> Option<(Plan, Window, Vec<usize>)> {
             Some((input.clone().pick(columns), *window, partition.clone()))
         }
         Step::Project(exprs)
-            if exprs.iter().all(|it| it.as_column().is_some() || independent(it)) =>
+            if exprs.iter().all(|expr| expr.as_column().is_some() || independent(expr)) =>
         {
             let (input, window, partition) = unassigned(input)?;
             let find = |n| exprs.iter().position(|expr| expr.as_column() == Some(n));

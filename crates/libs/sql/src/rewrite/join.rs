@@ -11,10 +11,13 @@ use crate::value::Type;
 pub(super) fn timed(mut inputs: Vec<Plan>, kind: JoinKind, mut conditions: Vec<Expr>) -> Plan {
     let left = inputs[0].roles();
     let right = inputs[1].roles();
-    let bounds: Vec<_> = conditions.iter().filter_map(|it| Bound::of(it, left.len())).collect();
+    let bounds: Vec<_> = conditions.iter().filter_map(|expr| Bound::of(expr, left.len())).collect();
     let roles = |bound: &Bound| (left[bound.times.0], right[bound.times.1]);
-    let equal =
-        |role| bounds.iter().find(|it| roles(it) == (role, role) && (it.lower, it.upper) == (0, 0));
+    let equal = |role| {
+        bounds
+            .iter()
+            .find(|bound| roles(bound) == (role, role) && (bound.lower, bound.upper) == (0, 0))
+    };
     let mut comparable = bounds.iter().filter(|bound| match roles(bound) {
         // The watermark also bounds the end of a window.
         (Role::End, other) | (other, Role::End) => other.is_event_time(),
@@ -28,12 +31,14 @@ pub(super) fn timed(mut inputs: Vec<Plan>, kind: JoinKind, mut conditions: Vec<E
     });
     let mut timing = Timing::Always;
     if let (Some(_), Some(end)) = (equal(Role::Start), equal(Role::End)) {
-        conditions.retain(|it| Bound::of(it, left.len()).as_ref() != Some(end));
+        conditions.retain(|expr| Bound::of(expr, left.len()).as_ref() != Some(end));
         timing = Timing::Window { ends: end.times };
     } else if let Some(Bound { times, lower, upper }) = interval {
         // If the interval is empty, the conditions stay and reject every pair.
         if lower <= upper {
-            conditions.retain(|it| Bound::of(it, left.len()).is_none_or(|it| it.times != times));
+            conditions.retain(|expr| {
+                Bound::of(expr, left.len()).is_none_or(|bound| bound.times != times)
+            });
         }
         timing = Timing::Interval { times, lower, upper: upper.max(lower) };
         let sides = inputs.into_iter().zip([times.0, times.1]);

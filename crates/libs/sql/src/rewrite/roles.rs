@@ -92,7 +92,7 @@ impl Plan {
         }
         self.operators().any(|plan| match &plan.step {
             Step::Scan { source, .. } => {
-                source.watermark.is_some_and(|it| it.idle_timeout.is_some())
+                source.watermark.is_some_and(|rule| rule.idle_timeout.is_some())
             }
             step => *step == Step::LogTime,
         })
@@ -110,7 +110,9 @@ impl Plan {
                 .map(|n| match source.watermark {
                     Some(rule) if rule.column == n => Role::Time { lateness: source.lateness },
                     _ => Role::Clock { driving: false }.only_if(source.fields.get(n).is_some_and(
-                        |it| it.origin == Origin::RecordTime && it.column.ty == Type::Timestamp,
+                        |field| {
+                            field.origin == Origin::RecordTime && field.column.ty == Type::Timestamp
+                        },
                     )),
                 })
                 .collect(),
@@ -154,7 +156,7 @@ impl Plan {
                     .concat()
             }
             Step::Over { calls, .. }
-                if calls.iter().any(|it| matches!(it, OverCall::Lead { .. })) =>
+                if calls.iter().any(|call| matches!(call, OverCall::Lead { .. })) =>
             {
                 Vec::new()
             }

@@ -53,7 +53,8 @@ fn the_default_seeds_have_each_construct() {
         FOLLOWING, GROUPS, SIMILAR TO, CURRENT_TIMESTAMP, CURRENT_WATERMARK, b FOR SYSTEM_TIME";
     let ours = |seed| dialects(&generate(&Dice::new(seed), false).select)[0].clone();
     let all: String = (0..SEEDS).map(ours).collect();
-    let missing: Vec<_> = CONSTRUCTS.split(", ").filter(|it| !all.contains(it)).collect();
+    let missing: Vec<_> =
+        CONSTRUCTS.split(", ").filter(|construct| !all.contains(construct)).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
 

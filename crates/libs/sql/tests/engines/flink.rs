@@ -60,7 +60,8 @@ fn the_examples_of_the_reference_run_on_flink_unless_they_say_otherwise() {
     let blocks = REFERENCE.split("```sql\n").skip(1).filter_map(|rest| rest.split("```").next());
     let (log, mut count) = (log(), 0);
     for example in blocks.flat_map(|block| block.split(";\n")) {
-        let Some(piece) = split(example).pop().filter(|it| it.text.starts_with("SELECT")) else {
+        let Some(piece) = split(example).pop().filter(|piece| piece.text.starts_with("SELECT"))
+        else {
             continue;
         };
         let sql = piece.text.trim_end_matches("EMIT CHANGES").trim_end();

@@ -202,11 +202,12 @@ impl<'a> Search<'a> {
                     return false;
                 };
                 self.variables.push(*variable);
-                let found = self.within.is_none_or(|it| row.ts - self.rows[self.start].ts < it)
-                    && self.conditions[*variable]
-                        .as_ref()
-                        .is_none_or(|it| it.holds(self.mapping()))
-                    && rest(self);
+                let found =
+                    self.within.is_none_or(|limit| row.ts - self.rows[self.start].ts < limit)
+                        && self.conditions[*variable]
+                            .as_ref()
+                            .is_none_or(|condition| condition.holds(self.mapping()))
+                        && rest(self);
                 self.variables.pop_if(|_| !found);
                 found
             }
@@ -224,7 +225,8 @@ impl<'a> Search<'a> {
     fn repeat(&mut self, node: &Node, done: usize, rest: Rest<'_, 'a>) -> bool {
         let Node::Repeat { body, least, most, greedy } = node else { unreachable!() };
         let again = |search: &mut Self| {
-            Some(done) != *most && search.matches(body, &|it| it.repeat(node, done + 1, rest))
+            Some(done) != *most
+                && search.matches(body, &|search| search.repeat(node, done + 1, rest))
         };
         let leave = |search: &mut Self| done >= *least && rest(search);
         [*greedy, !*greedy]
@@ -248,7 +250,8 @@ impl Case {
             let parts: Vec<_> =
                 (0..dice.between(2, 4)).map(|_| Node::generate(dice, depth)).collect();
             let text: String = parts.iter().map(Node::sql).collect();
-            if VARIABLES.iter().all(|it| text.contains(it)) && !parts.iter().all(Node::may_be_empty)
+            if VARIABLES.iter().all(|variable| text.contains(variable))
+                && !parts.iter().all(Node::may_be_empty)
             {
                 break parts;
             }
@@ -282,7 +285,8 @@ impl Case {
             measures.collect::<String>(),
             self.skip,
             pattern.join(" "),
-            self.within.map_or(String::new(), |it| format!("WITHIN INTERVAL '{it}' SECOND")),
+            self.within
+                .map_or(String::new(), |seconds| format!("WITHIN INTERVAL '{seconds}' SECOND")),
             if definitions.is_empty() { "" } else { "DEFINE" },
         )
     }
@@ -315,8 +319,10 @@ impl Case {
                 break;
             }
             let found = search.mapping();
-            let cells = ([Some(rows[0].k)].into_iter().chain(VARIABLES.map(|it| found.ids(it))))
-                .chain(self.measures.iter().map(|((_, value), name)| value(found, name)));
+            let cells = ([Some(rows[0].k)]
+                .into_iter()
+                .chain(VARIABLES.map(|variable| found.ids(variable))))
+            .chain(self.measures.iter().map(|((_, value), name)| value(found, name)));
             table.push(cells.map(|cell| json!(cell).to_string()).collect());
             let resume = match self.skip {
                 "PAST LAST ROW" => Some(start + found.variables.len()),
@@ -355,7 +361,7 @@ fn check(case: &Case, dice: &Dice) -> Checked<usize> {
     let logs = [0, 5].map(|disorder| log(&events, disorder, dice));
     events.sort_by_key(|event| (event.k, event.ts, -event.id));
     let partitions = events.chunk_by(|a, b| a.k == b.k).map(|rows| case.expected(rows));
-    let Some(expected) = partitions.collect::<Option<Vec<_>>>().map(|it| it.concat()) else {
+    let Some(expected) = partitions.collect::<Option<Vec<_>>>().map(|parts| parts.concat()) else {
         return match logs[1].final_rows(&case.sql()) {
             Err(error) if error.to_string().contains("AFTER MATCH SKIP TO names") => Ok(0),
             other => Err(format!("expected that the skip fails, found {other:?}").into()),

@@ -179,7 +179,7 @@ impl Relay {
         let data = row.take(5).map(Into::into);
         // Both databases send text columns as UTF-8.
         let mut text =
-            |column| row.take(column).map(|it| String::from_utf8_lossy(&it).into_owned());
+            |column| row.take(column).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         // Without an id, a repeated append would not be recognised.
         let id = text(1).filter(|id| !id.is_empty()).ok_or("its `event_id` is empty")?;
         let stream = text(2).or_else(|| self.stream.clone());

@@ -178,7 +178,7 @@ impl Commit {
                 self.end(outcome, finished.collect())
             }
             (Phase::Announcing(outcome), Input::Answered(answer)) => {
-                self.retire_session = !answer.is_ok_and(|it| it.state() == State::Aborted);
+                self.retire_session = !answer.is_ok_and(|reply| reply.state() == State::Aborted);
                 self.end(outcome, Vec::new())
             }
             (phase, input) => panic!("{input:?} is no input in the phase {phase:?}"),
@@ -229,7 +229,7 @@ impl Commit {
         match decision.state() {
             State::Committed => {
                 let operation = |own: &Branch| {
-                    let is_own = |it: &Branch| it.number == own.number;
+                    let is_own = |branch: &Branch| branch.number == own.number;
                     let is_listed = decision.branches.iter().any(is_own);
                     if is_listed { Operation::Commit } else { Operation::Rollback }
                 };

@@ -209,7 +209,14 @@ impl Resolve {
         let prepared = branches.into_iter().map(|branch| {
             let key = (branch.transaction_id, branch.number);
             let known = self.prepared.get(&key);
-            (key, known.map_or(fresh, |&it| Prepared { is_fresh: false, is_settled: false, ..it }))
+            (
+                key,
+                known.map_or(fresh, |&branch| Prepared {
+                    is_fresh: false,
+                    is_settled: false,
+                    ..branch
+                }),
+            )
         });
         self.prepared = prepared.collect();
         self.plan();
@@ -267,10 +274,11 @@ impl Resolve {
         if !std::mem::take(&mut self.may_report) {
             return None;
         }
-        let in_doubt = self.prepared.iter().filter(|(_, it)| {
-            !it.is_settled && (it.is_unknown || now.since(it.since) >= self.timing.report_after)
+        let in_doubt = self.prepared.iter().filter(|(_, branch)| {
+            !branch.is_settled
+                && (branch.is_unknown || now.since(branch.since) >= self.timing.report_after)
         });
-        let mut in_doubt: Vec<_> = in_doubt.map(|(key, it)| (it.since, key)).collect();
+        let mut in_doubt: Vec<_> = in_doubt.map(|(key, branch)| (branch.since, key)).collect();
         in_doubt.sort_unstable();
         let omitted = in_doubt.len().saturating_sub(REPORT_BRANCHES_MAX);
         let oldest = in_doubt.into_iter().take(REPORT_BRANCHES_MAX);

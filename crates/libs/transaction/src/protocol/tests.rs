@@ -168,7 +168,7 @@ mod resolve {
 
     fn verdicts(verdicts: &[Verdict]) -> Input {
         Input::Resolved(ResolveResponse {
-            verdicts: verdicts.iter().map(|&it| it.into()).collect(),
+            verdicts: verdicts.iter().map(|&verdict| verdict.into()).collect(),
         })
     }
 
@@ -205,7 +205,9 @@ mod resolve {
             assert_eq!(resolver.step(at(1), response), Action::Pause);
         }
         let action = scan(&mut resolver, at(2), &["a"], &[]);
-        assert!(matches!(action, Action::Finish(it) if it.resources[0].branches == [branch("a")]));
+        assert!(
+            matches!(action, Action::Finish(request) if request.resources[0].branches == [branch("a")])
+        );
     }
 
     #[test]
@@ -250,7 +252,7 @@ mod resolve {
         scan(&mut resolver, at(1), &[], &["a"]);
         assert_eq!(resolver.step(at(1), unknown()), Action::Warn(branch("a")));
         let report = resolver.step(at(1), Input::Done);
-        assert!(matches!(&report, Action::Report(it) if it.branches == [branch("a")]));
+        assert!(matches!(&report, Action::Report(request) if request.branches == [branch("a")]));
         resolver.step(at(1), Input::Done);
         for (second, expected) in [(30, Action::Pause), (31, report)] {
             scan(&mut resolver, at(second), &[], &["a"]);

@@ -67,7 +67,7 @@ impl Watch for SaveSnapshotRequest {
             recorded.await?;
         } else if !timeout_at(Instant::now() + AUDIT_TIMEOUT, recorded)
             .await
-            .is_ok_and(|it| it.is_ok())
+            .is_ok_and(|result| result.is_ok())
         {
             // The backup proceeds without its audit event, because a cluster without a quorum needs
             // backups most.

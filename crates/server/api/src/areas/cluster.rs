@@ -279,10 +279,10 @@ impl Api {
             let others: Vec<_> =
                 unresponsive.iter().map(|id| (NodeId::new(*id), Peer::default())).collect();
             let statuses = request_statuses(&self.peers, others.into_iter(), call.deadline).await;
-            let behind = statuses
-                .iter()
-                .filter(|it| it.applied_index < index.value() || !it.problem.is_empty());
-            unresponsive = behind.map(|it| it.node_id).collect();
+            let behind = statuses.iter().filter(|answer| {
+                answer.applied_index < index.value() || !answer.problem.is_empty()
+            });
+            unresponsive = behind.map(|answer| answer.node_id).collect();
         }
         let Some(first) = unresponsive.iter().min().filter(|_| lacks_majority(&unresponsive))
         else {

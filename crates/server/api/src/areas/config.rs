@@ -139,7 +139,10 @@ fn with_check(mut op: Op, view: &View) -> Result<Op, Refusal> {
             } else {
                 let Document { schema, schema_revision, .. } = stored(&request.name, 0)?;
                 let mut refusal = validate(&schema, format, content).err();
-                if view.viewer().is_some_and(|it| !it.may_read(Kind::Document, &request.name)) {
+                if view
+                    .viewer()
+                    .is_some_and(|rights| !rights.may_read(Kind::Document, &request.name))
+                {
                     refusal = refusal.map(|_| without_details());
                 }
                 *check = Some(ConfigCheck { schema_revision, content_revision: 0, refusal });

@@ -70,7 +70,8 @@ impl Api {
         };
         let session = |view: &View| {
             let instance = view.instance(&service, &instance_id)?;
-            let instance = instance.filter(|it| check_registration(it, registration_id).is_ok());
+            let instance =
+                instance.filter(|found| check_registration(found, registration_id).is_ok());
             Ok(instance.map(|instance| SessionId::new(instance.session_id)))
         };
         let ttl = match self.renew(&call, &request, session).await? {

@@ -159,7 +159,7 @@ impl Kafka<'_> {
         let (own, raft_leader) = (self.node_id(), self.api.node.leader().map(|id| id.value()));
         let request = ResolveRequest { service: NODE_SERVICE.into(), ..Default::default() };
         let instances =
-            self.api.node.view().resolve(&request).map_err(|it| from_store_error(&it))?;
+            self.api.node.view().resolve(&request).map_err(|error| from_store_error(&error))?;
         let broker = |mut node: Instance| {
             let id = node.instance_id.strip_prefix("node-")?.parse().ok()?;
             let serves = node.state() != InstanceState::Draining || raft_leader == Some(id);
@@ -246,9 +246,9 @@ impl Kafka<'_> {
     ) -> Result<(), (Refusal, Option<Instant>)> {
         let (access, partition) = (Access::Write, Some(partition));
         let wanted = Requirement::Partitions { access, topic, partition, writes };
-        let rights = self.api.authorize(call, &wanted).await.map_err(|it| (it, None))?;
+        let rights = self.api.authorize(call, &wanted).await.map_err(|error| (error, None))?;
         let limited = self.api.rates.take(&self.api.node, &rights, &wanted, false);
-        let Some(limited) = limited.map_err(|it| (it, None))? else { return Ok(()) };
+        let Some(limited) = limited.map_err(|error| (error, None))? else { return Ok(()) };
         let refusal = self.api.auth.refused(rights.user(), call.label(), limited.refusal);
         Err((refusal, Some(limited.until)))
     }
@@ -376,7 +376,8 @@ impl Kafka<'_> {
             call,
             &Permission::Credential,
         )?;
-        let read = move |view: &View| Ok(places.iter().map(|it| find_offset(view, it)).collect());
+        let read =
+            move |view: &View| Ok(places.iter().map(|place| find_offset(view, place)).collect());
         Ok(self.report_denial(self.api.reads.run(view, read).await?, call))
     }
 
@@ -496,7 +497,7 @@ impl Kafka<'_> {
     /// Logs and counts the first denial among the results.
     fn report_denial<T>(self, results: Each<T>, call: &Call) -> Each<T> {
         let mut refusals = results.iter().filter_map(|result| result.as_ref().err());
-        if let Some(denial) = refusals.find(|it| it.reason() == Reason::PermissionDenied) {
+        if let Some(denial) = refusals.find(|error| error.reason() == Reason::PermissionDenied) {
             let user = call.rights.as_ref().map_or("", |rights| rights.user());
             self.api.auth.refused(user, call.label(), denial.clone());
         }

@@ -76,8 +76,9 @@ impl Api {
         // The keys come first: if the lease still exists afterwards, it existed when they were read.
         let mut keys = Vec::new();
         if with_keys {
-            let read =
-                move |view: &View| view.lease_keys(session).map_err(|it| from_store_error(&it));
+            let read = move |view: &View| {
+                view.lease_keys(session).map_err(|error| from_store_error(&error))
+            };
             keys = self.reads.run(self.view_of_leases(call)?, read).await?;
         }
         let left = self.unless_ended(self.node.time_left(session, call.deadline).await)?;

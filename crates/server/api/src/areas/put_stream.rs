@@ -256,7 +256,7 @@ where
     }
 
     async fn take(&mut self, request: Option<Result<PutStreamRequest, Refusal>>) {
-        match request.map(|request| request.and_then(|it| self.check(&it).map(|()| it))) {
+        match request.map(|request| request.and_then(|put| self.check(&put).map(|()| put))) {
             None => self.finish(Ok(())),
             Some(Err(refusal)) => self.finish(Err(refusal)),
             Some(Ok(request)) => self.offer(request).await,

@@ -168,7 +168,7 @@ async fn renew(
         let view = api.authorized_view(api.node.view(), &call, &request)?;
         let may = view.may_renew(session).map_err(|error| from_store_error(&error))?;
         // The leader knows sessions that this node does not yet, but not their users.
-        Ok(may.or(view.viewer().is_some_and(|it| !it.is_restricted()).then_some(true)))
+        Ok(may.or(view.viewer().is_some_and(|rights| !rights.is_restricted()).then_some(true)))
     };
     let mut may = may_use()?;
     if may.is_none() {

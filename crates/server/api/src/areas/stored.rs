@@ -32,7 +32,8 @@ impl<M: Message> Message for WithEvents<M> {
 
     fn encoded_len(&self) -> usize {
         let framed = |size: usize| key_len(EVENTS_FIELD) + encoded_len_varint(size as u64) + size;
-        self.events.iter().map(|it| framed(it.size())).sum::<usize>() + self.rest.encoded_len()
+        self.events.iter().map(|event| framed(event.size())).sum::<usize>()
+            + self.rest.encoded_len()
     }
 
     fn merge_field(

@@ -158,7 +158,7 @@ impl ServiceReader {
     pub async fn read(&mut self) -> Result<ServiceState, Refusal> {
         let (service, known) = (self.service.clone(), self.policy.clone());
         let work =
-            move |view: &View| read(view, service, known).map_err(|it| from_store_error(&it));
+            move |view: &View| read(view, service, known).map_err(|error| from_store_error(&error));
         let (policy_revision, state) = self.api.reads.run(self.api.node.view(), work).await?;
         self.policy = (policy_revision, Arc::clone(&state.policy));
         Ok(state)
@@ -195,7 +195,8 @@ fn read(
     while state.has_more && state.instances.len() < INSTANCES_MAX {
         request.page_size = (INSTANCES_MAX - state.instances.len()) as u32;
         let page = view.resolve(&request)?;
-        let slim = |it: Instance| Instance { metadata: Default::default(), probe: None, ..it };
+        let slim =
+            |instance: Instance| Instance { metadata: Default::default(), probe: None, ..instance };
         state.instances.extend(page.instances.into_iter().map(slim));
         (state.revision, state.has_more) = (page.revision, !page.next_page_token.is_empty());
         request.page_token = page.next_page_token;
@@ -207,7 +208,8 @@ fn policy_in(document: &Document) -> Arc<Policy> {
     if document.version == 0 {
         return Arc::default();
     }
-    let value = Format::try_from(document.format()).and_then(|it| it.parse(&document.content));
+    let value =
+        Format::try_from(document.format()).and_then(|format| format.parse(&document.content));
     // Only a node that did not support policies can have accepted an invalid one.
     Arc::new(value.and_then(|value| traffic::parse(&value)).unwrap_or_else(|fault| {
         tracing::error!(document = document.name, path = fault.path, "ignoring an invalid policy");

@@ -25,7 +25,8 @@ impl Api {
     /// # Errors
     /// As [`Api::execute`].
     pub async fn write(&self, request: WriteRequest, call: Call) -> Result<WriteResponse, Refusal> {
-        let keys = request.keys.as_deref().filter(|it| request.events.is_none() && only_reads(it));
+        let keys =
+            request.keys.as_deref().filter(|txn| request.events.is_none() && only_reads(txn));
         let Some(keys) = keys.cloned() else { return self.change(request, call).await };
         validate(&Op::Write(request))?;
         let keys = Box::pin(self.change(keys, call)).await?;
@@ -76,5 +77,5 @@ impl Read for ListResourcesRequest {
 /// Log time does not advance in an idle cluster, but the ages of branches must.
 fn advance(read_time: &mut Option<Timestamp>, api: &Api) {
     *read_time =
-        read_time.map(|it| LogTime::from_timestamp(it).max(api.node.wall()).to_timestamp());
+        read_time.map(|time| LogTime::from_timestamp(time).max(api.node.wall()).to_timestamp());
 }

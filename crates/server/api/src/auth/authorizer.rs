@@ -111,8 +111,9 @@ impl Authorizer {
         request: &dyn Requires,
         what: Label,
     ) -> Result<Arc<Rights>, Refusal> {
-        let rights =
-            self.rights(view, principal, known).map_err(|it| self.refused("", what, it))?;
+        let rights = self
+            .rights(view, principal, known)
+            .map_err(|refusal| self.refused("", what, refusal))?;
         self.enforce(&rights, self.authorize(view, &rights, request)?, what)?;
         Ok(rights)
     }

@@ -49,7 +49,7 @@ impl Period {
         }
         let (user, call, message) = line;
         let is_new = self.logged.len() < LINES_MAX
-            && self.logged.iter().filter(|it| it.0 == user).count() < USER_LINES_MAX
+            && self.logged.iter().filter(|line| line.0 == user).count() < USER_LINES_MAX
             && self.logged.insert((user.to_owned(), call, message.to_owned()));
         if !is_new {
             self.suppressed += 1;

@@ -33,7 +33,8 @@ impl Principal {
         let Some(header) = authorization.map(<[u8]>::trim_ascii) else {
             return connection.identities().cloned().map_or(Self::Anonymous, Self::Certificate);
         };
-        let (scheme, rest) = header.split_at(header.iter().take_while(|it| **it != b' ').count());
+        let (scheme, rest) =
+            header.split_at(header.iter().take_while(|byte| **byte != b' ').count());
         // Any other scheme counts as an unknown token.
         let token = if scheme.eq_ignore_ascii_case(b"bearer") { rest.trim_ascii() } else { header };
         match token {

@@ -93,7 +93,7 @@ impl Buckets {
         });
         if limited.is_none() {
             writes(&mut |name, count| {
-                self.limited.get_mut(name).into_iter().for_each(|it| it.left -= count)
+                self.limited.get_mut(name).into_iter().for_each(|bucket| bucket.left -= count)
             });
         }
         limited
@@ -127,8 +127,10 @@ impl Rates {
     ) -> Result<Option<RateLimited>, Refusal> {
         let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if buckets.version < rights.head().version {
-            let all =
-                node.view().namespaces(&Default::default()).map_err(|it| from_store_error(&it))?;
+            let all = node
+                .view()
+                .namespaces(&Default::default())
+                .map_err(|error| from_store_error(&error))?;
             buckets.configure(all.namespaces, Instant::now());
             buckets.version = rights.head().version;
         }
@@ -141,9 +143,12 @@ impl Rates {
             request.requires(&mut |requirement| match requirement {
                 // The remaining requirements are the grants that the change concerns.
                 _ if is_change => {}
-                Requirement::Grant(it) if it.access != Access::Read && it.kind != Kind::Cluster => {
-                    let namespace = namespace_of(it.kind, it.names.first());
-                    let is_counted = (it.kind != Kind::Lock || counts_locks) && it.names.is_exact();
+                Requirement::Grant(grant)
+                    if grant.access != Access::Read && grant.kind != Kind::Cluster =>
+                {
+                    let namespace = namespace_of(grant.kind, grant.names.first());
+                    let is_counted =
+                        (grant.kind != Kind::Lock || counts_locks) && grant.names.is_exact();
                     namespace.filter(|_| is_counted).into_iter().for_each(|name| write(name, 1.0));
                 }
                 Requirement::Partitions { topic, writes, .. } => {
@@ -179,7 +184,7 @@ mod tests {
         assert!(buckets.take(now, |write| write(b"a", 29.0)).is_none(), "a batch may leave a debt");
         buckets.configure(all, now);
         let both = |write: &mut dyn FnMut(&[u8], f64)| {
-            [b"b", b"a"].into_iter().for_each(|it| write(it, 10.0))
+            [b"b", b"a"].into_iter().for_each(|name| write(name, 10.0))
         };
         let limited = buckets.take(now, both).expect("the debt is kept");
         assert_eq!((limited.until - now).as_secs(), 2);

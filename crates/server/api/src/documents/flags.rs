@@ -135,15 +135,17 @@ fn outline(key: &str, value: &Value) -> Value {
     match (key, value) {
         ("in", Value::Array(items)) => items
             .iter()
-            .map(|it| if it.is_array() { outlined(it) } else { outline("", it) })
+            .map(
+                |element| if element.is_array() { outlined(element) } else { outline("", element) },
+            )
             .collect(),
-        ("variants", Value::Object(variants)) => {
-            Value::Object(variants.iter().map(|(name, it)| (name.clone(), outlined(it))).collect())
-        }
+        ("variants", Value::Object(variants)) => Value::Object(
+            variants.iter().map(|(name, value)| (name.clone(), outlined(value))).collect(),
+        ),
         (_, Value::Array(items)) => items.iter().map(|item| outline("", item)).collect(),
-        (_, Value::Object(table)) => {
-            Value::Object(table.iter().map(|(key, it)| (key.clone(), outline(key, it))).collect())
-        }
+        (_, Value::Object(table)) => Value::Object(
+            table.iter().map(|(key, value)| (key.clone(), outline(key, value))).collect(),
+        ),
         _ => value.clone(),
     }
 }
@@ -203,7 +205,10 @@ fn check_evaluator(path: &str, name: &str, rule: &Value) -> Result<(), Fault> {
     let text = rule.to_string().replace("\\\"", "");
     let is_plain = text.bytes().all(|byte| byte < 0x7f && byte != b'\\')
         && !["$$", "$&", "$`", "$'"].iter().any(|pattern| text.contains(pattern));
-    let reason = if !name.bytes().all(|it| it.is_ascii_alphanumeric() || b" ._-:/".contains(&it)) {
+    let reason = if !name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b" ._-:/".contains(&byte))
+    {
         "use only ASCII letters, digits, spaces and ._-:/ in the name"
     } else if text == "{}" {
         "it is empty"

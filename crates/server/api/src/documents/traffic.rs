@@ -309,7 +309,9 @@ mod tests {
         let target = quorate_fuzz::Target::new("traffic_policies", 500).allocating(8_192, 8 << 20);
         target.damaged_texts(&good, |text| {
             let Ok(Policy { routes, .. }) = policy(text) else { return };
-            assert!(routes.last().is_some_and(|it| it.method.is_none() && it.header.is_none()));
+            assert!(
+                routes.last().is_some_and(|route| route.method.is_none() && route.header.is_none())
+            );
         });
     }
 
@@ -320,7 +322,8 @@ mod tests {
             {match: {header: a}, split: {v1: 0, v2: 5.0}},
             {match: {method: /a.B/}, timeout: 250ms, retry: {attempts: 1}}]}";
         let routes = policy(yaml).unwrap().routes;
-        let limits = routes.iter().map(|it| (it.timeout.unwrap().as_millis(), it.retry.is_some()));
+        let limits =
+            routes.iter().map(|route| (route.timeout.unwrap().as_millis(), route.retry.is_some()));
         assert_eq!(Vec::from_iter(limits), [(2_000, true), (250, false), (2_000, true)]);
         assert_eq!(routes[0].split, [("v2".to_owned(), 5)]);
         assert!(routes[2].method.is_none() && routes[2].split.is_empty());

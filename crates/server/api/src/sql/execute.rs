@@ -97,7 +97,8 @@ impl Read for ListDefinitionsRequest {
         let mut page = flatten_read(view.definitions(self))?;
         // A readable view may be built on others that are not.
         let is_visible = |name: &String| {
-            view.viewer().is_none_or(|it| it.may_read(quorate_proto::auth::v1::Kind::Sql, name))
+            view.viewer()
+                .is_none_or(|rights| rights.may_read(quorate_proto::auth::v1::Kind::Sql, name))
         };
         page.definitions.iter_mut().for_each(|definition| definition.uses.retain(is_visible));
         Ok(page)

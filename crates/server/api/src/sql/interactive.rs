@@ -109,7 +109,8 @@ impl Interactive {
     /// Prepares a query; call it on the pool.
     pub(super) fn new(query: &Query, pool: Pool, lease: Lease, selected: SelectOptions) -> Self {
         let SelectOptions { last, include_late, inferred, notes, inspector, delivery } = selected;
-        let (position, versions) = delivery.as_ref().map(|it| it.start(query)).unwrap_or_default();
+        let (position, versions) =
+            delivery.as_ref().map(|delivery| delivery.start(query)).unwrap_or_default();
         let memory_bytes = pool.limits().query_memory;
         let header = pb::Header {
             columns: quorate_persistent_query::columns(query.columns()),
@@ -328,11 +329,11 @@ impl QueryState {
         let seen = quorate_persistent_query::event(&event, &headers);
         self.has_read(event.position - 1)?;
         let delivery = self.delivery.as_ref();
-        if !delivery.is_some_and(|it| it.was_read(event.position)) {
+        if !delivery.is_some_and(|delivery| delivery.was_read(event.position)) {
             self.inspector.inspect(&seen);
         }
-        let sends_late =
-            self.include_late && delivery.is_none_or(|it| it.is_new_late(event.position));
+        let sends_late = self.include_late
+            && delivery.is_none_or(|delivery| delivery.is_new_late(event.position));
         let pushed =
             self.engine.push(&seen).map_err(|error| match self.inspector.advice(seen.stream) {
                 Some(advice) if matches!(error, RunError::InvalidEvent { .. }) => {
@@ -366,7 +367,8 @@ impl QueryState {
             Part::Late(late) => late.events.last().map(|event| event.position),
             _ => None,
         };
-        let resume_token = self.delivery.as_mut().map(|it| it.token(last_late)).unwrap_or_default();
+        let resume_token =
+            self.delivery.as_mut().map(|delivery| delivery.token(last_late)).unwrap_or_default();
         ExecuteResponse { resume_token: resume_token.into(), ..response(part) }
     }
 

@@ -226,7 +226,8 @@ impl Planner<'_> {
     fn select(&self, query: &Query, notes: Vec<String>) -> Result<Interactive, Refusal> {
         let ExecuteRequest { sql, resume_token, include_late, .. } = self.request;
         self.lease.may_select()?;
-        let mut inspector = Inspector::new(query, |name| self.inferred.iter().any(|it| it == name));
+        let mut inspector =
+            Inspector::new(query, |name| self.inferred.iter().any(|source| source == name));
         if !resume_token.is_empty() {
             inspector.ignore_absent_columns();
         }
@@ -236,7 +237,7 @@ impl Planner<'_> {
         let selected = SelectOptions {
             last: stored(self.view.head())?.position.value(),
             include_late: *include_late,
-            inferred: inferred.map(|it| it.sql.clone()).collect(),
+            inferred: inferred.map(|definition| definition.sql.clone()).collect(),
             notes,
             inspector,
             delivery: delivery.transpose()?,
@@ -277,10 +278,14 @@ impl Planner<'_> {
             return Ok(vec![Part::Text(statements.join(";\n"))]);
         } else if found.kind() == ObjectKind::Query {
             let columns = found.columns.into_iter();
-            return Ok(show::columns(columns.map(|it| [it.name, it.r#type, String::new()])));
+            return Ok(show::columns(
+                columns.map(|column| [column.name, column.r#type, String::new()]),
+            ));
         }
         let columns = self.resolve(|catalog| catalog.describe(name))?.into_iter();
         self.definitions.check_hiding(&[found.name]).map_err(|error| self.refuse(error))?;
-        Ok(show::columns(columns.map(|(it, remark)| [it.name, it.ty.to_string(), remark])))
+        Ok(show::columns(
+            columns.map(|(column, remark)| [column.name, column.ty.to_string(), remark]),
+        ))
     }
 }

@@ -85,7 +85,7 @@ fn diverged() -> Refusal {
 
 /// The streams that a query names, in order.
 fn named(query: &Query) -> Vec<String> {
-    let named = query.selections().into_iter().filter(|it| !it.prefix).map(|it| it.stream);
+    let named = query.selections().into_iter().filter(|read| !read.prefix).map(|read| read.stream);
     std::collections::BTreeSet::from_iter(named).into_iter().collect()
 }
 

@@ -57,13 +57,14 @@ pub(crate) fn streams(view: &View, page_token: String) -> Result<(Vec<Part>, Str
     let request =
         ListStreamsRequest { page_token, page_size: STREAMS_PER_PAGE, ..Default::default() };
     let page = flatten_read(view.streams(&request))?;
-    let rows = page.streams.iter().filter(|it| it.version > 0 && !it.deleted).map(|it| {
-        vec![
-            text(&it.name),
-            number((it.version + 1).saturating_sub(it.first_version)),
-            number(it.bytes),
-        ]
-    });
+    let rows =
+        page.streams.iter().filter(|stream| stream.version > 0 && !stream.deleted).map(|stream| {
+            vec![
+                text(&stream.name),
+                number((stream.version + 1).saturating_sub(stream.first_version)),
+                number(stream.bytes),
+            ]
+        });
     let columns = [("name", Type::String), ("events", Type::BigInt), ("bytes", Type::BigInt)];
     Ok((table(&columns, rows), page.next_page_token))
 }

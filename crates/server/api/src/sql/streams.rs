@@ -56,7 +56,10 @@ impl Streams<'_> {
             let (mut from, mut count, mut bytes) = (0, 0, 0);
             while count < SAMPLE_EVENTS && bytes < SAMPLE_BYTES && (self.proceed)() {
                 let page = self.view.event_page(&of, from, SAMPLE_EVENTS - count, PAGE_BYTES)?;
-                page.events.iter().filter(|it| it.version > first_part_ends).for_each(&mut *visit);
+                page.events
+                    .iter()
+                    .filter(|event| event.version > first_part_ends)
+                    .for_each(&mut *visit);
                 (count, bytes) = (count + page.events.len(), bytes + PAGE_BYTES);
                 if backwards {
                     from = page.through.saturating_sub(1);
@@ -76,7 +79,10 @@ impl Streams<'_> {
         let request = ListStreamsRequest { prefix: prefix.into(), page_size, ..Default::default() };
         let streams =
             catch_refusal(self.view.streams(&request))?.unwrap_or_default().streams.into_iter();
-        Ok(streams.filter(|it| it.version > 0 && !it.deleted).map(|it| it.name).collect())
+        Ok(streams
+            .filter(|stream| stream.version > 0 && !stream.deleted)
+            .map(|stream| stream.name)
+            .collect())
     }
 
     /// The end of a message that proposes a stream; empty if no name is similar. Among many
@@ -94,8 +100,10 @@ impl Streams<'_> {
         selections: &[Selection],
     ) -> Result<Vec<String>, StoreError> {
         let mut notes = Vec::new();
-        let distinct = BTreeMap::from_iter(selections.iter().map(|it| (&it.stream, it.prefix)));
-        for (stream, prefix) in distinct.into_iter().filter(|(it, _)| self.may_read(it)) {
+        let distinct = BTreeMap::from_iter(
+            selections.iter().map(|selection| (&selection.stream, selection.prefix)),
+        );
+        for (stream, prefix) in distinct.into_iter().filter(|(stream, _)| self.may_read(stream)) {
             if prefix && self.names(stream, 100)?.is_empty() {
                 notes.push(format!("no stream begins with `{stream}` yet"));
             } else if !prefix && !self.has(stream)? {
@@ -110,10 +118,10 @@ impl Streams<'_> {
     /// The notes for a persistent query. No client sees it run, so samples represent its events.
     pub(super) fn preview(&self, query: &Query) -> Result<Vec<String>, StoreError> {
         let (mut inspector, selections) = (Inspector::new(query, |_| false), query.selections());
-        let named = selections.iter().filter(|it| !it.prefix && self.may_read(&it.stream));
+        let named = selections.iter().filter(|read| !read.prefix && self.may_read(&read.stream));
         for Selection { stream, .. } in named.take(CHECKED_STREAMS_MAX) {
-            self.sample(stream, &mut |it| {
-                inspector.inspect(&quorate_persistent_query::event(it, &[]))
+            self.sample(stream, &mut |event| {
+                inspector.inspect(&quorate_persistent_query::event(event, &[]))
             })?;
         }
         Ok([query.notes().to_vec(), self.missing_notes(&selections)?, inspector.take_notes(true)]

@@ -22,8 +22,9 @@ pub(crate) fn page(
     health: &Health,
     knows_leader: impl FnOnce() -> bool,
 ) -> Option<Response<Body>> {
-    let has =
-        |parameter: &str| request.uri().query().unwrap_or("").split('&').any(|it| it == parameter);
+    let has = |parameter: &str| {
+        request.uri().query().unwrap_or("").split('&').any(|part| part == parameter)
+    };
     let is_verbose = has("verbose") || has("verbose=true");
     let page = match request.uri().path() {
         "/version" => {

@@ -100,7 +100,7 @@ fn described(status: &Status) -> Value {
 
 /// The refusal in headers or trailers, if they have one.
 fn outcome(headers: &HeaderMap) -> Result<(), Status> {
-    Status::from_header_map(headers).filter(|it| it.code() != Code::Ok).map_or(Ok(()), Err)
+    Status::from_header_map(headers).filter(|status| status.code() != Code::Ok).map_or(Ok(()), Err)
 }
 
 /// Reads the messages of a gRPC response.

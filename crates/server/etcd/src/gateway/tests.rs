@@ -61,7 +61,8 @@ async fn converted(path: &str, json: &str) -> Result<Vec<u8>, Reason> {
     for piece in [usize::MAX, 3] {
         let (rpc, memory) = rpc(path);
         let all = messages(body(json.as_bytes(), piece, None), &rpc, memory).collect().await;
-        results.push(all.map(|all| all.to_bytes().to_vec()).map_err(|it| broken(it).reason()));
+        results
+            .push(all.map(|all| all.to_bytes().to_vec()).map_err(|error| broken(error).reason()));
     }
     assert_eq!(results[0], results[1]);
     results.remove(0)

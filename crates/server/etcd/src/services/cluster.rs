@@ -25,8 +25,8 @@ impl Cluster for Translator {
         let list = self.api.read(list, call.clone()).await.map_err(status)?;
         let nodes = ResolveRequest { service: NODE_SERVICE.into(), stale, ..Default::default() };
         let nodes = self.api.read(nodes, call).await.map_err(status)?;
-        let members = list.members.iter().filter(|it| it.state() != MemberState::Removed);
-        let members = members.map(|it| member(it, &nodes.instances)).collect();
+        let members = list.members.iter().filter(|listed| listed.state() != MemberState::Removed);
+        let members = members.map(|listed| member(listed, &nodes.instances)).collect();
         Ok(Response::new(pb::MemberListResponse { header: self.header(0), members }))
     }
 }

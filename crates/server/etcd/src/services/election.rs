@@ -179,7 +179,8 @@ impl Observer {
 
     /// Counts the rest of an update once; `false` if there is no memory for it.
     fn hold_events(&mut self) -> bool {
-        let bytes = || self.events.iter().map(|it| size_of_val(it) + it.encoded_len()).sum();
+        let bytes =
+            || self.events.iter().map(|event| size_of_val(event) + event.encoded_len()).sum();
         self.held.is_some() || Memory::of(&self.call).hold_gathered(&mut self.held, bytes()).is_ok()
     }
 }

@@ -29,7 +29,8 @@ impl Maintenance for Translator {
             return Err(Status::unimplemented(message));
         }
         let all = self.api.status(StatusRequest::default(), call).await.map_err(status)?;
-        let is_wanted = |it: &pb::AlarmMember| request.alarm == 0 || request.alarm == it.alarm;
+        let is_wanted =
+            |raised: &pb::AlarmMember| request.alarm == 0 || request.alarm == raised.alarm;
         let alarms = all.nodes.iter().flat_map(alarms).filter(is_wanted).collect();
         Ok(Response::new(pb::AlarmResponse { header: self.current_header(), alarms }))
     }
@@ -44,9 +45,9 @@ impl Maintenance for Translator {
         let local = self.api.status(StatusRequest { local: true }, call).await.map_err(status)?;
         let node = local.nodes.first().expect("a node knows its own status");
         let no_leader = (node.leader_id == 0).then(|| NO_LEADER.text().to_owned());
-        let alarms = alarms(node)
-            .into_iter()
-            .map(|it| format!("memberID:{} alarm:{}", it.member_id, it.alarm().as_str_name()));
+        let alarms = alarms(node).into_iter().map(|raised| {
+            format!("memberID:{} alarm:{}", raised.member_id, raised.alarm().as_str_name())
+        });
         let spare = node.disk_free_bytes.saturating_sub(node.disk_min_free_bytes);
         Ok(Response::new(pb::StatusResponse {
             header: self.header(node.revision),
@@ -59,7 +60,9 @@ impl Maintenance for Translator {
             errors: no_leader.into_iter().chain(alarms).collect(),
             // Tools defragment when the two sizes differ, which would gain nothing.
             db_size_in_use: signed(node.state_bytes),
-            is_learner: members.iter().any(|it| it.node_id == node.node_id && is_learner(it)),
+            is_learner: members
+                .iter()
+                .any(|member| member.node_id == node.node_id && is_learner(member)),
             storage_version: VERSION.to_owned(),
             db_size_quota: signed(node.state_bytes.saturating_add(spare)),
             downgrade_info: Some(pb::DowngradeInfo::default()),
@@ -121,5 +124,7 @@ fn alarms(node: &NodeStatus) -> Vec<pb::AlarmMember> {
     let is_full = has(Alarm::NoSpace) || has(Alarm::IndexFull);
     let all = [(AlarmType::Nospace, is_full), (AlarmType::Corrupt, has(Alarm::StateDiffers))];
     let raised = all.into_iter().filter(|(_, is_raised)| *is_raised);
-    raised.map(|(it, _)| pb::AlarmMember { member_id: node.node_id, alarm: it.into() }).collect()
+    raised
+        .map(|(kind, _)| pb::AlarmMember { member_id: node.node_id, alarm: kind.into() })
+        .collect()
 }

@@ -55,7 +55,8 @@ impl Cluster {
         let last = self.nodes.values().next_back().expect("a cluster has a node").spec.clone();
         let Addresses { client, peer, admin, .. } = last.addresses;
         let [client, peer, admin] = [client, peer, admin].map(|near| elsewhere(near, &taken));
-        let adapters = last.addresses.adapters().map(|(it, near)| (it, elsewhere(near, &taken)));
+        let adapters =
+            last.addresses.adapters().map(|(adapter, near)| (adapter, elsewhere(near, &taken)));
         let addresses = Addresses::new(client, peer, admin).with(adapters);
         let learner = state == MemberState::Learner;
         let request =
@@ -69,7 +70,7 @@ impl Cluster {
     }
 
     async fn join(&mut self, id: u64, like: NodeSpec) {
-        let join = self.nodes.values().map(|it| it.spec.addresses.peer.to_string()).collect();
+        let join = self.nodes.values().map(|node| node.spec.addresses.peer.to_string()).collect();
         let dir = self.dir.join(format!("node-{id}"));
         let spec = NodeSpec { id, dir, join, members: Vec::new(), ..like };
         self.nodes.insert(id, Member { spec, state: State::Down });
@@ -82,7 +83,10 @@ impl Cluster {
         match state {
             State::Process { mut process, paused: false } => {
                 let how = timeout(LIMIT, process.wait()).await;
-                assert!(matches!(how, Ok(Ok(it)) if it.success()), "removed node {id}: {how:?}");
+                assert!(
+                    matches!(how, Ok(Ok(status)) if status.success()),
+                    "removed node {id}: {how:?}"
+                );
             }
             state => stop(id, state).await,
         }

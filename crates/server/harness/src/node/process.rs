@@ -97,7 +97,7 @@ impl NodeSpec {
                 args.extend([flag.into(), list.join(",").into()]);
             }
         }
-        let adapters = self.addresses.adapters().map(|(it, at)| (it.info().listen_flag, at));
+        let adapters = self.addresses.adapters().map(|(kind, at)| (kind.info().listen_flag, at));
         for (flag, address) in adapters.chain(self.addresses.dns.map(|at| ("--dns-listen", at))) {
             args.extend([flag.into(), address.to_string().into()]);
         }

@@ -47,7 +47,8 @@ pub(crate) async fn describe(
     mut request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let resources = request.array(|it| Ok((it.i8()?, it.string()?, it.array(Reader::string)?)))?;
+    let resources = request
+        .array(|reader| Ok((reader.i8()?, reader.string()?, reader.array(Reader::string)?)))?;
     if resources.len() > NAMES_MAX {
         return Err(Malformed("the request names more than 10000 resources"));
     }
@@ -69,7 +70,7 @@ pub(crate) async fn describe(
         response.i8(*kind);
         response.string(name);
         let all = settings.iter().flatten().flat_map(Settings::all);
-        let wanted = Vec::from_iter(all.filter(|it| keys.is_empty() || keys.contains(&it.0)));
+        let wanted = Vec::from_iter(all.filter(|entry| keys.is_empty() || keys.contains(&entry.0)));
         response.array(wanted, |response, (name, value, is_default)| {
             response.string(name);
             response.string(value);
@@ -101,7 +102,11 @@ pub(crate) fn edited_resource<'a>(
     request: &mut Reader<'a>,
 ) -> Decoded<(i8, &'a str, Vec<Edit<'a>>)> {
     let (kind, name) = (request.i8()?, request.string()?);
-    Ok((kind, name, request.array(|it| Ok((it.string()?, it.i8()?, it.nullable_string()?)))?))
+    Ok((
+        kind,
+        name,
+        request.array(|reader| Ok((reader.string()?, reader.i8()?, reader.nullable_string()?)))?,
+    ))
 }
 
 /// Handles IncrementalAlterConfigs.

@@ -84,7 +84,7 @@ impl Settings {
             all.retain(|name, _| name != AGE && name != BYTES);
         }
         let millis = |span: Option<prost_types::Duration>| {
-            span.map(|it| i128::from(it.seconds) * 1_000 + i128::from(it.nanos / 1_000_000))
+            span.map(|span| i128::from(span.seconds) * 1_000 + i128::from(span.nanos / 1_000_000))
         };
         for (name, value) in [
             (AGE, millis(limits.max_age)),

@@ -29,8 +29,10 @@ pub(crate) fn new_topic<'a>(request: &mut Reader<'a>) -> Decoded<NewTopic<'a>> {
         name: request.string()?,
         partitions: request.i32()?,
         replicas: request.i16()?,
-        assignments: request.array(|it| Ok((it.i32()?, it.array(Reader::i32)?.len())))?.len(),
-        edits: request.array(|it| Ok((it.string()?, SET, it.nullable_string()?)))?,
+        assignments: request
+            .array(|reader| Ok((reader.i32()?, reader.array(Reader::i32)?.len())))?
+            .len(),
+        edits: request.array(|reader| Ok((reader.string()?, SET, reader.nullable_string()?)))?,
     })
 }
 
@@ -153,8 +155,9 @@ pub(crate) async fn trim(
     mut request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let topics =
-        request.array(|it| Ok((it.string()?, it.array(|it| Ok((it.i32()?, it.i64()?)))?)))?;
+    let topics = request.array(|reader| {
+        Ok((reader.string()?, reader.array(|reader| Ok((reader.i32()?, reader.i64()?)))?))
+    })?;
     response.throttle();
     response.count(topics.len());
     for (topic, partitions) in topics {

@@ -25,7 +25,8 @@ fn coordinator(context: &Context, key_type: i8) -> Result<(i32, String, i32), Fa
         let message = "Quorate has no Kafka transactions or share groups: unset transactional.id";
         return Err(Failure::new(Code::CLUSTER_AUTHORIZATION_FAILED, message));
     }
-    let found = cluster(context).map_err(|it| Failure::new(Code::of_coordinator(&it), it.message));
+    let found = cluster(context)
+        .map_err(|refusal| Failure::new(Code::of_coordinator(&refusal), refusal.message));
     let leader = found?.leader.map(|leader| (leader.id, leader.host, leader.port));
     leader.ok_or_else(|| Failure::new(Code::COORDINATOR_NOT_AVAILABLE, "there is no leader now"))
 }
@@ -141,7 +142,7 @@ pub(crate) async fn list(
     let states = if version >= 4 { request.array(Reader::string)? } else { Vec::new() };
     let types = if version >= 5 { request.array(Reader::string)? } else { Vec::new() };
     let passes = |filter: &[&str], value: &str| {
-        filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(value))
+        filter.is_empty() || filter.iter().any(|wanted| wanted.eq_ignore_ascii_case(value))
     };
     let listed = listed(context).await;
     let (mut shown, mut matches_by_state) = (Vec::new(), BTreeMap::new());

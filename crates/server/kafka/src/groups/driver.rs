@@ -149,7 +149,7 @@ async fn resume(shared: Arc<GroupsShared>) {
     loop {
         checks.tick().await;
         let complete =
-            |mut it: MutexGuard<'_, Table>| core::mem::replace(&mut it.is_complete, true);
+            |mut table: MutexGuard<'_, Table>| core::mem::replace(&mut table.is_complete, true);
         if shared.current().map_or(true, complete) {
             continue;
         }

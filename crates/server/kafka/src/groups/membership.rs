@@ -21,7 +21,8 @@ fn identity(request: &mut Reader<'_>, has_instance: bool) -> Decoded<Identity> {
 
 /// Names with bytes. They are copied, so that a group does not keep whole requests in memory.
 fn named_bytes(request: &mut Reader<'_>) -> Decoded<Vec<(String, Bytes)>> {
-    request.array(|it| Ok((it.string()?.to_owned(), Bytes::copy_from_slice(it.bytes()?))))
+    request
+        .array(|reader| Ok((reader.string()?.to_owned(), Bytes::copy_from_slice(reader.bytes()?))))
 }
 
 fn millis(request: &mut Reader<'_>) -> Decoded<Duration> {

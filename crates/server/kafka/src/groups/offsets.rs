@@ -69,7 +69,8 @@ async fn store(context: &Context, commit: &mut Commit<'_>) -> Result<Vec<u32>, C
         (Reason::UnknownMember, Some(instance)) => {
             let (group, _) = api.kafka().group(&group, &call).await.map_err(refused)?.unzip();
             let members = group.map(|group| group.members).unwrap_or_default();
-            let is_replaced = members.iter().any(|it| it.instance_id.as_deref() == Some(instance));
+            let is_replaced =
+                members.iter().any(|member| member.instance_id.as_deref() == Some(instance));
             if is_replaced { Code::FENCED_INSTANCE_ID } else { Code::UNKNOWN_MEMBER_ID }
         }
         _ => refused(refusal),
@@ -119,7 +120,9 @@ pub(crate) async fn fetch(
     let committed = committed(context, group).await;
     let code = committed.as_ref().err().copied().unwrap_or(Code::NONE);
     let found: BTreeMap<(&str, i32), &Offset> = (committed.iter().flatten())
-        .filter_map(|it| Some(((context.visible_name(&it.topic)?, it.partition.cast_signed()), it)))
+        .filter_map(|offset| {
+            Some(((context.visible_name(&offset.topic)?, offset.partition.cast_signed()), offset))
+        })
         .collect();
     let all = || found.keys().map(|(topic, partition)| (*topic, vec![*partition])).collect();
     let mut topics: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
@@ -134,12 +137,12 @@ pub(crate) async fn fetch(
         response.array(partitions, |response, partition| {
             let offset = found.get(&(topic, partition));
             response.i32(partition);
-            response.i64(offset.map_or(-1, |it| it.offset));
+            response.i64(offset.map_or(-1, |offset| offset.offset));
             if version >= 5 {
                 // No leader epoch.
                 response.i32(-1);
             }
-            response.string(offset.map_or("", |it| &it.metadata));
+            response.string(offset.map_or("", |offset| &offset.metadata));
             response.code(code);
         });
     });

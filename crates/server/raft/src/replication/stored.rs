@@ -77,7 +77,7 @@ impl Raft {
         // Until a member reports progress, it may continue what the previous leader began.
         let members = leading.progress.values();
         let inherits =
-            is_recent(self.needed_at) && members.clone().any(|it| it.advanced_at.is_none());
+            is_recent(self.needed_at) && members.clone().any(|member| member.advanced_at.is_none());
         let inherited = self.announced().filter(move |_| inherits);
         members.map(need).chain(inherited).filter(move |&(after, _)| after >= origin)
     }

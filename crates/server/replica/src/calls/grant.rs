@@ -43,14 +43,17 @@ impl Grant {
             return None;
         }
         let (session, ttl, object) = match outcome.result.as_ref()? {
-            Answer::OpenSession(it) => (it.session_id, it.ttl, Object::Session),
-            Answer::Acquire(it) => {
-                let lock = Object::Lock { name: it.name.clone(), fencing_token: it.fencing_token };
-                (it.session_id, it.ttl, lock)
+            Answer::OpenSession(granted) => (granted.session_id, granted.ttl, Object::Session),
+            Answer::Acquire(granted) => {
+                let lock = Object::Lock {
+                    name: granted.name.clone(),
+                    fencing_token: granted.fencing_token,
+                };
+                (granted.session_id, granted.ttl, lock)
             }
-            Answer::Register(it) => {
-                let (service, id) = (service.to_owned(), it.instance_id.clone());
-                (it.session_id, it.ttl, Object::Instance { service, id })
+            Answer::Register(granted) => {
+                let (service, id) = (service.to_owned(), granted.instance_id.clone());
+                (granted.session_id, granted.ttl, Object::Instance { service, id })
             }
             _ => return None,
         };
@@ -80,9 +83,9 @@ impl Grant {
             Object::Lock { name, fencing_token } => {
                 view.lock_session(name, *fencing_token)?.is_some()
             }
-            Object::Instance { service, id } => {
-                view.instance(service, id)?.is_some_and(|it| it.session_id == self.session.value())
-            }
+            Object::Instance { service, id } => view
+                .instance(service, id)?
+                .is_some_and(|instance| instance.session_id == self.session.value()),
         })
     }
 

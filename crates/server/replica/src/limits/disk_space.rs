@@ -198,7 +198,10 @@ impl SpaceStatus {
 
     pub(crate) fn admit_reserve(&self) -> Result<(), Refusal> {
         let shortage = self.shortage.load();
-        shortage.as_deref().filter(|it| it.is_severe()).map_or(Ok(()), |it| Err(it.refusal()))
+        shortage
+            .as_deref()
+            .filter(|shortage| shortage.is_severe())
+            .map_or(Ok(()), |shortage| Err(shortage.refusal()))
     }
 
     /// Stores the result of a check; returns the previous shortage.

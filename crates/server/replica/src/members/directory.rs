@@ -431,17 +431,18 @@ impl Directory {
         let known = self.peers.load().get(&node).and_then(|peer| peer.incarnation);
         let is_other = known.is_some() && known != disk;
         let roster = self.roster();
-        let there = || roster.members().filter(|it| it.peer_address == request.peer_address);
-        let reserved = there().find(|it| {
-            let has_joined = it.node_id != request.node_id
+        let there =
+            || roster.members().filter(|member| member.peer_address == request.peer_address);
+        let reserved = there().find(|member| {
+            let has_joined = member.node_id != request.node_id
                 && disk.is_some()
-                && Incarnation::parse(&it.incarnation) == disk;
-            has_joined || it.state() == MemberState::Reserved
+                && Incarnation::parse(&member.incarnation) == disk;
+            has_joined || member.state() == MemberState::Reserved
         });
         CheckFounderResponse {
             taken: self.cluster_id().is_some() && (is_other || self.is_removed(node)),
-            reserved_id: reserved.map_or(0, |it| it.node_id),
-            member_id: there().last().map_or(0, |it| it.node_id),
+            reserved_id: reserved.map_or(0, |member| member.node_id),
+            member_id: there().last().map_or(0, |member| member.node_id),
         }
     }
 

@@ -89,7 +89,8 @@ impl Replica {
         if status.applied >= commit {
             members.to_apply = (now, status.commit);
         }
-        let voter = |node| members.roster.get(node).filter(|it| it.state() == MemberState::Voter);
+        let voter =
+            |node| members.roster.get(node).filter(|member| member.state() == MemberState::Voter);
         let preferred = voter(own_id).zip(status.leader.and_then(voter));
         let preferred = preferred.is_some_and(|(own_id, leader)| own_id.priority > leader.priority);
         let fit = self.raft.is_fit_to_lead()

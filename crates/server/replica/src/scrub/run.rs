@@ -258,7 +258,9 @@ impl<P: ScrubPeers> Scrub<'_, P> {
             }
         }
         let mut decided = first_difference(&blocks);
-        decided.retain(|it| it.outvoted && self.members.contains(&NodeId::new(it.node_id)));
+        decided.retain(|verdict| {
+            verdict.outvoted && self.members.contains(&NodeId::new(verdict.node_id))
+        });
         if decided.is_empty() { found } else { decided }
     }
 

@@ -217,7 +217,10 @@ mod tests {
         for (start, end) in [("007", Some("008")), ("1", Some("12")), ("39", None), ("", None)] {
             let range = quorate_types::KeyRange { start: start.into(), end: end.map(Into::into) };
             let filter = ChangeFilter::new(Keyspace::User, range);
-            let scanned = batch.changes.iter().filter(|it| filter.matches(it.keyspace, &it.kv.key));
+            let scanned = batch
+                .changes
+                .iter()
+                .filter(|change| filter.matches(change.keyspace, &change.kv.key));
             assert!(scanned.clone().count() > 0 && scanned.eq(batch.selected(&filter)), "{start}");
         }
     }

@@ -129,7 +129,7 @@ impl<N: Local> Events<N> {
         let first = view.stored_page(&all, 0, 1, 0)?.events;
         Ok(first
             .iter()
-            .any(|it| it.version <= after.version && it.position > after.position.value()))
+            .any(|event| event.version <= after.version && event.position > after.position.value()))
     }
 
     /// The next piece of all streams.

@@ -80,10 +80,12 @@ impl<N: Local> Subscription<N> {
             next_notice = notice.number + 1;
             let Some(notice) = selected(&of, notice) else { continue };
             if !notice.redacted {
-                let later = &events[events.partition_point(|it| it.position <= notice.position)..];
-                let is_same =
-                    |it: &&StoredEvent| notice.stream.is_empty() || it.stream() == notice.stream;
-                end = later.iter().find(is_same).map_or(end, |it| end.min(it.position - 1));
+                let later =
+                    &events[events.partition_point(|event| event.position <= notice.position)..];
+                let is_same = |event: &&StoredEvent| {
+                    notice.stream.is_empty() || event.stream() == notice.stream
+                };
+                end = later.iter().find(is_same).map_or(end, |event| end.min(event.position - 1));
             }
             notices.push(notice);
         }

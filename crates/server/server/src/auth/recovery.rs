@@ -88,7 +88,7 @@ async fn recover(node: &Handle, file: &Path) -> io::Result<()> {
     match node
         .propose(Op::RecoverAdmin(RecoverAdmin { secret }), deadline)
         .await
-        .map(|it| it.result)
+        .map(|outcome| outcome.result)
     {
         Ok(Some(outcome::Result::Refusal(refused))) => Err(io::Error::other(refused.message)),
         Ok(_) => {

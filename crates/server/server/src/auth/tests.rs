@@ -187,7 +187,7 @@ async fn the_admin_port_shows_a_caller_exactly_the_names_that_it_may_read() {
             .api
             .check(&principal, &RequiredAccess::ADMINISTRATOR, "test")
             .err()
-            .map(|it| it.reason())
+            .map(|refusal| refusal.reason())
     };
     assert_eq!(["127.0.0.1", "10.0.0.1"].map(refusal), [None, Some(Reason::Unauthenticated)]);
 }

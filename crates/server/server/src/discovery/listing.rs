@@ -44,7 +44,9 @@ impl Listings {
         let lower = format!("{prefix}{name}");
         let mut listing = open(&lower)?;
         if listing.instances.is_empty() {
-            for spelling in view.spellings(prefix, name).ok()?.iter().filter(|it| **it != lower) {
+            for spelling in
+                view.spellings(prefix, name).ok()?.iter().filter(|spelling| **spelling != lower)
+            {
                 listing = open(spelling)?;
                 if !listing.instances.is_empty() {
                     break;

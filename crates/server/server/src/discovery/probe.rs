@@ -209,11 +209,12 @@ impl Probes {
     /// is cut off, and no recovery can be reported.
     async fn is_failing(&self, candidate: &RemovalCandidate) -> bool {
         let instance = self.load(&candidate.service, &candidate.instance_id);
-        let Some(instance) = instance.filter(|it| it.revision == candidate.revision) else {
+        let Some(instance) = instance.filter(|found| found.revision == candidate.revision) else {
             return false;
         };
         let outcome = self.run(&instance).await;
-        outcome.is_none_or(|it| it.verdict == Verdict::Failing) && self.node.leader().is_some()
+        outcome.is_none_or(|outcome| outcome.verdict == Verdict::Failing)
+            && self.node.leader().is_some()
     }
 
     /// Proposes the removal. Returns by how much log time it was too early; `None` if it failed.

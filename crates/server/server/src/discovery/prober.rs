@@ -50,11 +50,13 @@ pub(crate) async fn probe_share(node: Handle, instance_id: String, targets: Prob
             continue;
         }
         let subjects = shares.subjects.iter().filter(|(key, _)| shares.is_probed_by(key, own_id));
-        reconcile_tasks(&mut tasks, subjects, |it| tokio::spawn(Arc::clone(&probes).repeat(it)));
+        reconcile_tasks(&mut tasks, subjects, |subject| {
+            tokio::spawn(Arc::clone(&probes).repeat(subject))
+        });
         let candidates =
             shares.candidates.iter().filter(|(key, _)| shares.is_confirmed_by(key, own_id));
-        reconcile_tasks(&mut confirmations, candidates, |it| {
-            tokio::spawn(Arc::clone(&probes).confirm(it))
+        reconcile_tasks(&mut confirmations, candidates, |candidate| {
+            tokio::spawn(Arc::clone(&probes).confirm(candidate))
         });
         node.metrics().set_probed_instances(tasks.len());
     }

@@ -197,10 +197,13 @@ fn look_up(
         _ => return Err(ResponseCode::NXDomain),
     };
     let listing = services(&prefix, service).ok_or(ResponseCode::ServFail)?;
-    let mut instances =
-        listing.instances.iter().filter(|it| zone.is_empty() || it.zone.eq_ignore_ascii_case(zone));
-    let usable =
-        instances.clone().filter(|it| matches!(it.health(), Health::Passing | Health::Warning));
+    let mut instances = listing
+        .instances
+        .iter()
+        .filter(|instance| zone.is_empty() || instance.zone.eq_ignore_ascii_case(zone));
+    let usable = instances
+        .clone()
+        .filter(|instance| matches!(instance.health(), Health::Passing | Health::Warning));
     if !listing.is_complete && usable.clone().next().is_none() {
         return Err(ResponseCode::ServFail);
     }
@@ -213,7 +216,8 @@ fn look_up(
         found.extend(usable.clone().filter_map(|instance| srv(instance, domain)));
     }
     if kind != RecordType::SRV {
-        let addresses = usable.clone().filter_map(|it| it.address.parse::<SocketAddr>().ok());
+        let addresses =
+            usable.clone().filter_map(|instance| instance.address.parse::<SocketAddr>().ok());
         found.extend(addresses.map(|address| RData::from(address.ip())));
     }
     // An alias would hide the IP addresses of other instances. Resolvers follow a cached one for SRV
@@ -222,7 +226,7 @@ fn look_up(
         && !is_srv_name
         && matches!(kind, RecordType::A | RecordType::AAAA | RecordType::CNAME)
     {
-        let hosts = usable.filter_map(|it| target(it, domain)).filter(|host| *host != name);
+        let hosts = usable.filter_map(|found| target(found, domain)).filter(|host| *host != name);
         found.extend(hosts.map(|host| RData::CNAME(CNAME(host))));
     }
     Ok(found)
@@ -316,8 +320,11 @@ mod tests {
                 let response =
                     respond(&services, &domain, &query, Transport::Tcp, &mut Rng::new(1));
                 let response = Message::from_vec(&response.unwrap()).unwrap();
-                let mut types: Vec<_> =
-                    response.answers.iter().map(|it| it.record_type().to_string()).collect();
+                let mut types: Vec<_> = response
+                    .answers
+                    .iter()
+                    .map(|record| record.record_type().to_string())
+                    .collect();
                 types.sort();
                 assert_eq!(types.join(" "), expected, "{name}");
                 assert_eq!(response.metadata.checking_disabled, flag, "{name}");
@@ -358,7 +365,7 @@ mod tests {
             let mut response = Message::response(1, OpCode::Query);
             let got = answer(&services, &domain, &question, &mut response, &mut Rng::new(1));
             let records = response.answers.iter().chain(&response.authorities);
-            let types: Vec<_> = records.map(|it| it.record_type().to_string()).collect();
+            let types: Vec<_> = records.map(|record| record.record_type().to_string()).collect();
             assert_eq!((got, types.join(" ").as_str()), (code, expected), "{service} {kind}");
         }
     }

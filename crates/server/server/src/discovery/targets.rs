@@ -63,8 +63,9 @@ impl ProbeTargets {
             "" => ("address", own),
             other => ("probe.address", other),
         };
-        let [own_host, host] = [own, address].map(|it| it.rsplit_once(':').map(|(host, _)| host));
-        let ip = address.parse::<SocketAddr>().map(|it| it.ip().to_canonical()).ok();
+        let [own_host, host] =
+            [own, address].map(|text| text.rsplit_once(':').map(|(host, _)| host));
+        let ip = address.parse::<SocketAddr>().map(|socket| socket.ip().to_canonical()).ok();
         let permits = |rule: &Rule| match rule {
             Rule::OwnAddress => address == own,
             Rule::OwnHost => host == own_host,

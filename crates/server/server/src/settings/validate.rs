@@ -104,8 +104,11 @@ impl Config {
             ("--peer-listen", Some(peer_listen)),
             ("--admin-listen", Some(admin_listen)),
         ];
-        listeners
-            .extend(adapters.iter().map(|it| (it.adapter.info().listen_flag, Some(it.listen))));
+        listeners.extend(
+            adapters
+                .iter()
+                .map(|enabled| (enabled.adapter.info().listen_flag, Some(enabled.listen))),
+        );
         listeners.push(("--dns-listen", discovery.dns_listen));
         check_distinct(&listeners)?;
         if peer_advertise.is_none() && peer_listen.ip().is_unspecified() {

@@ -169,7 +169,7 @@ impl Protos {
                 // A refusal that quotes a control character needs five bytes for it.
                 add("control characters", LENGTHS, &within, vec![1]);
             }
-            if let Some(level) = messages.iter().position(|it| *it == field.type_name()) {
+            if let Some(level) = messages.iter().position(|name| *name == field.type_name()) {
                 let (what, cycle) = (format!("nested levels in {path}"), level + 1);
                 extremes.push(Extreme { what, sizes: DEPTHS, around: within, unit: vec![], cycle });
             } else if is_message {
@@ -202,7 +202,9 @@ impl Protos {
     fn encode_field(&self, field: &FieldDescriptorProto, value: &Value, bytes: &mut Vec<u8>) {
         let number = field.number().unsigned_abs();
         match value {
-            Value::Array(list) => list.iter().for_each(|it| self.encode_field(field, it, bytes)),
+            Value::Array(list) => {
+                list.iter().for_each(|element| self.encode_field(field, element, bytes))
+            }
             Value::Object(list) if list.contains_key("*") => {
                 let element = list["of"].to_string();
                 for index in 1..=list["*"].as_u64().expect("a count") {

@@ -129,11 +129,14 @@ pub(crate) fn token_detail(response: &Answer) -> String {
 
 pub(crate) fn quotas_detail(response: &Answer) -> String {
     let namespace: Option<&Namespace> = match response {
-        Answer::CreateNamespace(it) => it.namespace.as_ref(),
-        Answer::UpdateNamespace(it) => it.namespace.as_ref(),
+        Answer::CreateNamespace(created) => created.namespace.as_ref(),
+        Answer::UpdateNamespace(updated) => updated.namespace.as_ref(),
         _ => None,
     };
-    let it = namespace.and_then(|namespace| namespace.quotas).unwrap_or_default();
-    let (bytes, keys, sessions) = (it.bytes(), it.keys(), it.sessions());
-    format!("{bytes} bytes, {keys} keys, {sessions} sessions, {} writes/s", it.writes_per_second())
+    let quotas = namespace.and_then(|namespace| namespace.quotas).unwrap_or_default();
+    let (bytes, keys, sessions) = (quotas.bytes(), quotas.keys(), quotas.sessions());
+    format!(
+        "{bytes} bytes, {keys} keys, {sessions} sessions, {} writes/s",
+        quotas.writes_per_second()
+    )
 }

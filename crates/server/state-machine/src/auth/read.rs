@@ -36,7 +36,7 @@ impl View {
             initialized: head.auth.version != 0,
             mode: head.auth.mode.max(Mode::Off).into(),
             user: UserRow::load(self.reader().as_ref(), id)?
-                .map(|it| it.describe(head.time_offset)),
+                .map(|user| user.describe(head.time_offset)),
             namespace: home.map(|home| home.name.clone()).unwrap_or_default(),
         })
     }
@@ -112,7 +112,7 @@ impl View {
             let managed = RequiredAccess::new(Access::Admin, Kind::Cluster, Names::prefix(&prefix));
             self.viewer().is_none_or(|rights| {
                 rights.allows(&managed)
-                    || rights.home().is_some_and(|it| it.name.as_bytes() == name)
+                    || rights.home().is_some_and(|home| home.name.as_bytes() == name)
             })
         };
         let rows = self.reader().scan(&start, range.end.as_deref());

@@ -44,10 +44,10 @@ fn resolved<'a>(service: &'a str, require: Require<'_, 'a>) {
 }
 
 macro_rules! requirements {
-    ($($request:ty => |$it:pat_param, $require:pat_param| $body:expr;)*) => {
+    ($($request:ty => |$message:pat_param, $require:pat_param| $body:expr;)*) => {
         $(impl Requires for $request {
             fn requires<'a>(&'a self, $require: Require<'_, 'a>) {
-                let $it = self;
+                let $message = self;
                 $body;
             }
         })*
@@ -56,35 +56,35 @@ macro_rules! requirements {
 
 // Reads, watches and renewals.
 requirements! {
-    auth::CanRequest => |it, require| require_in_any_mode(Requirement::SelfOrManager(&it.user), require);
+    auth::CanRequest => |request, require| require_in_any_mode(Requirement::SelfOrManager(&request.user), require);
     cluster::SaveSnapshotRequest => |_, require| require(Requirement::ADMINISTRATOR);
-    config::GetRequest => |it, require| require(Requirement::read(Kind::Document, &it.name));
-    config::HistoryRequest => |it, require| require(Requirement::read(Kind::Document, &it.name));
-    config::WatchRequest => |it, require| require(watched(Kind::Document, &it.name, it.prefix));
-    discovery::RenewRequest => |it, require| require(Requirement::write(Kind::Service, &it.service));
-    discovery::ResolveRequest => |it, require| resolved(&it.service, require);
-    discovery::WatchRequest => |it, require| resolved(&it.service, require);
-    election::LeaderRequest => |it, require| require(observed(&it.name));
-    election::ObserveRequest => |it, require| require(observed(&it.name));
-    event::DescribeStreamRequest => |it, require| require(Requirement::read(Kind::Stream, &it.stream));
-    event::ReadRequest => |it, require| require_events(&it.stream, &it.filters, require);
-    event::SubscribeRequest => |it, require| require_events(&it.stream, &it.filters, require);
-    group::DescribeRequest => |it, require| require(Requirement::read(Kind::Group, &it.group));
-    group::ListParkedRequest => |it, require| {
-        require(Requirement::read(Kind::Group, &it.group));
-        require(Requirement::GroupInput(&it.group));
+    config::GetRequest => |request, require| require(Requirement::read(Kind::Document, &request.name));
+    config::HistoryRequest => |request, require| require(Requirement::read(Kind::Document, &request.name));
+    config::WatchRequest => |request, require| require(watched(Kind::Document, &request.name, request.prefix));
+    discovery::RenewRequest => |request, require| require(Requirement::write(Kind::Service, &request.service));
+    discovery::ResolveRequest => |request, require| resolved(&request.service, require);
+    discovery::WatchRequest => |request, require| resolved(&request.service, require);
+    election::LeaderRequest => |request, require| require(observed(&request.name));
+    election::ObserveRequest => |request, require| require(observed(&request.name));
+    event::DescribeStreamRequest => |request, require| require(Requirement::read(Kind::Stream, &request.stream));
+    event::ReadRequest => |request, require| require_events(&request.stream, &request.filters, require);
+    event::SubscribeRequest => |request, require| require_events(&request.stream, &request.filters, require);
+    group::DescribeRequest => |request, require| require(Requirement::read(Kind::Group, &request.group));
+    group::ListParkedRequest => |request, require| {
+        require(Requirement::read(Kind::Group, &request.group));
+        require(Requirement::GroupInput(&request.group));
     };
-    kv::RangeRequest => |it, require| require(Requirement::over(Access::Read, Kind::Key, Names::keys(&it.key, &it.range_end)));
-    kv::WatchRequest => |it, require| require(Requirement::over(Access::Read, Kind::Key, Names::keys(&it.key, &it.range_end)));
-    lock::DescribeRequest => |it, require| require(Requirement::read(Kind::Lock, &it.name));
-    lock::RenewRequest => |it, require| require_holder(&it.name, it.fencing_token, require);
-    lock::WatchRequest => |it, require| require(watched(Kind::Lock, &it.name, it.prefix));
-    session::DescribeRequest => |it, require| require_session(it.session_id, require);
-    session::KeepAliveRequest => |it, require| require_session(it.session_id, require);
-    shard::DescribeRequest => |it, require| require(Requirement::read(Kind::Shards, &it.name));
-    shard::WatchRequest => |it, require| require(Requirement::read(Kind::Shards, &it.name));
-    transaction::ListRequest => |it, require| if !it.resource.is_empty() {
-        require(Requirement::read(Kind::Resource, &it.resource));
+    kv::RangeRequest => |request, require| require(Requirement::over(Access::Read, Kind::Key, Names::keys(&request.key, &request.range_end)));
+    kv::WatchRequest => |request, require| require(Requirement::over(Access::Read, Kind::Key, Names::keys(&request.key, &request.range_end)));
+    lock::DescribeRequest => |request, require| require(Requirement::read(Kind::Lock, &request.name));
+    lock::RenewRequest => |request, require| require_holder(&request.name, request.fencing_token, require);
+    lock::WatchRequest => |request, require| require(watched(Kind::Lock, &request.name, request.prefix));
+    session::DescribeRequest => |request, require| require_session(request.session_id, require);
+    session::KeepAliveRequest => |request, require| require_session(request.session_id, require);
+    shard::DescribeRequest => |request, require| require(Requirement::read(Kind::Shards, &request.name));
+    shard::WatchRequest => |request, require| require(Requirement::read(Kind::Shards, &request.name));
+    transaction::ListRequest => |request, require| if !request.resource.is_empty() {
+        require(Requirement::read(Kind::Resource, &request.resource));
     };
     // Without branches, the request is a client's check of its database.
     transaction::ResolveRequest => |Self { resource, branches }, require| {

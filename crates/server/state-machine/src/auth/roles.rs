@@ -96,7 +96,7 @@ fn check_changeable(role: &str) -> Result<(), Refusal> {
 /// Adds grants to a role, and stores it.
 fn save(buffer: &mut WriteBuffer<'_>, role: &mut Role, grants: &[Grant]) -> Result<(), Refusal> {
     role.grants.extend_from_slice(grants);
-    role.grants.sort_by_key(|it| (it.kind, it.name.clone(), it.prefix, it.access));
+    role.grants.sort_by_key(|grant| (grant.kind, grant.name.clone(), grant.prefix, grant.access));
     role.grants.dedup();
     check_count("the role's list of grants", role.grants.len(), GRANTS_MAX)?;
     check_size("the role", role.encoded_len(), ROLE_BYTES_MAX)?;
@@ -214,7 +214,7 @@ impl Command for UpdateRoleRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
         let mut role = load_role(buffer, name)?.ok_or_else(|| not_found("role", name))?;
-        if let Some(grant) = self.remove_grants.iter().find(|it| !role.grants.contains(it)) {
+        if let Some(grant) = self.remove_grants.iter().find(|grant| !role.grants.contains(grant)) {
             let message =
                 format!("role {name:?} has no grant {grant}: a removal must match exactly");
             return Err(refusal(Reason::AuthObjectNotFound, message).with("role", name).into());

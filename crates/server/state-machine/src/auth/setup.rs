@@ -44,8 +44,8 @@ fn admit_administrator(
     let mut user = old.clone().unwrap_or_else(|| new_user(buffer, ADMIN));
     // The limits of the user `admin` must not block a recovery of access.
     user.roles = vec![ADMIN.to_owned()];
-    let tokens = user.credentials.iter().filter(|it| it.secret.is_some()).count();
-    let oldest = user.credentials.iter().position(|it| it.secret.is_some());
+    let tokens = user.credentials.iter().filter(|credential| credential.secret.is_some()).count();
+    let oldest = user.credentials.iter().position(|credential| credential.secret.is_some());
     if let Some(oldest) = oldest.filter(|_| tokens == TOKENS_MAX) {
         user.credentials.remove(oldest);
     }
@@ -59,10 +59,10 @@ fn known_token(
     buffer: &WriteBuffer<'_>,
     secret: Option<&Secret>,
 ) -> Result<Option<Token>, StoreError> {
-    let hash = |secret: Option<&Secret>| secret.map(|it| it.sha256.clone());
+    let hash = |secret: Option<&Secret>| secret.map(|secret| secret.sha256.clone());
     let credentials = UserRow::named(buffer, ADMIN)?.unwrap_or_default().credentials;
-    let known = credentials.iter().find(|it| hash(it.secret.as_ref()) == hash(secret));
-    Ok(known.and_then(|it| it.token(buffer.head.time_offset)))
+    let known = credentials.iter().find(|known| hash(known.secret.as_ref()) == hash(secret));
+    Ok(known.and_then(|known| known.token(buffer.head.time_offset)))
 }
 
 impl Command for InitRequest {

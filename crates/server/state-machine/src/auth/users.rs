@@ -51,7 +51,7 @@ const TOKEN_TTL: Duration = Duration::from_secs(90 * 86_400);
 const TOKEN_TTL_MAX: Duration = Duration::from_secs(3_653 * 86_400);
 
 pub(super) fn check_secret(secret: Option<&Secret>) -> Result<(), Refusal> {
-    let Some(Secret { sha256, scram }) = secret.filter(|it| it.sha256.len() == 32) else {
+    let Some(Secret { sha256, scram }) = secret.filter(|secret| secret.sha256.len() == 32) else {
         return Err(invalid("`secret.sha256` must have the 32 bytes of the token's hash"));
     };
     let is_valid = scram.as_ref().is_none_or(|scram| {
@@ -84,7 +84,7 @@ fn check_parts(roles: &[String], identities: &[String]) -> Result<(), Refusal> {
     identities.iter().try_for_each(|identity| {
         check_text("identities", identity, 1, IDENTITY_BYTES_MAX)?;
         let is_dns = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_');
-        let is_uri = identity.contains(':') && identity.bytes().all(|it| it.is_ascii_graphic());
+        let is_uri = identity.contains(':') && identity.bytes().all(|byte| byte.is_ascii_graphic());
         if is_uri || identity.bytes().all(is_dns) {
             return Ok(());
         }
@@ -112,7 +112,7 @@ fn add_parts(buffer: &mut WriteBuffer<'_>, user: &mut UserRow, roles: &[String],
     user.roles.sort();
     user.roles.dedup();
     for name in names {
-        if !user.credentials.iter().any(|it| it.secret.is_none() && it.text == *name) {
+        if !user.credentials.iter().any(|known| known.secret.is_none() && known.text == *name) {
             let id = next_id(buffer);
             user.credentials.push(CredentialRow { id, text: name.clone(), ..Default::default() });
         }
@@ -126,7 +126,7 @@ pub(super) fn add_token(
     secret: Option<&Secret>,
     (ttl, label): (Duration, &str),
 ) -> Option<Token> {
-    user.credentials.retain(|it| it.is_valid(buffer.now));
+    user.credentials.retain(|credential| credential.is_valid(buffer.now));
     let token = CredentialRow {
         id: next_id(buffer),
         secret: Some(secret.expect(CHECKED).clone()),
@@ -166,7 +166,7 @@ pub(super) fn store(
 }
 
 fn insert(buffer: &mut WriteBuffer<'_>, user: &UserRow) -> Result<(), Error> {
-    let tokens = user.credentials.iter().filter(|it| it.secret.is_some()).count();
+    let tokens = user.credentials.iter().filter(|credential| credential.secret.is_some()).count();
     check_count("the user's list of roles", user.roles.len(), USER_ROLES_MAX)?;
     check_count("the user's list of tokens", tokens, TOKENS_MAX)?;
     let identities = user.credentials.len() - tokens;
@@ -307,10 +307,10 @@ impl Command for UpdateUserRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let old = find(buffer, &self.name)?;
         let has = old.describe(Duration::ZERO);
-        let role = self.remove_roles.iter().find(|it| !has.roles.contains(it));
-        let identity = self.remove_identities.iter().find(|it| !has.identities.contains(it));
+        let role = self.remove_roles.iter().find(|role| !has.roles.contains(role));
+        let identity = self.remove_identities.iter().find(|name| !has.identities.contains(name));
         if let Some((what, name)) =
-            role.map(|it| ("role", it)).or(identity.map(|it| ("identity", it)))
+            role.map(|name| ("role", name)).or(identity.map(|name| ("identity", name)))
         {
             let message = format!("user {:?} has no {what} {name:?}", self.name);
             return Err(refusal(Reason::AuthObjectNotFound, message)
@@ -319,8 +319,9 @@ impl Command for UpdateUserRequest {
         }
         let mut user = old.clone();
         user.roles.retain(|role| !self.remove_roles.contains(role));
-        user.credentials
-            .retain(|it| it.secret.is_some() || !self.remove_identities.contains(&it.text));
+        user.credentials.retain(|credential| {
+            credential.secret.is_some() || !self.remove_identities.contains(&credential.text)
+        });
         add_parts(buffer, &mut user, &self.add_roles, &self.add_identities);
         store(buffer, Some(&old), Some(&user))?;
         admit_roles(buffer, &self.add_roles)?;
@@ -428,7 +429,7 @@ impl Command for RevokeTokenRequest {
         let (name, id) = (&self.user, self.token_id);
         let old = find(buffer, name)?;
         let mut user = old.clone();
-        user.credentials.retain(|it| it.secret.is_none() || it.id != id);
+        user.credentials.retain(|credential| credential.secret.is_none() || credential.id != id);
         if user == old {
             let message =
                 format!("user {name:?} has no token {id}: `quorate token list` shows them");

@@ -100,8 +100,9 @@ impl Roster {
 
     /// Only a member and its successor may share an address.
     fn check_address_is_free(&self, member: &Member) -> Result<(), Refusal> {
-        let others =
-            self.staying().filter(|it| ![member.node_id, member.replaces].contains(&it.node_id));
+        let others = self
+            .staying()
+            .filter(|other| ![member.node_id, member.replaces].contains(&other.node_id));
         match others.filter(|other| other.peer_address == member.peer_address).last() {
             Some(other) => Err(self.taken(other, &format!("the address {}", other.peer_address))),
             None => Ok(()),
@@ -278,7 +279,7 @@ impl Command for AddMemberRequest {
         change(
             buffer,
             |roster| roster.insert(member),
-            |it, _| AddMemberResponse { member: Some(it) },
+            |added, _| AddMemberResponse { member: Some(added) },
         )
     }
 }
@@ -310,7 +311,7 @@ impl Command for RemoveMemberRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let remove = |roster: &mut Roster| roster.remove(self.node_id);
-        change(buffer, remove, |it, _| RemoveMemberResponse { member: Some(it) })
+        change(buffer, remove, |removed, _| RemoveMemberResponse { member: Some(removed) })
     }
 }
 
@@ -352,7 +353,7 @@ impl Command for ReplaceMemberRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let replace = |roster: &mut Roster| roster.replace(self);
-        change(buffer, replace, |it, _| ReplaceMemberResponse { member: Some(it) })
+        change(buffer, replace, |new, _| ReplaceMemberResponse { member: Some(new) })
     }
 }
 
@@ -386,7 +387,7 @@ impl Command for PromoteMemberRequest {
             roster.find_staying(self.node_id)?.learner = false;
             Ok(self.node_id)
         };
-        change(buffer, promote, |it, _| PromoteMemberResponse { member: Some(it) })
+        change(buffer, promote, |promoted, _| PromoteMemberResponse { member: Some(promoted) })
     }
 }
 
@@ -420,7 +421,7 @@ impl Command for SetPriorityRequest {
             roster.find_staying(self.node_id)?.priority = self.priority;
             Ok(self.node_id)
         };
-        change(buffer, set, |it, _| SetPriorityResponse { member: Some(it) })
+        change(buffer, set, |changed, _| SetPriorityResponse { member: Some(changed) })
     }
 }
 
@@ -506,8 +507,8 @@ impl Command for RetireMembers {
 
 pub(crate) fn new_member(response: &Answer) -> u64 {
     let member = match response {
-        Answer::AddMember(it) => it.member.as_ref(),
-        Answer::ReplaceMember(it) => it.member.as_ref(),
+        Answer::AddMember(added) => added.member.as_ref(),
+        Answer::ReplaceMember(replaced) => replaced.member.as_ref(),
         _ => None,
     };
     member.map_or(0, |member| member.node_id)

@@ -129,7 +129,11 @@ impl Roster {
             RosterRow { members: members.collect(), founders, ..RosterRow::default() }
         });
         let mut roster = Self {
-            members: row.members.into_iter().map(|it| (NodeId::new(it.node_id), it)).collect(),
+            members: row
+                .members
+                .into_iter()
+                .map(|member| (NodeId::new(member.node_id), member))
+                .collect(),
             membership,
             founders: row.founders.into_iter().map(NodeId::new).collect(),
             removed: row.removed.into_iter().map(NodeId::new).collect(),
@@ -150,7 +154,8 @@ impl Roster {
     /// Only `Leaving` is a stored state. A member also leaves once its successor votes.
     pub(crate) fn derive_states(&mut self) {
         let votes = |member: &&Member| self.membership.is_voter(NodeId::new(member.node_id));
-        let replaced: Vec<u64> = self.staying().filter(votes).map(|it| it.replaces).collect();
+        let replaced: Vec<u64> =
+            self.staying().filter(votes).map(|member| member.replaces).collect();
         for (&node, member) in &mut self.members {
             let state =
                 if member.state() == MemberState::Leaving || replaced.contains(&member.node_id) {

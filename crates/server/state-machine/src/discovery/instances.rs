@@ -204,8 +204,8 @@ impl Command for RegisterRequest {
         let (service, id) = (&self.service, &registered.instance_id);
         let session = SessionId::new(registered.session_id);
         let kind = session::load(buffer, session)?.map(|row| row.kind());
-        let exists = load(buffer, service, id)?.is_some_and(|it| {
-            (it.registration_id, it.session_id)
+        let exists = load(buffer, service, id)?.is_some_and(|stored| {
+            (stored.registration_id, stored.session_id)
                 == (registered.registration_id, registered.session_id)
         });
         if !exists || !session.is_zero() && kind.is_none() {

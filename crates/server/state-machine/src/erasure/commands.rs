@@ -69,8 +69,8 @@ impl Command for RedactEventRequest {
             let (block, position) = (span.block(buffer)?, span.position_of(version));
             if let Some(event) = block.at(position) {
                 if !event.is_redacted() {
-                    let edit = |it: &StoredEvent| {
-                        if it.version == version { Edit::Redact } else { Edit::Keep }
+                    let edit = |event: &StoredEvent| {
+                        if event.version == version { Edit::Redact } else { Edit::Keep }
                     };
                     rewrite(buffer, &mut row, &span, &block, edit)?;
                     save_stream(buffer, name, &row)?;

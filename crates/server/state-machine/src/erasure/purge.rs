@@ -24,7 +24,7 @@ use quorate_types::{NodeId, plant};
 
 /// The members that have files. One that is leaving counts until it is retired.
 fn members(roster: &Roster) -> impl Iterator<Item = u64> {
-    roster.members().filter(|it| it.state() != MemberState::Reserved).map(|it| it.node_id)
+    roster.members().filter(|node| node.state() != MemberState::Reserved).map(|node| node.node_id)
 }
 
 impl Command for ReportPurge {
@@ -139,9 +139,11 @@ impl View {
     /// # Errors
     /// If the store cannot be read, or the refusal of an unknown id.
     pub fn erasure(&self, id: u64) -> Result<Erasure, Error> {
-        let (reader, viewer) = (self.reader(), self.viewer().filter(|it| it.is_restricted()));
+        let (reader, viewer) =
+            (self.reader(), self.viewer().filter(|rights| rights.is_restricted()));
         let row = write_buffer::load::<ErasureRow>(reader.as_ref(), &ErasureRow::key(id))?;
-        let Some(mut row) = row.filter(|row| viewer.is_none_or(|it| it.owns(row.user))) else {
+        let Some(mut row) = row.filter(|row| viewer.is_none_or(|rights| rights.owns(row.user)))
+        else {
             let message = format!(
                 "there is no erasure {id}: only the last 1,000 are kept, and a user sees only its own"
             );

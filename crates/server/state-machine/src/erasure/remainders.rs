@@ -64,7 +64,8 @@ pub(super) fn list_objects(
     let mut reached = vec![name.clone()];
     while let Some(stream) = reached.pop() {
         for query in queries.extract_if(.., |query| query.reads(&stream)) {
-            let outputs = Vec::from_iter(query.outputs().map(|it| format!("{:?}", row.masked(it))));
+            let outputs =
+                Vec::from_iter(query.outputs().map(|output| format!("{:?}", row.masked(output))));
             let detail = format!(
                 "its checkpoints and its output may have copies: drop it, then delete and erase {}",
                 outputs.join(" and ")
@@ -81,11 +82,13 @@ pub(super) fn list_objects(
     }
     let literal = format!("'{}'", name.replace('\'', "''"));
     for stored in buffer.scan_prefix(Key::of(Table::Definition)) {
-        let it: Definition = decode(stored?.1)?;
-        if it.kind() == ObjectKind::Source && (it.name == name || it.sql.contains(&literal)) {
-            row.list("source", &it.name, "it names the stream: drop it, then erase again");
-        } else if it.temporaries.iter().any(|sql| sql.contains(&literal)) {
-            row.list("query", &it.name, "it names the stream: drop it, then erase again");
+        let stated: Definition = decode(stored?.1)?;
+        if stated.kind() == ObjectKind::Source
+            && (stated.name == name || stated.sql.contains(&literal))
+        {
+            row.list("source", &stated.name, "it names the stream: drop it, then erase again");
+        } else if stated.temporaries.iter().any(|sql| sql.contains(&literal)) {
+            row.list("query", &stated.name, "it names the stream: drop it, then erase again");
         }
     }
     for group in group::all_settings(buffer)?.iter().filter(|group| group_names(group, &name)) {

@@ -339,9 +339,9 @@ fn a_redaction_removes_the_reasons_of_its_events_failures_and_the_event_stays_pa
     for (name, stream) in [("own", NAME), ("all", "")] {
         ok(&mut h, create_group(name, stream, Strategy::RoundRobin, String::new()));
         let given = fetch(&mut h, name).into_iter().zip([SECRET, "another reason"]);
-        let settlements = Vec::from_iter(given.map(|(it, reason)| group::Settlement {
-            position: it.position,
-            delivery_id: it.delivery_id,
+        let settlements = Vec::from_iter(given.map(|(event, reason)| group::Settlement {
+            position: event.position,
+            delivery_id: event.delivery_id,
             action: group::Action::Park.into(),
             reason: reason.to_owned(),
             delay: None,
@@ -458,12 +458,14 @@ fn objects_of_users_are_listed_for_callers_that_may_read_them_and_a_group_starts
     ok(&mut h, erase("s"));
     remove(&mut h, 2);
     let Erasure { remainders, stream_hash, .. } = erasure(&h, 2);
-    let listed = Vec::from_iter(remainders.iter().map(|it| format!("{} {}", it.kind, it.name)));
+    let listed = Vec::from_iter(
+        remainders.iter().map(|remainder| format!("{} {}", remainder.kind, remainder.name)),
+    );
     let group = format!("group sums-of-{stream_hash}");
     assert_eq!(listed, ["query copy", "query second", group.as_str(), "role eraser"]);
     let view = log_in(&mut h, "eraser");
     assert_eq!(view.erasure(1).decided().unwrap_err().reason(), Reason::ErasureNotFound);
-    assert!(view.erasure(2).unwrap().remainders.iter().all(|it| it.name.is_empty()));
+    assert!(view.erasure(2).unwrap().remainders.iter().all(|remainder| remainder.name.is_empty()));
     h.actor = None;
     ok(&mut h, append("s", "", ""));
     assert_eq!(h.view().supply("sums-of-s", "c", &mut seen).decided(), Ok(Availability::Events));
@@ -525,7 +527,7 @@ fn the_name_leaves_the_reason_of_an_abort_and_the_list_of_an_earlier_erasure() {
         Vec::from_iter(rows.map(|(key, _)| key[0]))
     };
     let tables = tables_with_name(&mut h, vec![Op::CreateDefinition(query), erase("in")]);
-    assert!([Table::Decision, Table::Erasure].iter().all(|it| tables.contains(&(*it as u8))));
+    assert!([Table::Decision, Table::Erasure].iter().all(|table| tables.contains(&(*table as u8))));
     let as_advised = vec![Op::DropDefinition(drop_query), delete(NAME), erase(NAME)];
     assert_eq!(tables_with_name(&mut h, as_advised), [0_u8; 0]);
 }

@@ -396,7 +396,12 @@ fn expected_version(request: &AppendRequest, stream: &str) -> u64 {
     {
         return version;
     }
-    match request.checks.iter().find(|check| check.stream == stream).and_then(|it| it.expected) {
+    match request
+        .checks
+        .iter()
+        .find(|check| check.stream == stream)
+        .and_then(|check| check.expected)
+    {
         Some(stream_check::Expected::ExpectedVersion(version)) => version,
         _ => 0,
     }

@@ -140,7 +140,8 @@ fn first_match(
                 if !budget.spend(1, block.stored_bytes()) {
                     return Ok(None);
                 }
-                let is_match = |it: &StoredEvent| it.position >= first && it.is_selected(filters);
+                let is_match =
+                    |event: &StoredEvent| event.position >= first && event.is_selected(filters);
                 for event in block.events().filter(is_match) {
                     if trims.as_mut().map(|trims| trims.hide(&event)).transpose()? != Some(true) {
                         return Ok(Some(event));

@@ -60,14 +60,18 @@ impl View {
         for row in streams.values().filter(|row| row.last_position > after) {
             let first = version_until(reader, row, after)? + 1;
             let mut spans = spans(reader, row, first);
-            heads.extend(spans.next().transpose()?.map(|it| Reverse((it.position, inputs.len()))));
+            heads.extend(
+                spans.next().transpose()?.map(|span| Reverse((span.position, inputs.len()))),
+            );
             inputs.push((first, spans));
         }
         let mut page = EventPage { through: after, ..EventPage::default() };
         let mut bytes = 0;
         while let Some(Reverse((position, input))) = heads.pop() {
             let (first, spans) = &mut inputs[input];
-            for event in Block::load(reader, position)?.events().filter(|it| it.version >= *first) {
+            for event in
+                Block::load(reader, position)?.events().filter(|event| event.version >= *first)
+            {
                 if bytes >= bytes_max {
                     return Ok(Some(EventPage { more: true, ..page }));
                 }
@@ -75,7 +79,7 @@ impl View {
                 bytes += event.size();
                 page.events.push(event.decode()?);
             }
-            heads.extend(spans.next().transpose()?.map(|it| Reverse((it.position, input))));
+            heads.extend(spans.next().transpose()?.map(|span| Reverse((span.position, input))));
         }
         Ok(Some(page))
     }

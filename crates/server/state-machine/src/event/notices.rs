@@ -132,7 +132,7 @@ mod tests {
         }
         let view = h.view();
         let kept = view.notices(3, 100).unwrap();
-        assert_eq!(Vec::from_iter(kept.iter().map(|it| it.version)), [3, 4, 5, 6, 7]);
+        assert_eq!(Vec::from_iter(kept.iter().map(|notice| notice.version)), [3, 4, 5, 6, 7]);
         assert_eq!(super::load(&**view.reader(), 0, 100).unwrap(), kept);
         assert_eq!(view.notices(2, 100).decided().unwrap_err().metadata["first_deletion"], "3");
         let after = |position| view.first_notice_after(position).decided().ok();

@@ -137,7 +137,7 @@ mod tests {
             deleted.head.position.value()
         };
         let last = |h: &Harness, prefix| {
-            h.view().removals(prefix).unwrap().map(|it| it.last_deletion_position)
+            h.view().removals(prefix).unwrap().map(|removals| removals.last_deletion_position)
         };
         let old = delete(&mut h, "old-1");
         assert_eq!(last(&h, "order-"), None);

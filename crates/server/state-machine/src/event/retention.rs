@@ -448,7 +448,8 @@ fn sweep_blocks(
             count += 1;
         }
         buffer.removal_work += (block.stored_bytes() / BYTES_PER_WORK) as u64;
-        let edit = |it: &StoredEvent| if it.version <= through { Edit::Remove } else { Edit::Keep };
+        let edit =
+            |event: &StoredEvent| if event.version <= through { Edit::Remove } else { Edit::Keep };
         rewrite(buffer, row, &span, &block, edit)?;
         row.swept = through;
     }

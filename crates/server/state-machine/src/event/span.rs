@@ -157,8 +157,8 @@ pub(crate) fn version_until(
     stream: &StreamRow,
     position: u64,
 ) -> Result<u64, StoreError> {
-    last_version_where(reader, stream, stream.trimmed, &|span, it| {
-        Ok(span.position_of(it) <= position)
+    last_version_where(reader, stream, stream.trimmed, &|span, version| {
+        Ok(span.position_of(version) <= position)
     })
 }
 
@@ -191,7 +191,7 @@ pub(super) fn find_id(
         return Ok(Some(version));
     }
     let Some(position) =
-        position_in(id).filter(|it| stream.derived_ids && *it <= stream.last_position)
+        position_in(id).filter(|position| stream.derived_ids && *position <= stream.last_position)
     else {
         return Ok(None);
     };

@@ -24,8 +24,9 @@ const LEAD_MAX: Duration = Duration::from_secs(10);
 
 /// Checks a timestamp; `field` is its name in the refusal.
 pub(crate) fn check_time(field: &str, time: Option<Timestamp>) -> Result<(), Refusal> {
-    if time.is_none_or(|it| SECONDS.contains(&it.seconds) && (0..1_000_000_000).contains(&it.nanos))
-    {
+    if time.is_none_or(|time| {
+        SECONDS.contains(&time.seconds) && (0..1_000_000_000).contains(&time.nanos)
+    }) {
         return Ok(());
     }
     Err(invalid(format!("`{field}` is not a valid timestamp")))

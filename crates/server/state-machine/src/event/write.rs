@@ -188,7 +188,7 @@ pub(crate) fn rewrite(
         let summarized = Span { last: 0, labels: labels.summary(), ..*span };
         buffer.save(span_key(stream, span.last), &summarized);
     }
-    let size = |events: &[StoredEvent]| events.iter().map(|it| it.size() as u64).sum::<u64>();
+    let size = |events: &[StoredEvent]| events.iter().map(|event| event.size() as u64).sum::<u64>();
     let bytes = (stream.bytes_stored + size(&after)).checked_sub(size(&before));
     let count = stream.events_stored.checked_sub((before.len() - after.len()) as u64);
     (stream.bytes_stored, stream.events_stored) =

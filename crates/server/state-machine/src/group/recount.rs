@@ -13,11 +13,16 @@ pub(crate) fn recount(recount: &Recount<'_>, head: Position) -> Result<(), Store
         let group: GroupRow = decode(row)?;
         let entries = recount.rows(group.list(List::Entries))?.into_iter();
         let entries = entries.map(|(_, row)| decode(row)).collect::<Result<Vec<EntryRow>, _>>()?;
-        let count =
-            |holds: fn(&EntryRow) -> bool| entries.iter().filter(|it| holds(it)).count() as u64;
+        let count = |holds: fn(&EntryRow) -> bool| {
+            entries.iter().filter(|entry| holds(entry)).count() as u64
+        };
         let of = |what: &str| format!("the {what} events of group {:?}", group.settings.name);
-        recount.equal(&of("open"), group.open_count, count(|it| it.state() != State::Parked))?;
-        recount.equal(&of("swept"), group.swept_count, count(|it| it.swept))?;
+        recount.equal(
+            &of("open"),
+            group.open_count,
+            count(|entry| entry.state() != State::Parked),
+        )?;
+        recount.equal(&of("swept"), group.swept_count, count(|entry| entry.swept))?;
         recount.equal_rows(&of("parked"), group.parked_count, group.list(List::Parked))?;
         let scan = BacklogScan { after: group.through, count_max: u64::MAX, work_max: u64::MAX };
         let found = scan.over(recount.reader, &group.settings, head)?.found;

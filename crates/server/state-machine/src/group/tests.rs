@@ -419,7 +419,9 @@ fn a_start_that_would_pass_over_events_is_refused_and_an_existing_group_is_repor
     assert_eq!(h.refused(from("s", 2)).reason(), Reason::Trimmed);
     for (start, created) in [(6, true), (0, false)] {
         let outcome = h.outcome(from("s", start)).result;
-        assert!(matches!(outcome, Some(outcome::Result::CreateGroup(it)) if it.created == created));
+        assert!(
+            matches!(outcome, Some(outcome::Result::CreateGroup(done)) if done.created == created)
+        );
         assert_eq!(progress(&h).through, 5);
     }
 }

@@ -204,7 +204,7 @@ impl Command for CommitOffsetsRequest {
             let topic = offset.topic.as_str();
             if !by_topic.contains_key(topic) {
                 let found = find_topic(buffer, topic)?.filter(|_| check_topic(topic).is_ok());
-                by_topic.insert(topic, (found.map_or(0, |it| it.bases.len()), Vec::new()));
+                by_topic.insert(topic, (found.map_or(0, |row| row.bases.len()), Vec::new()));
             }
             match by_topic.get_mut(topic) {
                 Some((count, known)) if (offset.partition as usize) < *count => known.push(offset),
@@ -235,7 +235,7 @@ fn fence(request: &CommitOffsetsRequest, group: &Group) -> Result<(), Refusal> {
     let (reason, fault) = match request.generation {
         None if group.members.is_empty() => return Ok(()),
         None => (Reason::UnknownMember, "has members: stop them, or commit as one".to_owned()),
-        Some(_) if !group.members.iter().any(|it| it.member_id == request.member_id) => {
+        Some(_) if !group.members.iter().any(|member| member.member_id == request.member_id) => {
             (Reason::UnknownMember, "does not have this member: join again".to_owned())
         }
         Some(own) if own != stored => {

@@ -57,7 +57,8 @@ impl Command for ProduceRequest {
             count if count > RECORDS_MAX => return Err(too_many("the batch", count, RECORDS_MAX)),
             _ => {}
         }
-        let changes = self.events.windows(2).filter(|it| it[0].r#type != it[1].r#type).count();
+        let changes =
+            self.events.windows(2).filter(|pair| pair[0].r#type != pair[1].r#type).count();
         if changes > TYPE_CHANGES_MAX {
             return Err(too_many("the batch's sequence of types", changes, TYPE_CHANGES_MAX));
         }

@@ -59,7 +59,7 @@ pub(super) struct ProducerRow {
 
 impl ProducerRow {
     fn next_sequence(&self) -> u32 {
-        self.batches.last().map_or(0, |it| (it.first_sequence + it.count) & SEQUENCE_MAX)
+        self.batches.last().map_or(0, |batch| (batch.first_sequence + batch.count) & SEQUENCE_MAX)
     }
 }
 
@@ -170,7 +170,7 @@ pub(super) fn check_sequence(
     if epoch > row.epoch {
         (row.epoch, row.batches) = (epoch, Vec::new());
     }
-    let is_same = |it: &&BatchRow| (it.first_sequence, it.count) == (first, count);
+    let is_same = |batch: &&BatchRow| (batch.first_sequence, batch.count) == (first, count);
     if let Some(&BatchRow { base_offset, .. }) = row.batches.iter().find(is_same) {
         plant!(ProducerRetryAppended => return Ok(SequenceCheck::Append(row)));
         return Ok(SequenceCheck::Duplicate { base_offset });

@@ -74,7 +74,9 @@ impl View {
         for name in names {
             let topic = catch_refusal(self.topic(name))?;
             // A setting counts like a partition.
-            size += topic.as_ref().map_or(0, |it| it.topic.bases.len() + it.topic.configs.len());
+            size += topic
+                .as_ref()
+                .map_or(0, |found| found.topic.bases.len() + found.topic.configs.len());
             if size > 10 * LISTED_MAX {
                 return Err(too_many("the list of partitions", size, 10 * LISTED_MAX).into());
             }
@@ -247,7 +249,7 @@ impl View {
                 let at = (&*topic, Some(offset.partition));
                 let allowed =
                     |rights| catch_refusal(require_partitions(reader, rights, Access::Read, at));
-                if self.restricted().map(allowed).transpose()?.is_none_or(|it| it.is_ok()) {
+                if self.restricted().map(allowed).transpose()?.is_none_or(|result| result.is_ok()) {
                     found.push(offset);
                 }
             }

@@ -113,7 +113,7 @@ pub(super) fn load_partition(
     index: u32,
 ) -> Result<(Partition, StreamRow), Error> {
     let created = load::<Bases>(reader, &topic_key(topic))?;
-    let bases = created.as_ref().map_or(&[0][..], |it| &it.bases[..]);
+    let bases = created.as_ref().map_or(&[0][..], |row| &row.bases[..]);
     let stream = partition_stream(topic, index, bases.len());
     let row = load_stream(reader, &stream)?;
     if created.is_none() && !row.exists() {
@@ -140,8 +140,8 @@ pub(crate) fn require_partitions(
         rights.allows(&RequiredAccess::new(access, Kind::Stream, Names::exact(stream)))
     };
     let is_allowed = match (load::<Bases>(reader, &topic_key(topic))?, partition) {
-        (Some(it), Some(index)) => allows(&partition_stream(topic, index, it.bases.len())),
-        (Some(it), None) => streams(topic, it.bases.len()).all(|stream| allows(&stream)),
+        (Some(row), Some(index)) => allows(&partition_stream(topic, index, row.bases.len())),
+        (Some(row), None) => streams(topic, row.bases.len()).all(|stream| allows(&stream)),
         (None, _) if allows(topic) => true,
         // The caller may learn that the topic with several partitions is missing.
         (None, _) => {

@@ -107,7 +107,7 @@ fn commit(group: &str, by: Option<(u32, &str)>, at: &[(&str, u32)]) -> Op {
 
 fn committed(h: &Harness) -> Vec<String> {
     let offsets = h.view().committed_offsets("g").expect("it is read");
-    offsets.iter().map(|it| format!("{}{}", it.topic, it.partition)).collect()
+    offsets.iter().map(|offset| format!("{}{}", offset.topic, offset.partition)).collect()
 }
 
 fn rows_of(h: &Harness, tables: &[Table]) -> Map {
@@ -129,14 +129,19 @@ fn a_stream_is_a_topic_and_a_new_topic_starts_at_offset_zero() {
     ok(&mut h, create("t", 1));
     assert_eq!(produce(&mut h, batch("t", 0, 2)), Ok((0, false)));
     let events = h.view().events("t", 0, 9, 1 << 20).unwrap();
-    assert!(events.iter().map(|it| (it.version, &*it.r#type)).eq([(4, "Record"), (5, "Record")]));
+    assert!(
+        events
+            .iter()
+            .map(|event| (event.version, &*event.r#type))
+            .eq([(4, "Record"), (5, "Record")])
+    );
     ok(&mut h, append("u:1"));
     assert_eq!(refusal(&mut h, create("u", 2)), Some(Reason::TopicExists));
     for op in [append("a"), append("other/b"), create("v", 2), append("v"), append("v:1")] {
         ok(&mut h, op);
     }
     let (topics, is_cut) = h.view().all_topics("").unwrap();
-    let topics = topics.iter().map(|it| (&*it.topic.name, it.topic.bases.len()));
+    let topics = topics.iter().map(|listed| (&*listed.topic.name, listed.topic.bases.len()));
     assert!(topics.eq([("a", 1), ("t", 1), ("v", 2)]) && !is_cut);
     assert_eq!([bounds(&h, "v", 0), bounds(&h, "v", 1)], [(0, 0), (0, 1)]);
 }
@@ -361,9 +366,13 @@ fn a_partition_needs_the_grant_on_its_stream_and_a_denial_hides_whether_it_exist
     }
     let view = h.view().for_viewer(rights);
     assert_eq!([0, 1].map(|index| view.partition("t", index).decided().is_ok()), [false, true]);
-    assert!(view.all_topics("").unwrap().0.iter().map(|it| &*it.topic.name).eq(["own", "t"]));
+    assert!(
+        view.all_topics("").unwrap().0.iter().map(|listed| &*listed.topic.name).eq(["own", "t"])
+    );
     let hidden = view.topics(&["secret".into(), "missing".into()]).unwrap();
-    assert!(hidden.into_iter().all(|it| it.unwrap_err().reason() == Reason::PermissionDenied));
+    assert!(
+        hidden.into_iter().all(|result| result.unwrap_err().reason() == Reason::PermissionDenied)
+    );
 }
 
 #[test]
@@ -391,7 +400,7 @@ fn topics_groups_and_offsets_count_towards_the_quota_and_deletions_are_audited()
     let usage = h.view().namespaces(&Default::default()).unwrap().namespaces[0].usage;
     assert_eq!(usage.unwrap().bytes, 0);
     let audit = h.view().events(quorate_proto::AUDIT_STREAM, 3, 9, 1 << 20).unwrap();
-    assert!(audit.iter().map(|it| &*it.r#type).eq(["DeleteTopic", "DeleteKafkaGroup"]));
+    assert!(audit.iter().map(|event| &*event.r#type).eq(["DeleteTopic", "DeleteKafkaGroup"]));
 }
 
 #[test]
@@ -427,6 +436,6 @@ fn an_erased_partition_starts_again_and_an_erased_topic_leaves_no_row() {
     assert_eq!(committed(&h), ["t0"]);
     assert_eq!(produce(&mut h, batch("t", 1, 1)), Ok((0, false)));
     assert_eq!(bounds(&h, "t", 1), (0, 1));
-    let has_name = |bytes: &[u8]| bytes.windows(4).any(|it| it == b"gone");
+    let has_name = |bytes: &[u8]| bytes.windows(4).any(|window| window == b"gone");
     assert!(!h.state().iter().any(|(key, value)| has_name(key) || has_name(value)));
 }

@@ -88,7 +88,7 @@ impl Command for CompactRequest {
 pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     for keyspace in HISTORIES {
         let chosen = buffer.counters.retained.filter(|_| keyspace == Keyspace::User);
-        let retained = chosen.map_or(buffer.config.retained_revisions, |it| it.revisions);
+        let retained = chosen.map_or(buffer.config.retained_revisions, |rule| rule.revisions);
         let newest = buffer.head.revision_of(keyspace).value();
         let kept = newest - buffer.head.compact_revision_of(keyspace).value();
         // A tenth of slack keeps the compact revision from moving with every write.

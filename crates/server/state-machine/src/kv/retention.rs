@@ -79,9 +79,13 @@ impl Command for SetRetentionRequest {
         let (revisions, age_ms) = limits(self).expect(CHECKED);
         let before = buffer.counters.retained;
         // A tool that sets the same age repeatedly must not delay the compactions.
-        if before.is_none_or(|it| (it.revisions, it.age_ms) != (revisions, age_ms)) {
-            if let Some(it) = before.filter(|it| it.due_ms != 0) {
-                buffer.clear_timer(LogTime::from_millis(it.due_ms), TimerKind::KeyRetention, &[]);
+        if before.is_none_or(|rule| (rule.revisions, rule.age_ms) != (revisions, age_ms)) {
+            if let Some(retained) = before.filter(|retained| retained.due_ms != 0) {
+                buffer.clear_timer(
+                    LogTime::from_millis(retained.due_ms),
+                    TimerKind::KeyRetention,
+                    &[],
+                );
             }
             let (set_by, scheduled) =
                 (buffer.entry_number(), buffer.head.kv.compact_revision.value());
@@ -183,7 +187,7 @@ impl View {
             None => Some(Limit::Revisions(MachineConfig::default().retained_revisions)),
             Some(Retained { revisions: 0, age_ms: 0, .. }) => None,
             Some(Retained { revisions, age_ms: 0, .. }) => Some(Limit::Revisions(revisions)),
-            Some(it) => Some(Limit::Age(duration::to_wire(Duration::from_millis(it.age_ms)))),
+            Some(rule) => Some(Limit::Age(duration::to_wire(Duration::from_millis(rule.age_ms)))),
         };
         Ok(GetRetentionResponse {
             retention: Some(Retention { limit }),

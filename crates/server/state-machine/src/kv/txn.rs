@@ -388,10 +388,10 @@ impl Requires for RequestOp {
     fn requires<'a>(&'a self, require: Require<'_, 'a>) {
         let Self { request } = self;
         match request {
-            Some(Request::Range(it)) => it.requires(require),
-            Some(Request::Put(it)) => it.requires(require),
-            Some(Request::DeleteRange(it)) => it.requires(require),
-            Some(Request::Txn(it)) => it.requires(require),
+            Some(Request::Range(range)) => range.requires(require),
+            Some(Request::Put(put)) => put.requires(require),
+            Some(Request::DeleteRange(delete)) => delete.requires(require),
+            Some(Request::Txn(txn)) => txn.requires(require),
             None => {}
         }
     }

@@ -115,7 +115,7 @@ pub(crate) fn put(
     let kept = prev.as_ref().filter(|_| *keep_value);
     plant!(KeptValueLost => let kept = None);
     // A kept value is copied, or the feed would keep the store's block with it.
-    let value = kept.map_or_else(|| request.value.clone(), |it| Bytes::copy_from_slice(&it.value));
+    let value = kept.map_or_else(|| request.value.clone(), |kv| Bytes::copy_from_slice(&kv.value));
     let revision = buffer.write_bound(Keyspace::User, key, value, binding)?.value();
     if let Some(PlantedPanic::Put(fatal)) = &buffer.config.planted_panic {
         assert!(key != fatal.as_bytes(), "{} in the put of {fatal}", PlantedPanic::MESSAGE);

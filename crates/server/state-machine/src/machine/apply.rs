@@ -172,7 +172,7 @@ impl Machine {
         buffer.expect_timers_from(self.next_timer);
         buffer.reserve(entries.len());
         let is_gapless =
-            entries.iter().zip(1..).all(|(it, n)| it.index == self.head.index.forward(n));
+            entries.iter().zip(1..).all(|(entry, n)| entry.index == self.head.index.forward(n));
         assert!(is_gapless, "entries are applied without a gap");
         let mut current = &entries[0];
         let run = failure::catch(|| -> Result<Finished, ApplyError> {

@@ -97,10 +97,12 @@ impl Authorizer<'_> {
                 Some(settings) => self.check_all(&settings),
                 None => Ok(()),
             },
-            Requirement::QueryStreams(name) => match roster::find(reader, |it| it.name == *name)? {
-                Some(query) => self.check_all(&query.streams),
-                None => Ok(()),
-            },
+            Requirement::QueryStreams(name) => {
+                match roster::find(reader, |query| query.name == *name)? {
+                    Some(query) => self.check_all(&query.streams),
+                    None => Ok(()),
+                }
+            }
             Requirement::ShardService(name) => match shard::find_set(reader, name)? {
                 Some(set) => {
                     let service = Names::exact(&set.service);

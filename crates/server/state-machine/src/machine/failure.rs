@@ -93,7 +93,11 @@ pub(super) fn catch<T>(apply: impl FnOnce() -> T) -> Result<T, Panic> {
     Work::Payload.begin();
     let result = panic::catch_unwind(AssertUnwindSafe(apply));
     let work = WORK.take().unwrap_or(Work::Payload);
-    result.map_err(|it| Panic { work, location: LOCATION.take(), message: message_of(it.as_ref()) })
+    result.map_err(|payload| Panic {
+        work,
+        location: LOCATION.take(),
+        message: message_of(payload.as_ref()),
+    })
 }
 
 fn install_hook() {

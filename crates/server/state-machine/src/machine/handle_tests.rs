@@ -43,20 +43,20 @@ struct Object {
 
 /// The end of an object that its successor replaces.
 const REPLACED: End = |_, _| {};
-const CLOSED: End = |h, it| run(h, close(it));
-const EXPIRED: End = |h, it| run(h, expire(it));
+const CLOSED: End = |h, handle| run(h, close(handle));
+const EXPIRED: End = |h, handle| run(h, expire(handle));
 
 const OBJECTS: &[Object] = &[
     Object {
         name: "instance with a TTL",
         create: |h| register(h, discovery::RegisterRequest { ttl: SECOND, ..instance(0) }),
-        ends: &[REPLACED, CLOSED, EXPIRED, |h, it| run(h, deregister(it))],
+        ends: &[REPLACED, CLOSED, EXPIRED, |h, handle| run(h, deregister(handle))],
         calls: INSTANCE_CALLS,
     },
     Object {
         name: "instance without a session",
         create: |h| register(h, instance(0)),
-        ends: &[REPLACED, |h, it| run(h, deregister(it))],
+        ends: &[REPLACED, |h, handle| run(h, deregister(handle))],
         calls: INSTANCE_CALLS,
     },
     Object {
@@ -65,7 +65,7 @@ const OBJECTS: &[Object] = &[
             let session_id = if h.index().value() == 0 { open(h).session } else { 1 };
             register(h, discovery::RegisterRequest { session_id, ..instance(0) })
         },
-        ends: &[REPLACED, |h, it| run(h, deregister(it))],
+        ends: &[REPLACED, |h, handle| run(h, deregister(handle))],
         calls: INSTANCE_CALLS,
     },
     Object {
@@ -75,31 +75,43 @@ const OBJECTS: &[Object] = &[
         calls: &[
             close,
             expire,
-            |it| Op::Put(kv::PutRequest { session_id: it.session, ..put() }),
-            |it| Op::Register(discovery::RegisterRequest { session_id: it.session, ..instance(0) }),
-            |it| Op::Acquire(lock::AcquireRequest { session_id: it.session, ..acquisition() }),
+            |handle| Op::Put(kv::PutRequest { session_id: handle.session, ..put() }),
+            |handle| {
+                Op::Register(discovery::RegisterRequest {
+                    session_id: handle.session,
+                    ..instance(0)
+                })
+            },
+            |handle| {
+                Op::Acquire(lock::AcquireRequest { session_id: handle.session, ..acquisition() })
+            },
         ],
     },
     Object {
         name: "lock or election",
         create: |h| match done(h, Op::Acquire(acquisition())) {
-            Done::Acquire(it) => Handle { id: it.fencing_token, session: it.session_id },
+            Done::Acquire(grant) => Handle { id: grant.fencing_token, session: grant.session_id },
             other => panic!("{other:?}"),
         },
-        ends: &[CLOSED, EXPIRED, |h, it| run(h, release(it)), |h, it| run(h, break_lock(it))],
+        ends: &[
+            CLOSED,
+            EXPIRED,
+            |h, handle| run(h, release(handle)),
+            |h, handle| run(h, break_lock(handle)),
+        ],
         calls: &[
             release,
             break_lock,
             close,
             expire,
-            |it| Op::Put(kv::PutRequest { require_lock: held(it), ..put() }),
-            |it| Op::Append(event::AppendRequest { require_lock: held(it), ..append("s") }),
-            |it| {
+            |handle| Op::Put(kv::PutRequest { require_lock: held(handle), ..put() }),
+            |handle| Op::Append(event::AppendRequest { require_lock: held(handle), ..append("s") }),
+            |handle| {
                 let (name, value) = ("x".into(), "v".into());
                 Op::Proclaim(ProclaimRequest {
                     name,
                     value,
-                    fencing_token: it.id,
+                    fencing_token: handle.id,
                     ..Default::default()
                 })
             },
@@ -109,45 +121,45 @@ const OBJECTS: &[Object] = &[
         name: "key",
         create: |h| Handle { id: h.put("k", "v"), session: 0 },
         ends: &[REPLACED, |h, _| run(h, delete("k", ""))],
-        calls: &[|it| put_if(compare::Target::ModRevision(it.id))],
+        calls: &[|handle| put_if(compare::Target::ModRevision(handle.id))],
     },
     Object {
         name: "key by its creation",
         create: |h| Handle { id: h.put("k", "v"), session: 0 },
         ends: &[|h, _| run(h, delete("k", ""))],
-        calls: &[|it| put_if(compare::Target::CreateRevision(it.id))],
+        calls: &[|handle| put_if(compare::Target::CreateRevision(handle.id))],
     },
     Object {
         name: "document",
         create: publish_twice,
-        ends: &[REPLACED, |h, it| run(h, delete_document(it))],
+        ends: &[REPLACED, |h, handle| run(h, delete_document(handle))],
         calls: &[
             delete_document,
-            |it| publish("new", Some(it.id)),
-            |it| roll_back(it.id - 1, Some(it.id)),
+            |handle| publish("new", Some(handle.id)),
+            |handle| roll_back(handle.id - 1, Some(handle.id)),
         ],
     },
     Object {
         name: "version of a document",
         create: publish_twice,
-        ends: &[|h, it| run(h, delete_document(it))],
-        calls: &[|it| roll_back(it.id - 1, None)],
+        ends: &[|h, handle| run(h, delete_document(handle))],
+        calls: &[|handle| roll_back(handle.id - 1, None)],
     },
     Object {
         name: "stream",
         create: |h| match done(h, Op::Append(append("s"))) {
-            Done::Append(it) => Handle { id: it.last_version, session: 0 },
+            Done::Append(append) => Handle { id: append.last_version, session: 0 },
             other => panic!("{other:?}"),
         },
-        ends: &[REPLACED, |h, it| run(h, delete_stream(it))],
+        ends: &[REPLACED, |h, handle| run(h, delete_stream(handle))],
         calls: &[
             delete_stream,
-            |it| {
-                let expected = Some(append_request::Expected::ExpectedVersion(it.id));
+            |handle| {
+                let expected = Some(append_request::Expected::ExpectedVersion(handle.id));
                 Op::Append(event::AppendRequest { expected, ..append("s") })
             },
-            |it| {
-                let expected = Some(stream_check::Expected::ExpectedVersion(it.id));
+            |handle| {
+                let expected = Some(stream_check::Expected::ExpectedVersion(handle.id));
                 let checks = vec![event::StreamCheck { stream: "s".into(), expected }];
                 Op::Append(event::AppendRequest { checks, ..append("other") })
             },
@@ -158,7 +170,7 @@ const OBJECTS: &[Object] = &[
         create: deliver,
         ends: &[
             |h, _| h.now_ms += 30_000,
-            |h, it| run(h, settle(it, Action::Retry)),
+            |h, handle| run(h, settle(handle, Action::Retry)),
             |h, _| {
                 run(
                     h,
@@ -168,8 +180,8 @@ const OBJECTS: &[Object] = &[
                     }),
                 )
             },
-            |h, it| {
-                run(h, settle(it, Action::Park));
+            |h, handle| {
+                run(h, settle(handle, Action::Park));
                 let (group, action) = ("g".into(), group::ParkedAction::Replay.into());
                 run(
                     h,
@@ -182,12 +194,12 @@ const OBJECTS: &[Object] = &[
             },
         ],
         calls: &[
-            |it| settle(it, Action::Acknowledge),
-            |it| settle(it, Action::Skip),
-            |it| settle(it, Action::Retry),
-            |it| settle(it, Action::Park),
-            |it| {
-                let extensions = vec![group::Extension { position: 1, delivery_id: it.id }];
+            |handle| settle(handle, Action::Acknowledge),
+            |handle| settle(handle, Action::Skip),
+            |handle| settle(handle, Action::Retry),
+            |handle| settle(handle, Action::Park),
+            |handle| {
+                let extensions = vec![group::Extension { position: 1, delivery_id: handle.id }];
                 Op::Extend(group::ExtendRequest { group: "g".into(), extensions })
             },
         ],
@@ -196,10 +208,10 @@ const OBJECTS: &[Object] = &[
         name: "source",
         create: |h| define(h, definition(ObjectKind::Source, "x")),
         ends: &[|h, _| run(h, drop_definition(ObjectKind::Source))],
-        calls: &[|it| {
+        calls: &[|handle| {
             let mut view = definition(ObjectKind::View, "v");
             view.definition.get_or_insert_default().uses = vec!["x".into()];
-            Op::CreateDefinition(command::CreateDefinition { used_ids: vec![it.id], ..view })
+            Op::CreateDefinition(command::CreateDefinition { used_ids: vec![handle.id], ..view })
         }],
     },
     Object {
@@ -211,15 +223,15 @@ const OBJECTS: &[Object] = &[
         },
         ends: &[|h, _| run(h, drop_definition(ObjectKind::Query))],
         calls: &[
-            |it| {
+            |handle| {
                 Op::PauseQuery(command::PauseQuery {
                     name: "x".into(),
-                    epoch: it.id,
+                    epoch: handle.id,
                     ..Default::default()
                 })
             },
-            |it| {
-                let (query_id, epoch, state) = (it.id, it.id, "s".into());
+            |handle| {
+                let (query_id, epoch, state) = (handle.id, handle.id, "s".into());
                 Op::CommitQuery(command::CommitQuery {
                     query_id,
                     epoch,
@@ -233,29 +245,29 @@ const OBJECTS: &[Object] = &[
         name: "member",
         create: add_member,
         ends: &[
-            |h, it| run(h, remove_member(it)),
-            |h, it| {
-                run(h, remove_member(it));
-                run(h, Op::RetireMembers(command::RetireMembers { node_ids: vec![it.id] }));
+            |h, handle| run(h, remove_member(handle)),
+            |h, handle| {
+                run(h, remove_member(handle));
+                run(h, Op::RetireMembers(command::RetireMembers { node_ids: vec![handle.id] }));
             },
         ],
         calls: &[
             remove_member,
-            |it| {
+            |handle| {
                 Op::PromoteMember(cluster::PromoteMemberRequest {
-                    node_id: it.id,
+                    node_id: handle.id,
                     ..Default::default()
                 })
             },
-            |it| {
+            |handle| {
                 Op::ReplaceMember(cluster::ReplaceMemberRequest {
-                    node_id: it.id,
+                    node_id: handle.id,
                     ..Default::default()
                 })
             },
-            |it| {
+            |handle| {
                 Op::SetPriority(cluster::SetPriorityRequest {
-                    node_id: it.id,
+                    node_id: handle.id,
                     priority: 7,
                     ..Default::default()
                 })
@@ -266,10 +278,10 @@ const OBJECTS: &[Object] = &[
 
 const INSTANCE_CALLS: &[Call] = &[
     deregister,
-    |it| Op::Register(instance(it.id)),
-    |it| {
+    |handle| Op::Register(instance(handle.id)),
+    |handle| {
         let discovery::RegisterRequest { service, instance_id, registration_id, .. } =
-            instance(it.id);
+            instance(handle.id);
         let (state, request_id) = (discovery::InstanceState::Draining.into(), String::new());
         Op::SetInstanceState(discovery::SetInstanceStateRequest {
             service,
@@ -280,9 +292,9 @@ const INSTANCE_CALLS: &[Call] = &[
             operator: true,
         })
     },
-    |it| {
+    |handle| {
         let discovery::RegisterRequest { service, instance_id, registration_id, .. } =
-            instance(it.id);
+            instance(handle.id);
         let health = discovery::Health::Critical.into();
         Op::SetInstanceHealth(discovery::SetInstanceHealthRequest {
             service,
@@ -292,13 +304,13 @@ const INSTANCE_CALLS: &[Call] = &[
             ..Default::default()
         })
     },
-    |it| {
+    |handle| {
         let discovery::RegisterRequest { service, instance_id, .. } = instance(0);
         let (health, detail) = (discovery::Health::Critical.into(), String::new());
         Op::ReportProbe(command::ReportProbe {
             service,
             instance_id,
-            revision: it.id,
+            revision: handle.id,
             health,
             detail,
             remove: false,
@@ -364,10 +376,10 @@ fn is_success(response: &Done) -> Option<bool> {
         // Nodes propose the first kind. The second describes the member that was named.
         Done::Done(_) | Done::RemoveMember(_) => None,
         Done::Refusal(_) => Some(false),
-        Done::Txn(it) => Some(it.succeeded),
-        Done::Settle(it) => Some(it.expired.is_empty()),
-        Done::Extend(it) => Some(it.expired.is_empty()),
-        Done::CatalogChanged(it) => Some(it.changed),
+        Done::Txn(txn) => Some(txn.succeeded),
+        Done::Settle(settled) => Some(settled.expired.is_empty()),
+        Done::Extend(extended) => Some(extended.expired.is_empty()),
+        Done::CatalogChanged(catalog) => Some(catalog.changed),
         _ => Some(true),
     }
 }
@@ -388,12 +400,15 @@ fn open(h: &mut Harness) -> Handle {
     Handle { id: 0, session: h.index().value() }
 }
 
-fn close(it: Handle) -> Op {
-    Op::CloseSession(session::CloseSessionRequest { session_id: it.session, ..Default::default() })
+fn close(handle: Handle) -> Op {
+    Op::CloseSession(session::CloseSessionRequest {
+        session_id: handle.session,
+        ..Default::default()
+    })
 }
 
-fn expire(it: Handle) -> Op {
-    let sessions = vec![command::ExpiredSession { session_id: it.session, epoch: 1 }];
+fn expire(handle: Handle) -> Op {
+    let sessions = vec![command::ExpiredSession { session_id: handle.session, epoch: 1 }];
     Op::ExpireSessions(command::ExpireSessions { term: 1, sessions })
 }
 
@@ -410,14 +425,14 @@ fn instance(registration_id: u64) -> discovery::RegisterRequest {
 
 fn register(h: &mut Harness, request: discovery::RegisterRequest) -> Handle {
     match done(h, Op::Register(request)) {
-        Done::Register(it) => Handle { id: it.registration_id, session: it.session_id },
+        Done::Register(done) => Handle { id: done.registration_id, session: done.session_id },
         other => panic!("{other:?}"),
     }
 }
 
-fn deregister(it: Handle) -> Op {
+fn deregister(handle: Handle) -> Op {
     let discovery::RegisterRequest { service, instance_id, registration_id, request_id, .. } =
-        instance(it.id);
+        instance(handle.id);
     Op::Deregister(discovery::DeregisterRequest {
         service,
         instance_id,
@@ -430,18 +445,23 @@ fn acquisition() -> lock::AcquireRequest {
     lock::AcquireRequest { name: election_lock("x"), ..Default::default() }
 }
 
-fn held(it: Handle) -> Option<kv::HeldLock> {
-    Some(kv::HeldLock { name: election_lock("x"), fencing_token: it.id })
+fn held(handle: Handle) -> Option<kv::HeldLock> {
+    Some(kv::HeldLock { name: election_lock("x"), fencing_token: handle.id })
 }
 
-fn release(it: Handle) -> Op {
+fn release(handle: Handle) -> Op {
     let (name, request_id) = (election_lock("x"), String::new());
-    Op::Release(lock::ReleaseRequest { name, fencing_token: it.id, request_id })
+    Op::Release(lock::ReleaseRequest { name, fencing_token: handle.id, request_id })
 }
 
-fn break_lock(it: Handle) -> Op {
+fn break_lock(handle: Handle) -> Op {
     let (name, reason) = (election_lock("x"), "test".into());
-    Op::BreakLock(lock::BreakRequest { name, reason, fencing_token: it.id, ..Default::default() })
+    Op::BreakLock(lock::BreakRequest {
+        name,
+        reason,
+        fencing_token: handle.id,
+        ..Default::default()
+    })
 }
 
 fn put() -> kv::PutRequest {
@@ -473,8 +493,8 @@ fn roll_back(version: u64, expected_version: Option<u64>) -> Op {
     Op::RollbackConfig(command::RollbackConfig { request: Some(request), check: None })
 }
 
-fn delete_document(it: Handle) -> Op {
-    let (name, expected_version) = ("d".into(), Some(it.id));
+fn delete_document(handle: Handle) -> Op {
+    let (name, expected_version) = ("d".into(), Some(handle.id));
     Op::DeleteConfig(config::DeleteRequest { name, expected_version, ..Default::default() })
 }
 
@@ -483,8 +503,8 @@ fn append(stream: &str) -> event::AppendRequest {
     event::AppendRequest { stream: stream.into(), events, ..Default::default() }
 }
 
-fn delete_stream(it: Handle) -> Op {
-    let expected = Some(delete_stream_request::Expected::ExpectedVersion(it.id));
+fn delete_stream(handle: Handle) -> Op {
+    let expected = Some(delete_stream_request::Expected::ExpectedVersion(handle.id));
     Op::DeleteStream(event::DeleteStreamRequest {
         stream: "s".into(),
         expected,
@@ -501,8 +521,8 @@ fn deliver(h: &mut Harness) -> Handle {
     Handle { id: h.index().value(), session: 0 }
 }
 
-fn settle(it: Handle, action: Action) -> Op {
-    let (action, delivery_id) = (action.into(), it.id);
+fn settle(handle: Handle, action: Action) -> Op {
+    let (action, delivery_id) = (action.into(), handle.id);
     let settlements =
         vec![group::Settlement { position: 1, delivery_id, action, ..Default::default() }];
     Op::Settle(group::SettleRequest { group: "g".into(), settlements, ..Default::default() })
@@ -528,11 +548,11 @@ fn add_member(h: &mut Harness) -> Handle {
     let peer_address = "host:2".into();
     let request = cluster::AddMemberRequest { peer_address, learner: true, ..Default::default() };
     match done(h, Op::AddMember(request)) {
-        Done::AddMember(it) => Handle { id: it.member.unwrap().node_id, session: 0 },
+        Done::AddMember(added) => Handle { id: added.member.unwrap().node_id, session: 0 },
         other => panic!("{other:?}"),
     }
 }
 
-fn remove_member(it: Handle) -> Op {
-    Op::RemoveMember(cluster::RemoveMemberRequest { node_id: it.id, ..Default::default() })
+fn remove_member(handle: Handle) -> Op {
+    Op::RemoveMember(cluster::RemoveMemberRequest { node_id: handle.id, ..Default::default() })
 }

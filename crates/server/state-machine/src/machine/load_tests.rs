@@ -46,7 +46,7 @@ fn reading<T>(h: &mut Harness, work: impl FnOnce(&mut Harness, &View) -> T) -> (
 }
 
 fn txn(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
-    let success = requests.into_iter().map(|it| RequestOp { request: Some(it) }).collect();
+    let success = requests.into_iter().map(|op| RequestOp { request: Some(op) }).collect();
     TxnRequest { success, ..Default::default() }
 }
 
@@ -195,7 +195,8 @@ fn the_list_of_services_reads_no_instance() {
         }));
     }
     let (list, bytes) = reading(&mut h, |_, view| view.services().unwrap().services);
-    let counts: Vec<_> = list.iter().map(|it| (&*it.name, it.instance_count)).collect();
+    let counts: Vec<_> =
+        list.iter().map(|service| (&*service.name, service.instance_count)).collect();
     assert_eq!(counts, [("a", 2), ("ab", 1)]);
     assert!(bytes < 1_000, "{bytes} bytes");
 }

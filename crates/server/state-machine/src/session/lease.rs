@@ -43,7 +43,7 @@ pub(crate) fn find(
     caller: Option<&Rights>,
     lease_id: i64,
 ) -> Result<Option<SessionId>, StoreError> {
-    let mut row = reader.get(&key(lease_id, caller.map_or(0, |it| it.actor().user_id)))?;
+    let mut row = reader.get(&key(lease_id, caller.map_or(0, |rights| rights.actor().user_id)))?;
     if row.is_none() && !caller.is_some_and(Rights::is_restricted) {
         let range = rows(lease_id).prefix();
         let first = reader.scan(&range.start, range.end.as_deref()).next();

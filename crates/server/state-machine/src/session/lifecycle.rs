@@ -417,7 +417,10 @@ impl View {
     /// # Errors
     /// If the store cannot be read, or the refusal of a malformed page token.
     pub fn session_list(&self, request: &ListRequest) -> Result<ListResponse, Error> {
-        let user = self.viewer().filter(|it| it.is_restricted()).map(|it| it.actor().user_id);
+        let user = self
+            .viewer()
+            .filter(|rights| rights.is_restricted())
+            .map(|rights| rights.actor().user_id);
         let table = user.map_or_else(|| Key::of(Table::Session), user_sessions);
         let mut range = table.clone().prefix();
         if !request.page_token.is_empty() {

@@ -39,7 +39,10 @@ impl View {
     /// # Errors
     /// If the store cannot be read, or the refusal for more than 400,000.
     pub fn lease_ids(&self) -> Result<Vec<i64>, Error> {
-        let user = self.viewer().filter(|it| it.is_restricted()).map(|it| it.actor().user_id);
+        let user = self
+            .viewer()
+            .filter(|rights| rights.is_restricted())
+            .map(|rights| rights.actor().user_id);
         let (range, mut ids) = (Key::of(Table::Lease).prefix(), Vec::new());
         for row in self.reader().scan(&range.start, range.end.as_deref()) {
             let (key, session) = row?;

@@ -381,7 +381,7 @@ fn released(
     let next = MemberRow::load(buffer, &set.name, &row.shard.next)?;
     if let Some(next) = next.filter(|next| next.accepts(next_session_id))
         // If the next owner's instance has changed since the last pass, the next pass decides.
-        && presence(buffer, set, &next.member)?.is_some_and(|it| it.id.revision.value() == next.revision)
+        && presence(buffer, set, &next.member)?.is_some_and(|presence| presence.id.revision.value() == next.revision)
     {
         row.grant(buffer, set, next.member.instance_id, next_session_id)?;
         request_pass(buffer, &set.name)?;

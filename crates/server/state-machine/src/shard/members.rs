@@ -31,7 +31,7 @@ pub(super) fn presence(
 ) -> Result<Option<Current>, StoreError> {
     let key = instance_key(&set.service, &member.instance_id);
     let current = keyspace::current(buffer, Keyspace::Instances, &key)?;
-    let Some(current) = current.filter(|it| it.session.value() == member.session_id) else {
+    let Some(current) = current.filter(|found| found.session.value() == member.session_id) else {
         return Ok(None);
     };
     Ok(session::exists(buffer, current.session)?.then_some(current))

@@ -55,7 +55,7 @@ impl View {
         let set = self.shard_set(&request.name)?;
         let shards = rows::shards(reader, &set)?.into_iter().skip(request.first_shard as usize);
         let mut response = DescribeResponse {
-            members: rows::members(reader, &set.name)?.into_iter().map(|it| it.member).collect(),
+            members: rows::members(reader, &set.name)?.into_iter().map(|row| row.member).collect(),
             set: Some(set),
             shards: Vec::new(),
             revision: self.head()?.revision.value(),

@@ -36,7 +36,8 @@ impl Part {
     /// The kind of a row, and the rest of its key.
     pub(super) fn of(key: &[u8]) -> Option<(Self, &[u8])> {
         let (byte, rest) = key.splitn(2, |byte| *byte == 0).nth(1)?.split_first()?;
-        let part = [Self::Set, Self::Member, Self::Shard].into_iter().find(|it| *it as u8 == *byte);
+        let part =
+            [Self::Set, Self::Member, Self::Shard].into_iter().find(|part| *part as u8 == *byte);
         Some((part?, rest))
     }
 

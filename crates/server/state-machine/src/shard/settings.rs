@@ -57,7 +57,8 @@ fn bounded(
     given: Option<prost_types::Duration>,
     (min, default, max): (u64, u64, u64),
 ) -> Result<Option<prost_types::Duration>, Refusal> {
-    let value = given.map_or(Ok(Duration::from_secs(default)), |it| duration::read(&it, field))?;
+    let value =
+        given.map_or(Ok(Duration::from_secs(default)), |span| duration::read(&span, field))?;
     if !(Duration::from_secs(min)..=Duration::from_secs(max)).contains(&value) {
         return Err(invalid(format!("`{field}` is {value:?}; it must be from {min} s to {max} s")));
     }
@@ -66,5 +67,5 @@ fn bounded(
 
 /// A duration of a stored set, in milliseconds.
 pub(super) fn millis(stored: Option<prost_types::Duration>) -> u64 {
-    stored.and_then(|it| Duration::try_from(it).ok()).map_or(0, duration::millis)
+    stored.and_then(|span| Duration::try_from(span).ok()).map_or(0, duration::millis)
 }

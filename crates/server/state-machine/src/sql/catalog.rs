@@ -193,7 +193,7 @@ impl Command for CreateDefinitions {
         if !(1..=MEMBERS_MAX).contains(&self.members.len()) {
             return Err(invalid(format!("`members` must have 1 to {MEMBERS_MAX} definitions")));
         }
-        if self.members.iter().any(|it| it.streams.is_some() == self.or_replace) {
+        if self.members.iter().any(|member| member.streams.is_some() == self.or_replace) {
             return Err(invalid("`members` must be queries, or with `or_replace` no queries"));
         }
         self.members.iter().try_for_each(Command::check)
@@ -234,9 +234,10 @@ fn create(
     let exists = |all: &[Definition], new: &Definition| {
         find(all, &new.name).is_some_and(|old| old.kind == new.kind)
     };
-    let mut needed =
-        members.iter().filter(|it| !(it.if_not_exists && exists(&all, definition_of(it))));
-    let mut checked = needed.try_for_each(|it| check_uses(&all, it));
+    let mut needed = members
+        .iter()
+        .filter(|member| !(member.if_not_exists && exists(&all, definition_of(member))));
+    let mut checked = needed.try_for_each(|member| check_uses(&all, member));
     if or_replace {
         checked = checked.and_then(|()| check_readers(buffer, &all, members, replaced));
     }
@@ -322,13 +323,13 @@ fn check_readers(
 ) -> Result<(), Refusal> {
     let name = &definition_of(&members[0]).name;
     let checked = || members[1..].iter().map(definition_of);
-    let is_current = |it: &Definition| find(all, &it.name).is_some_and(|now| now.id == it.id);
-    if let Some(view) = checked().find(|it| !is_current(it)) {
+    let is_current = |used: &Definition| find(all, &used.name).is_some_and(|now| now.id == used.id);
+    if let Some(view) = checked().find(|view| !is_current(view)) {
         return Err(outdated(&view.name));
     }
     plant!(UsedDefinitionReplaced => return Ok(()));
-    let mut readers = all.iter().filter(|it| replaces && it.uses.contains(name));
-    match readers.find(|reader| checked().all(|it| it.name != reader.name)) {
+    let mut readers = all.iter().filter(|other| replaces && other.uses.contains(name));
+    match readers.find(|reader| checked().all(|view| view.name != reader.name)) {
         None => Ok(()),
         Some(view) if view.kind() == ObjectKind::View && may_read(buffer, &view.name) => {
             Err(outdated(&view.name))
@@ -354,10 +355,15 @@ fn check_limits(
     all: &[Definition],
     new: &[&Definition],
 ) -> Result<(), Error> {
-    let sizes =
-        |size: fn(&Definition) -> usize| Vec::from_iter(all.iter().map(|it| (&*it.name, size(it))));
+    let sizes = |size: fn(&Definition) -> usize| {
+        Vec::from_iter(all.iter().map(|definition| (&*definition.name, size(definition))))
+    };
     let limits = [
-        ("persistent queries", QUERIES_MAX, sizes(|it| (it.kind() == ObjectKind::Query).into())),
+        (
+            "persistent queries",
+            QUERIES_MAX,
+            sizes(|definition| (definition.kind() == ObjectKind::Query).into()),
+        ),
         ("sources, views and queries", DEFINITIONS_MAX, sizes(|_| 1)),
         ("bytes of definitions", CATALOG_BYTES_MAX, sizes(Definition::encoded_len)),
     ];
@@ -368,8 +374,8 @@ fn check_limits(
         }
     }
     for (what, limit, sizes) in limits {
-        for it in new {
-            check_share(buffer, &it.name, (what, *limit), sizes.iter().copied())?;
+        for definition in new {
+            check_share(buffer, &definition.name, (what, *limit), sizes.iter().copied())?;
         }
     }
     Ok(())

@@ -96,7 +96,9 @@ pub(crate) fn pause_if_refused(
     commit: &CommitQuery,
     decision: Result<Option<Outcome>, Refusal>,
 ) -> Result<Option<Outcome>, Error> {
-    let pauses = |it: &&Refusal| !matches!(it.reason(), Reason::InvalidArgument | Reason::TooLarge);
+    let pauses = |refusal: &&Refusal| {
+        !matches!(refusal.reason(), Reason::InvalidArgument | Reason::TooLarge)
+    };
     let Some(refusal) = decision.as_ref().err().filter(pauses).filter(|_| buffer.rights.is_none())
     else {
         return Ok(decision?);
@@ -194,7 +196,7 @@ impl View {
         let viewer = self.viewer().filter(|rights| rights.is_restricted());
         roster
             .queries
-            .retain(|it| viewer.is_none_or(|rights| rights.may_read(Kind::Sql, &it.name)));
+            .retain(|query| viewer.is_none_or(|rights| rights.may_read(Kind::Sql, &query.name)));
         for query in roster.queries.into_iter().filter(|query| query.name > request.page_token) {
             if page.queries.len() == page_size(request.page_size) {
                 let last = page.queries.last().map(|last| last.name.clone());

@@ -242,7 +242,11 @@ fn may_use(
         return Ok(false);
     }
     if let IdState::Decided(row) = id_state
-        && row.branches.iter().flat_map(|branch| &branch.resource).any(|it| it.name == resource)
+        && row
+            .branches
+            .iter()
+            .flat_map(|branch| &branch.resource)
+            .any(|named| named.name == resource)
     {
         return Ok(true);
     }

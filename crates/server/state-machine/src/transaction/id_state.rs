@@ -50,7 +50,7 @@ impl IdState {
             return Ok(Self::OtherCluster);
         }
         let history: HistoryRow = load(reader, &history_key(id))?.unwrap_or_default();
-        if history.committed.iter().any(|it| (it.first..=it.last).contains(&id.number)) {
+        if history.committed.iter().any(|range| (range.first..=range.last).contains(&id.number)) {
             return Ok(Self::Dropped { user: history.user });
         }
         let session: Option<SessionRow> = load(reader, &session::key(id.session))?;
@@ -98,7 +98,9 @@ impl IdState {
 
     /// Whether the transaction belongs to another user, and that matters for this caller.
     pub(super) fn is_foreign(&self, caller: Option<&Rights>) -> bool {
-        caller.zip(self.user()).is_some_and(|(it, user)| it.is_restricted() && !it.owns(user))
+        caller
+            .zip(self.user())
+            .is_some_and(|(rights, user)| rights.is_restricted() && !rights.owns(user))
     }
 
     /// The transaction as a caller may see it. Its reason can quote keys and streams, so other users
@@ -110,7 +112,7 @@ impl IdState {
         caller: Option<&Rights>,
     ) -> Transaction {
         let is_other_user = caller.filter(|_| self.is_foreign(caller));
-        let mut it = Transaction {
+        let mut transaction = Transaction {
             transaction_id: id.to_string(),
             state: self.state().into(),
             ..Transaction::default()
@@ -125,12 +127,13 @@ impl IdState {
                             .any(|of| is_other_user.may_read(Kind::Resource, &of.name))
                     });
                 } else {
-                    (it.reason, it.revision) = (row.reason, row.revision);
-                    (it.first_position, it.last_position) = (row.first_position, row.last_position);
+                    (transaction.reason, transaction.revision) = (row.reason, row.revision);
+                    (transaction.first_position, transaction.last_position) =
+                        (row.first_position, row.last_position);
                 }
-                (it.cause, it.branches) = (row.cause, row.branches);
-                it.decide_time = Some(to_time_of_day(head, row.time_ms).to_timestamp());
-                return it;
+                (transaction.cause, transaction.branches) = (row.cause, row.branches);
+                transaction.decide_time = Some(to_time_of_day(head, row.time_ms).to_timestamp());
+                return transaction;
             }
             Self::OtherCluster => ("", "its id is of another cluster, as after a restore"),
             Self::Dropped { .. } => {
@@ -142,7 +145,7 @@ impl IdState {
             }
             Self::Undecided(_) => ("", ""),
         };
-        Transaction { cause: cause.to_owned(), reason: reason.to_owned(), ..it }
+        Transaction { cause: cause.to_owned(), reason: reason.to_owned(), ..transaction }
     }
 }
 

@@ -82,7 +82,7 @@ impl View {
             // The id identifies the database, even if it has been registered under another name since.
             let is_same_database = |branch: &Branch| {
                 branch.number == number
-                    && branch.resource.iter().any(|it| it.resource_id == resource.id)
+                    && branch.resource.iter().any(|named| named.resource_id == resource.id)
             };
             let id_state = IdState::of(reader, id)?;
             let is_listed = matches!(&id_state, IdState::Decided(row) if row.branches.iter().any(is_same_database));
@@ -119,7 +119,7 @@ impl View {
         if is_foreign && transaction.branches.is_empty() {
             return Err(not_found(id).into());
         }
-        let owner = owner.filter(|it| !it.is_of_node()).map(|it| it.owner).unwrap_or_default();
+        let owner = owner.filter(|row| !row.is_of_node()).map(|row| row.owner).unwrap_or_default();
         Ok(DescribeResponse { transaction: Some(transaction), owner })
     }
 
@@ -204,10 +204,11 @@ impl View {
             response.resources.push(ResourceStatus {
                 resource: Some(Resource { name, resource_id: row.id }),
                 unfinished_count: row.unfinished,
-                reported_count: report
-                    .map_or(0, |it| it.omitted.saturating_add(it.branches.len() as u32)),
+                reported_count: report.map_or(0, |report| {
+                    report.omitted.saturating_add(report.branches.len() as u32)
+                }),
                 oldest_time: doubt.oldest_ms().map(time),
-                scan_time: report.map(|it| time(it.time_ms)),
+                scan_time: report.map(|report| time(report.time_ms)),
                 create_time: Some(time(row.create_ms)),
             });
         }
@@ -228,8 +229,10 @@ impl View {
         for resource in self.resources(resource_key("").prefix()) {
             let (name, row) = resource?;
             let doubt = self.in_doubt((&name, &row), None, usize::MAX)?;
-            let (scan_ms, omitted) =
-                doubt.report.as_ref().map_or((row.create_ms, 0), |it| (it.time_ms, it.omitted));
+            let (scan_ms, omitted) = doubt
+                .report
+                .as_ref()
+                .map_or((row.create_ms, 0), |report| (report.time_ms, report.omitted));
             counts.in_doubt += doubt.branches.len() as u64 + u64::from(omitted);
             counts.oldest_in_doubt = earlier(counts.oldest_in_doubt, doubt.oldest_ms());
             counts.oldest_scan = earlier(counts.oldest_scan, Some(scan_ms));

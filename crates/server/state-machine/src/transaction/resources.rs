@@ -175,28 +175,30 @@ impl Command for FinishRequest {
         if self.resources.len() > BRANCHES_MAX {
             return Err(too_many("`resources`", self.resources.len(), BRANCHES_MAX));
         }
-        let count: usize = self.resources.iter().map(|it| it.branches.len()).sum();
+        let count: usize = self.resources.iter().map(|finished| finished.branches.len()).sum();
         if count > BATCH_MAX {
             return Err(too_many("`resources`: the branches", count, BATCH_MAX));
         }
-        for it in &self.resources {
-            check_resource(it.resource.as_ref())?;
-            parse_branches(&it.branches, BATCH_MAX)?;
+        for finished in &self.resources {
+            check_resource(finished.resource.as_ref())?;
+            parse_branches(&finished.branches, BATCH_MAX)?;
         }
         Ok(())
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let mut finished_count = 0;
-        for it in &self.resources {
-            let resource = it.resource.as_ref().expect(CHECKED);
+        for finished in &self.resources {
+            let resource = finished.resource.as_ref().expect(CHECKED);
             let mut row = registered(buffer, resource)?;
             let all =
                 RequiredAccess::new(Access::Admin, Kind::Resource, Names::exact(&resource.name));
-            let caller =
-                buffer.rights.as_deref().filter(|it| it.is_restricted() && !it.allows(&all));
-            let user = caller.map(|it| it.actor().user_id);
-            let branches = parse_branches(&it.branches, BATCH_MAX).expect(CHECKED);
+            let caller = buffer
+                .rights
+                .as_deref()
+                .filter(|rights| rights.is_restricted() && !rights.allows(&all));
+            let user = caller.map(|rights| rights.actor().user_id);
+            let branches = parse_branches(&finished.branches, BATCH_MAX).expect(CHECKED);
             finished_count += finish(buffer, (&resource.name, &mut row), branches, user)?;
         }
         done(FinishResponse { finished_count })
@@ -218,8 +220,10 @@ fn finish(
         let Some(mut row) = row.filter(|row| user.is_none_or(|user| user == row.user)) else {
             continue;
         };
-        let branch = row.branches.iter_mut().find(|it| it.number == number && !it.finished);
-        let Some(branch) = branch.filter(|it| it.resource.iter().any(|of| of.name == name)) else {
+        let branch =
+            row.branches.iter_mut().find(|branch| branch.number == number && !branch.finished);
+        let Some(branch) = branch.filter(|branch| branch.resource.iter().any(|of| of.name == name))
+        else {
             continue;
         };
         branch.finished = true;
@@ -275,8 +279,10 @@ impl Command for ReportRequest {
             BTreeSet::from_iter(parse_branches(&self.branches, REPORTED_MAX).expect(CHECKED))
         {
             let branch = Bytes::from(encode_branch(branch));
-            let known = before.branches.iter().find(|it| it.branch == branch);
-            report.branches.push(Reported { branch, time_ms: known.map_or(now, |it| it.time_ms) });
+            let known = before.branches.iter().find(|reported| reported.branch == branch);
+            report
+                .branches
+                .push(Reported { branch, time_ms: known.map_or(now, |reported| reported.time_ms) });
         }
         buffer.save(key, &report);
         done(ReportResponse {})

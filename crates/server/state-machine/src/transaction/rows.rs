@@ -219,7 +219,7 @@ pub(super) fn parse_branches(
     if branches.len() > count_max {
         return Err(too_many("`branches`", branches.len(), count_max));
     }
-    branches.iter().map(|it| Ok((parse_id(&it.transaction_id)?, it.number))).collect()
+    branches.iter().map(|branch| Ok((parse_id(&branch.transaction_id)?, branch.number))).collect()
 }
 
 pub(super) fn check_name(name: &str) -> Result<(), Refusal> {

@@ -105,8 +105,8 @@ impl World {
 
     fn decide(&mut self, op: Op) -> Transaction {
         match self.h.outcome(op).result {
-            Some(Answer::CommitTransaction(it)) => it.transaction.unwrap(),
-            Some(Answer::AbortTransaction(it)) => it.transaction.unwrap(),
+            Some(Answer::CommitTransaction(commit)) => commit.transaction.unwrap(),
+            Some(Answer::AbortTransaction(abort)) => abort.transaction.unwrap(),
             other => panic!("not decided: {other:?}"),
         }
     }
@@ -193,8 +193,8 @@ impl World {
     /// The types of the audit events of a command.
     fn audited(&mut self, op: Op) -> Vec<String> {
         let blocks = self.h.apply(op).events;
-        let audit = blocks.iter().filter(|it| it.stream() == AUDIT_STREAM);
-        audit.flat_map(|it| it.events()).map(|it| it.kind().to_owned()).collect()
+        let audit = blocks.iter().filter(|block| block.stream() == AUDIT_STREAM);
+        audit.flat_map(|block| block.events()).map(|event| event.kind().to_owned()).collect()
     }
 }
 
@@ -313,7 +313,7 @@ fn a_dropped_commit_is_never_rolled_back_or_repeated_and_all_rows_go_in_the_end(
 #[test]
 fn too_many_decisions_are_dropped_and_their_ranges_lose_the_lowest_gaps() {
     let mut w = World::new(MachineConfig { kept_decisions: 1, ..MachineConfig::default() });
-    for number in (1..=67).map(|it| 2 * it) {
+    for number in (1..=67).map(|half| 2 * half) {
         w.commit(number, &[]);
     }
     // 66 were dropped, which is two ranges too many.
@@ -361,12 +361,12 @@ fn pages_list_each_branch_in_doubt_once_with_its_first_time() {
         loop {
             let page = w.h.view().transaction_list(&request).unwrap();
             assert!((1..=page_size as usize).contains(&page.branches.len()));
-            all.extend(page.branches.into_iter().map(|it| {
+            all.extend(page.branches.into_iter().map(|doubt| {
                 (
-                    it.resource,
-                    it.branch.unwrap().transaction_id,
-                    it.since_time.unwrap().seconds,
-                    it.unfinished,
+                    doubt.resource,
+                    doubt.branch.unwrap().transaction_id,
+                    doubt.since_time.unwrap().seconds,
+                    doubt.unfinished,
                 )
             }));
             request.page_token = page.next_page_token;

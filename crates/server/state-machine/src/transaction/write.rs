@@ -78,8 +78,8 @@ pub(super) fn check(
     if keys.is_some_and(|keys| !keys.failure.is_empty()) {
         return Err(invalid("`keys.failure` must be empty: a failed comparison writes nothing"));
     }
-    if keys.is_some_and(|it| !it.request_id.is_empty())
-        || events.is_some_and(|it| !it.request_id.is_empty())
+    if keys.is_some_and(|txn| !txn.request_id.is_empty())
+        || events.is_some_and(|append| !append.request_id.is_empty())
     {
         return Err(invalid("`request_id` must be empty in `keys` and in `events`"));
     }

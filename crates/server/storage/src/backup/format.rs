@@ -70,11 +70,11 @@ pub(super) struct BackupWriter<W> {
 
 impl<W: Write> BackupWriter<W> {
     pub(super) fn begin(out: W, header: &SnapshotHeader) -> io::Result<Self> {
-        let mut this = Self { out, hash: Xxh3::new(), chunks: 0, bytes: 0 };
-        this.write(MAGIC)?;
-        this.write(&VERSION.to_be_bytes())?;
-        this.element(HEADER, &header.encode_to_vec())?;
-        Ok(this)
+        let mut writer = Self { out, hash: Xxh3::new(), chunks: 0, bytes: 0 };
+        writer.write(MAGIC)?;
+        writer.write(&VERSION.to_be_bytes())?;
+        writer.element(HEADER, &header.encode_to_vec())?;
+        Ok(writer)
     }
 
     pub(super) fn chunk(&mut self, data: &[u8]) -> io::Result<()> {
@@ -123,30 +123,30 @@ impl<R: Read> BackupReader<R> {
     /// Reads the header.
     pub(super) fn open(input: R) -> Result<(Self, SnapshotHeader), FormatError> {
         let (hash, digest) = (Xxh3::new(), None);
-        let mut this = Self { input, hash, offset: 0, chunks: 0, bytes: 0, digest };
+        let mut reader = Self { input, hash, offset: 0, chunks: 0, bytes: 0, digest };
         let mut magic = [0; 8];
-        this.read(&mut magic)?;
+        reader.read(&mut magic)?;
         if magic != *MAGIC {
             return Err(FormatError::Damaged {
                 offset: 0,
                 what: "it does not start like a backup of quorate".to_owned(),
             });
         }
-        this.hash.update(&magic);
+        reader.hash.update(&magic);
         let mut version = [0; 4];
-        this.read(&mut version)?;
+        reader.read(&mut version)?;
         let known = u32::from_be_bytes(version);
         if known != VERSION {
             return Err(FormatError::Version(known));
         }
-        this.hash.update(&version);
-        let start = this.offset;
-        let (tag, body) = this.element()?;
+        reader.hash.update(&version);
+        let start = reader.offset;
+        let (tag, body) = reader.element()?;
         if tag != HEADER {
             return Err(damaged(start, "the header is missing"));
         }
         let header = SnapshotHeader::decode(body.as_slice());
-        Ok((this, header.map_err(|error| damaged(start, format!("the header: {error}")))?))
+        Ok((reader, header.map_err(|error| damaged(start, format!("the header: {error}")))?))
     }
 
     /// The next chunk; `None` after a valid trailer that nothing follows.

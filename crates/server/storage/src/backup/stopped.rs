@@ -196,7 +196,7 @@ fn copy_state(directory: &Path, beside: &Path) -> Result<Engine, StoppedError> {
     match File::open(&rows) {
         // The log may still have all entries.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        opened => drop(opened.and_then(|mut it| io::copy(&mut it, &mut copy)).map_err(failed)?),
+        opened => drop(opened.and_then(|mut file| io::copy(&mut file, &mut copy)).map_err(failed)?),
     }
     let shown = format!("the copy of {}", rows.display());
     let store = Engine::with_handles(shown, handles, EngineOptions::default())?;

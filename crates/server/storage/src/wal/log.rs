@@ -240,7 +240,7 @@ impl Wal {
             _ => self.begin_wipe(number),
         };
         step.inspect_err(|error| self.failed = Some(error.to_string()))?;
-        Ok(self.full.iter().filter(|it| self.is_wiped(it)).map(|it| it.last).max())
+        Ok(self.full.iter().filter(|file| self.is_wiped(file)).map(|file| file.last).max())
     }
 
     fn begin_wipe(&mut self, number: u64) -> Result<(), Error> {

@@ -110,9 +110,9 @@ fn offsets(segments: &[Arc<Segment>]) -> Vec<u64> {
 }
 
 fn part(segments: &[Arc<Segment>]) -> Part {
-    let record = |it: &Arc<Segment>| SegmentRecord {
-        meta: it.meta.clone(),
-        pieces: it.extent.pieces.clone(),
+    let record = |segment: &Arc<Segment>| SegmentRecord {
+        meta: segment.meta.clone(),
+        pieces: segment.extent.pieces.clone(),
     };
     Part { segments: segments.iter().map(record).collect() }
 }
@@ -152,8 +152,9 @@ impl Checkpoint {
 
     fn read(context: &Arc<Context>, sequence: u64, root: Pointer, len: u64) -> Result<Self> {
         let space = &context.space;
-        let claim =
-            |it: SegmentRecord| Ok(Segment::new(context, it.meta, space.claim(it.pieces, len)?));
+        let claim = |record: SegmentRecord| {
+            Ok(Segment::new(context, record.meta, space.claim(record.pieces, len)?))
+        };
         let claim = |part: Part| part.segments.into_iter().map(claim).collect::<Result<Vec<_>>>();
         let (root, Root { runs }) = Stored::read(space, root, len)?;
         let (mut tables, mut parts) = (Tables::new(), BTreeMap::new());
@@ -183,7 +184,8 @@ impl Checkpoint {
     pub(super) fn advance(&mut self, context: &Context, tables: Arc<Tables>) -> Result<()> {
         let (space, mut root, mut parts) = (&context.space, Root::default(), BTreeMap::new());
         // Where a part ends depends on the content, so a change does not move later parts.
-        let ends = |it: &Arc<Segment>| it.meta.checksum.is_multiple_of(context.options.part);
+        let ends =
+            |segment: &Arc<Segment>| segment.meta.checksum.is_multiple_of(context.options.part);
         for (id, table) in &*tables {
             for run in &table.runs {
                 let mut slices = run.segments.split_inclusive(ends);

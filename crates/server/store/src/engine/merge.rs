@@ -103,14 +103,15 @@ impl Table {
     /// Runs of the index with long keys are merged earlier, because their garbage takes memory.
     fn ratio(&self) -> u64 {
         let index = self.segments().take_while(|segment| segment.is_index());
-        let (bytes, rows) = index.fold((0, 1), |(b, r), it| (b + it.meta.bytes, r + it.meta.rows));
+        let (bytes, rows) =
+            index.fold((0, 1), |(b, r), segment| (b + segment.meta.bytes, r + segment.meta.rows));
         (bytes / rows / INDEX_GARBAGE_BYTES).max(RATIO)
     }
 
     /// Whether a run is to be merged into the one before it. A run takes part in one merge at a time.
     pub(super) fn is_due(&self, context: &Context, upper: usize, thorough: bool) -> bool {
         let merging =
-            |index| self.runs.get(index).is_some_and(|it: &Run| it.merged_below.is_some());
+            |index| self.runs.get(index).is_some_and(|run: &Run| run.merged_below.is_some());
         if merging(upper) || merging(upper - 1) || merging(upper + 1) {
             return merging(upper);
         }
@@ -120,7 +121,8 @@ impl Table {
         let (upper, lower) = (&self.runs[upper].segments, &self.runs[upper - 1].segments);
         let (Some(first), Some(last)) = (upper.first(), upper.last()) else { return true };
         let lower = &lower[ending_below(lower, &first.meta.first)..];
-        let overlap = weight(&lower[..lower.partition_point(|it| it.meta.first <= last.meta.last)]);
+        let overlap =
+            weight(&lower[..lower.partition_point(|segment| segment.meta.first <= last.meta.last)]);
         let (ratio, cheap) = match thorough {
             true => (RATIO_THOROUGH.max(self.ratio()), 64 * context.options.segment),
             false => (self.ratio(), context.options.small()),

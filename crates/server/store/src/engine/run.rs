@@ -86,13 +86,15 @@ impl Cursor {
         back: bool,
         long: bool,
     ) -> Result<Self> {
-        let begins_inside = |it: &Arc<Segment>| end.is_none_or(|end| *it.meta.first < *end);
+        let begins_inside =
+            |segment: &Arc<Segment>| end.is_none_or(|end| *segment.meta.first < *end);
         let (segment, key) = match back {
             true => (segments.partition_point(begins_inside).wrapping_sub(1), end),
             false => (ending_below(&segments, start), Some(start)),
         };
-        let found =
-            segments.get(segment).is_some_and(|it| begins_inside(it) && *it.meta.last >= *start);
+        let found = segments
+            .get(segment)
+            .is_some_and(|segment| begins_inside(segment) && *segment.meta.last >= *start);
         let (loaded, block, index, bytes, row) = Default::default();
         let blockwise_segments = if long { 0 } else { 2 };
         let mut cursor =
@@ -131,7 +133,8 @@ impl Cursor {
     }
 
     fn enter_block(&mut self, block: usize, key: Option<&[u8]>) -> Result<()> {
-        let Some(loaded) = self.loaded.as_ref().filter(|it| block < it.summary.ends.len()) else {
+        let Some(loaded) = self.loaded.as_ref().filter(|loaded| block < loaded.summary.ends.len())
+        else {
             self.segment = self.after(self.segment);
             return self.enter_segment(None);
         };

@@ -187,7 +187,8 @@ impl Space {
     /// Makes [`Space::wipe`] wait until all of the current extents are free, except for those that
     /// are `kept`.
     pub(super) fn await_release_except<'a>(&self, kept: impl Iterator<Item = &'a Extent>) {
-        let kept: BTreeSet<u64> = kept.flat_map(|it| &it.pieces).map(|it| it.offset).collect();
+        let kept: BTreeSet<u64> =
+            kept.flat_map(|extent| &extent.pieces).map(|piece| piece.offset).collect();
         let mut free = lock(&self.free);
         free.awaited = free.taken.difference(&kept).copied().collect();
     }

@@ -171,7 +171,8 @@ impl Engine {
         let index = tables.get(&INDEX_TABLE).into_iter().flat_map(|table| table.segments());
         self.index_bytes.store(index.map(|segment| segment.resident_bytes()).sum(), Relaxed);
         let segments = tables.values().flat_map(|table| table.segments());
-        let bytes = segments.map(|it| it.meta.bytes + it.meta.rows * SNAPSHOT_ROW_BYTES);
+        let bytes =
+            segments.map(|segment| segment.meta.bytes + segment.meta.rows * SNAPSHOT_ROW_BYTES);
         self.state_bytes.store(bytes.sum(), Relaxed);
         let mut live = lock(&self.live);
         let view = View {
@@ -327,7 +328,8 @@ impl Engine {
         let space = &self.context.space;
         let available = space.file(|file| file.free_bytes())?.saturating_add(space.reusable()?);
         let segments = tables.values().flat_map(|table| table.segments());
-        let current: u64 = segments.map(|it| (it.extent.len() as u64).next_multiple_of(PAGE)).sum();
+        let current: u64 =
+            segments.map(|segment| (segment.extent.len() as u64).next_multiple_of(PAGE)).sum();
         let reserve = RESERVE_SEGMENTS * self.context.options.segment as u64;
         Ok(available.saturating_sub(space.used().saturating_sub(current).min(reserve)) / 2)
     }

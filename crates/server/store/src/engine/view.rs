@@ -31,7 +31,9 @@ impl View {
             return change.is_some();
         }
         let table = self.tables.get(&table_of(key));
-        table.is_some_and(|table| table.covering(key).any(|it| it.may_contain(filter::hash(key))))
+        table.is_some_and(|table| {
+            table.covering(key).any(|segment| segment.may_contain(filter::hash(key)))
+        })
     }
 
     /// A scan that owns what it reads.
@@ -169,7 +171,7 @@ impl Scan {
             }
             self.open_table()?;
             let keys =
-                self.sources.iter().zip(0..).filter_map(|(it, at)| Some((it.change()?.0, at)));
+                self.sources.iter().zip(0..).filter_map(|(run, at)| Some((run.change()?.0, at)));
             let next = keys.min_by(|a, b| if self.back { b.0.cmp(a.0) } else { a.0.cmp(b.0) });
             let Some((key, source)) = next else { return Ok(None) };
             self.returned = Some(source);

@@ -49,8 +49,11 @@ impl World {
         let is_done = |member| {
             self.pod_of(member).is_some_and(|pod| pod.template == template && !pod.founding)
         };
-        let counts =
-            [self.members().len(), self.pods.len(), self.voters().filter(|it| is_done(it)).count()];
+        let counts = [
+            self.members().len(),
+            self.pods.len(),
+            self.voters().filter(|member| is_done(member)).count(),
+        ];
         counts == [size; 3] && {
             let (action, status) = decide(&self.observe());
             let holds = |name| status.condition(name).unwrap().status == "True";
@@ -116,7 +119,9 @@ impl World {
 
     fn delete_claim(&mut self, index: u32) {
         let version = self.unique();
-        self.claims.entry(index).and_modify(|it| (it.terminating, it.version) = (true, version));
+        self.claims
+            .entry(index)
+            .and_modify(|claim| (claim.terminating, claim.version) = (true, version));
     }
 
     /// A fault, or a change by the user.
@@ -208,7 +213,9 @@ fn random_faults_break_no_invariant_and_the_cluster_converges_if_its_data_allows
             // The guide asks for this if the pods need another specification.
             world.pods.values_mut().for_each(|pod| pod.terminating |= pod.process.is_none());
         }
-        let is_kept = |it: &_| world.has_data(it) && !world.claims[&it.index.unwrap()].terminating;
+        let is_kept = |member: &_| {
+            world.has_data(member) && !world.claims[&member.index.unwrap()].terminating
+        };
         let is_whole = world.is_majority(is_kept) && world.status.cluster_id.is_some();
         if is_whole && world.reason("Degraded") != "OtherCluster" {
             world.converge();
@@ -265,7 +272,7 @@ fn a_node_that_is_down_is_not_replaced_and_holds_up_a_rollout() {
     world.now += 30 * DAY;
     let uids = world.uids();
     world.actions();
-    let restarted: Vec<_> = (0..5).filter(|it| world.uids()[*it] != uids[*it]).collect();
+    let restarted: Vec<_> = (0..5).filter(|index| world.uids()[*index] != uids[*index]).collect();
     assert_eq!((restarted, world.ids()), (vec![2], vec![1, 2, 3, 4, 5]));
     assert_eq!((world.status.step, world.reason("Degraded")), (Some(Step::Rolling), "MemberDown"));
 }
@@ -276,7 +283,7 @@ fn a_failed_rollout_stops_at_one_pod_and_a_corrected_specification_repairs_it() 
         let mut world = World::running(0, size);
         world.spec["settings"] = json!({ key: true });
         world.actions();
-        assert_eq!(world.pods.values().filter(|it| it.template == world.template()).count(), 1);
+        assert_eq!(world.pods.values().filter(|pod| pod.template == world.template()).count(), 1);
         world.spec["settings"] = json!({});
         world.converge();
     }
@@ -359,7 +366,14 @@ fn claims_and_secrets_belong_to_the_resource_only_on_request() {
         world.spec["storage"]["whenDeleted"] = policy.into();
         world.converge();
         let secrets = [world.tls.as_ref().unwrap().1, world.admin.as_ref().unwrap().owned];
-        assert!(world.claims.values().map(|it| it.owned).chain(secrets).all(|it| it == owned));
+        assert!(
+            world
+                .claims
+                .values()
+                .map(|claim| claim.owned)
+                .chain(secrets)
+                .all(|is_owned| is_owned == owned)
+        );
     }
 }
 

@@ -17,7 +17,8 @@ impl World {
     /// One round. With a probability of `crashes` each, the action or the status is not written.
     /// Returns the action.
     pub fn round(&mut self, crashes: f32) -> Option<Write> {
-        let has_objects = [Kind::Settings, Kind::ClientService].map(|it| self.object(it).is_some());
+        let has_objects =
+            [Kind::Settings, Kind::ClientService].map(|kind| self.object(kind).is_some());
         if self.claims.is_empty() && has_objects == [false; 2] && self.status.cluster_id.is_none() {
             // Nothing is left of the cluster, so the resource describes a new one.
             (self.cluster, self.served) = (None, false);
@@ -60,9 +61,9 @@ impl World {
             };
             (*index, pod)
         });
-        let claims = self.claims.iter().map(|(index, it)| {
+        let claims = self.claims.iter().map(|(index, claim)| {
             let (member, bytes, owned, terminating) =
-                (it.member, it.bytes, it.owned, it.terminating);
+                (claim.member, claim.bytes, claim.owned, claim.terminating);
             (*index, plan::Claim { member, bytes, bound: true, owned, terminating })
         });
         Observed {
@@ -77,31 +78,38 @@ impl World {
                 Some(Object::Settings { record, .. }) => Some(record.clone()),
                 _ => None,
             },
-            objects: self.objects.iter().map(|(kind, (it, _))| (*kind, existing(it))).collect(),
+            objects: self
+                .objects
+                .iter()
+                .map(|(kind, (object, _))| (*kind, existing(object)))
+                .collect(),
             foreign: None,
             has_foreign_job: false,
             backup_failed: false,
             pods: pods.collect(),
             claims: claims.collect(),
-            tls: self.tls.clone().map(|(it, owned)| plan::Tls {
+            tls: self.tls.clone().map(|(issued, owned)| plan::Tls {
                 ca: self.ca(),
                 missing_key: None,
-                certificate: Some(it),
+                certificate: Some(issued),
                 owned,
             }),
-            admin: self.admin.as_ref().map(|it| plan::Admin {
-                ca: it.ca.clone(),
-                has_next: it.next.is_some(),
+            admin: self.admin.as_ref().map(|admin| plan::Admin {
+                ca: admin.ca.clone(),
+                has_next: admin.next.is_some(),
                 has_token: true,
                 given: false,
-                owned: it.owned,
+                owned: admin.owned,
             }),
             cluster: self.ask(),
         }
     }
 
     fn ca(&self) -> String {
-        self.tls.as_ref().map(|(it, _)| it.ca_issued.to_string()).unwrap_or_default()
+        self.tls
+            .as_ref()
+            .map(|(certificate, _)| certificate.ca_issued.to_string())
+            .unwrap_or_default()
     }
 
     fn ask(&self) -> Cluster {
@@ -138,16 +146,19 @@ impl World {
 
     /// The current versions of the objects, as a function of the action that writes one.
     fn versions(&self) -> impl Fn(&Action) -> Option<u64> + use<> {
-        let objects: Vec<_> = self.objects.iter().map(|(kind, it)| (*kind, it.1)).collect();
-        let claims: Vec<_> = self.claims.iter().map(|(index, it)| (*index, it.version)).collect();
+        let objects: Vec<_> = self.objects.iter().map(|(kind, stored)| (*kind, stored.1)).collect();
+        let claims: Vec<_> =
+            self.claims.iter().map(|(index, claim)| (*index, claim.version)).collect();
         let admin = self.admin.as_ref().map(|admin| admin.version);
         let tls = self.tls.as_ref().map(|(certificate, _)| certificate.issued);
         move |action| match action {
-            Action::Apply(object) => objects.iter().find(|it| it.0 == object.kind()).map(|it| it.1),
+            Action::Apply(object) => {
+                objects.iter().find(|entry| entry.0 == object.kind()).map(|entry| entry.1)
+            }
             Action::Assign { index, .. }
             | Action::Expand { index }
             | Action::Own { object: Retained::Claim(index), .. } => {
-                claims.iter().find(|it| it.0 == *index).map(|it| it.1)
+                claims.iter().find(|entry| entry.0 == *index).map(|entry| entry.1)
             }
             Action::Issue(_) => tls,
             Action::CreateAdmin
@@ -171,7 +182,9 @@ impl World {
                 self.objects.insert(object.kind(), (*object, version));
             }
             Action::DeleteBackupJob => _ = self.objects.remove(&Kind::BackupJob),
-            Action::Issue(it) => self.tls = Some((it, self.tls.as_ref().is_some_and(|it| it.1))),
+            Action::Issue(certificate) => {
+                self.tls = Some((certificate, self.tls.as_ref().is_some_and(|tls| tls.1)))
+            }
             Action::CreateAdmin => {
                 self.admin = Some(Admin { version, ca, token: version, next: None, owned: false });
             }
@@ -192,7 +205,8 @@ impl World {
                 Retained::Admin => self.admin(version).owned = owned,
             },
             Action::DeletePod { index, uid } => {
-                if let Some(pod) = self.pods.get_mut(&index).filter(|it| it.uid.to_string() == uid)
+                if let Some(pod) =
+                    self.pods.get_mut(&index).filter(|pod| pod.uid.to_string() == uid)
                 {
                     pod.terminating = true;
                 }
@@ -219,21 +233,23 @@ impl World {
                 cluster.tokens.insert(next, (self.now + TOKEN_VALIDITY_SECONDS, true));
                 return;
             }
-            Action::AddMember { index } if members.iter().all(|it| it.index != Some(index)) => {
+            Action::AddMember { index }
+                if members.iter().all(|member| member.index != Some(index)) =>
+            {
                 (Some(index), 0)
             }
             Action::RemoveMember { id } => {
-                let is_last = |it: &Member| it.state == MemberState::Voter && voters == 1;
-                let member = members.iter_mut().find(|it| it.id == id && !is_last(it));
-                member.into_iter().for_each(|it| it.state = MemberState::Leaving);
+                let is_last = |member: &Member| member.state == MemberState::Voter && voters == 1;
+                let member = members.iter_mut().find(|member| member.id == id && !is_last(member));
+                member.into_iter().for_each(|member| member.state = MemberState::Leaving);
                 return;
             }
             Action::ReplaceMember { id } => {
-                let stays = |it: &&Member| it.state != MemberState::Leaving;
-                if members.iter().filter(stays).any(|it| it.replaces == id) {
+                let stays = |member: &&Member| member.state != MemberState::Leaving;
+                if members.iter().filter(stays).any(|member| member.replaces == id) {
                     return;
                 }
-                match members.iter_mut().find(|it| it.id == id && stays(&&**it)) {
+                match members.iter_mut().find(|member| member.id == id && stays(&&**member)) {
                     Some(old) if old.state != MemberState::Voter => {
                         old.state = MemberState::Leaving;
                         (old.index, old.replaces)
@@ -251,7 +267,7 @@ impl World {
     /// The invariants, apart from "founded twice".
     fn check(&self, action: &Action, status: &plan::Status, seen: &Observed) {
         assert_eq!(status.condition("SpecValid").unwrap().status, "True", "acted on a bad spec");
-        let member = |id| self.members().iter().find(|it| it.id == id).unwrap();
+        let member = |id| self.members().iter().find(|member| member.id == id).unwrap();
         match *action {
             Action::DeletePod { index, ref uid } => {
                 // Otherwise the pod is gone, and the deletion fails.
@@ -260,9 +276,9 @@ impl World {
             }
             Action::RemoveMember { id } => {
                 assert!(member(id).index >= Some(self.size()), "removed a wanted member");
-                let rest = || self.voters().filter(|it| it.id != id);
+                let rest = || self.voters().filter(|member| member.id != id);
                 let keeps_quorum =
-                    rest().filter(|it| self.is_healthy(it)).count() > rest().count() / 2;
+                    rest().filter(|member| self.is_healthy(member)).count() > rest().count() / 2;
                 assert!(
                     keeps_quorum || member(id).state != MemberState::Voter,
                     "removal risks the quorum"
@@ -287,9 +303,9 @@ impl World {
             }
             Action::Apply(ref object) => {
                 if let Object::StatefulSet { replicas, .. } = **object {
-                    let running = self.voters().filter(|it| self.is_healthy(it));
+                    let running = self.voters().filter(|member| self.is_healthy(member));
                     assert!(
-                        running.filter_map(|it| it.index).max() < Some(replicas),
+                        running.filter_map(|member| member.index).max() < Some(replicas),
                         "scaled a voter away"
                     );
                 }
@@ -301,11 +317,11 @@ impl World {
     fn check_deletion(&self, index: u32, was_ready: bool) {
         let pod = &self.pods[&index];
         let revision = self.template().revision();
-        let Some(voter) = self.voters().find(|it| it.index == Some(index)) else { return };
+        let Some(voter) = self.voters().find(|member| member.index == Some(index)) else { return };
         if pod.founding {
             return assert!(!self.served, "clients were served while a pod could found");
         }
-        let has_rest = self.is_majority(|it| it.id != voter.id && self.is_healthy(it));
+        let has_rest = self.is_majority(|member| member.id != voter.id && self.is_healthy(member));
         if self.claims[&index].terminating && self.has_data(voter) {
             return assert!(has_rest, "released a volume that the quorum needs");
         }
@@ -322,9 +338,11 @@ impl World {
         );
         let works = self.is_healthy(voter) && was_ready && !pod.has_alarm();
         if works && self.cluster.as_ref().unwrap().leader == voter.id {
-            let mut others =
-                self.voters().filter(|it| it.id != voter.id).filter_map(|it| self.pod_of(it));
-            let is_last = others.all(|it| it.template.revision() == revision);
+            let mut others = self
+                .voters()
+                .filter(|member| member.id != voter.id)
+                .filter_map(|member| self.pod_of(member));
+            let is_last = others.all(|pod| pod.template.revision() == revision);
             assert!(is_last, "restarted the leader early");
         }
     }

@@ -18,7 +18,7 @@ fn schema(part: &str) -> Value {
 /// A value with every field of `schema`.
 fn sample(schema: &Value) -> Value {
     match (schema["type"].as_str().unwrap(), schema["properties"].as_object()) {
-        (_, Some(fields)) => fields.iter().map(|(key, it)| (key, sample(it))).collect(),
+        (_, Some(fields)) => fields.iter().map(|(key, field)| (key, sample(field))).collect(),
         ("object", None) => json!({ "key": "value" }),
         ("array", _) => json!([sample(&schema["items"])]),
         ("integer", _) => json!(1),
@@ -35,7 +35,8 @@ fn the_schema_the_types_and_the_guide_have_the_same_fields() {
     let lacks = ["Err(", "None", "Null", "[]", "{}", "false"].map(|empty| all.contains(empty));
     assert_eq!(lacks, [false; 6], "the schema lacks a field of {all}");
     for (key, value) in full.as_object().unwrap() {
-        let inner = value.as_object().filter(|it| !it.contains_key("key") && key != "resources");
+        let inner =
+            value.as_object().filter(|fields| !fields.contains_key("key") && key != "resources");
         let fields: Vec<_> = match inner {
             Some(inner) => inner.keys().map(|field| (format!("/{key}"), field)).collect(),
             None => vec![(String::new(), key)],
@@ -52,7 +53,7 @@ fn the_schema_the_types_and_the_guide_have_the_same_fields() {
 /// Kubernetes would drop any other field, and the operator would write the status in every round.
 #[test]
 fn the_schema_has_every_field_of_the_status() {
-    let keys = |it: &Value| it.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+    let keys = |object: &Value| object.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
     let status = json!(decide(&World::running(0, 1).observe()).1);
     let allowed = sample(&schema("status"));
     for path in ["", "/members/0", "/conditions/0"] {
@@ -65,7 +66,7 @@ fn the_schema_has_every_field_of_the_status() {
 fn every_list_and_map_of_the_specification_is_bounded() {
     fn check(path: &str, schema: &Value) {
         if let Some(fields) = schema["properties"].as_object() {
-            return fields.iter().for_each(|(key, it)| check(&format!("{path}.{key}"), it));
+            return fields.iter().for_each(|(key, field)| check(&format!("{path}.{key}"), field));
         }
         let is_any = schema["x-kubernetes-preserve-unknown-fields"] == true;
         for (kind, limit, inner) in

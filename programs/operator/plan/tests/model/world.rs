@@ -131,7 +131,7 @@ impl World {
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
-        self.members().iter().filter(|it| it.state == MemberState::Voter)
+        self.members().iter().filter(|member| member.state == MemberState::Voter)
     }
 
     pub fn pod_of(&self, member: &Member) -> Option<&Pod> {
@@ -220,7 +220,7 @@ impl World {
 
     /// Starts the node of a pod, which founds, joins, continues or fails.
     fn start(&mut self, index: u32) {
-        let Some(pod) = self.pods.get(&index).filter(|it| it.process.is_none()) else { return };
+        let Some(pod) = self.pods.get(&index).filter(|pod| pod.process.is_none()) else { return };
         let Some(Object::Settings { record, .. }) = &pod.files else { return };
         let Some(id) = record.seats.get(&index).map(|seat| seat.member) else { return };
         let level = self.cluster.as_ref().map_or(1, |cluster| cluster.level);
@@ -232,7 +232,7 @@ impl World {
         {
             return;
         }
-        let state = self.members().iter().find(|it| it.id == id).map(|it| it.state);
+        let state = self.members().iter().find(|member| member.id == id).map(|member| member.state);
         if self.claims[&index].directories.contains(&id) {
             if state.is_none() {
                 return;
@@ -252,7 +252,10 @@ impl World {
     fn found(&mut self, id: u64) {
         // Only a founder that lost its volume before anyone relied on it may begin again.
         let is_unused = !self.served && self.members().len() <= 1;
-        assert!(is_unused && !self.members().iter().any(|it| self.has_data(it)), "founded twice");
+        assert!(
+            is_unused && !self.members().iter().any(|member| self.has_data(member)),
+            "founded twice"
+        );
         let founder = Member { id, index: Some(0), state: MemberState::Voter, replaces: 0 };
         let tokens = [(self.admin.as_ref().unwrap().token, (self.now + 90 * DAY, false))].into();
         let members = vec![founder];
@@ -269,19 +272,22 @@ impl World {
         if !self.has_quorum() {
             return;
         }
-        let running: Vec<_> =
-            self.voters().filter(|it| self.pod_of(it).is_some()).map(|it| it.id).collect();
+        let running: Vec<_> = self
+            .voters()
+            .filter(|member| self.pod_of(member).is_some())
+            .map(|member| member.id)
+            .collect();
         let allowed = |member| self.pod_of(member).map_or(0, Pod::allowed_level);
         let level = self.members().iter().map(allowed).min().unwrap();
         let is_caught_up =
-            |it: &&Member| it.state == MemberState::CatchingUp && self.is_healthy(it);
+            |member: &&Member| member.state == MemberState::CatchingUp && self.is_healthy(member);
         let promoted = self.members().iter().find(is_caught_up).cloned();
         let cluster = self.cluster.as_mut().unwrap();
         if !running.contains(&cluster.leader) {
             cluster.leader = self.rng.choice(running).unwrap();
         }
         cluster.level = cluster.level.max(level);
-        for gone in cluster.members.extract_if(.., |it| it.state == MemberState::Leaving) {
+        for gone in cluster.members.extract_if(.., |member| member.state == MemberState::Leaving) {
             self.pods.values_mut().for_each(|pod| _ = pod.process.take_if(|id| *id == gone.id));
         }
         if let Some(new) = promoted {

@@ -53,7 +53,7 @@ fn change(keys: &mut Keys, event: &KvEvent) {
 }
 
 fn select(keys: &Keys, key: &Bytes, end: &Bytes) -> Vec<KeyValue> {
-    let is_inside = |it: &&KeyValue| it.key == *key || (*key < it.key && it.key < *end);
+    let is_inside = |kv: &&KeyValue| kv.key == *key || (*key < kv.key && kv.key < *end);
     keys.values().filter(is_inside).cloned().collect()
 }
 
@@ -75,7 +75,7 @@ impl Model {
     /// The keys at a revision.
     pub(super) fn at(&self, revision: u64) -> Keys {
         let mut keys = Keys::new();
-        let past = self.history.iter().take_while(|it| changed(it).mod_revision <= revision);
+        let past = self.history.iter().take_while(|event| changed(event).mod_revision <= revision);
         past.for_each(|event| change(&mut keys, event));
         keys
     }
@@ -90,9 +90,9 @@ impl Model {
         let keys = self.keys.clone();
         let mut run = Run { model: self, keys, before: revision, compacted, events: Vec::new() };
         let done = match op {
-            Op::Put(it) => Done::Put(run.put(it)?),
-            Op::DeleteRange(it) => Done::DeleteRange(run.delete(it)?),
-            Op::Txn(it) => Done::Txn(run.txn(it)?),
+            Op::Put(put) => Done::Put(run.put(put)?),
+            Op::DeleteRange(delete) => Done::DeleteRange(run.delete(delete)?),
+            Op::Txn(txn) => Done::Txn(run.txn(txn)?),
             _ => unreachable!("only these commands change keys"),
         };
         Ok((done, run.events))
@@ -108,12 +108,12 @@ impl Model {
         }
         found.iter().all(|kv| {
             let order = match compare.target.as_ref().expect("the command is valid") {
-                Target::Version(it) => kv.version.cmp(it),
-                Target::CreateRevision(it) => kv.create_revision.cmp(it),
-                Target::ModRevision(it) => kv.mod_revision.cmp(it),
-                Target::Value(it) => kv.value.cmp(it),
-                Target::SessionId(it) => kv.session_id.cmp(it),
-                Target::LeaseId(it) => kv.lease_id.cmp(it),
+                Target::Version(version) => kv.version.cmp(version),
+                Target::CreateRevision(revision) => kv.create_revision.cmp(revision),
+                Target::ModRevision(revision) => kv.mod_revision.cmp(revision),
+                Target::Value(value) => kv.value.cmp(value),
+                Target::SessionId(id) => kv.session_id.cmp(id),
+                Target::LeaseId(id) => kv.lease_id.cmp(id),
                 Target::HeldLock(_) => unreachable!("the workload has no locks"),
             };
             match compare.operator() {
@@ -194,10 +194,10 @@ impl Run<'_> {
         let mut responses = Vec::new();
         for op in if succeeded { &txn.success } else { &txn.failure } {
             let response = match op.request.as_ref().expect("the command is valid") {
-                Request::Range(it) => Response::Range(self.range(it)?),
-                Request::Put(it) => Response::Put(self.put(it)?),
-                Request::DeleteRange(it) => Response::DeleteRange(self.delete(it)?),
-                Request::Txn(it) => Response::Txn(self.txn(it)?),
+                Request::Range(range) => Response::Range(self.range(range)?),
+                Request::Put(put) => Response::Put(self.put(put)?),
+                Request::DeleteRange(delete) => Response::DeleteRange(self.delete(delete)?),
+                Request::Txn(txn) => Response::Txn(self.txn(txn)?),
             };
             responses.push(ResponseOp { response: Some(response) });
         }

@@ -43,7 +43,7 @@ impl Retained {
                 // Time passes only with entries, so the tenth counts back from one of them.
                 let aged = self.older_than(age, head.time);
                 let overdue = aged.and_then(|(at, _)| self.older_than(age / 10, at));
-                (overdue.map_or(0, |it| it.1), aged.map_or(0, |it| it.1))
+                (overdue.map_or(0, |mark| mark.1), aged.map_or(0, |mark| mark.1))
             }
         }
     }

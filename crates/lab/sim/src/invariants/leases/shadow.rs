@@ -104,23 +104,25 @@ impl Leases {
         let before = self.head().clone();
         let applied = self.machine.apply(core::slice::from_ref(entry)).expect(READABLE);
         self.outcomes.record(&applied);
-        let changes = applied.changes.iter().filter(|it| it.keyspace == Keyspace::User);
-        let events = changes.map(|it| without_prev(&it.clone().into())).collect();
+        let changes = applied.changes.iter().filter(|change| change.keyspace == Keyspace::User);
+        let events = changes.map(|change| without_prev(&change.clone().into())).collect();
         let mut step = Step { before: &before, applied: &applied, events };
         let command = match &entry.payload {
             Payload::Command(bytes) => Command::decode(bytes.clone()).unwrap_or_default(),
             _ => Command::default(),
         };
-        let outcome = applied.outcomes.iter().find(|it| Some(it.0) == command.origin);
+        let outcome = applied.outcomes.iter().find(|outcome| Some(outcome.0) == command.origin);
         let done = outcome.and_then(|(_, outcome)| outcome.result.as_ref());
         let (mut asked, mut set) = (0, None);
         if let (Some(op), Some(done)) = (&command.op, done)
             && !self.is_retry(op, done)?
         {
             match (op, done) {
-                (Op::Compact(it), Done::Compact(_)) => asked = it.revision,
-                (Op::SetRetention(it), Done::SetRetention(_)) => set = it.retention,
-                (Op::SkipRevisions(it), _) => asked = self.check_skip(it.revision, done, &step)?,
+                (Op::Compact(request), Done::Compact(_)) => asked = request.revision,
+                (Op::SetRetention(request), Done::SetRetention(_)) => set = request.retention,
+                (Op::SkipRevisions(request), _) => {
+                    asked = self.check_skip(request.revision, done, &step)?
+                }
                 (Op::OpenSession(_) | Op::CloseSession(_), _) => self.check_lease(op, done)?,
                 _ => self.check_write(op, done, &mut step)?,
             }
@@ -147,8 +149,8 @@ impl Leases {
     fn is_retry(&mut self, op: &Op, done: &Done) -> Result<bool, Broken> {
         let Some(first) = self.answers.get(policy(op).request_id()) else { return Ok(false) };
         let holds = match first {
-            Done::OpenSession(it) if !self.model.sessions.contains_key(&it.session_id) => {
-                matches!(done, Done::Refusal(it) if it.reason() == Reason::GrantEnded)
+            Done::OpenSession(opened) if !self.model.sessions.contains_key(&opened.session_id) => {
+                matches!(done, Done::Refusal(refusal) if refusal.reason() == Reason::GrantEnded)
             }
             _ => done == first,
         };
@@ -167,9 +169,9 @@ impl Leases {
     /// Checks a command on the keys of the model, and removes its changes from the step.
     fn check_write(&mut self, op: &Op, done: &Done, step: &mut Step<'_>) -> Result<(), Broken> {
         let is_own = match op {
-            Op::Put(it) => is_modelled(&it.key),
-            Op::DeleteRange(it) => is_modelled(&it.key),
-            Op::Txn(it) => it.compare.iter().any(|compare| is_modelled(&compare.key)),
+            Op::Put(put) => is_modelled(&put.key),
+            Op::DeleteRange(delete) => is_modelled(&delete.key),
+            Op::Txn(txn) => txn.compare.iter().any(|compare| is_modelled(&compare.key)),
             _ => false,
         };
         if !is_own {
@@ -205,27 +207,27 @@ impl Leases {
     fn check_lease(&mut self, op: &Op, done: &Done) -> Result<(), Broken> {
         let exists = |lease_id| lease_id != 0 && self.model.lease(lease_id).is_some();
         let expected = match op {
-            Op::OpenSession(it) if it.owner == OWNER => {
-                exists(it.lease_id).then_some(Reason::LeaseExists)
+            Op::OpenSession(open) if open.owner == OWNER => {
+                exists(open.lease_id).then_some(Reason::LeaseExists)
             }
-            Op::CloseSession(it) if it.lease_id != 0 => {
-                (!exists(it.lease_id)).then_some(Reason::SessionNotFound)
+            Op::CloseSession(close) if close.lease_id != 0 => {
+                (!exists(close.lease_id)).then_some(Reason::SessionNotFound)
             }
             _ => return Ok(()),
         };
-        let reason = if let Done::Refusal(it) = done { Some(it.reason()) } else { None };
+        let reason = if let Done::Refusal(refusal) = done { Some(refusal.reason()) } else { None };
         require(reason == expected, "lease-ids", || {
             format!("{op:?} led to {done:?}; the sessions are {:?}", self.model.sessions)
         })?;
         match (op, done) {
-            (Op::OpenSession(it), Done::OpenSession(opened)) => {
-                self.model.sessions.insert(opened.session_id, it.lease_id);
-                if it.ttl.is_some_and(|ttl| ttl.seconds > LASTING_SECONDS) {
+            (Op::OpenSession(open), Done::OpenSession(opened)) => {
+                self.model.sessions.insert(opened.session_id, open.lease_id);
+                if open.ttl.is_some_and(|ttl| ttl.seconds > LASTING_SECONDS) {
                     self.lasting.insert(opened.session_id);
                 }
             }
-            (Op::CloseSession(it), Done::CloseSession(_)) => {
-                let session = self.model.lease(it.lease_id).expect("as just checked");
+            (Op::CloseSession(close), Done::CloseSession(_)) => {
+                let session = self.model.lease(close.lease_id).expect("as just checked");
                 self.model.sessions.remove(&session);
                 self.seen.push("leases revoked");
                 self.check_revoked(session)?;
@@ -265,12 +267,12 @@ impl Leases {
         {
             let revision = changed(&events[0]).mod_revision;
             let mut expected = Vec::new();
-            for event in events.iter().filter(|it| is_modelled(&changed(it).key)) {
+            for event in events.iter().filter(|event| is_modelled(&changed(event).key)) {
                 let old = self.model.keys.get(&changed(event).key).filter(|old| {
                     old.session_id != 0 && !self.model.sessions.contains_key(&old.session_id)
                 });
                 let deleted = old.map(|old| deletion(old, revision));
-                let holds = deleted.as_ref().is_some_and(|it| without_prev(it) == *event);
+                let holds = deleted.as_ref().is_some_and(|deleted| without_prev(deleted) == *event);
                 require(holds, "keys-of-the-model", || format!("nothing explains {event:?}"))?;
                 expected.extend(deleted);
             }
@@ -292,7 +294,7 @@ impl Leases {
     fn check_skip(&mut self, to: u64, done: &Done, step: &Step<'_>) -> Result<u64, Broken> {
         let (old, new) = (step.before.kv.revision.value(), step.applied.head.kv);
         let asked = if to > old { to } else { 0 };
-        let holds = matches!(done, Done::SkipRevisions(it) if it.revision == to.max(old))
+        let holds = matches!(done, Done::SkipRevisions(skipped) if skipped.revision == to.max(old))
             && new.revision.value() >= to
             && new.compact_revision.value() >= asked;
         require(holds, "skip-discards-history", || {
@@ -312,7 +314,7 @@ impl Leases {
             format!("{listed:?} are listed, and {open:?} are open")
         })?;
         for (lease_id, session) in open {
-            let found = view.lease(lease_id).expect(READABLE).map(|it| it.session.value());
+            let found = view.lease(lease_id).expect(READABLE).map(|lease| lease.session.value());
             let keys = view.lease_keys(SessionId::new(session)).expect(READABLE);
             let expected = self.model.bound_to(session).map(|kv| &kv.key);
             require(found == Some(session) && keys.iter().eq(expected), "lease-ids", || {
@@ -346,9 +348,11 @@ impl Leases {
         let after = ChangePosition::after(Revision::new(oldest - 1));
         let list = catch_refusal(view.changes(&filter, after, HISTORY_BYTES)).expect(READABLE);
         let revision = |event: &KvEvent| changed(event).mod_revision;
-        let kept = self.model.history.iter().skip_while(|it| revision(it) < oldest);
+        let kept = self.model.history.iter().skip_while(|event| revision(event) < oldest);
         let mut kept =
-            kept.map(|it| if revision(it) > oldest { it.clone() } else { without_prev(it) });
+            kept.map(
+                |event| if revision(event) > oldest { event.clone() } else { without_prev(event) },
+            );
         let holds = list.as_ref().is_ok_and(|list| {
             list.changes.iter().all(|change| kept.next() == Some(change.clone().into()))
                 && kept.next().is_none_or(|next| revision(&next) > list.place.revision.value())
@@ -366,7 +370,7 @@ fn describe(op: &Op, refused: Option<&Reason>) -> &'static str {
         (_, Some(Reason::KeyNotFound)) => "puts that found no key to keep",
         (_, Some(Reason::SessionNotFound)) => "puts that found no lease",
         (_, Some(_)) => "ranges outside the history",
-        (Op::Txn(it), None) if it.success.iter().any(is_nested) => "nested transactions",
+        (Op::Txn(txn), None) if txn.success.iter().any(is_nested) => "nested transactions",
         _ => "other commands of the model",
     }
 }

@@ -95,7 +95,7 @@ impl Model {
     /// Checks the outcome of a write that requires a lock, after its entry (rule S2).
     pub(super) fn check_write(&mut self, lock: &HeldLock, is_done: bool) -> Result<(), Broken> {
         let mut rows = self.table.shards.iter().map(|slot| &slot.row);
-        let Some(row) = rows.find(|it| lock_name(SHARD_SET, it.number) == lock.name) else {
+        let Some(row) = rows.find(|row| lock_name(SHARD_SET, row.number) == lock.name) else {
             return Ok(());
         };
         let is_in_force = self.is_in_force(row, lock.fencing_token);
@@ -180,10 +180,10 @@ impl Model {
     /// Checks that a grant ends for a reason in the log (rule S3).
     fn end_grant(&mut self, old: &Slot, op: Option<&Op>, what: &str) -> Result<(), Broken> {
         let Shard { number, session_id, fencing_token, .. } = old.row;
-        let is_released = matches!(op, Some(Op::ReportShards(it))
-            if it.session_id == session_id && it.released.contains(&grant_of(&old.row)));
-        let is_broken = matches!(op, Some(Op::BreakLock(it))
-            if it.name == lock_name(SHARD_SET, number) && [0, fencing_token].contains(&it.fencing_token));
+        let is_released = matches!(op, Some(Op::ReportShards(report))
+            if report.session_id == session_id && report.released.contains(&grant_of(&old.row)));
+        let is_broken = matches!(op, Some(Op::BreakLock(request))
+            if request.name == lock_name(SHARD_SET, number) && [0, fencing_token].contains(&request.fencing_token));
         let is_overdue = old.row.state() == Step::Releasing && self.table.is_overdue(old);
         let has_expired = self.ended.get(&session_id).copied();
         let reason = match has_expired {
@@ -231,7 +231,7 @@ impl Model {
         match (old.row.state(), new.state()) {
             (Step::Owned, Step::Preparing) => {
                 let moving =
-                    self.table.shards.iter().filter(|it| is_moving(it.row.state())).count();
+                    self.table.shards.iter().filter(|slot| is_moving(slot.row.state())).count();
                 let limit = self.table.set.moves_max as usize;
                 self.counts.add_events("shard moves at the limit", u64::from(moving + 1 == limit));
                 self.counts.add_events("shard moves to a pin", u64::from(new.pin == new.next));
@@ -240,8 +240,8 @@ impl Model {
                 })
             }
             (Step::Preparing, Step::Releasing) => {
-                let is_ready = matches!(op, Some(Op::ReportShards(it))
-                    if it.session_id == new.next_session_id && it.ready.contains(&grant_of(new)));
+                let is_ready = matches!(op, Some(Op::ReportShards(report))
+                    if report.session_id == new.next_session_id && report.ready.contains(&grant_of(new)));
                 self.counts.count(if is_ready {
                     "shards prepared"
                 } else {
@@ -319,9 +319,11 @@ impl Model {
             }
         }
         // What is bound to an ended session may be released by later entries.
-        let bound = self.instances.values().map(|it| it.session_id);
+        let bound = self.instances.values().map(|instance| instance.session_id);
         let mut bound = bound.chain(self.locks.values().map(|(session, _)| *session));
-        if table.now < self.changed.after(CALM) || bound.any(|it| self.ended.contains_key(&it)) {
+        if table.now < self.changed.after(CALM)
+            || bound.any(|session| self.ended.contains_key(&session))
+        {
             return Ok(());
         }
         self.check_members()?;
@@ -345,17 +347,18 @@ impl Model {
         let zones = &self.table.set.zones;
         let own_state = |member: &Member| {
             let instance = self.instances.get(&member.instance_id);
-            match instance.filter(|it| it.session_id == member.session_id) {
+            match instance.filter(|instance| instance.session_id == member.session_id) {
                 None => (Absent, member.weight),
-                Some(it) => match it.health() {
-                    Health::Critical => (Critical, it.weight),
-                    Health::Draining | Health::Maintenance => (Draining, it.weight),
-                    _ if zones.is_empty() || zones.contains(&it.zone) => (Active, it.weight),
-                    _ => (Standby, it.weight),
+                Some(found) => match found.health() {
+                    Health::Critical => (Critical, found.weight),
+                    Health::Draining | Health::Maintenance => (Draining, found.weight),
+                    _ if zones.is_empty() || zones.contains(&found.zone) => (Active, found.weight),
+                    _ => (Standby, found.weight),
                 },
             }
         };
-        let has_active = self.table.members.values().any(|it| own_state(&it.row).0 == Active);
+        let has_active =
+            self.table.members.values().any(|member| own_state(&member.row).0 == Active);
         for Seat { row, .. } in self.table.members.values() {
             let expected = match own_state(row) {
                 (Standby, weight) if !has_active => (Active, weight),

@@ -54,7 +54,10 @@ impl Shards {
     /// Checks the entries that no node has applied before.
     pub(crate) fn follow(&mut self, entries: &[Entry]) -> Result<(), Broken> {
         let through = self.machine.head().index;
-        entries.iter().filter(|it| it.index > through).try_for_each(|it| self.follow_entry(it))
+        entries
+            .iter()
+            .filter(|entry| entry.index > through)
+            .try_for_each(|entry| self.follow_entry(entry))
     }
 
     fn follow_entry(&mut self, entry: &Entry) -> Result<(), Broken> {
@@ -71,8 +74,8 @@ impl Shards {
                 self.model.ended.insert(session.value(), has_expired);
             }
         }
-        let outcome = applied.outcomes.iter().find(|it| Some(it.0) == command.origin);
-        let done = outcome.and_then(|it| it.1.result.as_ref());
+        let outcome = applied.outcomes.iter().find(|outcome| Some(outcome.0) == command.origin);
+        let done = outcome.and_then(|outcome| outcome.1.result.as_ref());
         let op = command.op.as_ref().filter(|_| !matches!(done, Some(Done::Refusal(_))));
         for change in &applied.changes {
             self.follow_change(change, op)?;
@@ -87,12 +90,12 @@ impl Shards {
         let model = &mut self.model;
         match change.keyspace {
             Keyspace::Shards => {
-                let Some(changed) = shard_event(change).and_then(|it| it.change) else {
+                let Some(changed) = shard_event(change).and_then(|event| event.change) else {
                     return Ok(());
                 };
                 self.lines.push(match &changed {
-                    Changed::Member(it) => format!("member {}", describe_member(it)),
-                    Changed::Shard(it) => format!("shard {}", describe_shard(it)),
+                    Changed::Member(member) => format!("member {}", describe_member(member)),
+                    Changed::Shard(shard) => format!("shard {}", describe_shard(shard)),
                     other => format!("shards: {other:?}"),
                 });
                 model.apply(changed, op)?;
@@ -100,7 +103,9 @@ impl Shards {
             Keyspace::Locks if Self::covers(change) => {
                 let lock = lock_event(change).lock.unwrap_or_default();
                 match lock.holder {
-                    Some(it) => model.locks.insert(lock.name, (it.session_id, it.fencing_token)),
+                    Some(holder) => {
+                        model.locks.insert(lock.name, (holder.session_id, holder.fencing_token))
+                    }
                     None => model.locks.remove(&lock.name),
                 };
             }
@@ -121,26 +126,26 @@ impl Shards {
 
     fn follow_command(&mut self, op: &Op, done: &Done) -> Result<(), Broken> {
         let model = &mut self.model;
-        let refusal = if let Done::Refusal(it) = done { Some(it.reason()) } else { None };
+        let refusal = if let Done::Refusal(refusal) = done { Some(refusal.reason()) } else { None };
         let what = match (op, done) {
-            (Op::Put(it), _) if matches!(refusal, None | Some(Reason::WrongFencingToken)) => {
-                let Some(lock) = &it.require_lock else { return Ok(()) };
+            (Op::Put(put), _) if matches!(refusal, None | Some(Reason::WrongFencingToken)) => {
+                let Some(lock) = &put.require_lock else { return Ok(()) };
                 return model.check_write(lock, refusal.is_none());
             }
-            (Op::BreakLock(it), Done::BreakLock(_)) if it.skip_delay => {
+            (Op::BreakLock(request), Done::BreakLock(_)) if request.skip_delay => {
                 for slot in &mut model.table.shards {
-                    if it.name == lock_name(SHARD_SET, slot.row.number) {
+                    if request.name == lock_name(SHARD_SET, slot.row.number) {
                         slot.delayed_until = model.table.now;
                     }
                 }
                 return Ok(());
             }
-            (_, Done::DefineShards(it)) if it.created => "shard sets created",
+            (_, Done::DefineShards(defined)) if defined.created => "shard sets created",
             (_, Done::DefineShards(_)) => "shard sets changed",
             (_, Done::DeleteShards(_)) => "shard sets deleted",
             _ if refusal == Some(Reason::ShardSetInUse) => "shard sets in use",
             (_, Done::JoinShards(_)) => "shard members joined",
-            (_, Done::ReportShards(it)) if !it.ignored.is_empty() => "shard reports ignored",
+            (_, Done::ReportShards(done)) if !done.ignored.is_empty() => "shard reports ignored",
             _ => return Ok(()),
         };
         model.counts.count(what);

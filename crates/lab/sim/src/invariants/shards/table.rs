@@ -50,26 +50,26 @@ pub(super) fn holder(shard: &Shard) -> &str {
     if shard.state() == Step::Owned { &shard.owner } else { &shard.next }
 }
 
-pub(super) fn describe_member(it: &Member) -> String {
-    let Member { instance_id, session_id, weight, zone, .. } = it;
-    format!("{instance_id} {:?} (session {session_id}, weight {weight}, zone {zone})", it.state())
+pub(super) fn describe_member(row: &Member) -> String {
+    let Member { instance_id, session_id, weight, zone, .. } = row;
+    format!("{instance_id} {:?} (session {session_id}, weight {weight}, zone {zone})", row.state())
 }
 
-pub(super) fn describe_shard(it: &Shard) -> String {
-    let Shard { number, owner, session_id, fencing_token, next, pin, .. } = it;
+pub(super) fn describe_shard(shard: &Shard) -> String {
+    let Shard { number, owner, session_id, fencing_token, next, pin, .. } = shard;
     let pin = if pin.is_empty() { String::new() } else { format!(", pin {pin}") };
     let grant = format!("session {session_id}, token {fencing_token}{pin}");
-    format!("{number} {:?} {owner}>{next} ({grant})", it.state())
+    format!("{number} {:?} {owner}>{next} ({grant})", shard.state())
 }
 
 impl Table {
     /// Unspecified if there is no such member.
     pub(super) fn state(&self, id: &str) -> State {
-        self.members.get(id).map_or(State::Unspecified, |it| it.row.state())
+        self.members.get(id).map_or(State::Unspecified, |member| member.row.state())
     }
 
     pub(super) fn count(&self, state: State) -> usize {
-        self.members.values().filter(|it| it.row.state() == state).count()
+        self.members.values().filter(|member| member.row.state() == state).count()
     }
 
     /// Whether a member is absent or critical, and has been so for less than its grace.
@@ -94,7 +94,9 @@ impl Table {
 
     /// Whether a shard is held by the session with which its owner has joined last.
     pub(super) fn is_current(&self, shard: &Shard) -> bool {
-        self.members.get(&shard.owner).is_some_and(|it| it.row.session_id == shard.session_id)
+        self.members
+            .get(&shard.owner)
+            .is_some_and(|member| member.row.session_id == shard.session_id)
     }
 
     /// Whether a step of a move has had its time.
@@ -115,15 +117,18 @@ impl Table {
                 weights.push((id.as_str(), u64::from(seat.row.weight)));
             }
         }
-        let waits_for_pin = |it: &Shard| self.is_in_grace(&it.pin) && holder(it) == it.pin;
+        let waits_for_pin =
+            |shard: &Shard| self.is_in_grace(&shard.pin) && holder(shard) == shard.pin;
         let rows = self.shards.iter().map(|slot| &slot.row);
-        let holders: Vec<&str> =
-            rows.filter(|it| !self.is_pinned(it) && !waits_for_pin(it)).map(holder).collect();
+        let holders: Vec<&str> = rows
+            .filter(|shard| !self.is_pinned(shard) && !waits_for_pin(shard))
+            .map(holder)
+            .collect();
         let total = holders.len() as u64;
         let sum: u64 = weights.iter().map(|(_, weight)| weight).sum();
         let (mut lacking, mut surplus) = (0, total);
         for (id, weight) in weights {
-            let count = holders.iter().filter(|it| **it == id).count() as u64;
+            let count = holders.iter().filter(|holder| **holder == id).count() as u64;
             lacking += (total * weight / sum).saturating_sub(count);
             surplus -= count.min((total * weight).div_ceil(sum));
         }
@@ -139,7 +144,9 @@ impl Table {
 
     /// Whether each shard of a steady set is where it belongs.
     pub(super) fn is_balanced(&self) -> bool {
-        let fits = |it: &Shard| self.is_current(it) && (!self.is_pinned(it) || it.pin == it.owner);
+        let fits = |shard: &Shard| {
+            self.is_current(shard) && (!self.is_pinned(shard) || shard.pin == shard.owner)
+        };
         self.moves_needed() == Some(0) && self.shards.iter().all(|slot| fits(&slot.row))
     }
 }

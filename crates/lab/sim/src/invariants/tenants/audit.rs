@@ -11,18 +11,20 @@ use quorate_proto::{
 pub(super) fn events_of(op: &Op, done: &Done, intervenes: bool) -> usize {
     usize::from(match (op, done) {
         (Op::Txn(txn), Done::Txn(done)) => return deletions(txn, done),
-        (Op::Write(it), Done::Write(done)) => {
-            return it.keys.iter().zip(&done.keys).map(|(txn, done)| deletions(txn, done)).sum();
+        (Op::Write(write), Done::Write(done)) => {
+            return write.keys.iter().zip(&done.keys).map(|(txn, done)| deletions(txn, done)).sum();
         }
         (_, Done::RegisterResource(done)) => done.created,
-        (Op::DeleteRange(it), Done::DeleteRange(done)) => {
-            !it.range_end.is_empty() && done.deleted > 0
+        (Op::DeleteRange(delete), Done::DeleteRange(done)) => {
+            !delete.range_end.is_empty() && done.deleted > 0
         }
         (_, Done::TrimStream(done)) => done.trimmed_count > 0,
         (_, Done::SettleParked(done)) => done.settled_count > 0,
         (_, Done::PublishConfig(done)) => !done.unchanged,
         (_, Done::RollbackConfig(done)) => !done.unchanged,
-        (Op::SetInstanceState(it), _) => it.registration_id == 0 && it.service != NODE_SERVICE,
+        (Op::SetInstanceState(request), _) => {
+            request.registration_id == 0 && request.service != NODE_SERVICE
+        }
         (Op::CreateDefinitions(_), Done::CatalogChanged(done)) => done.replaced,
         (Op::DropDefinition(_), Done::CatalogChanged(done)) => done.changed,
         (Op::CloseSession(_) | Op::Release(_) | Op::AbortTransaction(_), _) => intervenes,
@@ -70,10 +72,10 @@ fn deletions(txn: &TxnRequest, done: &TxnResponse) -> usize {
     let branch = if done.succeeded { &txn.success } else { &txn.failure };
     let parts = branch.iter().zip(&done.responses).map(|(a, b)| (&a.request, &b.response));
     let counts = parts.map(|part| match part {
-        (Some(Request::DeleteRange(it)), Some(Response::DeleteRange(done))) => {
-            usize::from(!it.range_end.is_empty() && done.deleted > 0)
+        (Some(Request::DeleteRange(delete)), Some(Response::DeleteRange(done))) => {
+            usize::from(!delete.range_end.is_empty() && done.deleted > 0)
         }
-        (Some(Request::Txn(it)), Some(Response::Txn(done))) => deletions(it, done),
+        (Some(Request::Txn(txn)), Some(Response::Txn(done))) => deletions(txn, done),
         _ => 0,
     });
     counts.sum()

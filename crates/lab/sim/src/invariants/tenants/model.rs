@@ -62,8 +62,8 @@ pub(crate) struct Session {
 /// The transaction that a command decides.
 pub(super) fn transaction(op: &Op) -> Option<TransactionId> {
     match op {
-        Op::CommitTransaction(it) => it.transaction_id.parse().ok(),
-        Op::AbortTransaction(it) => it.transaction_id.parse().ok(),
+        Op::CommitTransaction(commit) => commit.transaction_id.parse().ok(),
+        Op::AbortTransaction(abort) => abort.transaction_id.parse().ok(),
         _ => None,
     }
 }
@@ -78,7 +78,7 @@ impl Permissions {
     }
 
     pub(super) fn token_of(&self, secret: Option<&Secret>) -> Option<&Token> {
-        self.tokens.iter().find(|token| secret.is_some_and(|it| it.sha256 == token.hash))
+        self.tokens.iter().find(|token| secret.is_some_and(|secret| secret.sha256 == token.hash))
     }
 
     pub(super) fn is_valid(&self, actor: Actor, now: LogTime) -> bool {
@@ -111,7 +111,8 @@ impl Permissions {
 
     /// The valid tokens of the users with the role `admin`.
     pub(crate) fn administrators(&self, now: LogTime) -> Vec<Actor> {
-        let is_one = |it: &&Token| now < it.expires && self.users[&it.user].contains("admin");
+        let is_one =
+            |token: &&Token| now < token.expires && self.users[&token.user].contains("admin");
         self.tokens.iter().filter(is_one).map(|token| token.actor).collect()
     }
 
@@ -119,9 +120,10 @@ impl Permissions {
     pub(super) fn home(&self, actor: Actor) -> Option<String> {
         let user = &self.token(actor).filter(|_| !self.is_administrator(actor))?.user;
         let prefix = |namespace: &String| format!("{namespace}/");
-        let own = self.namespaces.iter().find(|it| user.starts_with(&prefix(it)));
-        let is_granted =
-            |it: &&String| self.grants(actor).any(|of| of.name.starts_with(prefix(it).as_bytes()));
+        let own = self.namespaces.iter().find(|namespace| user.starts_with(&prefix(namespace)));
+        let is_granted = |namespace: &&String| {
+            self.grants(actor).any(|of| of.name.starts_with(prefix(namespace).as_bytes()))
+        };
         own.or_else(|| self.namespaces.iter().find(is_granted)).cloned()
     }
 
@@ -129,42 +131,46 @@ impl Permissions {
     /// takes only the ids of a new token.
     pub(super) fn follow(&mut self, op: &Op, now: LogTime, view: &View) -> bool {
         match op {
-            Op::InitAuth(it) => {
-                self.admit_administrator(it.secret.as_ref(), (now, DAY * 90), view);
-                self.mode = Some(it.mode().max(Mode::Off));
+            Op::InitAuth(request) => {
+                self.admit_administrator(request.secret.as_ref(), (now, DAY * 90), view);
+                self.mode = Some(request.mode().max(Mode::Off));
             }
-            Op::RecoverAdmin(it) => self.admit_administrator(it.secret.as_ref(), (now, DAY), view),
-            Op::SetAuthMode(it) => self.mode = Some(it.mode()),
-            Op::CreateUser(it) => {
-                self.users.insert(it.name.clone(), it.roles.iter().cloned().collect());
+            Op::RecoverAdmin(request) => {
+                self.admit_administrator(request.secret.as_ref(), (now, DAY), view)
             }
-            Op::UpdateUser(it) => {
-                let roles = self.users.entry(it.name.clone()).or_default();
-                roles.retain(|role| !it.remove_roles.contains(role));
-                roles.extend(it.add_roles.iter().cloned());
+            Op::SetAuthMode(request) => self.mode = Some(request.mode()),
+            Op::CreateUser(request) => {
+                self.users.insert(request.name.clone(), request.roles.iter().cloned().collect());
             }
-            Op::DeleteUser(it) => {
-                self.users.remove(&it.name);
-                self.tokens.retain(|token| token.user != it.name);
+            Op::UpdateUser(request) => {
+                let roles = self.users.entry(request.name.clone()).or_default();
+                roles.retain(|role| !request.remove_roles.contains(role));
+                roles.extend(request.add_roles.iter().cloned());
             }
-            Op::CreateToken(it) => {
-                let ttl = it.ttl.and_then(|ttl| ttl.try_into().ok()).unwrap_or(DAY * 90);
-                self.issue(&it.user, it.secret.as_ref(), (now, ttl), view);
+            Op::DeleteUser(request) => {
+                self.users.remove(&request.name);
+                self.tokens.retain(|token| token.user != request.name);
             }
-            Op::RevokeToken(it) => {
-                self.tokens.retain(|token| token.actor.credential_id != it.token_id);
+            Op::CreateToken(request) => {
+                let ttl = request.ttl.and_then(|ttl| ttl.try_into().ok()).unwrap_or(DAY * 90);
+                self.issue(&request.user, request.secret.as_ref(), (now, ttl), view);
             }
-            Op::CreateRole(it) => drop(self.roles.insert(it.name.clone(), it.grants.clone())),
-            Op::UpdateRole(it) => {
-                let grants = self.roles.entry(it.name.clone()).or_default();
-                grants.retain(|grant| !it.remove_grants.contains(grant));
-                grants.extend(it.add_grants.iter().cloned());
+            Op::RevokeToken(request) => {
+                self.tokens.retain(|token| token.actor.credential_id != request.token_id);
             }
-            Op::DeleteRole(it) => drop(self.roles.remove(&it.name)),
-            Op::CreateNamespace(it) => self.create_namespace(&it.name),
-            Op::DeleteNamespace(it) => {
-                self.namespaces.remove(&it.name);
-                self.roles.retain(|role, _| !role.starts_with(&format!("{}/", it.name)));
+            Op::CreateRole(request) => {
+                drop(self.roles.insert(request.name.clone(), request.grants.clone()))
+            }
+            Op::UpdateRole(request) => {
+                let grants = self.roles.entry(request.name.clone()).or_default();
+                grants.retain(|grant| !request.remove_grants.contains(grant));
+                grants.extend(request.add_grants.iter().cloned());
+            }
+            Op::DeleteRole(request) => drop(self.roles.remove(&request.name)),
+            Op::CreateNamespace(request) => self.create_namespace(&request.name),
+            Op::DeleteNamespace(request) => {
+                self.namespaces.remove(&request.name);
+                self.roles.retain(|role, _| !role.starts_with(&format!("{}/", request.name)));
             }
             _ => return false,
         }
@@ -195,7 +201,7 @@ impl Permissions {
         self.mode.get_or_insert(Mode::Off);
         self.roles.insert("admin".to_owned(), vec![everything()]);
         self.users.insert("admin".to_owned(), ["admin".to_owned()].into());
-        let own: Vec<_> = self.tokens.iter().filter(|it| it.user == "admin").collect();
+        let own: Vec<_> = self.tokens.iter().filter(|token| token.user == "admin").collect();
         if own.len() == TOKENS_MAX {
             let oldest = own[0].actor;
             self.tokens.retain(|token| token.actor != oldest);
@@ -220,31 +226,39 @@ impl Permissions {
 impl Objects {
     /// The session of a user's lease. Unless the user is restricted, it may be another user's.
     pub(super) fn lease(&self, lease_id: i64, user: u64, is_restricted: bool) -> Option<u64> {
-        let all = self.sessions.iter().filter(|(_, it)| lease_id != 0 && it.lease_id == lease_id);
-        let visible = all.filter(|(_, it)| it.user == user || !is_restricted);
-        visible.min_by_key(|(_, it)| (it.user != user, it.user)).map(|(session, _)| *session)
+        let all = self
+            .sessions
+            .iter()
+            .filter(|(_, session)| lease_id != 0 && session.lease_id == lease_id);
+        let visible = all.filter(|(_, session)| session.user == user || !is_restricted);
+        visible
+            .min_by_key(|(_, session)| (session.user != user, session.user))
+            .map(|(session, _)| *session)
     }
 
     /// The user of a transaction, while it has a decision or its session.
     pub(super) fn user_of(&self, id: TransactionId) -> Option<u64> {
         let session = self.sessions.get(&id.session.value());
-        self.decisions.get(&id).copied().or(session.map(|it| it.user))
+        self.decisions.get(&id).copied().or(session.map(|session| session.user))
     }
 
     /// Follows a command that took effect.
     pub(super) fn follow(&mut self, op: &Op) {
         let decided = transaction(op).and_then(|id| Some((id, self.user_of(id)?)));
         self.decisions.extend(decided);
-        let query =
-            |it: &CreateDefinition| Some((it.definition.clone()?.name, it.streams.clone()?));
+        let query = |request: &CreateDefinition| {
+            Some((request.definition.clone()?.name, request.streams.clone()?))
+        };
         match op {
-            Op::CreateGroup(it) => {
-                self.groups.extend(it.group.clone().map(|group| (group.name.clone(), group)));
+            Op::CreateGroup(request) => {
+                self.groups.extend(request.group.clone().map(|group| (group.name.clone(), group)));
             }
-            Op::DeleteGroup(it) => drop(self.groups.remove(&it.group)),
-            Op::CreateDefinition(it) => self.queries.extend(query(it)),
-            Op::CreateDefinitions(it) => self.queries.extend(it.members.iter().filter_map(query)),
-            Op::DropDefinition(it) => drop(self.queries.remove(&it.name)),
+            Op::DeleteGroup(request) => drop(self.groups.remove(&request.group)),
+            Op::CreateDefinition(request) => self.queries.extend(query(request)),
+            Op::CreateDefinitions(request) => {
+                self.queries.extend(request.members.iter().filter_map(query))
+            }
+            Op::DropDefinition(request) => drop(self.queries.remove(&request.name)),
             _ => {}
         }
     }

@@ -39,10 +39,10 @@ pub(super) struct Needs {
 pub(super) fn unlimited(op: Op) -> Op {
     let Op::LimitedDeletion(limited) = op else { return op };
     match limited.request.expect("the leader has wrapped a request") {
-        limited_deletion::Request::DeleteRange(it) => Op::DeleteRange(it),
-        limited_deletion::Request::Txn(it) => Op::Txn(it),
-        limited_deletion::Request::Write(it) => Op::Write(it),
-        limited_deletion::Request::CommitTransaction(it) => Op::CommitTransaction(it),
+        limited_deletion::Request::DeleteRange(delete) => Op::DeleteRange(delete),
+        limited_deletion::Request::Txn(txn) => Op::Txn(txn),
+        limited_deletion::Request::Write(write) => Op::Write(write),
+        limited_deletion::Request::CommitTransaction(commit) => Op::CommitTransaction(commit),
     }
 }
 
@@ -50,11 +50,11 @@ pub(super) fn unlimited(op: Op) -> Op {
 pub(super) fn sessions(op: &Op, is_retry: bool) -> Vec<u64> {
     let mut named = match op {
         _ if is_retry => Vec::new(),
-        Op::Put(it) => vec![it.session_id],
-        Op::PutBatch(it) => it.puts.iter().map(|put| put.session_id).collect(),
-        Op::CloseSession(it) => vec![it.session_id],
-        Op::Acquire(it) => vec![it.session_id],
-        Op::Register(it) => vec![it.session_id],
+        Op::Put(put) => vec![put.session_id],
+        Op::PutBatch(batch) => batch.puts.iter().map(|put| put.session_id).collect(),
+        Op::CloseSession(request) => vec![request.session_id],
+        Op::Acquire(request) => vec![request.session_id],
+        Op::Register(request) => vec![request.session_id],
         _ => Vec::new(),
     };
     if let Ok(RequestId::Sequence { session, .. }) = RequestId::parse(policy(op).request_id()) {
@@ -67,9 +67,9 @@ pub(super) fn sessions(op: &Op, is_retry: bool) -> Vec<u64> {
 /// The lease id that a command opens, or without whose lease it cannot succeed; 0 is none.
 pub(super) fn lease_id(op: &Op) -> i64 {
     match op {
-        Op::OpenSession(it) => it.lease_id,
-        Op::CloseSession(it) => it.lease_id,
-        Op::Put(it) => it.lease_id,
+        Op::OpenSession(request) => request.lease_id,
+        Op::CloseSession(request) => request.lease_id,
+        Op::Put(put) => put.lease_id,
         _ => 0,
     }
 }
@@ -152,10 +152,10 @@ impl Needs {
         }
         for part in txn.success.iter().chain(&txn.failure).flat_map(|op| &op.request) {
             match part {
-                Request::Range(it) => self.keys(Read, &it.key, &it.range_end),
-                Request::Put(it) => self.put(it),
-                Request::DeleteRange(it) => self.delete(it),
-                Request::Txn(it) => self.txn(it),
+                Request::Range(range) => self.keys(Read, &range.key, &range.range_end),
+                Request::Put(put) => self.put(put),
+                Request::DeleteRange(delete) => self.delete(delete),
+                Request::Txn(txn) => self.txn(txn),
             }
         }
     }
@@ -188,11 +188,11 @@ impl Needs {
         self.fenced(append.require_lock.as_ref());
     }
 
-    fn definition(&mut self, it: &CreateDefinition) {
-        if let Some(new) = &it.definition {
+    fn definition(&mut self, request: &CreateDefinition) {
+        if let Some(new) = &request.definition {
             self.on(Write, Sql, &new.name);
             new.uses.iter().for_each(|used| self.on(Read, Sql, used));
-            self.query(it.streams.as_ref());
+            self.query(request.streams.as_ref());
         }
     }
 
@@ -204,95 +204,107 @@ impl Needs {
 
     fn of_data(&mut self, op: &Op, objects: &Objects) {
         match op {
-            Op::Put(it) => self.put(it),
-            Op::PutBatch(it) => it.puts.iter().for_each(|put| self.on(Write, Key, &put.key)),
-            Op::DeleteRange(it) => self.delete(it),
-            Op::Txn(it) => self.txn(it),
+            Op::Put(put) => self.put(put),
+            Op::PutBatch(batch) => batch.puts.iter().for_each(|put| self.on(Write, Key, &put.key)),
+            Op::DeleteRange(delete) => self.delete(delete),
+            Op::Txn(txn) => self.txn(txn),
             Op::Compact(_) | Op::SetRetention(_) => self.on(Write, Cluster, "compaction"),
-            Op::RecordCall(it) if matches!(it.call, Some(Call::TransferLeadership(_))) => {
+            Op::RecordCall(request)
+                if matches!(request.call, Some(Call::TransferLeadership(_))) =>
+            {
                 self.on(Write, Cluster, "leadership");
             }
             Op::RecordCall(_) | Op::SkipRevisions(_) => self.grants.push(everything()),
-            Op::Acquire(it) => self.on(Write, Lock, &it.name),
-            Op::Release(it) => self.held(&it.name, it.fencing_token),
-            Op::Proclaim(it) => self.held(&format!("election/{}", it.name), it.fencing_token),
-            Op::BreakLock(it) => self.on(Admin, Lock, &it.name),
-            Op::Register(it) => {
-                self.on(Write, Service, &it.service);
-                it.probe.iter().for_each(|_| self.on(Write, Cluster, "probes"));
+            Op::Acquire(request) => self.on(Write, Lock, &request.name),
+            Op::Release(request) => self.held(&request.name, request.fencing_token),
+            Op::Proclaim(request) => {
+                self.held(&format!("election/{}", request.name), request.fencing_token)
             }
-            Op::Deregister(it) => self.on(Write, Service, &it.service),
-            Op::SetInstanceState(it) => self.on(Write, Service, &it.service),
-            Op::SetInstanceHealth(it) => self.on(Write, Service, &it.service),
-            Op::Append(it) => self.append(it),
-            Op::SetStreamLimits(it) => self.on(Admin, Stream, &it.stream),
-            Op::SetPrefixLimits(it) => {
-                self.grants.push(Grant::on_prefix(Admin, Stream, &it.prefix))
+            Op::BreakLock(request) => self.on(Admin, Lock, &request.name),
+            Op::Register(request) => {
+                self.on(Write, Service, &request.service);
+                request.probe.iter().for_each(|_| self.on(Write, Cluster, "probes"));
             }
-            Op::TrimStream(it) => self.on(Admin, Stream, &it.stream),
-            Op::DeleteStream(it) => self.on(Admin, Stream, &it.stream),
-            Op::CreateGroup(it) => it.group.iter().for_each(|group| {
+            Op::Deregister(request) => self.on(Write, Service, &request.service),
+            Op::SetInstanceState(request) => self.on(Write, Service, &request.service),
+            Op::SetInstanceHealth(request) => self.on(Write, Service, &request.service),
+            Op::Append(request) => self.append(request),
+            Op::SetStreamLimits(request) => self.on(Admin, Stream, &request.stream),
+            Op::SetPrefixLimits(request) => {
+                self.grants.push(Grant::on_prefix(Admin, Stream, &request.prefix))
+            }
+            Op::TrimStream(request) => self.on(Admin, Stream, &request.stream),
+            Op::DeleteStream(request) => self.on(Admin, Stream, &request.stream),
+            Op::CreateGroup(request) => request.group.iter().for_each(|group| {
                 self.on(Write, Group, &group.name);
                 self.events(&group.stream, &group.filters);
             }),
-            Op::Fetch(it) => {
-                self.on(Write, Group, &it.group);
-                self.input(&it.group, objects);
+            Op::Fetch(request) => {
+                self.on(Write, Group, &request.group);
+                self.input(&request.group, objects);
             }
-            Op::SeekGroup(it) => {
-                self.on(Admin, Group, &it.group);
-                self.input(&it.group, objects);
+            Op::SeekGroup(request) => {
+                self.on(Admin, Group, &request.group);
+                self.input(&request.group, objects);
             }
-            Op::UpdateGroup(it) => self.on(Admin, Group, &it.group),
-            Op::Settle(it) => self.on(Write, Group, &it.group),
-            Op::Extend(it) => self.on(Write, Group, &it.group),
-            Op::SettleParked(it) => self.on(Write, Group, &it.group),
-            Op::DeleteGroup(it) => self.on(Admin, Group, &it.group),
-            Op::PublishConfig(it) => {
-                it.request.iter().for_each(|it| self.on(Write, Document, &it.name));
+            Op::UpdateGroup(request) => self.on(Admin, Group, &request.group),
+            Op::Settle(request) => self.on(Write, Group, &request.group),
+            Op::Extend(request) => self.on(Write, Group, &request.group),
+            Op::SettleParked(request) => self.on(Write, Group, &request.group),
+            Op::DeleteGroup(request) => self.on(Admin, Group, &request.group),
+            Op::PublishConfig(publish) => {
+                publish.request.iter().for_each(|request| self.on(Write, Document, &request.name));
             }
-            Op::RollbackConfig(it) => it.request.iter().for_each(|it| {
-                self.on(Read, Document, &it.name);
-                self.on(Write, Document, &it.name);
+            Op::RollbackConfig(rollback) => rollback.request.iter().for_each(|request| {
+                self.on(Read, Document, &request.name);
+                self.on(Write, Document, &request.name);
             }),
-            Op::DeleteConfig(it) => self.on(Admin, Document, &it.name),
-            Op::CreateDefinition(it) => self.definition(it),
-            Op::CreateDefinitions(it) => it.members.iter().for_each(|it| self.definition(it)),
-            Op::DropDefinition(it) => self.on(Write, Sql, &it.name),
-            Op::PauseQuery(it) => self.on(Write, Sql, &it.name),
-            Op::ResumeQuery(it) => {
-                self.on(Write, Sql, &it.name);
-                self.query(objects.queries.get(&it.name));
+            Op::DeleteConfig(request) => self.on(Admin, Document, &request.name),
+            Op::CreateDefinition(request) => self.definition(request),
+            Op::CreateDefinitions(request) => {
+                request.members.iter().for_each(|member| self.definition(member))
+            }
+            Op::DropDefinition(request) => self.on(Write, Sql, &request.name),
+            Op::PauseQuery(request) => self.on(Write, Sql, &request.name),
+            Op::ResumeQuery(request) => {
+                self.on(Write, Sql, &request.name);
+                self.query(objects.queries.get(&request.name));
             }
             _ => {}
         }
     }
 
     fn resource(&mut self, access: Access, resource: Option<&transaction::Resource>) {
-        resource.into_iter().for_each(|it| self.on(access, Resource, &it.name));
+        resource.into_iter().for_each(|resource| self.on(access, Resource, &resource.name));
     }
 
     /// Each commit of the workload has a branch.
     fn of_transactions(&mut self, op: &Op) {
         match op {
-            Op::Write(it) => {
-                it.keys.iter().for_each(|keys| self.txn(keys));
-                it.events.iter().for_each(|events| self.append(events));
+            Op::Write(write) => {
+                write.keys.iter().for_each(|keys| self.txn(keys));
+                write.events.iter().for_each(|events| self.append(events));
             }
-            Op::CommitTransaction(it) => {
-                it.branches.iter().for_each(|it| self.resource(Write, it.resource.as_ref()));
-                it.keys.iter().for_each(|keys| self.txn(keys));
-                it.events.iter().for_each(|events| self.append(events));
+            Op::CommitTransaction(commit) => {
+                commit
+                    .branches
+                    .iter()
+                    .for_each(|branch| self.resource(Write, branch.resource.as_ref()));
+                commit.keys.iter().for_each(|keys| self.txn(keys));
+                commit.events.iter().for_each(|events| self.append(events));
             }
-            Op::AbortTransaction(it) if !it.resource.is_empty() => {
-                self.on(Admin, Resource, &it.resource);
+            Op::AbortTransaction(abort) if !abort.resource.is_empty() => {
+                self.on(Admin, Resource, &abort.resource);
             }
-            Op::FinishBranches(it) => {
-                it.resources.iter().for_each(|it| self.resource(Write, it.resource.as_ref()));
+            Op::FinishBranches(finish) => {
+                finish
+                    .resources
+                    .iter()
+                    .for_each(|group| self.resource(Write, group.resource.as_ref()));
             }
-            Op::ReportScan(it) => self.resource(Admin, it.resource.as_ref()),
-            Op::RegisterResource(it) => self.resource(Admin, it.resource.as_ref()),
-            Op::DeleteResource(it) => self.on(Admin, Resource, &it.name),
+            Op::ReportScan(report) => self.resource(Admin, report.resource.as_ref()),
+            Op::RegisterResource(request) => self.resource(Admin, request.resource.as_ref()),
+            Op::DeleteResource(request) => self.on(Admin, Resource, &request.name),
             _ => {}
         }
     }
@@ -320,14 +332,14 @@ impl Needs {
             | Op::CreateNamespace(_)
             | Op::UpdateNamespace(_)
             | Op::DeleteNamespace(_) => self.manages(""),
-            Op::CreateUser(it) => self.user(&it.name, &it.roles, permissions),
-            Op::UpdateUser(it) => self.user(&it.name, &it.add_roles, permissions),
-            Op::DeleteUser(it) => self.user(&it.name, &[], permissions),
-            Op::CreateToken(it) => self.user(&it.user, &[], permissions),
-            Op::RevokeToken(it) => self.user(&it.user, &[], permissions),
-            Op::CreateRole(it) => self.role(&it.name, &it.grants, permissions),
-            Op::UpdateRole(it) => self.role(&it.name, &it.add_grants, permissions),
-            Op::DeleteRole(it) => self.role(&it.name, &[], permissions),
+            Op::CreateUser(request) => self.user(&request.name, &request.roles, permissions),
+            Op::UpdateUser(request) => self.user(&request.name, &request.add_roles, permissions),
+            Op::DeleteUser(request) => self.user(&request.name, &[], permissions),
+            Op::CreateToken(request) => self.user(&request.user, &[], permissions),
+            Op::RevokeToken(request) => self.user(&request.user, &[], permissions),
+            Op::CreateRole(request) => self.role(&request.name, &request.grants, permissions),
+            Op::UpdateRole(request) => self.role(&request.name, &request.add_grants, permissions),
+            Op::DeleteRole(request) => self.role(&request.name, &[], permissions),
             _ => {}
         }
     }

@@ -19,11 +19,11 @@ use quorate_types::{KeyRange, Revision, SessionId};
 
 /// What is bound to a session, or what it waits for; `None` if there is no such session.
 fn bound(view: &View, session: u64) -> Option<Vec<(Kind, Vec<u8>)>> {
-    let it =
+    let found =
         catch_refusal(view.session_description(SessionId::new(session))).expect(READABLE).ok()?;
-    let locks = it.locks.into_iter().chain(it.waits).map(|name| (Kind::Lock, name.into()));
-    let services = it.instances.into_iter().map(|it| (Kind::Service, it.service.into()));
-    let keys = it.keys.into_iter().map(|key| (Kind::Key, key.into()));
+    let locks = found.locks.into_iter().chain(found.waits).map(|name| (Kind::Lock, name.into()));
+    let services = found.instances.into_iter().map(|held| (Kind::Service, held.service.into()));
+    let keys = found.keys.into_iter().map(|key| (Kind::Key, key.into()));
     Some(locks.chain(services).chain(keys).collect())
 }
 
@@ -35,7 +35,7 @@ pub(super) fn uncovered(
 ) -> Option<(Object, RowAccess)> {
     let (mut wanted, mut sessions, mut is_managed) = (Vec::new(), Vec::new(), false);
     op.requires(&mut |requirement| match requirement {
-        Requirement::Grant(it) => wanted.push(it),
+        Requirement::Grant(grant) => wanted.push(grant),
         Requirement::Session(session) => sessions.push(session),
         Requirement::AnyMode | Requirement::Node => is_managed = true,
         _ => {}
@@ -45,33 +45,38 @@ pub(super) fn uncovered(
         sessions.extend(transaction(op).map(|id| id.session.value()));
     }
     // A session takes with it what its user has bound to it.
-    if let Op::CloseSession(it) = op {
+    if let Op::CloseSession(close) = op {
         // The trace has no caller, so its lease may be any user's.
-        sessions.extend(view.lease(it.lease_id).expect(READABLE).map(|it| it.session.value()));
+        sessions
+            .extend(view.lease(close.lease_id).expect(READABLE).map(|lease| lease.session.value()));
         for (kind, name) in sessions.iter().filter_map(|&id| bound(view, id)).flatten() {
             wanted.push(RequiredAccess::new(Access::Admin, kind, Names::Exact(name.into())));
         }
     }
     let compaction = Names::exact(cluster_names::COMPACTION);
-    let is_global = |it: &RequiredAccess<'_>| {
-        *it == RequiredAccess::ADMINISTRATOR || it.kind == Kind::Cluster && it.names == compaction
+    let is_global = |grant: &RequiredAccess<'_>| {
+        *grant == RequiredAccess::ADMINISTRATOR
+            || grant.kind == Kind::Cluster && grant.names == compaction
     };
     if wanted.iter().any(is_global) || matches!(op, Op::InitAuth(_) | Op::RecoverAdmin(_)) {
         return None;
     }
     let covers = |kind, name: &[u8], how| {
-        wanted.iter().filter(|it| it.kind == kind && it.names.contains(name)).any(|it| match how {
-            RowAccess::Get | RowAccess::Scan => true,
-            RowAccess::Value => it.access != Access::Write,
-            RowAccess::Write => it.access != Access::Read,
-        })
+        wanted.iter().filter(|grant| grant.kind == kind && grant.names.contains(name)).any(
+            |grant| match how {
+                RowAccess::Get | RowAccess::Scan => true,
+                RowAccess::Value => grant.access != Access::Write,
+                RowAccess::Write => grant.access != Access::Read,
+            },
+        )
     };
     // Filters and groups pass over other streams. The shadow checks the events that they deliver.
-    let filters = |it: &RequiredAccess<'_>| {
-        it.kind == Kind::Group || it.kind == Kind::Stream && !it.names.is_exact()
+    let filters = |grant: &RequiredAccess<'_>| {
+        grant.kind == Kind::Group || grant.kind == Kind::Stream && !grant.names.is_exact()
     };
     // A removal of events is counted in the groups that read them.
-    let removes = |it: &RequiredAccess<'_>| it.kind == Kind::Stream && it.access != Access::Read;
+    let removes =
+        |grant: &RequiredAccess<'_>| grant.kind == Kind::Stream && grant.access != Access::Read;
     let is_covered = |(object, how): &(Object, RowAccess)| match object {
         Object::Named(kind, name) if covers(*kind, name, *how) => true,
         Object::Named(Kind::Stream, _) => *how != RowAccess::Write && wanted.iter().any(filters),
@@ -103,8 +108,8 @@ pub(super) fn recount(view: &View, namespace: &str, objects: &Objects) -> Usage 
     all.extend(sizes(Keyspace::Locks, &format!("election/{prefix}")));
     all.extend(sizes(Keyspace::Instances, &prefix));
     let held = view.maintenance(&ListMaintenanceRequest::default()).expect(READABLE).entries;
-    let held = held.into_iter().filter(|it| it.service.starts_with(&prefix));
-    all.extend(held.map(|it| Maintenance { registered: false, ..it }.encoded_len()));
+    let held = held.into_iter().filter(|row| row.service.starts_with(&prefix));
+    all.extend(held.map(|row| Maintenance { registered: false, ..row }.encoded_len()));
     let request = ListStreamsRequest { prefix: prefix.clone(), ..Default::default() };
     for stream in view.streams(&request).expect("it is valid").streams {
         let events = view.events(&stream.name, 0, usize::MAX, usize::MAX).expect(READABLE);
@@ -122,6 +127,6 @@ pub(super) fn recount(view: &View, namespace: &str, objects: &Objects) -> Usage 
         }
     }
     let sessions =
-        objects.sessions.values().filter(|it| it.namespace.as_deref() == Some(namespace));
+        objects.sessions.values().filter(|session| session.namespace.as_deref() == Some(namespace));
     Usage { bytes: all.iter().sum::<usize>() as u64, keys, sessions: sessions.count() as u64 }
 }

@@ -202,7 +202,8 @@ impl Tenants {
             let before = self.head().clone();
             let applied = self.machine.apply(core::slice::from_ref(entry)).expect(READABLE);
             self.outcomes.record(&applied);
-            let own = |case: &Case| applied.outcomes.iter().find(|it| it.0 == case.origin);
+            let own =
+                |case: &Case| applied.outcomes.iter().find(|outcome| outcome.0 == case.origin);
             let done = case.as_ref().and_then(own).and_then(|(_, outcome)| outcome.result.as_ref());
             if let Some(case) = &case {
                 self.check_verdict(case, done, &before, &applied)?;
@@ -240,10 +241,13 @@ impl Tenants {
             is_alone: self.machine.next_timer().is_none_or(|due| due > now.after(WORK_INTERVAL)),
         };
         case.is_retry = match &case.op {
-            Op::InitAuth(it) => self.permissions.token_of(it.secret.as_ref()).is_some(),
-            Op::RecoverAdmin(it) => {
-                self.permissions.token_of(it.secret.as_ref()).is_some()
-                    || self.permissions.recoveries.contains(&it.secret.clone().map(|it| it.sha256))
+            Op::InitAuth(request) => self.permissions.token_of(request.secret.as_ref()).is_some(),
+            Op::RecoverAdmin(request) => {
+                self.permissions.token_of(request.secret.as_ref()).is_some()
+                    || self
+                        .permissions
+                        .recoveries
+                        .contains(&request.secret.clone().map(|secret| secret.sha256))
             }
             _ => self.requests.contains(&case.request()),
         };
@@ -257,11 +261,13 @@ impl Tenants {
         let model = (&self.permissions, &self.objects);
         case.denial = policy::denial(model, &view, (actor, &case.op), now);
         let owner = match &case.op {
-            Op::CloseSession(it) => {
-                let session = self.lease(&case).unwrap_or(it.session_id);
-                self.objects.sessions.get(&session).map(|it| it.user)
+            Op::CloseSession(close) => {
+                let session = self.lease(&case).unwrap_or(close.session_id);
+                self.objects.sessions.get(&session).map(|session| session.user)
             }
-            Op::Release(it) => policy::holder(&self.objects, &view, &it.name, it.fencing_token),
+            Op::Release(release) => {
+                policy::holder(&self.objects, &view, &release.name, release.fencing_token)
+            }
             _ => None,
         };
         case.intervenes = self.permissions.is_administrator(actor)
@@ -282,8 +288,9 @@ impl Tenants {
     ) -> Result<(), Broken> {
         use Reason::{AuthNotInitialized, PermissionDenied, QuotaExceeded, Unauthenticated};
         let reason = reason(done);
-        let denial = reason
-            .filter(|it| [AuthNotInitialized, Unauthenticated, PermissionDenied].contains(it));
+        let denial = reason.filter(|reason| {
+            [AuthNotInitialized, Unauthenticated, PermissionDenied].contains(reason)
+        });
         case.require(denial == case.denial, "verdict-of-the-model", || {
             format!("led to {done:?}; the model's denial is {:?}", case.denial)
         })?;
@@ -300,7 +307,7 @@ impl Tenants {
             case.require(is_same, "denial-changes-nothing", || format!("led to {applied:?}"))?;
         }
         if let (Some(Done::Fetch(given)), Some(actor)) = (done, self.restricted(case)) {
-            for stream in given.deliveries.iter().map(|it| &self.streams[&it.position]) {
+            for stream in given.deliveries.iter().map(|event| &self.streams[&event.position]) {
                 let read = Grant::exact(Access::Read, Kind::Stream, stream);
                 case.require(self.permissions.allows(actor, &read), "needs-cover-rows", || {
                     format!("delivers an event of {stream}")
@@ -337,7 +344,8 @@ impl Tenants {
         if case.actor.is_none() || named.is_empty() {
             return Ok(());
         }
-        let owns = |it: &Session| self.restricted(case).is_none_or(|me| it.user == me.user_id);
+        let owns =
+            |session: &Session| self.restricted(case).is_none_or(|me| session.user == me.user_id);
         let is_usable = named.iter().all(|id| self.objects.sessions.get(id).is_some_and(owns));
         let holds = match reason(done) {
             None => is_usable,
@@ -352,7 +360,8 @@ impl Tenants {
         let Some(id) = transaction(&case.op) else { return Ok(()) };
         let users = self.restricted(case).zip(self.objects.user_of(id));
         let is_foreign = users.is_some_and(|(caller, user)| caller.user_id != user);
-        let has_resource = matches!(&case.op, Op::AbortTransaction(it) if !it.resource.is_empty());
+        let has_resource =
+            matches!(&case.op, Op::AbortTransaction(abort) if !abort.resource.is_empty());
         let holds = match reason(done) {
             None => !is_foreign || has_resource,
             Some(Reason::TransactionNotFound) => is_foreign,
@@ -376,7 +385,8 @@ impl Tenants {
                 }
             }
         }
-        self.streams.extend(recorded(applied).into_iter().map(|it| (it.position, it.stream)));
+        self.streams
+            .extend(recorded(applied).into_iter().map(|event| (event.position, event.stream)));
     }
 
     fn follow_command(
@@ -386,9 +396,9 @@ impl Tenants {
         applied: &Applied,
     ) -> Result<(), Broken> {
         let audited: Vec<_> =
-            recorded(applied).into_iter().filter(|it| it.stream == AUDIT_STREAM).collect();
-        if let (Op::RecoverAdmin(it), Some(_), None) = (&case.op, done, reason(done)) {
-            self.permissions.recoveries.insert(it.secret.clone().map(|it| it.sha256));
+            recorded(applied).into_iter().filter(|event| event.stream == AUDIT_STREAM).collect();
+        if let (Op::RecoverAdmin(request), Some(_), None) = (&case.op, done, reason(done)) {
+            self.permissions.recoveries.insert(request.secret.clone().map(|secret| secret.sha256));
         }
         let Some(done) = done.filter(|_| reason(done).is_none() && !case.is_retry) else {
             // A command that no call waits for has no outcome.
@@ -397,26 +407,28 @@ impl Tenants {
         };
         self.requests.extend(Some(case.request()).filter(|(_, id)| !id.is_empty()));
         let key = match &case.op {
-            Op::Put(it) => Some(&it.key),
-            Op::PutBatch(it) => Some(&it.puts[0].key),
+            Op::Put(put) => Some(&put.key),
+            Op::PutBatch(batch) => Some(&batch.puts[0].key),
             _ => None,
         };
-        let is_written = key.is_none_or(|key| applied.changes.iter().any(|it| it.kv.key == key));
+        let is_written =
+            key.is_none_or(|key| applied.changes.iter().any(|change| change.kv.key == key));
         case.require(is_written, "request-of-its-user", || "has written nothing".to_owned())?;
         match done {
             _ if case.actor.is_none() => {}
-            Done::OpenSession(it) => match policy::lease_id(&case.op) {
-                0 => self.opened.push(it.session_id),
+            Done::OpenSession(opened) => match policy::lease_id(&case.op) {
+                0 => self.opened.push(opened.session_id),
                 lease_id => {
-                    let session = self.objects.sessions.get_mut(&it.session_id);
+                    let session = self.objects.sessions.get_mut(&opened.session_id);
                     session.expect("it has just started").lease_id = lease_id;
                 }
             },
-            Done::Acquire(it) => self.granted.push((it.name.clone(), it.fencing_token)),
+            Done::Acquire(grant) => self.granted.push((grant.name.clone(), grant.fencing_token)),
             _ => {}
         }
         let token = case.actor.map(|actor| self.permissions.token(actor));
-        let user = token.map_or("node", |it| it.map_or("anonymous", |it| &it.user)).to_owned();
+        let user =
+            token.map_or("node", |token| token.map_or("anonymous", |token| &token.user)).to_owned();
         let had_administrator = !self.permissions.administrators(case.now).is_empty();
         self.objects.follow(&case.op);
         let view = self.view();
@@ -424,14 +436,15 @@ impl Tenants {
             self.history.insert(applied.head.index, self.permissions.clone());
             let newest = self.issued.last().map_or(0, |token| token.actor.credential_id);
             let new = self.permissions.tokens.last();
-            self.issued.extend(new.filter(|it| it.actor.credential_id > newest).cloned());
+            self.issued.extend(new.filter(|token| token.actor.credential_id > newest).cloned());
             let holds = !had_administrator || !self.permissions.administrators(case.now).is_empty();
             case.require(holds, "administrator-remains", || "has removed the last".to_owned())?;
         }
         let count =
             self.permissions.mode.map(|_| audit::events_of(&case.op, done, case.intervenes));
         let names_user = |data: &[u8]| {
-            serde_json::from_slice::<serde_json::Value>(data).is_ok_and(|it| it["user"] == user)
+            serde_json::from_slice::<serde_json::Value>(data)
+                .is_ok_and(|record| record["user"] == user)
         };
         let holds = audited.len() == count.unwrap_or(0)
             && audited.iter().all(|event| names_user(event.data()));
@@ -442,7 +455,7 @@ impl Tenants {
         let view = self.view();
         let all = view.namespaces(&Default::default()).expect(READABLE).namespaces;
         let mut before = core::mem::take(&mut self.usage);
-        for Namespace { name, quotas, usage, .. } in all.into_iter().filter(|it| !it.counting) {
+        for Namespace { name, quotas, usage, .. } in all.into_iter().filter(|row| !row.counting) {
             let (usage, quotas) = (usage.unwrap_or_default(), quotas.unwrap_or_default());
             let counted = rows::recount(&view, &name, &self.objects);
             if usage != counted {

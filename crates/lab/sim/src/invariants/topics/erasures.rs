@@ -78,8 +78,11 @@ impl Erasures {
     /// An erasure that has more to wait for than members whose disks are lost.
     pub(crate) fn unfinished(&self, is_lost: &dyn Fn(u64) -> bool) -> Option<String> {
         let is_excused = |ids: &Vec<u64>| !ids.is_empty() && ids.iter().all(|id| is_lost(*id));
-        let left = self.running.iter().find(|(_, it)| !it.waiting.as_ref().is_some_and(is_excused));
-        left.map(|(id, it)| format!("erasure {id} is not done: {it:?}"))
+        let left = self
+            .running
+            .iter()
+            .find(|(_, running)| !running.waiting.as_ref().is_some_and(is_excused));
+        left.map(|(id, running)| format!("erasure {id} is not done: {running:?}"))
     }
 
     /// Follows the erasures that ran before this entry. Returns the names that it has erased.
@@ -90,51 +93,55 @@ impl Erasures {
         rows: &dyn Reader,
     ) -> Result<Vec<String>, Broken> {
         let mut names = Vec::new();
-        for (id, mut it) in core::mem::take(&mut self.running) {
+        for (id, mut running) in core::mem::take(&mut self.running) {
             let erasure = catch_refusal(step.view.erasure(id)).expect(READABLE).unwrap_or_default();
             let state = erasure.state();
             if state != ErasureState::Removing {
-                names.extend(it.name.take());
-                it.waiting = Some(erasure.waiting_node_ids);
+                names.extend(running.name.take());
+                running.waiting = Some(erasure.waiting_node_ids);
             }
             if state != ErasureState::Done {
-                self.running.insert(id, it);
+                self.running.insert(id, running);
                 continue;
             }
-            it.secrets.retain(|secret| {
-                self.mentions.get(&secret[..]).is_some_and(|last| *last <= it.start)
+            running.secrets.retain(|secret| {
+                self.mentions.get(&secret[..]).is_some_and(|last| *last <= running.start)
                     && streams.copies.get(secret).is_none_or(|copies| *copies == 1)
             });
             for row in rows.scan(&[], None) {
                 let (key, value) = row.expect(READABLE);
-                let is_erased = |found: &[u8]| it.secrets.iter().any(|secret| secret[..] == *found);
+                let is_erased =
+                    |found: &[u8]| running.secrets.iter().any(|secret| secret[..] == *found);
                 let has_one = secrets_in(&key).chain(secrets_in(&value)).any(is_erased);
                 step.require(!has_one, "erased-from-state", || {
-                    format!("erasure {id} of {:?} has left {key:?}: {value:?}", it.secrets)
+                    format!("erasure {id} of {:?} has left {key:?}: {value:?}", running.secrets)
                 })?;
             }
-            let names = it.secrets.iter().filter(|secret| !streams.copies.contains_key(*secret));
+            let names =
+                running.secrets.iter().filter(|secret| !streams.copies.contains_key(*secret));
             let names = names.count();
             step.counts.add_events("names erased", names as u64);
-            step.counts.add_events("payloads erased", (it.secrets.len() - names) as u64);
+            step.counts.add_events("payloads erased", (running.secrets.len() - names) as u64);
             let roster = step.view.roster().expect(READABLE);
-            let members = roster.members().filter(|it| it.state() != MemberState::Reserved);
+            let members = roster.members().filter(|member| member.state() != MemberState::Reserved);
             let members = members.map(|member| member.node_id).collect();
-            self.done.push(Erased { id, members, secrets: it.secrets });
+            self.done.push(Erased { id, members, secrets: running.secrets });
         }
         Ok(names)
     }
 
     /// Follows the start of an erasure. The streams have been compared with the state.
     pub(super) fn follow(&mut self, step: &Step<'_>, streams: &mut Streams) -> Result<(), Broken> {
-        let Some((Op::EraseStream(it), Done::EraseStream(done))) = step.call else { return Ok(()) };
+        let Some((Op::EraseStream(request), Done::EraseStream(done))) = step.call else {
+            return Ok(());
+        };
         let (erasure, stream) =
-            (done.erasure.clone().unwrap_or_default(), streams.touch(&it.stream));
+            (done.erasure.clone().unwrap_or_default(), streams.touch(&request.stream));
         step.require(erasure.erases_name != stream.exists, "erased-from-state", || {
             "exactly the name of a deleted stream is erased".to_owned()
         })?;
         let mut secrets = Vec::from_iter(stream.lost.drain(..).rev().take(PAYLOADS_MAX));
-        let name = erasure.erases_name.then(|| it.stream.clone());
+        let name = erasure.erases_name.then(|| request.stream.clone());
         if let Some(name) = &name {
             (stream.is_name_erased, stream.compacts) = (true, false);
             secrets.extend(secrets_in(name.as_bytes()).map(Bytes::copy_from_slice));

@@ -46,7 +46,8 @@ impl KafkaGroups {
     }
 
     pub(super) fn drop_offsets(&mut self, topic: &str, partition: Option<u32>) {
-        self.offsets.retain(|key, _| key.1 != topic || partition.is_some_and(|it| it != key.2));
+        self.offsets
+            .retain(|key, _| key.1 != topic || partition.is_some_and(|index| index != key.2));
         self.is_changed = true;
     }
 
@@ -57,18 +58,18 @@ impl KafkaGroups {
         partitions: &dyn Fn(&str) -> usize,
     ) -> Result<(), Broken> {
         match step.call {
-            Some((Op::SaveKafkaGroup(it), _)) => self.save(it, step)?,
-            Some((Op::CommitOffsets(it), _)) => self.commit(it, step, partitions)?,
-            Some((Op::DeleteKafkaGroup(it), _)) => {
-                let refusal = match self.stored.get(&it.name) {
+            Some((Op::SaveKafkaGroup(request), _)) => self.save(request, step)?,
+            Some((Op::CommitOffsets(request), _)) => self.commit(request, step, partitions)?,
+            Some((Op::DeleteKafkaGroup(request), _)) => {
+                let refusal = match self.stored.get(&request.name) {
                     Some((group, _)) => {
                         (!group.members.is_empty()).then_some(Reason::GroupNotEmpty)
                     }
                     None => Some(Reason::GroupNotFound),
                 };
                 if step.expect(RULE, refusal)? {
-                    self.stored.remove(&it.name);
-                    self.offsets.retain(|key, _| key.0 != it.name);
+                    self.stored.remove(&request.name);
+                    self.offsets.retain(|key, _| key.0 != request.name);
                     step.counts.count("Kafka groups deleted");
                 }
             }
@@ -81,7 +82,8 @@ impl KafkaGroups {
                 (step.view.kafka_group(name).expect(READABLE), self.stored.get(name));
             step.require(found.as_ref() == known, RULE, || format!("{found:?} is not {known:?}"))?;
             let found = step.view.committed_offsets(name).expect(READABLE);
-            let known = || self.offsets.iter().filter(|(key, _)| key.0 == name).map(|(_, it)| it);
+            let known =
+                || self.offsets.iter().filter(|(key, _)| key.0 == name).map(|(_, offset)| offset);
             step.require(found.iter().eq(known()), "offsets-of-the-model", || {
                 format!("{name} has {found:?}, not {:?}", Vec::from_iter(known()))
             })?;
@@ -96,9 +98,10 @@ impl KafkaGroups {
         step.require(revision > last, RULE, || format!("revision {revision} follows {last}"))
     }
 
-    fn save(&mut self, it: &SaveGroupRequest, step: &mut Step<'_>) -> Result<(), Broken> {
-        let group = it.group.clone().unwrap_or_default();
-        let is_stale = it.expected_revision != self.stored.get(&group.name).map_or(0, |it| it.1);
+    fn save(&mut self, request: &SaveGroupRequest, step: &mut Step<'_>) -> Result<(), Broken> {
+        let group = request.group.clone().unwrap_or_default();
+        let is_stale =
+            request.expected_revision != self.stored.get(&group.name).map_or(0, |stored| stored.1);
         step.expect("coordinator-fenced", is_stale.then_some(Reason::WrongGeneration))?;
         step.counts.count(if is_stale { "coordinators fenced off" } else { "Kafka groups saved" });
         let Some((_, Done::SaveKafkaGroup(done))) = step.call else { return Ok(()) };
@@ -112,16 +115,16 @@ impl KafkaGroups {
 
     fn commit(
         &mut self,
-        it: &CommitOffsetsRequest,
+        request: &CommitOffsetsRequest,
         step: &mut Step<'_>,
         partitions: &dyn Fn(&str) -> usize,
     ) -> Result<(), Broken> {
-        let group = self.stored.get(&it.group).map(|(group, _)| group);
-        let is_owner = match it.generation {
+        let group = self.stored.get(&request.group).map(|(group, _)| group);
+        let is_owner = match request.generation {
             None => group.is_none_or(|group| group.members.is_empty()),
             Some(generation) => group.is_some_and(|group| {
                 (group.generation, group.assigned) == (generation, true)
-                    && group.members.iter().any(|member| member.member_id == it.member_id)
+                    && group.members.iter().any(|member| member.member_id == request.member_id)
             }),
         };
         step.require(is_owner == step.refusal().is_none(), "commit-fenced", || {
@@ -130,17 +133,18 @@ impl KafkaGroups {
         step.counts.count(if is_owner { "offsets committed" } else { "commits fenced off" });
         let Some((_, Done::CommitOffsets(done))) = step.call else { return Ok(()) };
         let mut unknown = Vec::new();
-        for (index, offset) in (0_u32..).zip(&it.offsets) {
+        for (index, offset) in (0_u32..).zip(&request.offsets) {
             if (offset.partition as usize) < partitions(&offset.topic) {
-                let key = (it.group.clone(), offset.topic.clone(), offset.partition);
+                let key = (request.group.clone(), offset.topic.clone(), offset.partition);
                 self.offsets.insert(key, offset.clone());
             } else {
                 unknown.push(index);
             }
         }
-        if group.is_none() && unknown.len() < it.offsets.len() {
-            let revision = step.view.kafka_group(&it.group).expect(READABLE).map_or(0, |it| it.1);
-            self.store(Group { name: it.group.clone(), ..Group::default() }, revision, step)?;
+        if group.is_none() && unknown.len() < request.offsets.len() {
+            let revision =
+                step.view.kafka_group(&request.group).expect(READABLE).map_or(0, |stored| stored.1);
+            self.store(Group { name: request.group.clone(), ..Group::default() }, revision, step)?;
         }
         step.require(done.unknown == unknown, "offsets-of-the-model", || {
             format!("{unknown:?} are unknown")

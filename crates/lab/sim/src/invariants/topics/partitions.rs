@@ -49,7 +49,7 @@ impl Partitions {
         self.producers.retain(|(name, ..), _| name != stream);
         let topic = stream.split(':').next().unwrap_or(stream);
         let count = self.created.get(topic).map_or(1, Vec::len);
-        let Some(index) = streams_of(topic, count).iter().position(|it| it == stream) else {
+        let Some(index) = streams_of(topic, count).iter().position(|name| name == stream) else {
             return;
         };
         groups.drop_offsets(topic, Some(index as u32));
@@ -66,24 +66,24 @@ impl Partitions {
         groups: &mut KafkaGroups,
     ) -> Result<(), Broken> {
         match step.call {
-            Some((Op::Produce(it), _)) => self.produce(it, step, streams)?,
-            Some((Op::DeleteRecords(it), _)) => self.delete_records(it, step, streams)?,
-            Some((Op::CreateTopic(it), _)) => self.create(it, step, streams, groups)?,
-            Some((Op::AlterTopic(it), _)) => {
+            Some((Op::Produce(request), _)) => self.produce(request, step, streams)?,
+            Some((Op::DeleteRecords(request), _)) => self.delete_records(request, step, streams)?,
+            Some((Op::CreateTopic(request), _)) => self.create(request, step, streams, groups)?,
+            Some((Op::AlterTopic(request), _)) => {
                 let (names, bases): (Vec<_>, Vec<_>) =
-                    self.of(&it.name, streams).into_iter().unzip();
+                    self.of(&request.name, streams).into_iter().unzip();
                 let refusal = names.is_empty().then_some(Reason::TopicNotFound);
-                if configure(&names, it.limits, refusal, step, streams)? {
-                    self.created.insert(it.name.clone(), bases);
+                if configure(&names, request.limits, refusal, step, streams)? {
+                    self.created.insert(request.name.clone(), bases);
                     step.counts.count("topics changed");
                 }
             }
-            Some((Op::DeleteTopic(it), _)) => {
-                let partitions = self.of(&it.name, streams);
+            Some((Op::DeleteTopic(request), _)) => {
+                let partitions = self.of(&request.name, streams);
                 if step.expect(RULE, partitions.is_empty().then_some(Reason::TopicNotFound))? {
                     partitions.iter().for_each(|(stream, _)| streams.delete(stream));
-                    self.created.remove(&it.name);
-                    groups.drop_offsets(&it.name, None);
+                    self.created.remove(&request.name);
+                    groups.drop_offsets(&request.name, None);
                     step.counts.count("topics deleted");
                 }
             }
@@ -94,57 +94,58 @@ impl Partitions {
 
     fn create(
         &mut self,
-        it: &CreateTopicRequest,
+        request: &CreateTopicRequest,
         step: &mut Step<'_>,
         streams: &mut Streams,
         groups: &mut KafkaGroups,
     ) -> Result<(), Broken> {
-        let names = streams_of(&it.name, it.partitions as usize);
-        let exists = (!self.of(&it.name, streams).is_empty()).then_some(Reason::TopicExists);
+        let names = streams_of(&request.name, request.partitions as usize);
+        let exists = (!self.of(&request.name, streams).is_empty()).then_some(Reason::TopicExists);
         // The end of an erasure deletes the topic of its stream, so none is created meanwhile.
         let obstacle = names.iter().find_map(|name| match streams.touch(name) {
             stream if stream.exists => Some(Reason::TopicExists),
             stream => stream.is_name_erased.then_some(Reason::ErasureRunning),
         });
-        if configure(&names, it.limits, exists.or(obstacle), step, streams)? {
+        if configure(&names, request.limits, exists.or(obstacle), step, streams)? {
             let bases: Vec<u64> = names.iter().map(|name| streams.version(name)).collect();
             step.counts.add_events("topics recreated", u64::from(bases[0] > 0));
-            self.created.insert(it.name.clone(), bases);
-            groups.drop_offsets(&it.name, None);
+            self.created.insert(request.name.clone(), bases);
+            groups.drop_offsets(&request.name, None);
         }
         Ok(())
     }
 
     fn delete_records(
         &self,
-        it: &DeleteRecordsRequest,
+        request: &DeleteRecordsRequest,
         step: &mut Step<'_>,
         streams: &mut Streams,
     ) -> Result<(), Broken> {
-        let partition = self.of(&it.topic, streams).into_iter().nth(it.partition as usize);
+        let partition =
+            self.of(&request.topic, streams).into_iter().nth(request.partition as usize);
         let Some((name, base)) = partition else {
             return step.expect(RULE, Some(Reason::TopicNotFound)).map(drop);
         };
         let stream = streams.touch(&name);
-        let last = it.before_offset.map_or(stream.version, |offset| base + offset);
+        let last = request.before_offset.map_or(stream.version, |offset| base + offset);
         if !step.expect(RULE, (last > stream.version).then_some(Reason::FutureRevision))? {
             return Ok(());
         }
         step.counts.add_events("records deleted", last.saturating_sub(stream.trimmed));
         stream.trimmed = stream.trimmed.max(last);
         let start = stream.trimmed - base;
-        let holds =
-            matches!(step.call, Some((_, Done::DeleteRecords(it))) if it.start_offset == start);
+        let holds = matches!(step.call, Some((_, Done::DeleteRecords(deleted))) if deleted.start_offset == start);
         step.require(holds, RULE, || format!("the partition starts at {start}"))
     }
 
     fn produce(
         &mut self,
-        it: &ProduceRequest,
+        request: &ProduceRequest,
         step: &mut Step<'_>,
         streams: &mut Streams,
     ) -> Result<(), Broken> {
-        let partition = self.of(&it.topic, streams).into_iter().nth(it.partition as usize);
+        let partition =
+            self.of(&request.topic, streams).into_iter().nth(request.partition as usize);
         let Some((name, base)) = partition else {
             return step.expect(RULE, Some(Reason::TopicNotFound)).map(drop);
         };
@@ -154,7 +155,7 @@ impl Partitions {
         }
         let (start_offset, end) = (stream.trimmed - base, stream.version - base);
         let mut expected = ProduceResponse { base_offset: end, start_offset, duplicate: false };
-        if let Some(batch) = it.sequence {
+        if let Some(batch) = request.sequence {
             // It may continue after its last batch in a deleted topic, with any number of partitions.
             let follows = |name: &str, base: u64| {
                 let range = (name.to_owned(), 0, 0)..(name.to_owned(), base, 0);
@@ -166,9 +167,10 @@ impl Partitions {
                 let next = last.map(|(_, row)| (row.epoch, row.next_sequence));
                 next == Some((batch.epoch, batch.first_sequence))
             };
-            let other = if name == it.topic { format!("{name}:0") } else { it.topic.clone() };
+            let other =
+                if name == request.topic { format!("{name}:0") } else { request.topic.clone() };
             let continues =
-                follows(&name, base) || (it.partition == 0 && follows(&other, u64::MAX));
+                follows(&name, base) || (request.partition == 0 && follows(&other, u64::MAX));
             let known = self.producers.entry((name.clone(), base, batch.producer_id)).or_default();
             let is_current = batch.epoch == known.epoch;
             let next = if is_current { known.next_sequence } else { 0 };
@@ -178,7 +180,7 @@ impl Partitions {
                 step.counts.count("batches fenced off");
                 return step.expect("producer-order", Some(Reason::ProducerFenced)).map(drop);
             } else if let Some(&(_, offset)) =
-                recent.find(|it| is_current && it.0 == batch.first_sequence)
+                recent.find(|sent| is_current && sent.0 == batch.first_sequence)
             {
                 (expected.base_offset, expected.duplicate) = (offset, true);
             } else if !is_next {
@@ -188,17 +190,17 @@ impl Partitions {
                 known.batches.retain(|_| is_current);
                 known.batches.push((batch.first_sequence, end));
                 known.epoch = batch.epoch;
-                known.next_sequence = batch.first_sequence + it.events.len() as u32;
+                known.next_sequence = batch.first_sequence + request.events.len() as u32;
             }
         }
         let (rule, what) = if expected.duplicate {
             ("producer-once", "batches repeated")
         } else {
-            streams.append(&name, &it.events, step.applied.head.time);
+            streams.append(&name, &request.events, step.applied.head.time);
             ("producer-offsets", "batches appended")
         };
         step.counts.count(what);
-        let holds = matches!(step.call, Some((_, Done::Produce(it))) if *it == expected);
+        let holds = matches!(step.call, Some((_, Done::Produce(done))) if *done == expected);
         step.require(holds, rule, || format!("the model answers {expected:?}"))
     }
 }
@@ -211,7 +213,7 @@ fn configure(
     step: &Step<'_>,
     streams: &mut Streams,
 ) -> Result<bool, Broken> {
-    let is_erased = limits.is_some() && names.iter().any(|it| streams.touch(it).is_name_erased);
+    let is_erased = limits.is_some() && names.iter().any(|name| streams.touch(name).is_name_erased);
     let is_done = step.expect(RULE, refusal.or(is_erased.then_some(Reason::ErasureRunning)))?;
     if let Some(limits) = limits.filter(|_| is_done) {
         names.iter().for_each(|name| streams.touch(name).compacts = limits.compact());

@@ -70,8 +70,8 @@ impl Topics {
             Payload::Command(bytes) => Command::decode(bytes.clone()).unwrap_or_default(),
             _ => Command::default(),
         };
-        let outcome = applied.outcomes.iter().find(|it| Some(it.0) == command.origin);
-        let call = command.op.as_ref().zip(outcome.and_then(|it| it.1.result.as_ref()));
+        let outcome = applied.outcomes.iter().find(|outcome| Some(outcome.0) == command.origin);
+        let call = command.op.as_ref().zip(outcome.and_then(|outcome| outcome.1.result.as_ref()));
         let rows = self.machine.store().snapshot();
         let view = View::new(Arc::clone(&rows));
         let step = &mut Step { applied: &applied, view: &view, call, counts };
@@ -84,8 +84,8 @@ impl Topics {
             streams.erase(&name);
             partitions.erase(&name, groups);
         }
-        if let Some((_, Done::InitProducer(it))) = call {
-            let is_new = producer_ids.insert(it.producer_id);
+        if let Some((_, Done::InitProducer(producer))) = call {
+            let is_new = producer_ids.insert(producer.producer_id);
             step.require(is_new, "producer-once", || "the id was given out before".to_owned())?;
         }
         streams.follow(step)?;

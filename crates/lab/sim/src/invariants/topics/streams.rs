@@ -118,47 +118,50 @@ impl Streams {
     /// Forgets a stream whose name is erased.
     pub(super) fn erase(&mut self, name: &str) {
         *self.touch(name) = Stream::default();
-        self.notices.iter_mut().filter(|it| it.0 == name).for_each(|it| it.0.clear());
+        self.notices
+            .iter_mut()
+            .filter(|notice| notice.0 == name)
+            .for_each(|notice| notice.0.clear());
     }
 
     /// Follows a native command.
     pub(super) fn follow(&mut self, step: &mut Step<'_>) -> Result<(), Broken> {
         match step.call {
-            Some((Op::Append(it), _)) => {
+            Some((Op::Append(append), _)) => {
                 let refusal =
-                    self.touch(&it.stream).is_name_erased.then_some(Reason::ErasureRunning);
+                    self.touch(&append.stream).is_name_erased.then_some(Reason::ErasureRunning);
                 if step.expect("erasure-refuses-appends", refusal)? {
-                    self.append(&it.stream, &it.events, step.applied.head.time);
+                    self.append(&append.stream, &append.events, step.applied.head.time);
                 }
             }
-            Some((_, Done::TrimStream(it))) => {
-                self.touch(&it.stream).trimmed = it.first_version - 1
+            Some((_, Done::TrimStream(trim))) => {
+                self.touch(&trim.stream).trimmed = trim.first_version - 1
             }
-            Some((_, Done::DeleteStream(it))) => self.delete(&it.stream),
-            Some((Op::SetPrefixLimits(it), Done::SetPrefixLimits(_))) => {
+            Some((_, Done::DeleteStream(deleted))) => self.delete(&deleted.stream),
+            Some((Op::SetPrefixLimits(request), Done::SetPrefixLimits(_))) => {
                 for name in COMPACTED {
-                    self.touch(name).compacts = it.limits.unwrap_or_default().compact();
+                    self.touch(name).compacts = request.limits.unwrap_or_default().compact();
                 }
             }
-            Some((Op::RedactEvent(it), _)) => self.redact(it, step)?,
+            Some((Op::RedactEvent(request), _)) => self.redact(request, step)?,
             _ => {}
         }
         Ok(())
     }
 
-    fn redact(&mut self, it: &RedactEventRequest, step: &mut Step<'_>) -> Result<(), Broken> {
-        self.touch(&it.stream);
+    fn redact(&mut self, request: &RedactEventRequest, step: &mut Step<'_>) -> Result<(), Broken> {
+        self.touch(&request.stream);
         if step.refusal().is_some() {
             // A timer of this entry may have removed the event.
             self.compare(step)?;
         }
-        let Stream { events, lost, .. } = self.touch(&it.stream);
-        let kept = events.get_mut(&it.version);
+        let Stream { events, lost, .. } = self.touch(&request.stream);
+        let kept = events.get_mut(&request.version);
         step.expect("redaction-of-the-model", kept.is_none().then_some(Reason::EventNotFound))?;
         if let Some(kept) = kept.filter(|kept| !kept.is_redacted) {
             lost.extend(kept.event.data.take());
             (kept.event.headers, kept.is_redacted) = (Vec::new(), true);
-            self.notices.push((it.stream.clone(), it.version, true));
+            self.notices.push((request.stream.clone(), request.version, true));
             step.counts.count("events redacted");
         }
         Ok(())
@@ -182,10 +185,10 @@ impl Streams {
         }
         let found =
             catch_refusal(step.view.notices(1, count + 1)).expect(READABLE).unwrap_or_default();
-        let is_same = |(it, (name, version, redacted)): (&Deletion, &(String, u64, bool))| {
+        let is_same = |(deletion, (name, version, redacted)): (&Deletion, &(String, u64, bool))| {
             let may_be_erased = self.all.get(name).is_some_and(|stream| stream.is_name_erased);
-            (it.version, it.redacted) == (*version, *redacted)
-                && (it.stream == *name || it.stream.is_empty() && may_be_erased)
+            (deletion.version, deletion.redacted) == (*version, *redacted)
+                && (deletion.stream == *name || deletion.stream.is_empty() && may_be_erased)
         };
         let holds =
             found.len() == self.notices.len() && found.iter().zip(&self.notices).all(is_same);
@@ -212,8 +215,9 @@ impl Stream {
         now: LogTime,
     ) -> Result<&'static str, &'static str> {
         let kept = &self.events[&version];
-        let is_older =
-            |it: &StoredEvent| it.version < version && it.key() == kept.event.key.as_deref();
+        let is_older = |other: &StoredEvent| {
+            other.version < version && other.key() == kept.event.key.as_deref()
+        };
         if !self.did_compact {
             Err("stream-of-the-model")
         } else if !self.is_removable(version) {
@@ -256,7 +260,7 @@ impl Stream {
             kept.expect("it was required").position = event.position;
         }
         let is_missing =
-            |version: &u64| found.binary_search_by_key(version, |it| it.version).is_err();
+            |version: &u64| found.binary_search_by_key(version, |event| event.version).is_err();
         let missing: Vec<u64> = self.events.keys().copied().filter(is_missing).collect();
         for &version in &missing {
             let kept = &self.events[&version];
@@ -284,7 +288,8 @@ impl Kept {
     fn is(&self, stored: &StoredEvent) -> bool {
         let Event { r#type, key, data, headers, .. } = &self.event;
         let kind = if r#type.is_empty() { RECORD_TYPE } else { r#type.as_str() };
-        let headers = headers.iter().map(|it| (it.name.as_bytes(), it.value.as_deref()));
+        let headers =
+            headers.iter().map(|header| (header.name.as_bytes(), header.value.as_deref()));
         (stored.kind(), stored.key(), stored.data()) == (kind, key.as_deref(), data.as_deref())
             && stored.headers().eq(headers)
             && stored.is_redacted() == self.is_redacted

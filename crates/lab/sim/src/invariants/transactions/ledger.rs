@@ -64,7 +64,10 @@ impl Ledger {
     /// Checks the entries that no node has applied before.
     pub(crate) fn follow(&mut self, entries: &[Entry]) -> Result<(), Broken> {
         let through = self.machine.head().index;
-        entries.iter().filter(|it| it.index > through).try_for_each(|it| self.follow_entry(it))
+        entries
+            .iter()
+            .filter(|entry| entry.index > through)
+            .try_for_each(|entry| self.follow_entry(entry))
     }
 
     fn follow_entry(&mut self, entry: &Entry) -> Result<(), Broken> {
@@ -77,8 +80,10 @@ impl Ledger {
             Payload::Command(bytes) => Command::decode(bytes.clone()).unwrap_or_default(),
             _ => Command::default(),
         };
-        let outcome = applied.outcomes.iter().find(|it| Some(it.0) == command.origin);
-        if let (Some(op), Some(done)) = (&command.op, outcome.and_then(|it| it.1.result.as_ref())) {
+        let outcome = applied.outcomes.iter().find(|outcome| Some(outcome.0) == command.origin);
+        if let (Some(op), Some(done)) =
+            (&command.op, outcome.and_then(|outcome| outcome.1.result.as_ref()))
+        {
             self.model.follow(op, done)?.into_iter().for_each(|what| self.counts.count(what));
         }
         self.model.check_effects(&applied)?;
@@ -105,7 +110,9 @@ impl Ledger {
         let page = catch_refusal(view.transaction_list(&ListRequest::default())).expect(READABLE);
         let listed = page.expect("the request is valid").branches.into_iter();
         let listed: BTreeSet<(Xid, bool)> = listed
-            .map(|it| (Xid::of(&it.resource, &it.branch.unwrap_or_default()), it.unfinished))
+            .map(|doubt| {
+                (Xid::of(&doubt.resource, &doubt.branch.unwrap_or_default()), doubt.unfinished)
+            })
             .collect();
         let Model { unfinished, reported, .. } = &self.model;
         let expected: BTreeSet<(Xid, bool)> =
@@ -142,8 +149,8 @@ impl Ledger {
     }
 
     /// Checks the outcome that a client reports to its application.
-    pub(crate) fn client_ended(&mut self, id: TransactionId, it: &Outcome) -> Result<(), Broken> {
-        let holds = match it {
+    pub(crate) fn client_ended(&mut self, id: TransactionId, end: &Outcome) -> Result<(), Broken> {
+        let holds = match end {
             Outcome::Committed(_) => self.model.is_committed(id),
             Outcome::Aborted { .. } => {
                 self.model.renounced.insert(id);
@@ -151,7 +158,7 @@ impl Ledger {
             }
             Outcome::Unknown(_) => true,
         };
-        require(holds, "outcome-is-true", || format!("the client of {id} reports {it:?}"))
+        require(holds, "outcome-is-true", || format!("the client of {id} reports {end:?}"))
     }
 
     /// Checks that all sagas have ended, and that only branches for an operator are left (rule T5).

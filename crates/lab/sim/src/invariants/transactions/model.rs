@@ -119,13 +119,17 @@ impl Model {
 
     /// Whether a committed decision lists a branch.
     pub(super) fn lists(&self, xid: &Xid) -> bool {
-        let listed = self.decisions.get(&xid.transaction).and_then(|it| it.listed.as_ref());
+        let listed =
+            self.decisions.get(&xid.transaction).and_then(|decision| decision.listed.as_ref());
         listed.is_some_and(|listed| listed.contains(xid))
     }
 
     /// Since when a transaction is decided. The end of its session decides it too.
     fn decided_at(&self, id: TransactionId) -> Option<LogIndex> {
-        self.decisions.get(&id).map(|it| it.index).or_else(|| self.ended.get(&id.session).copied())
+        self.decisions
+            .get(&id)
+            .map(|decision| decision.index)
+            .or_else(|| self.ended.get(&id.session).copied())
     }
 
     fn is_open(&self, id: TransactionId) -> bool {
@@ -200,29 +204,30 @@ impl Model {
 
     /// Checks the outcome of a command. Returns the name under which it is counted, if any.
     pub(super) fn follow(&mut self, op: &Op, done: &Done) -> Result<Option<&'static str>, Broken> {
-        let refusal = if let Done::Refusal(it) = done { Some(it.reason()) } else { None };
+        let refusal = if let Done::Refusal(refusal) = done { Some(refusal.reason()) } else { None };
         let (holds, what) = match (op, done) {
-            (Op::CommitTransaction(it), Done::CommitTransaction(done)) => {
-                self.commit(it, &done.transaction.clone().unwrap_or_default())?
+            (Op::CommitTransaction(commit), Done::CommitTransaction(done)) => {
+                self.commit(commit, &done.transaction.clone().unwrap_or_default())?
             }
-            (Op::AbortTransaction(it), Done::AbortTransaction(done)) => {
-                let (id, state) = (parse(&it.transaction_id), done.transaction.as_ref());
+            (Op::AbortTransaction(abort), Done::AbortTransaction(done)) => {
+                let (id, state) = (parse(&abort.transaction_id), done.transaction.as_ref());
                 let is_open = self.is_open(id);
                 if is_open {
                     self.decide(id, None);
                 }
                 self.check_state(
                     id,
-                    state.map_or(State::Unspecified, |it| it.state()),
+                    state.map_or(State::Unspecified, |transaction| transaction.state()),
                     self.index,
                 )?;
                 (true, if is_open { "aborts on request" } else { "aborts that came too late" })
             }
             // A refusal is no decision.
             (Op::CommitTransaction(_) | Op::AbortTransaction(_), _) => (false, ""),
-            (Op::Write(it), _) => {
-                let (keys, events) = (it.keys.as_deref(), it.events.as_deref());
-                let succeeded = if let Done::Write(it) = done { Some(it.succeeded) } else { None };
+            (Op::Write(write), _) => {
+                let (keys, events) = (write.keys.as_deref(), write.events.as_deref());
+                let succeeded =
+                    if let Done::Write(written) = done { Some(written.succeeded) } else { None };
                 if !self.matches(keys) {
                     (succeeded == Some(false), "writes with a failed comparison")
                 } else if self.repeats(events) {
@@ -232,28 +237,34 @@ impl Model {
                     (succeeded == Some(true), "writes")
                 }
             }
-            (Op::FinishBranches(it), _) => (self.finish(it, done, refusal)?, "finishes"),
-            (Op::ReportScan(it), _) => {
+            (Op::FinishBranches(request), _) => (self.finish(request, done, refusal)?, "finishes"),
+            (Op::ReportScan(request), _) => {
                 let (expected, name) =
-                    (self.refusal(it.resource.as_ref()), name(it.resource.as_ref()));
+                    (self.refusal(request.resource.as_ref()), name(request.resource.as_ref()));
                 if expected.is_none() {
                     self.reported.retain(|xid| xid.resource != name);
-                    self.reported.extend(it.branches.iter().map(|branch| Xid::of(name, branch)));
+                    self.reported
+                        .extend(request.branches.iter().map(|branch| Xid::of(name, branch)));
                 }
                 (refusal == expected, "reports")
             }
-            (Op::RegisterResource(it), _) => {
-                let created = matches!(done, Done::RegisterResource(it) if it.created);
-                let expected = self.refusal(it.resource.as_ref());
+            (Op::RegisterResource(request), _) => {
+                let created = matches!(done, Done::RegisterResource(done) if done.created);
+                let expected = self.refusal(request.resource.as_ref());
                 if expected == Some(Reason::ResourceNotFound) {
-                    self.resources.extend(it.resource.clone().map(|it| (it.name, it.resource_id)));
+                    self.resources.extend(
+                        request
+                            .resource
+                            .clone()
+                            .map(|resource| (resource.name, resource.resource_id)),
+                    );
                     (created, "resources registered")
                 } else {
                     (!created && refusal == expected, "registrations of a used name")
                 }
             }
-            (Op::DeleteResource(it), _) => {
-                (self.delete(it, done, refusal), "deletions of resources")
+            (Op::DeleteResource(request), _) => {
+                (self.delete(request, done, refusal), "deletions of resources")
             }
             _ => return Ok(None),
         };
@@ -265,7 +276,7 @@ impl Model {
     fn refusal(&self, resource: Option<&Resource>) -> Option<Reason> {
         match self.resources.get(name(resource)) {
             None => Some(Reason::ResourceNotFound),
-            id if id == resource.map(|it| &it.resource_id) => None,
+            id if id == resource.map(|resource| &resource.resource_id) => None,
             Some(_) => Some(Reason::WrongResource),
         }
     }
@@ -286,7 +297,7 @@ impl Model {
             ));
         }
         let is_registered =
-            request.branches.iter().all(|it| self.refusal(it.resource.as_ref()).is_none());
+            request.branches.iter().all(|branch| self.refusal(branch.resource.as_ref()).is_none());
         if !is_registered || !self.matches(keys) || self.repeats(events) {
             self.decide(id, None);
             return Ok((state == State::Aborted, "commits that aborted"));
@@ -316,13 +327,15 @@ impl Model {
         done: &Done,
         refusal: Option<Reason>,
     ) -> Result<bool, Broken> {
-        let expected = request.resources.iter().find_map(|it| self.refusal(it.resource.as_ref()));
+        let expected =
+            request.resources.iter().find_map(|group| self.refusal(group.resource.as_ref()));
         if expected.is_some() {
             return Ok(refusal == expected);
         }
         let mut count = 0;
-        for it in &request.resources {
-            for xid in it.branches.iter().map(|branch| Xid::of(name(it.resource.as_ref()), branch))
+        for group in &request.resources {
+            for xid in
+                group.branches.iter().map(|branch| Xid::of(name(group.resource.as_ref()), branch))
             {
                 if self.unfinished.remove(&xid) {
                     count += 1;
@@ -332,21 +345,26 @@ impl Model {
                 }
             }
         }
-        Ok(matches!(done, Done::FinishBranches(it) if it.finished_count == count))
+        Ok(matches!(done, Done::FinishBranches(finished) if finished.finished_count == count))
     }
 
-    fn delete(&mut self, it: &DeleteResourceRequest, done: &Done, refusal: Option<Reason>) -> bool {
-        let count = self.unfinished.iter().filter(|xid| xid.resource == it.name).count();
-        if !self.resources.contains_key(&it.name) {
+    fn delete(
+        &mut self,
+        request: &DeleteResourceRequest,
+        done: &Done,
+        refusal: Option<Reason>,
+    ) -> bool {
+        let count = self.unfinished.iter().filter(|xid| xid.resource == request.name).count();
+        if !self.resources.contains_key(&request.name) {
             return refusal == Some(Reason::ResourceNotFound);
         }
-        if count > 0 && !it.force {
+        if count > 0 && !request.force {
             return refusal == Some(Reason::ResourceInUse);
         }
-        self.resources.remove(&it.name);
-        self.unfinished.retain(|xid| xid.resource != it.name);
-        self.reported.retain(|xid| xid.resource != it.name);
-        matches!(done, Done::DeleteResource(it) if it.abandoned_count as usize == count)
+        self.resources.remove(&request.name);
+        self.unfinished.retain(|xid| xid.resource != request.name);
+        self.reported.retain(|xid| xid.resource != request.name);
+        matches!(done, Done::DeleteResource(deleted) if deleted.abandoned_count as usize == count)
     }
 
     /// Whether the comparisons hold. All of them test for equality.
@@ -354,23 +372,28 @@ impl Model {
         keys.into_iter().flat_map(|keys| &keys.compare).all(|Compare { key, target, .. }| {
             let stored = self.keys.get(key);
             match target {
-                Some(Target::Version(it)) => *it == stored.map_or(0, |kv| kv.version),
-                Some(Target::ModRevision(it)) => *it == stored.map_or(0, |kv| kv.mod_revision),
+                Some(Target::Version(version)) => *version == stored.map_or(0, |kv| kv.version),
+                Some(Target::ModRevision(revision)) => {
+                    *revision == stored.map_or(0, |kv| kv.mod_revision)
+                }
                 _ => unreachable!("the application does not compare {target:?}"),
             }
         })
     }
 
     fn repeats(&self, events: Option<&AppendRequest>) -> bool {
-        events.into_iter().flat_map(|it| &it.events).any(|it| self.event_ids.contains(&it.id))
+        events
+            .into_iter()
+            .flat_map(|append| &append.events)
+            .any(|event| self.event_ids.contains(&event.id))
     }
 
     fn write(&mut self, keys: Option<&TxnRequest>, events: Option<&AppendRequest>) {
         for operation in keys.into_iter().flat_map(|keys| &keys.success) {
             self.effects.extend(match &operation.request {
-                Some(Request::Put(it)) => Some((it.key.clone(), Some(it.value.clone()))),
-                Some(Request::DeleteRange(it)) => {
-                    self.keys.contains_key(&it.key).then(|| (it.key.clone(), None))
+                Some(Request::Put(put)) => Some((put.key.clone(), Some(put.value.clone()))),
+                Some(Request::DeleteRange(delete)) => {
+                    self.keys.contains_key(&delete.key).then(|| (delete.key.clone(), None))
                 }
                 _ => None,
             });
@@ -385,7 +408,7 @@ impl Model {
     /// Checks that an entry has written the keys and events of its command, and no others.
     pub(super) fn check_effects(&mut self, applied: &Applied) -> Result<(), Broken> {
         let mut found: Vec<Effect> = Vec::new();
-        for change in applied.changes.iter().filter(|it| it.keyspace == Keyspace::User) {
+        for change in applied.changes.iter().filter(|change| change.keyspace == Keyspace::User) {
             let kv = &change.kv;
             if !kv.key.starts_with(MODELLED.as_bytes()) {
                 continue;

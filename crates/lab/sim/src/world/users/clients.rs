@@ -358,7 +358,7 @@ impl World {
                 continue;
             }
             let (call, grant) =
-                (open.call.clone(), open.confirming.as_ref().map(|it| it.grant.clone()));
+                (open.call.clone(), open.confirming.as_ref().map(|held| held.grant.clone()));
             let process = self.nodes[node].process.as_deref().expect("it runs");
             let view = View::new(process.store.snapshot());
             if let Some(grant) = grant {

@@ -175,7 +175,7 @@ impl World {
             Some(member) => match member.state() {
                 MemberState::Reserved => true,
                 MemberState::Learner => {
-                    node.process.as_ref().is_some_and(|it| it.directory.is_registered())
+                    node.process.as_ref().is_some_and(|process| process.directory.is_registered())
                 }
                 MemberState::Voter => node.lost || member.priority <= leader.priority,
                 // Its disk is destroyed, and its successor was removed while it took over the vote.

@@ -81,12 +81,16 @@ impl World {
         let is_loaded = |(shard, token): (u32, u64)| {
             fleet.members.iter().any(|member| member.loaded.get(&shard) == Some(&token))
         };
-        let is_settled = model.settled_tokens().is_some_and(|it| (0..).zip(it).all(is_loaded));
+        let is_settled =
+            model.settled_tokens().is_some_and(|tokens| (0..).zip(tokens).all(is_loaded));
         fleet.healed_for += TICK;
         fleet.settled_for = if is_settled { fleet.settled_for + TICK } else { Duration::ZERO };
         model.require(fleet.healed_for <= SETTLES, "shard-balance", || {
-            let loaded: Vec<_> =
-                fleet.members.iter().map(|it| (&it.id, it.order, &it.loaded)).collect();
+            let loaded: Vec<_> = fleet
+                .members
+                .iter()
+                .map(|member| (&member.id, member.order, &member.loaded))
+                .collect();
             format!("the set has not settled after the faults; the members have loaded {loaded:?}")
         })?;
         // Late requests may still arrive.
@@ -118,7 +122,9 @@ impl World {
         }
         let Some((node, seen)) = member.watch else { return };
         let process = self.nodes[node].process.as_deref();
-        let Some(process) = process.filter(|it| it.machine.head().revision > seen) else { return };
+        let Some(process) = process.filter(|process| process.machine.head().revision > seen) else {
+            return;
+        };
         let view = View::new(process.store.snapshot());
         match catch_refusal(view.changes(&filter(), ChangePosition::after(seen), usize::MAX))
             .expect(READABLE)
@@ -128,7 +134,7 @@ impl World {
                 list.changes
                     .iter()
                     .filter_map(shard_event)
-                    .for_each(|it| member.assignment.apply(it));
+                    .for_each(|event| member.assignment.apply(event));
                 member.watch = Some((node, process.machine.head().revision));
             }
             Err(_) => self.list_shards(member, node),
@@ -142,7 +148,7 @@ impl World {
         let list =
             view.rows(&filter(), SHARD_SET.as_bytes(), revision, usize::MAX).expect(READABLE);
         member.assignment = Assignment::default();
-        list.rows.iter().filter_map(shard_event).for_each(|it| member.assignment.apply(it));
+        list.rows.iter().filter_map(shard_event).for_each(|event| member.assignment.apply(event));
         member.watch = Some((node, revision));
     }
 
@@ -165,8 +171,8 @@ impl World {
     }
 
     /// Handles the outcome of a command that is not a client's.
-    pub(in crate::world) fn fleet_settled(&mut self, node: usize, sequence: u64, it: &Outcome) {
-        let answer = match &it.result {
+    pub(in crate::world) fn fleet_settled(&mut self, node: usize, sequence: u64, result: &Outcome) {
+        let answer = match &result.result {
             Some(Done::Refusal(refusal)) => Answer::Refused(refusal.reason()),
             Some(Done::OpenSession(opened)) => Answer::Opened(SessionId::new(opened.session_id)),
             _ => Answer::Done,
@@ -177,7 +183,9 @@ impl World {
     /// Handles a node's response to a call that is not a client's.
     pub(in crate::world) fn fleet_replied(&mut self, node: usize, sequence: u64, reply: &Reply) {
         match reply {
-            Reply::Refused(it) => self.answer_member(node, sequence, Answer::Refused(it.reason())),
+            Reply::Refused(refusal) => {
+                self.answer_member(node, sequence, Answer::Refused(refusal.reason()))
+            }
             Reply::Renewed(_) => self.answer_member(node, sequence, Answer::Done),
             Reply::ReadIndex(_) | Reply::Transferred(_) => {}
         }
@@ -189,7 +197,7 @@ impl World {
         };
         if let Some((number, purpose)) = fleet.pending.remove(&(node, process.boot, sequence))
             && !fleet.environment.fails(80)
-            && let Some(member) = fleet.members.iter_mut().find(|it| it.number == number)
+            && let Some(member) = fleet.members.iter_mut().find(|member| member.number == number)
         {
             member.inbox.push((purpose, answer));
         }

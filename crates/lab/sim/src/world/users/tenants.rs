@@ -151,7 +151,7 @@ impl Draw<'_> {
         };
         self.actor = token.as_ref().map(|token| token.actor).unwrap_or_default();
         let own = ["a", "b"].into_iter().find(|namespace| {
-            token.as_ref().is_some_and(|it| it.user.split('/').next() == Some(namespace))
+            token.as_ref().is_some_and(|token| token.user.split('/').next() == Some(namespace))
         });
         self.home = own.unwrap_or_else(|| self.pick(&["a", "b", "c"]));
     }
@@ -263,7 +263,7 @@ impl Draw<'_> {
     /// A command that restores something of the tenants.
     fn missing(&mut self) -> Option<Op> {
         let (known, now) = (&self.model.permissions, self.model.head().time);
-        if let Some(name) = ["a", "b"].into_iter().find(|it| !known.namespaces.contains(*it)) {
+        if let Some(name) = ["a", "b"].into_iter().find(|name| !known.namespaces.contains(*name)) {
             return Some(self.create_namespace(name));
         }
         let (user, role) = self.pick(&TENANTS);
@@ -275,7 +275,7 @@ impl Draw<'_> {
                 let (name, add_roles) = (user.to_owned(), vec![role.to_owned()]);
                 Op::UpdateUser(with!(auth::UpdateUserRequest { name, add_roles, request_id }))
             }
-            _ if !known.tokens.iter().any(|it| it.user == user && now < it.expires) => {
+            _ if !known.tokens.iter().any(|token| token.user == user && now < token.expires) => {
                 self.create_token(user, 600_000)
             }
             _ if known.mode != Some(Mode::Enforce) && self.one_in(8) => {
@@ -313,7 +313,7 @@ impl Draw<'_> {
             8 | 9 => {
                 let token = self.recent(&known.tokens, usize::MAX);
                 let (user, token_id) =
-                    token.map_or((name, 1), |it| (it.user, it.actor.credential_id));
+                    token.map_or((name, 1), |token| (token.user, token.actor.credential_id));
                 Op::RevokeToken(auth::RevokeTokenRequest { user, token_id, request_id })
             }
             10 => self.create_role(role),
@@ -511,7 +511,7 @@ impl Draw<'_> {
             3 => {
                 let newest =
                     catch_refusal(view.document(&document, 0)).expect("memory is readable");
-                let version = newest.map_or(1, |it| it.version.max(2) - 1);
+                let version = newest.map_or(1, |newest| newest.version.max(2) - 1);
                 let request = Some(with!(config::RollbackRequest { name: document, version }));
                 Op::RollbackConfig(command::RollbackConfig { request, check: None })
             }
@@ -520,7 +520,8 @@ impl Draw<'_> {
                 let used = find(&self.name());
                 let kind =
                     if used.is_some() { ObjectKind::View } else { ObjectKind::Source }.into();
-                let (uses, used_ids) = used.into_iter().map(|it| (it.name, it.id)).unzip();
+                let (uses, used_ids) =
+                    used.into_iter().map(|definition| (definition.name, definition.id)).unzip();
                 let old = find(&name).filter(|old| old.id % 2 == 0);
                 let sql = old.iter().map(|old| old.id.to_string()).collect();
                 let definition = Some(with!(Definition { name, kind, sql, uses }));
@@ -544,7 +545,7 @@ impl Draw<'_> {
             }
             9 => {
                 let name = self.pick(&[name, query]);
-                let kind = find(&name).map_or(ObjectKind::Source.into(), |it| it.kind);
+                let kind = find(&name).map_or(ObjectKind::Source.into(), |known| known.kind);
                 Op::DropDefinition(with!(command::DropDefinition { name, kind }))
             }
             10 => Op::PauseQuery(with!(command::PauseQuery { name: query })),

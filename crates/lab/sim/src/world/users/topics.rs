@@ -122,8 +122,8 @@ impl World {
         let (Some(cast), Some(done)) = (self.cast.as_deref_mut(), done) else { return };
         let purpose = cast.pending.remove(&(node, self.nodes[node].boots, sequence));
         match (purpose.filter(|_| !cast.outbox.fails(20)), done) {
-            (Some(Purpose::Init { producer }), Done::InitProducer(it)) => {
-                cast.producers[producer].got_id(it.producer_id);
+            (Some(Purpose::Init { producer }), Done::InitProducer(init)) => {
+                cast.producers[producer].got_id(init.producer_id);
             }
             (Some(Purpose::Batch { producer, sequence, is_oldest }), _) => {
                 cast.producers[producer].answered(sequence, is_oldest, done);

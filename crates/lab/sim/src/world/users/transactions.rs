@@ -131,10 +131,10 @@ impl World {
         &mut self,
         node: usize,
         sequence: u64,
-        it: Outcome,
+        outcome: Outcome,
     ) {
         self.with_pending(node, sequence, |application, pending| {
-            let reply = it.result.map_or(Reply::Lost, Reply::from);
+            let reply = outcome.result.map_or(Reply::Lost, Reply::from);
             application.reply(pending.caller, reply, Duration::ZERO);
         });
     }
@@ -151,8 +151,8 @@ impl World {
                 let serves = Due::Serves { node, index, pending };
                 application.environment.scheduled.push((Duration::ZERO, serves));
             }
-            NodeReply::Refused(it) => {
-                application.reply(pending.caller, refused(it), Duration::ZERO)
+            NodeReply::Refused(refusal) => {
+                application.reply(pending.caller, refused(refusal), Duration::ZERO)
             }
             NodeReply::Renewed(_) | NodeReply::Transferred(_) => {}
         });
@@ -174,7 +174,7 @@ impl World {
         let query = pending.query.expect("only a read gets a read index");
         if matches!(query, Query::Resolve(_)) && planted(Planted::StaleResolve) {
             let running = self.nodes.iter().filter_map(|node| node.process.as_deref());
-            process = running.min_by_key(|it| it.feed.head().index).unwrap_or(process);
+            process = running.min_by_key(|process| process.feed.head().index).unwrap_or(process);
         }
         let view = View::new(process.store.snapshot());
         let reply = match query {
@@ -211,7 +211,8 @@ impl World {
         }
         if application.healed_for.is_zero() {
             // A restart shows the branches that MariaDB has hidden.
-            for database in application.environment.databases.iter_mut().filter(|it| it.is_mariadb)
+            for database in
+                application.environment.databases.iter_mut().filter(|database| database.is_mariadb)
             {
                 database.kill(self.now);
             }

@@ -70,7 +70,9 @@ pub(super) fn render(
     is_text: bool,
 ) -> String {
     let mut line = r#"{"specversion":"1.0""#.to_owned();
-    line.extend(attributes.iter().map(|(name, it)| format!(r#","{name}":{}"#, Value::from(&**it))));
+    line.extend(
+        attributes.iter().map(|(name, text)| format!(r#","{name}":{}"#, Value::from(&**text))),
+    );
     let is_exact = |text: &str| {
         text.trim() == text
             && !text.contains(['\n', '\r'])

@@ -157,7 +157,8 @@ impl Caller {
             code
         });
         let code = answer.await.ok().flatten();
-        let ended = code.is_none() || self.deadline.is_none_or(|it| began.elapsed() <= it + MS);
+        let ended =
+            code.is_none() || self.deadline.is_none_or(|deadline| began.elapsed() <= deadline + MS);
         assert!(ended, "{self:?} took {:?}", began.elapsed());
         code == Some(Code::Ok)
     }

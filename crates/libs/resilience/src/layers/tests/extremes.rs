@@ -111,9 +111,9 @@ async fn extreme_settings_of_deadlines_retries_and_hedges_are_refused_or_work() 
         let pause = retry::Pauses::new(config, Rng::new(1)).next_pause(Some(Duration::MAX));
         assert_eq!(pause, config.figures().max);
     }
-    let shares = accepted!(budget::Share, |it| Share(it).validate();
+    let shares = accepted!(budget::Share, |config| Share(config).validate();
         ratio "ynnn", per_second_min "yn", window "nn");
-    accepted!(budget::Tokens, |it| Tokens(it).validate(); max "nn", ratio "nnnn");
+    accepted!(budget::Tokens, |config| Tokens(config).validate(); max "nn", ratio "nnnn");
     for config in shares {
         let budget = std::sync::Arc::new(RetryBudget::new(config));
         works(GrpcRetryLayer::new(Default::default()).budget(budget)).await;
@@ -121,7 +121,7 @@ async fn extreme_settings_of_deadlines_retries_and_hedges_are_refused_or_work() 
     accepted!(hedge::Config, hedge::Config::validate; copies_max "nn");
     let with = |delay| hedge::Config { delay, ..Default::default() }.validate();
     assert!(with(hedge::Delay::Fixed(Duration::MAX)).is_err());
-    let delays = accepted!(hedge::Percentile, |it| with(hedge::Delay::Percentile(it));
+    let delays = accepted!(hedge::Percentile, |config| with(hedge::Delay::Percentile(config));
         share "nnnn", min "yn", max "nn");
     for config in delays.into_iter().chain([with(hedge::Delay::Fixed(Duration::ZERO)).unwrap()]) {
         works(GrpcHedgeLayer::new(config)).await;
@@ -169,11 +169,11 @@ async fn extreme_settings_of_limits_are_refused_or_work() {
         initial "yy", min "nn", max "nn", window "yn", window_samples "ny", queue_max "yy",
         queue_wait_max "yy");
     let with = |algorithm| limit::Config { algorithm, ..Default::default() }.validate();
-    configs.extend(accepted!(limit::Aimd, |it| with(Aimd(it));
+    configs.extend(accepted!(limit::Aimd, |config| with(Aimd(config));
         backoff "nnnn", latency_max "ny", growth "ynnn", heeded_from "yy"));
-    configs.extend(accepted!(limit::Vegas, |it| with(Vegas(it));
+    configs.extend(accepted!(limit::Vegas, |config| with(Vegas(config));
         alpha "nnnn", beta "nnnn", smoothing "nnnn", probe "ny"));
-    configs.extend(accepted!(limit::Gradient2, |it| with(Gradient2(it));
+    configs.extend(accepted!(limit::Gradient2, |config| with(Gradient2(config));
         tolerance "nnnn", smoothing "nnnn", queue "nn", long_window "nn"));
     let forever = limit::Config { queue_wait_max: Duration::MAX, ..limit::Config::fixed(1) };
     for config in configs.into_iter().chain([forever.validate().unwrap()]) {
@@ -212,13 +212,13 @@ fn extreme_settings_of_estimates_and_ejection_are_refused_or_work() {
     let mut configs = accepted!(outlier::Config, outlier::Config::validate;
         interval "nn", base_ejection_time "ny", max_ejection_time "yy", max_ejection_percent "yn");
     configs.extend(accepted!(outlier::SuccessRate,
-        |it| outlier::Config { success_rate: Some(it), ..base }.validate();
+        |config| outlier::Config { success_rate: Some(config), ..base }.validate();
         stdev_factor "yy", enforcement_percentage "yn", minimum_hosts "yy", request_volume "ny"));
     configs.extend(accepted!(outlier::FailurePercentage,
-        |it| outlier::Config { failure_percentage: Some(it), ..base }.validate();
+        |config| outlier::Config { failure_percentage: Some(config), ..base }.validate();
         threshold "yn", enforcement_percentage "yn", minimum_hosts "yy", request_volume "ny"));
     configs.extend(accepted!(outlier::ConsecutiveFailures,
-        |it| outlier::Config { consecutive_failures: Some(it), ..base }.validate();
+        |config| outlier::Config { consecutive_failures: Some(config), ..base }.validate();
         threshold "ny", enforcement_percentage "yn"));
     for config in configs {
         let (mut detector, mut rng) = (outlier::Detector::new(config, Instant::ZERO), Rng::new(1));

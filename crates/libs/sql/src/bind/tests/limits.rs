@@ -80,7 +80,7 @@ fn no_expression_overflows_the_stack_even_in_the_deepest_view() {
             let sql =
                 format!("SELECT {before}v{}{} FROM a", close.repeat(count), ")".repeat(calls));
             let query = views(&sql, "SELECT * FROM @", 14).query("SELECT * FROM v14");
-            assert!(query.map(|it| it.explain()).is_err() || count < 1200, "{open} {close}");
+            assert!(query.map(|query| query.explain()).is_err() || count < 1200, "{open} {close}");
         }
     }
     let nested = format!("SELECT {}v{} FROM a", "ABS(".repeat(12), ")".repeat(12));
@@ -263,7 +263,8 @@ fn fuzz_statements() {
             let in_word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
             let words = good[below(good.len())].chunk_by(|a, b| in_word(a) && in_word(b));
             let words = words.flat_map(|word| {
-                let alike = ALIKE.iter().find(|set| set.iter().any(|it| it.as_bytes() == word));
+                let alike =
+                    ALIKE.iter().find(|set| set.iter().any(|alike| alike.as_bytes() == word));
                 alike.filter(|_| below(8) == 0).map_or(word, |set| set[below(set.len())].as_bytes())
             });
             words.copied().collect()

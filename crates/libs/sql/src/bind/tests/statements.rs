@@ -30,8 +30,8 @@ fn a_statement_set_stays_together_and_names_its_queries() {
     for opening in ["EXECUTE STATEMENT SET\nBEGIN", "begin statement set;"] {
         let set = format!("{opening} {body}; end");
         let script = format!("SELECT 1; {set}; SELECT 2;");
-        assert!(split(&script).iter().map(|it| it.text).eq(["SELECT 1", &set, "SELECT 2"]));
-        assert!(split(&script).iter().all(|it| it.complete));
+        assert!(split(&script).iter().map(|piece| piece.text).eq(["SELECT 1", &set, "SELECT 2"]));
+        assert!(split(&script).iter().all(|piece| piece.complete));
         assert!(!split(&format!("{opening} {body};"))[0].complete);
         assert!(is_stored(&set) && !is_read_only(&set).unwrap());
         let Ok(Statement::Set(found)) = catalog().statement(&set) else { panic!("{set}") };
@@ -40,7 +40,7 @@ fn a_statement_set_stays_together_and_names_its_queries() {
     let wrong =
         "BEGIN STATEMENT SET;\nINSERT INTO a SELECT 1;\nINSERT INTO b SELECT m FROM t;\nEND";
     assert_eq!(
-        catalog().statement(wrong).map(drop).map_err(|it| (it.line, it.column)),
+        catalog().statement(wrong).map(drop).map_err(|error| (error.line, error.column)),
         Err((3, 22))
     );
 }

@@ -42,7 +42,8 @@ fn a_window_in_the_repeated_hour_stays_open_for_the_second_pass() {
 
 /// The checkpoint that a program would have written whose rules for Dubai are those of Tokyo.
 fn with_other_rules(mut checkpoint: Vec<u8>) -> Vec<u8> {
-    let at = checkpoint.windows(10).position(|it| it == b"asia/tokyo").expect("it has the rules");
+    let at =
+        checkpoint.windows(10).position(|bytes| bytes == b"asia/tokyo").expect("it has the rules");
     checkpoint[at..at + 10].copy_from_slice(b"asia/dubai");
     checkpoint
 }

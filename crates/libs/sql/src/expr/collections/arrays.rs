@@ -124,7 +124,7 @@ pub(in crate::expr) fn slice(a: &mut [Expr]) -> Resolved {
 pub(in crate::expr) fn sort(a: &mut [Expr]) -> Resolved {
     metered(a[0].ty.clone(), |a, row| {
         row.spend_on_sorting(a[0].items().iter())?;
-        let option = |index: usize| a.get(index).map(|it| **it == Value::Bool(true));
+        let option = |index: usize| a.get(index).map(|flag| **flag == Value::Bool(true));
         let ascends = option(1).unwrap_or(true);
         let nulls_first = option(2).unwrap_or(ascends);
         let mut items: Vec<_> = a[0].items().iter().collect();
@@ -181,7 +181,7 @@ impl PartialOrd for Member<'_> {
 /// A function that searches the elements of its arguments, and keeps their order.
 pub(in crate::expr) fn set(a: &mut [Expr], code: fn(&[Value], &[Value]) -> Outcome) -> Resolved {
     metered(unify(a)?, move |a, row| {
-        let (first, second) = (a[0].items(), a.get(1).map_or(&[][..], |it| it.items()));
+        let (first, second) = (a[0].items(), a.get(1).map_or(&[][..], |array| array.items()));
         row.spend_on_sorting(first.iter().chain(second))?;
         code(first, second)
     })

@@ -88,7 +88,7 @@ pub(in crate::expr) fn union(a: &mut [Expr]) -> Resolved {
 /// The separators of entries and of values are regular expressions.
 pub(in crate::expr) fn from_text(a: &mut [Expr]) -> Resolved {
     let compile = |given: &[&Value], row: &Input<'_>| {
-        let pattern = |index: usize, default| given.get(index).map_or(default, |it| it.str());
+        let pattern = |index: usize, default| given.get(index).map_or(default, |text| text.str());
         Ok((Pattern::new(pattern(0, ","), false, row)?, Pattern::new(pattern(1, "="), false, row)?))
     };
     compiling(a, 1..3, map_type(Type::String, Type::String)?, compile, |(outer, inner), a, row| {

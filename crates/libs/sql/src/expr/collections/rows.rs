@@ -13,7 +13,8 @@ use crate::expr::types::check_nesting;
 use crate::value::{Column, Type, Value};
 
 pub(in crate::expr) fn construct(a: &mut [Expr]) -> Resolved {
-    let field = |(at, it): (usize, &Expr)| Column { name: format!("EXPR${at}"), ty: it.ty.clone() };
+    let field =
+        |(at, expr): (usize, &Expr)| Column { name: format!("EXPR${at}"), ty: expr.ty.clone() };
     let ty = Type::Row(a.iter().enumerate().map(field).collect());
     Ok((check_nesting(ty)?, Code::Lazy(gather)))
 }

@@ -72,7 +72,7 @@ pub(in crate::expr) fn json_exists(a: &mut [Expr]) -> Resolved {
 /// ERROR or DEFAULT with a value.
 pub(in crate::expr) fn json_value(a: &mut [Expr]) -> Resolved {
     let path = Path::parse(constant_text(&a[1]))?;
-    let ty = a.get(2).map_or(Type::String, |it| it.ty.clone());
+    let ty = a.get(2).map_or(Type::String, |expr| expr.ty.clone());
     if ty.is_nested() {
         return Err(format!("JSON_VALUE returns a scalar, found {ty}; use JSON_QUERY"));
     }
@@ -103,7 +103,7 @@ pub(in crate::expr) fn json_value(a: &mut [Expr]) -> Resolved {
 /// ON ERROR.
 pub(in crate::expr) fn json_query(a: &mut [Expr]) -> Resolved {
     let path = Path::parse(constant_text(&a[1]))?;
-    let ty = a.get(2).map_or(Type::String, |it| it.ty.clone());
+    let ty = a.get(2).map_or(Type::String, |expr| expr.ty.clone());
     let splits = ty == Type::Array(Type::String.into());
     if !splits && ty != Type::String {
         return Err(format!("JSON_QUERY returns STRING or ARRAY<STRING>, found {ty}"));
@@ -161,10 +161,10 @@ fn normalise(json: &RawValue, out: &mut String, level: usize, row: &Input<'_>) -
         [b'"', ..] => {
             return append(out, &quoted(&json_text(json).map_err(failure)?.unwrap_or_default()));
         }
-        [b'[', ..] => (elements(json, row)?.into_iter().map(|it| (None, it)).collect(), "]"),
+        [b'[', ..] => (elements(json, row)?.into_iter().map(|value| (None, value)).collect(), "]"),
         [b'{', ..] => {
             let members = members(json, row)?.ok_or_else(|| failure("a name is not valid Unicode"));
-            (members?.into_iter().map(|(name, it)| (Some(name), it)).collect(), "}")
+            (members?.into_iter().map(|(name, value)| (Some(name), value)).collect(), "}")
         }
         _ => return append(out, json.get()),
     };

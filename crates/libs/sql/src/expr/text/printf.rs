@@ -54,7 +54,9 @@ impl<'a> Conversion<'a> {
         let (options, rest) = text.split_at(text.find(|c: char| c.is_alphabetic() || c == '%')?);
         let letter = rest.chars().next().filter(|c| "sSdfeExXocCbBn%".contains(*c))?;
         let (index, options) = match options.split_once('$') {
-            Some((index, options)) => (Some(index.parse().ok().filter(|it| *it > 0)?), options),
+            Some((index, options)) => {
+                (Some(index.parse().ok().filter(|index| *index > 0)?), options)
+            }
             None => (None, options),
         };
         let (options, precision) = match options.split_once('.') {

@@ -35,8 +35,9 @@ fn part(url: &str, name: &str, key: Option<&str>) -> Option<String> {
     let is_scheme = scheme.starts_with(|c: char| c.is_ascii_alphabetic())
         && scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
     let (rest, fragment) = before(is_scheme.then_some(rest)?, '#');
-    let split =
-        rest.strip_prefix("//").map(|it| it.split_at(it.find(['/', '?']).unwrap_or(it.len())));
+    let split = rest
+        .strip_prefix("//")
+        .map(|rest| rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len())));
     let (authority, file) = split.map_or((None, rest), |(authority, file)| (Some(authority), file));
     let (path, query) = before(file, '?');
     let found = match (name, key) {

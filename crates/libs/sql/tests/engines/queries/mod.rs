@@ -243,7 +243,8 @@ impl Generator<'_> {
                     format!("«CURRENT_WATERMARK(ts)¦{mark}»"),
                 ];
                 let outputs =
-                    [self.outputs(&a.columns, 0), times.map(|it| (it, Ty::Time)).into()].concat();
+                    [self.outputs(&a.columns, 0), times.map(|time| (time, Ty::Time)).into()]
+                        .concat();
                 self.add("", &outputs, None, "a")
             }
             _ => {

@@ -32,7 +32,7 @@ impl Generator<'_> {
     pub(super) fn sets(&self, keys: &[Typed], outputs: &mut Vec<Typed>, sessions: bool) -> String {
         let dice = self.dice;
         let (bounds, free): (Vec<_>, Vec<_>) =
-            keys.iter().cloned().partition(|it| it.0.starts_with("window_"));
+            keys.iter().cloned().partition(|key| key.0.starts_with("window_"));
         // Sessions would be formed differently, and the dialects differ about a repeated key.
         if free.is_empty() || free.len() == 2 && free[0] == free[1] || sessions || !dice.one_in(3) {
             return list(keys);
@@ -45,7 +45,7 @@ impl Generator<'_> {
             format!("GROUPING SETS (({all}), {first}, ())"),
             format!("GROUPING SETS ((), ROLLUP ({all}))"),
         ]);
-        bounds.iter().map(|it| it.0.clone()).chain([sets]).collect::<Vec<_>>().join(", ")
+        bounds.iter().map(|key| key.0.clone()).chain([sets]).collect::<Vec<_>>().join(", ")
     }
 
     /// A condition between the columns of `o` and `i`.
@@ -145,7 +145,7 @@ impl Generator<'_> {
             }
             let window = self.window(false);
             let [outer, inner] = [&left, &right]
-                .map(|it| format!("(SELECT * FROM {})", window.over(it, "ts", Some(0))));
+                .map(|side| format!("(SELECT * FROM {})", window.over(side, "ts", Some(0))));
             (
                 outer,
                 inner,
@@ -215,7 +215,8 @@ impl Generator<'_> {
             ["INTERSECT", "INTERSECT ALL", "EXCEPT", "EXCEPT ALL", "EXCEPT ALL", "UNION"];
         let mut from = input.name.clone();
         for side in [&other, input].into_iter().take(dice.between(1, 2) as usize) {
-            let second = outputs.get(1).map(|it| format!(", {}", dice.column(&side.columns, it.1)));
+            let second =
+                outputs.get(1).map(|output| format!(", {}", dice.column(&side.columns, output.1)));
             let filter = dice.maybe(2, format!(" WHERE k <> {}", dice.between(0, 4)));
             let operator = dice.pick(&operators);
             from += &format!(

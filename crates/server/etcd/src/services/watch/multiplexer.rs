@@ -218,7 +218,8 @@ impl<S> Multiplexer<S> {
             watch.notices = NoticeState::Busy;
         }
         let (takes_fragments, notice) = (watch.takes_fragments, watch.due_notice(id));
-        let newest = events.last().map(revision_of).or(self.split.as_ref().map(|it| it.revision));
+        let newest =
+            events.last().map(revision_of).or(self.split.as_ref().map(|split| split.revision));
         match newest {
             Some(revision) if revision > passed => {
                 let new = || SplitRevision { id, revision, joined: Vec::new(), bytes: 0 };
@@ -255,7 +256,7 @@ impl<S> Multiplexer<S> {
             events = joined;
         }
         let ceiling = self.max_sendable_revision().map_or(passed, |ceiling| ceiling.min(passed));
-        let later = events.split_off(events.partition_point(|it| revision_of(it) <= ceiling));
+        let later = events.split_off(events.partition_point(|event| revision_of(event) <= ceiling));
         if !events.is_empty() || ends_fragments {
             self.send(WatchResponse { events, ..empty(id, ceiling) });
         }

@@ -57,8 +57,9 @@ impl Coordinator {
     pub fn new(mut stored: Group, revision: u64, now: Instant, seed: u64) -> Self {
         let members = mem::take(&mut stored.members).into_iter();
         let restore = |member| Member::restored(member, &stored.protocol, now);
-        let members = members.map(restore).map(|it| (it.stored.member_id.clone(), it)).collect();
-        let mut this = Self {
+        let members =
+            members.map(restore).map(|member| (member.stored.member_id.clone(), member)).collect();
+        let mut group = Self {
             head: stored,
             revision,
             phase: Phase::Stable,
@@ -68,10 +69,10 @@ impl Coordinator {
             rng: Rng::new(seed),
             ready: Ready::default(),
         };
-        if !this.head.assigned && !this.members.is_empty() {
-            this.phase = Phase::Assigning { deadline: this.rebalance_deadline(now) };
+        if !group.head.assigned && !group.members.is_empty() {
+            group.phase = Phase::Assigning { deadline: group.rebalance_deadline(now) };
         }
-        this
+        group
     }
 
     /// Takes a request, which gets exactly one response under its ticket, now or in a later step.
@@ -185,7 +186,7 @@ impl Coordinator {
             let ended = if is_new_id { Rejection::FencedInstance } else { Rejection::Rebalancing };
             self.ready
                 .answers
-                .extend(former.waiting.map(|it| (it, GroupResponse::Rejected(ended))));
+                .extend(former.waiting.map(|ticket| (ticket, GroupResponse::Rejected(ended))));
             if leader == former.stored.member_id {
                 self.head.leader.clone_from(&id);
             }
@@ -263,7 +264,9 @@ impl Coordinator {
     fn holder(&self, identity: &Identity) -> Option<&String> {
         let instance = identity.instance_id.as_ref()?;
         let mut members = self.members.iter();
-        members.find(|(_, it)| it.stored.instance_id.as_ref() == Some(instance)).map(|(id, _)| id)
+        members
+            .find(|(_, member)| member.stored.instance_id.as_ref() == Some(instance))
+            .map(|(id, _)| id)
     }
 
     fn check_member(&self, identity: &Identity) -> Result<(), Rejection> {
@@ -306,9 +309,9 @@ impl Coordinator {
             return Err(Rejection::GroupFull);
         }
         let earlier = member.waiting.replace(ticket);
-        self.ready
-            .answers
-            .extend(earlier.map(|it| (it, GroupResponse::Rejected(Rejection::Rebalancing))));
+        self.ready.answers.extend(
+            earlier.map(|ticket| (ticket, GroupResponse::Rejected(Rejection::Rebalancing))),
+        );
         if is_leader {
             let mut assignments = BTreeMap::from_iter(assignments);
             for (id, member) in &mut self.members {
@@ -316,8 +319,8 @@ impl Coordinator {
             }
             self.phase = Phase::Stable;
             self.save();
-            self.respond_to_all(now, |this, id| {
-                GroupResponse::Synced(this.members[&id].stored.assignment.clone())
+            self.respond_to_all(now, |group, id| {
+                GroupResponse::Synced(group.members[&id].stored.assignment.clone())
             });
         }
         Ok(None)
@@ -344,14 +347,15 @@ impl Coordinator {
         self.offered.retain(|_, expires| *expires > now);
         let is_late = matches!(self.phase, Phase::Assigning { deadline } if deadline <= now);
         let before = self.members.len();
-        self.members.retain(|_, it| it.waiting.is_some() || (it.expires > now && !is_late));
+        self.members
+            .retain(|_, member| member.waiting.is_some() || (member.expires > now && !is_late));
         if self.members.len() < before {
             self.rebalance(now);
         }
     }
 
     fn rebalance_deadline(&self, now: Instant) -> Instant {
-        let longest = self.members.values().map(|it| it.stored.rebalance_timeout_ms).max();
+        let longest = self.members.values().map(|member| member.stored.rebalance_timeout_ms).max();
         now.after(Duration::from_millis(longest.unwrap_or(0).into()).max(INITIAL_REBALANCE_DELAY))
     }
 
@@ -371,7 +375,9 @@ impl Coordinator {
         }
         if deadline <= now {
             // A static member keeps its partitions until its session expires.
-            self.members.retain(|_, it| it.waiting.is_some() || it.stored.instance_id.is_some());
+            self.members.retain(|_, member| {
+                member.waiting.is_some() || member.stored.instance_id.is_some()
+            });
         } else if self.members.values().any(|member| member.waiting.is_none()) {
             self.phase = Phase::Joining { deadline, not_before: None };
             return;
@@ -394,7 +400,7 @@ impl Coordinator {
             member.stored.assignment = Bytes::new();
         }
         self.save();
-        self.respond_to_all(now, |this, id| GroupResponse::Joined(this.joined(id)));
+        self.respond_to_all(now, |group, id| GroupResponse::Joined(group.joined(id)));
     }
 
     /// The assignor that most members prefer among those that all have. The leader breaks a tie.

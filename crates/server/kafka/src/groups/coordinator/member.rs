@@ -56,7 +56,8 @@ impl Member {
     pub(super) fn bytes(&self) -> usize {
         let pb::Member { member_id, instance_id, client_id, client_host, .. } = &self.stored;
         let names = member_id.len() + instance_id.as_ref().map_or(0, String::len);
-        let protocols = self.protocols.iter().map(|(name, it)| ENTRY_BYTES + name.len() + it.len());
+        let protocols =
+            self.protocols.iter().map(|(name, metadata)| ENTRY_BYTES + name.len() + metadata.len());
         ENTRY_BYTES + names + client_id.len() + client_host.len() + protocols.sum::<usize>()
     }
 }

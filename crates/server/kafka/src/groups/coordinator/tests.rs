@@ -36,7 +36,9 @@ impl Rig {
         for (ticket, response) in ready.answers {
             if let GroupResponse::Joined(joined) = &response {
                 assert_eq!(joined.generation, self.stored.generation);
-                assert!(self.stored.members.iter().any(|it| it.member_id == joined.member_id));
+                assert!(
+                    self.stored.members.iter().any(|member| member.member_id == joined.member_id)
+                );
             }
             assert!(self.stored.assigned || !matches!(response, GroupResponse::Synced(_)));
             assert_eq!(self.answers.insert(ticket, response), None);
@@ -77,7 +79,7 @@ impl Rig {
 
     /// Syncs, and as the leader gives each member its own id.
     fn sync(&mut self, id: &str) -> u64 {
-        let ids = self.stored.members.iter().map(|it| it.member_id.clone());
+        let ids = self.stored.members.iter().map(|member| member.member_id.clone());
         let assignments = ids.map(|id| (id.clone(), Bytes::from(id))).collect();
         let generation = self.stored.generation;
         self.send(Input::Sync { identity: who(id), generation, assignments })

@@ -181,7 +181,7 @@ fn one_file_serves_founders_and_later_members() {
         let file = crate::Settings::from_toml(text).expect("valid").over_defaults();
         let (peer_advertise, restore) = (peer_advertise.into(), restore.into());
         let valid = Config { id, peer_advertise, restore, ..file }.validate();
-        valid.map(|it| (it.id.value(), it.founds)).map_err(|it| it.to_string())
+        valid.map(|config| (config.id.value(), config.founds)).map_err(|error| error.to_string())
     };
     let found = |id, founds| Ok((id, founds));
     assert_eq!(valid(0, "b:2", ""), found(2, true));

@@ -34,7 +34,7 @@ fn founded(voters: &[u64]) -> Harness {
 }
 
 fn states(h: &Harness) -> Vec<(u64, MemberState)> {
-    h.view().roster().unwrap().members().map(|it| (it.node_id, it.state())).collect()
+    h.view().roster().unwrap().members().map(|member| (member.node_id, member.state())).collect()
 }
 
 fn join_request(node_id: u64, port: u64, number: u64) -> JoinRequest {

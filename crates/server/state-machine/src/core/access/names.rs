@@ -118,7 +118,7 @@ impl NameSet {
     /// The names of a kind that these grants cover.
     pub(crate) fn of<'a>(kind: Kind, grants: impl Iterator<Item = &'a Grant>) -> Self {
         let all = grants.flat_map(|grant| ranges(kind, grant));
-        let mut all: Vec<KeyRange> = all.filter(|it| !it.is_empty()).collect();
+        let mut all: Vec<KeyRange> = all.filter(|range| !range.is_empty()).collect();
         all.sort_unstable_by(|one, other| one.start.cmp(&other.start));
         all.dedup_by(|next, last| {
             let touches = last.end.as_ref().is_none_or(|end| next.start <= *end);
@@ -253,7 +253,7 @@ mod tests {
             let grant = |(name, prefix)| Grant { prefix, ..Grant::exact(Access::Read, Kind::Key, name) };
             let grants: Vec<_> = grants.into_iter().map(grant).collect();
             let set = NameSet::of(Kind::Key, grants.iter());
-            let allows = |name: &[u8]| grants.iter().any(|it| Names::of(it).contains(name));
+            let allows = |name: &[u8]| grants.iter().any(|grant| Names::of(grant).contains(name));
             prop_assert_eq!(set.covers(&Names::exact(&wanted)), allows(&wanted));
             if set.covers(&Names::prefix(&wanted)) {
                 prop_assert!(allows(&[wanted, rest].concat()));

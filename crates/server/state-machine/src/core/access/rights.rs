@@ -72,7 +72,7 @@ impl Rights {
     pub(crate) fn grant(&mut self, grants: &[Grant]) {
         for (kind, sets) in Kind::ALL.into_iter().zip(&mut self.sets) {
             for (access, set) in Access::ALL.into_iter().zip(sets) {
-                let gives = |it: &&Grant| [access, Access::Admin].contains(&it.access());
+                let gives = |grant: &&Grant| [access, Access::Admin].contains(&grant.access());
                 *set = NameSet::of(kind, grants.iter().filter(gives));
             }
         }

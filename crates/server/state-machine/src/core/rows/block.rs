@@ -108,11 +108,11 @@ impl BlockHead {
 /// The size of an event's body.
 pub(crate) fn body_bytes(event: &Event) -> usize {
     let size = wire::string::encoded_len;
-    let content_type = Some(&event.content_type).filter(|it| !it.is_empty());
+    let content_type = Some(&event.content_type).filter(|text| !text.is_empty());
     event.data.iter().chain(&event.key).map(|bytes| field_bytes(bytes.len())).sum::<usize>()
         + wire::btree_map::encoded_len(size, size, METADATA, &event.metadata)
         + wire::string::encoded_len_repeated(TAGS, &event.tags)
-        + content_type.map_or(0, |it| field_bytes(it.len()))
+        + content_type.map_or(0, |text| field_bytes(text.len()))
         + wire::message::encoded_len_repeated(HEADERS, &event.headers)
         + event.event_time.map_or(0, |time| field_bytes(time.encoded_len()))
 }
@@ -345,9 +345,9 @@ impl StoredEvent {
     /// Whether the event matches one of the filters. Without filters, every event is selected.
     #[must_use]
     pub fn is_selected(&self, filters: &[EventFilter]) -> bool {
-        let has_tag = |tag: &String| self.tags().any(|it| it == tag.as_bytes());
+        let has_tag = |tag: &String| self.tags().any(|own| own == tag.as_bytes());
         filters.is_empty()
-            || filters.iter().any(|it| matches(it, self.stream(), self.kind(), has_tag))
+            || filters.iter().any(|filter| matches(filter, self.stream(), self.kind(), has_tag))
     }
 
     /// How many bytes [`StoredEvent::encode`] writes.
@@ -481,7 +481,7 @@ fn field<'a>(bytes: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
 /// The values of the fields with a number.
 fn values(mut bytes: &[u8], number: u32) -> impl Iterator<Item = &[u8]> + Clone {
     let fields = core::iter::from_fn(move || field(&mut bytes));
-    fields.filter_map(move |(it, value)| (it == number).then_some(value))
+    fields.filter_map(move |(tag, value)| (tag == number).then_some(value))
 }
 
 pub(crate) fn matches(

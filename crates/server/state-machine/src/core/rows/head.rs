@@ -504,7 +504,7 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         request_tick: counters.request_tick,
         last_expired_window: counters.last_expired_window,
         counts: counters.counts,
-        decisions: Some(counters.decisions).filter(|it| *it != Decisions::default()),
+        decisions: Some(counters.decisions).filter(|decisions| *decisions != Decisions::default()),
         time_offset_ms: duration::millis(head.time_offset),
     };
     row.encode_to_vec().into()

@@ -36,7 +36,7 @@ pub(crate) fn rights_of(
     rights.status = AuthStatus::Unknown;
     let Some(user) = UserRow::load(reader, actor.user_id)? else { return Ok(rights) };
     if actor.credential_id != 0 {
-        let credential = user.credentials.iter().find(|it| it.id == actor.credential_id);
+        let credential = user.credentials.iter().find(|known| known.id == actor.credential_id);
         let Some(credential) = credential else { return Ok(rights) };
         rights.expires = credential.expires();
     }
@@ -102,7 +102,7 @@ impl View {
     pub fn rights_of_user(&self, name: &str) -> Result<Rights, StoreError> {
         let user = UserRow::named(self.reader().as_ref(), name)?;
         self.rights_or(
-            user.map(|it| Actor { user_id: it.id, credential_id: 0 }),
+            user.map(|user| Actor { user_id: user.id, credential_id: 0 }),
             AuthStatus::Unknown,
         )
     }
@@ -113,7 +113,7 @@ impl View {
     /// If the store cannot be read.
     pub fn secrets_of(&self, user: &str) -> Result<Vec<Secret>, StoreError> {
         let user = UserRow::named(self.reader().as_ref(), user)?.unwrap_or_default();
-        Ok(user.credentials.into_iter().filter_map(|it| it.secret).collect())
+        Ok(user.credentials.into_iter().filter_map(|credential| credential.secret).collect())
     }
 
     fn rights_or(&self, actor: Option<Actor>, otherwise: AuthStatus) -> Result<Rights, StoreError> {

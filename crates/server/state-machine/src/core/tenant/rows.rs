@@ -55,7 +55,9 @@ impl CredentialRow {
 
     /// The key of the row that maps the credential to its user.
     pub(crate) fn key(&self) -> Key {
-        self.secret.as_ref().map_or_else(|| identity_key(&self.text), |it| token_key(&it.sha256))
+        self.secret
+            .as_ref()
+            .map_or_else(|| identity_key(&self.text), |secret| token_key(&secret.sha256))
     }
 
     /// A token as it is shown. `offset` is how far log time is ahead of the time of day.
@@ -77,12 +79,12 @@ impl UserRow {
 
     /// The user as it is shown, without secrets.
     pub(crate) fn describe(&self, offset: Duration) -> User {
-        let identities = self.credentials.iter().filter(|it| it.secret.is_none());
+        let identities = self.credentials.iter().filter(|credential| credential.secret.is_none());
         User {
             name: self.name.clone(),
             roles: self.roles.clone(),
-            identities: identities.map(|it| it.text.clone()).collect(),
-            tokens: self.credentials.iter().filter_map(|it| it.token(offset)).collect(),
+            identities: identities.map(|credential| credential.text.clone()).collect(),
+            tokens: self.credentials.iter().filter_map(|known| known.token(offset)).collect(),
         }
     }
 }

@@ -38,7 +38,7 @@ impl WriteBuffer<'_> {
             return Ok(());
         }
         if self.counters.counting_namespaces > 0 {
-            let counted_to = NamespaceRow::load(self, namespace)?.and_then(|it| it.counted_to);
+            let counted_to = NamespaceRow::load(self, namespace)?.and_then(|row| row.counted_to);
             if counted_to.is_some_and(|key| *row >= *key) {
                 return Ok(());
             }
@@ -90,7 +90,8 @@ pub(crate) fn settle(buffer: &mut WriteBuffer<'_>) -> Result<Option<Refusal>, St
                 exceeded = Some(quota_exceeded(&name, what, quota, message));
             }
         }
-        for (keyspace, bytes) in HISTORIES.into_iter().zip(replaced).filter(|(_, it)| *it > 0) {
+        for (keyspace, bytes) in HISTORIES.into_iter().zip(replaced).filter(|(_, bytes)| *bytes > 0)
+        {
             if let Some(limit) = history::add(buffer, (&name, &mut row), keyspace, bytes) {
                 let name = text(&name)?;
                 let message = format!(

@@ -77,7 +77,7 @@ fn events_are_read_back_as_they_were_recorded() {
         event_time: full.event_time,
         redacted: false,
     };
-    assert!(applied.events[0].events().map(|it| it.decode().unwrap()).eq([expected.clone()]));
+    assert!(applied.events[0].events().map(|event| event.decode().unwrap()).eq([expected.clone()]));
     assert_eq!(all(&h), std::slice::from_ref(&expected));
     assert_eq!(h.view().events("orders", 1, 10, usize::MAX).unwrap(), [expected]);
     assert_eq!(h.machine.head().position.value(), 1);

@@ -122,7 +122,7 @@ fn remove(
             removed.push(version);
         }
         spend(buffer, 4 * block.stored_bytes());
-        let edit = |it: &StoredEvent| match removed.binary_search(&it.version) {
+        let edit = |event: &StoredEvent| match removed.binary_search(&event.version) {
             Ok(_) => Edit::Remove,
             Err(_) => Edit::Keep,
         };

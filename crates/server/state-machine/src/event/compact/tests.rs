@@ -73,7 +73,9 @@ fn read(h: &Harness, of: Selection<'_>) -> Vec<u64> {
     let (view, mut versions, mut from) = (h.view(), Vec::new(), u64::from(!of.backwards));
     loop {
         let page = view.event_page(&of, from, 3, 1 << 20).expect("it is read");
-        versions.extend(page.events.iter().filter(|it| it.stream == "s").map(|it| it.version));
+        versions.extend(
+            page.events.iter().filter(|event| event.stream == "s").map(|event| event.version),
+        );
         if !page.more || of.backwards && page.through <= 1 {
             return versions;
         }
@@ -91,9 +93,9 @@ fn consume(h: &mut Harness, name: &str, max: u32) -> Option<Vec<u64>> {
     let fetch = group::FetchRequest { group: group.clone(), consumer, max, ..Default::default() };
     let Answer::Fetch(given) = ok(h, Op::Fetch(fetch)) else { panic!("not fetched") };
     let deliveries = h.view().deliveries(&given).expect("they are read");
-    let settlements = Vec::from_iter(given.deliveries.iter().map(|it| Settlement {
-        position: it.position,
-        delivery_id: it.delivery_id,
+    let settlements = Vec::from_iter(given.deliveries.iter().map(|delivery| Settlement {
+        position: delivery.position,
+        delivery_id: delivery.delivery_id,
         action: Action::Acknowledge.into(),
         ..Settlement::default()
     }));
@@ -109,8 +111,11 @@ fn consume(h: &mut Harness, name: &str, max: u32) -> Option<Vec<u64>> {
     }
     let describe = group::DescribeRequest { group, stale: false };
     let progress = h.view().describe_group(&describe).ok()?.progress?;
-    let events = deliveries.into_iter().filter_map(|it| it.event).filter(|it| it.stream == "s");
-    let versions = Vec::from_iter(events.map(|it| it.version));
+    let events = deliveries
+        .into_iter()
+        .filter_map(|delivery| delivery.event)
+        .filter(|event| event.stream == "s");
+    let versions = Vec::from_iter(events.map(|event| event.version));
     (progress.lag > 0 || !versions.is_empty()).then_some(versions)
 }
 
@@ -132,7 +137,7 @@ impl Model {
             let (event, time) = &self.events[*version as usize - 1];
             let later = &self.events[*version as usize..];
             let superseded =
-                later.iter().any(|(it, time)| it.key == event.key && time + LAG_MS <= now);
+                later.iter().any(|(newer, time)| newer.key == event.key && time + LAG_MS <= now);
             let expired = event.data.is_none() && time + TOMBSTONE_MS <= now && !later.is_empty();
             event.key.is_none() || !(superseded || expired)
         };
@@ -142,19 +147,25 @@ impl Model {
     fn check(&self, h: &Harness) {
         let kept = versions(h);
         let needed = self.needed(h.now_ms);
-        assert!(needed.iter().all(|it| kept.contains(it)), "{kept:?} lacks one of {needed:?}");
-        assert!(kept.iter().all(|it| *it > self.trimmed), "{kept:?}");
+        assert!(
+            needed.iter().all(|version| kept.contains(version)),
+            "{kept:?} lacks one of {needed:?}"
+        );
+        assert!(kept.iter().all(|version| *version > self.trimmed), "{kept:?}");
         // No reader may take an old value for the latest, even if a tombstone came after it.
-        for &version in kept.iter().filter(|it| self.event(**it).key.is_some()) {
-            let has_key = |it: &u64| self.event(*it).key == self.event(version).key;
+        for &version in kept.iter().filter(|version| self.event(**version).key.is_some()) {
+            let has_key = |other: &u64| self.event(*other).key == self.event(version).key;
             let latest = (version..=self.events.len() as u64).rfind(has_key);
-            assert!(latest.is_some_and(|it| kept.contains(&it)), "{version} came back: {kept:?}");
+            assert!(
+                latest.is_some_and(|version| kept.contains(&version)),
+                "{version} came back: {kept:?}"
+            );
         }
         let filter = [EventFilter { types: vec!["B".into()], ..Default::default() }];
         for (stream, count) in [("s", 0), ("", 0), ("s", 1), ("", 1)] {
             let filters = &filter[..count];
             let mut expected = kept.clone();
-            expected.retain(|it| filters.is_empty() || self.event(*it).r#type == "B");
+            expected.retain(|version| filters.is_empty() || self.event(*version).r#type == "B");
             assert_eq!(read(h, Selection { stream, filters, backwards: false }), expected);
             expected.reverse();
             assert_eq!(read(h, Selection { stream, filters, backwards: true }), expected);
@@ -188,7 +199,7 @@ fn follow_the_model(seed: u64) {
         match rng.below(12) {
             0..4 => {
                 let events = Vec::from_iter((0..=rng.below(6)).map(|_| random_event(&mut rng)));
-                model.events.extend(events.iter().map(|it| (it.clone(), h.now_ms)));
+                model.events.extend(events.iter().map(|event| (event.clone(), h.now_ms)));
                 ok(&mut h, append("s", events));
             }
             4 => drop(ok(&mut h, append("other", vec![event("a")]))),
@@ -219,11 +230,11 @@ fn follow_the_model(seed: u64) {
         let more = Vec::from_iter((0..1_000).map_while(|_| consume(&mut h, name, 100)));
         assert!(more.len() < 1_000, "{name} has a lag");
         seen.extend(more.concat());
-        assert!(kept.iter().all(|it| seen.contains(it)), "{name} lacks one of {kept:?}");
+        assert!(kept.iter().all(|version| seen.contains(version)), "{name} lacks one of {kept:?}");
     }
     h.apply(Op::DeleteStream(DeleteStreamRequest { stream: "s".into(), ..Default::default() }));
     rest(&mut h);
-    let tables = [Table::LatestOfKey, Table::Superseded, Table::Tombstone].map(|it| it as u8);
+    let tables = [Table::LatestOfKey, Table::Superseded, Table::Tombstone].map(|table| table as u8);
     assert_eq!(h.state().keys().find(|key| tables.contains(&key[0])), None);
 }
 

@@ -112,9 +112,9 @@ fn stored(h: &Harness) -> usize {
     let blocks = h.state().into_iter().filter(|(key, _)| key[0] == Table::Event as u8);
     let blocks = blocks.map(|(key, row)| Block::parse(last_number(&key)?, &row));
     let blocks: Vec<Block> = blocks.collect::<Result<_, _>>().expect("well-formed");
-    let ids =
-        blocks.iter().flat_map(Block::events).filter(|it| it.id().get_version_num() != 8).count();
-    assert_eq!([Table::StreamEvent, Table::EventId].map(|it| rows(h, it)), [blocks.len(), ids]);
+    let events = blocks.iter().flat_map(Block::events);
+    let ids = events.filter(|event| event.id().get_version_num() != 8).count();
+    assert_eq!([rows(h, Table::StreamEvent), rows(h, Table::EventId)], [blocks.len(), ids]);
     blocks.iter().map(|block| block.events().count()).sum()
 }
 

@@ -265,8 +265,8 @@ fn run(rng: &mut Rng) {
     for at in 0..2 {
         model.apply(compact(model.newest[at], at == 1));
     }
-    let is_left = |it: &&Change| {
-        (it.keyspace, it.kind, it.kv.mod_revision)
+    let is_left = |change: &&Change| {
+        (change.keyspace, change.kind, change.kv.mod_revision)
             == (PARTS[0], ChangeKind::Delete, model.newest[0])
     };
     let left = model.changes.iter().filter(is_left).count();

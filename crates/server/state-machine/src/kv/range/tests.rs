@@ -8,13 +8,13 @@ use quorate_proto::{command::v1::Reason, refusal};
 use quorate_types::Rng;
 
 fn model(all: &[KeyValue], request: &RangeRequest) -> (Vec<KeyValue>, bool) {
-    let it = request.whole.unwrap();
+    let whole = request.whole.unwrap();
     let mut kvs = Vec::from_iter(all.iter().filter(|_| !request.count_only).cloned());
-    kvs.retain(|kv| kv.mod_revision >= it.min_mod_revision);
-    kvs.retain(|kv| kv.create_revision >= it.min_create_revision);
-    kvs.retain(|kv| it.max_mod_revision.is_none_or(|max| kv.mod_revision <= max));
-    kvs.retain(|kv| it.max_create_revision.is_none_or(|max| kv.create_revision <= max));
-    let field = |kv: &KeyValue| match it.sort_by() {
+    kvs.retain(|kv| kv.mod_revision >= whole.min_mod_revision);
+    kvs.retain(|kv| kv.create_revision >= whole.min_create_revision);
+    kvs.retain(|kv| whole.max_mod_revision.is_none_or(|max| kv.mod_revision <= max));
+    kvs.retain(|kv| whole.max_create_revision.is_none_or(|max| kv.create_revision <= max));
+    let field = |kv: &KeyValue| match whole.sort_by() {
         SortBy::Unspecified => (0, kv.key.clone()),
         SortBy::Version => (kv.version, Bytes::new()),
         SortBy::CreateRevision => (kv.create_revision, Bytes::new()),
@@ -22,7 +22,7 @@ fn model(all: &[KeyValue], request: &RangeRequest) -> (Vec<KeyValue>, bool) {
         SortBy::Value => (0, kv.value.clone()),
     };
     kvs.sort_by(
-        |a, b| if it.descending { field(b).cmp(&field(a)) } else { field(a).cmp(&field(b)) },
+        |a, b| if whole.descending { field(b).cmp(&field(a)) } else { field(a).cmp(&field(b)) },
     );
     let more = request.limit > 0 && kvs.len() as u64 > request.limit;
     kvs.truncate(if more { request.limit as usize } else { usize::MAX });
@@ -79,7 +79,7 @@ fn a_whole_range_is_refused_instead_of_cut_and_a_limit_bounds_its_memory() {
         let full = || refusal(Reason::Overloaded, "");
         let mut reserve = |bytes| if bytes <= max { Ok(()) } else { Err(full()) };
         let response = h.view().range_whole(request, &mut reserve).decided();
-        response.map(|it| (it.kvs.len(), it.count)).map_err(|it| it.reason())
+        response.map(|range| (range.kvs.len(), range.count)).map_err(|refusal| refusal.reason())
     };
     assert_eq!(within(&request, 5_100_000), Ok((50, 50)));
     assert_eq!(within(&request, 5_000_000), Err(Reason::Overloaded));

@@ -322,7 +322,7 @@ fn a_nested_transaction_compares_before_any_write_and_shares_the_revision() {
 fn nested_transactions_are_bounded_and_write_no_key_twice_on_any_path() {
     let rule = |success| {
         let refusal = validate(&Op::Txn(TxnRequest { success, ..TxnRequest::default() })).err();
-        refusal.map_or_else(String::new, |it| it.metadata["rule"].clone())
+        refusal.map_or_else(String::new, |refusal| refusal.metadata["rule"].clone())
     };
     let either = |one, other| nested(Vec::new(), vec![op(one)], vec![op(other)]);
     let only = |ops| nested(Vec::new(), ops, Vec::new());

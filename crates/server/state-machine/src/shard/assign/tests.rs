@@ -73,7 +73,7 @@ proptest! {
         }
         let slot = |owner| if owner < members.len() { owned(owner) } else { unowned(None) };
         let mut slots: Vec<_> = owners.into_iter().map(slot).collect();
-        let weight = |it: &Candidate<'_>| usize::from(it.role == Role::Active) * it.weight as usize;
+        let weight = |candidate: &Candidate<'_>| usize::from(candidate.role == Role::Active) * candidate.weight as usize;
         let weights: Vec<_> = members.iter().map(weight).collect();
         let fewest = fewest_moves(&weights, &counts(members.len(), &slots), slots.len());
 

@@ -85,7 +85,7 @@ fn a_set_is_deleted_only_when_it_is_unused_and_leaves_no_timer() {
     f.stop("a");
     let changes = f.h.apply(delete()).changes;
     assert!(changes.iter().all(|change| change.keyspace == Keyspace::Shards));
-    let events: Vec<_> = changes.iter().filter_map(|it| shard_event(it)?.change).collect();
+    let events: Vec<_> = changes.iter().filter_map(|change| shard_event(change)?.change).collect();
     assert_eq!(events, [Change::RemovedMember("a".into()), Change::Deleted(true)]);
     let tables = [Table::Timer, Table::ShardSet, Table::ShardService].map(|table| table as u8);
     assert!(f.h.state().keys().all(|key| !tables.contains(&key[0])));

@@ -25,7 +25,7 @@ fn a_move_grants_the_lock_only_with_the_owners_release_and_in_one_change() {
         ReportRequest { name: NAME.into(), session_id: a, released, ..Default::default() };
     let mut changes = f.h.apply(Op::ReportShards(request)).changes;
     changes.retain(|change| change.keyspace == crate::Keyspace::Shards);
-    let events: Vec<_> = changes.iter().filter_map(|it| shard_event(it)?.change).collect();
+    let events: Vec<_> = changes.iter().filter_map(|change| shard_event(change)?.change).collect();
     assert_eq!(events, [Change::Shard(f.shard(0))]);
     assert!(f.shard(0).fencing_token > before.fencing_token);
     assert_eq!(f.settle(), "b b a a");

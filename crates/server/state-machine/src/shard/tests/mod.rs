@@ -164,7 +164,7 @@ impl Fleet {
         let mut request = ReportRequest { name: NAME.into(), session_id, ..Default::default() };
         let steps = if is_release { &mut request.released } else { &mut request.ready };
         steps.push(Grant { shard: shard.number, fencing_token: shard.fencing_token });
-        matches!(self.ok(Op::ReportShards(request)), Answer::ReportShards(it) if it.ignored.is_empty())
+        matches!(self.ok(Op::ReportShards(request)), Answer::ReportShards(report) if report.ignored.is_empty())
     }
 
     /// Plays members that report each step, until nothing moves.

@@ -29,7 +29,13 @@ fn all(reader: &dyn Reader) -> Model {
 }
 
 fn stored_bytes(engine: &Engine) -> u64 {
-    engine.view().tables.values().flat_map(|table| table.segments()).map(|it| it.meta.bytes).sum()
+    engine
+        .view()
+        .tables
+        .values()
+        .flat_map(|table| table.segments())
+        .map(|segment| segment.meta.bytes)
+        .sum()
 }
 
 fn random_key(rng: &mut Rng, step: u64) -> Bytes {

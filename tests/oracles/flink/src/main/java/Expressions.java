@@ -19,17 +19,17 @@ public class Expressions {
         var out = Path.of(files[0]);
         var old = new HashMap<String, String>();
         if (System.getenv("ONLY_NEW") != null) {
-            Files.readAllLines(out).stream().map(line -> line.split(ARROW, 2)).forEach(it -> old.put(it[0], it[1]));
+            Files.readAllLines(out).stream().map(line -> line.split(ARROW, 2)).forEach(pair -> old.put(pair[0], pair[1]));
         }
         for (var file : List.of(files).subList(1, files.length)) {
             Files.readAllLines(Path.of(file)).stream().filter(line -> line.contains(ARROW))
-                .map(line -> line.split(ARROW)[0].strip()).forEach(it -> OUTCOMES.put(it, old.get(it)));
+                .map(line -> line.split(ARROW)[0].strip()).forEach(sql -> OUTCOMES.put(sql, old.get(sql)));
         }
-        var valid = OUTCOMES.keySet().stream().filter(it -> OUTCOMES.get(it) == null && plans(it)).toList();
+        var valid = OUTCOMES.keySet().stream().filter(sql -> OUTCOMES.get(sql) == null && plans(sql)).toList();
         for (int at = 0; at < valid.size(); at += BATCH) {
             run(valid.subList(at, Math.min(at + BATCH, valid.size())));
         }
-        Files.write(out, OUTCOMES.entrySet().stream().map(it -> it.getKey() + ARROW + it.getValue()).toList());
+        Files.write(out, OUTCOMES.entrySet().stream().map(entry -> entry.getKey() + ARROW + entry.getValue()).toList());
         System.exit(0);
     }
 

@@ -89,7 +89,7 @@ impl Fleet {
     /// Starts a process for each id that has none, within its grace or after it.
     fn restart(&mut self) {
         for (id, zone) in INSTANCES {
-            if self.members.iter().any(|it| it.id == id && !it.is_replaced) {
+            if self.members.iter().any(|member| member.id == id && !member.is_replaced) {
                 continue;
             }
             let environment = &mut self.environment;
@@ -171,8 +171,9 @@ impl Fleet {
     }
 
     fn trouble(&mut self, id: &str) {
-        let is_chosen =
-            |it: &&mut Member| it.id == id && !it.is_replaced && it.order == Order::Stay;
+        let is_chosen = |member: &&mut Member| {
+            member.id == id && !member.is_replaced && member.order == Order::Stay
+        };
         let Some(member) = self.members.iter_mut().find(is_chosen) else { return };
         let environment = &mut self.environment;
         let (now, until) = (environment.now, environment.within(LATE_MS_MAX));

@@ -142,11 +142,13 @@ impl Member {
             let purpose = Purpose::Renew { sent: now, session };
             environment.send(Request::Renew(session), Some((self.number, purpose)));
         }
-        let present = session.filter(|it| self.assignment.is_present(&self.id, *it));
+        let present = session.filter(|session| self.assignment.is_present(&self.id, *session));
         if present.is_some() {
             self.present_at = now;
         }
-        if self.order == Order::Leave && present.is_none_or(|it| self.assignment.has_drained(it)) {
+        if self.order == Order::Leave
+            && present.is_none_or(|session| self.assignment.has_drained(session))
+        {
             self.order = Order::Suspend;
         }
         if self.order == Order::Suspend {
@@ -181,9 +183,11 @@ impl Member {
             return None;
         }
         let Some(session) = session else { return Some(open(environment)) };
-        let trouble =
-            self.trouble.as_ref().filter(|it| environment.has_faults && it.1.contains(&now));
-        let (state, health) = match trouble.map(|it| it.0) {
+        let trouble = self
+            .trouble
+            .as_ref()
+            .filter(|trouble| environment.has_faults && trouble.1.contains(&now));
+        let (state, health) = match trouble.map(|trouble| trouble.0) {
             _ if self.order == Order::Leave => (InstanceState::Draining, Health::Passing),
             Some(Health::Maintenance) => (InstanceState::Maintenance, Health::Passing),
             health => (InstanceState::Serving, health.unwrap_or(Health::Passing)),
@@ -202,8 +206,9 @@ impl Member {
             };
             return Some((Op::Register(register), Purpose::Register(session)));
         }
-        let shown = self.assignment.member(&self.id).filter(|it| it.session_id == session.value());
-        let shown = shown.map(|it| it.state()).filter(|it| *it != State::Absent)?;
+        let shown =
+            self.assignment.member(&self.id).filter(|member| member.session_id == session.value());
+        let shown = shown.map(|member| member.state()).filter(|state| *state != State::Absent)?;
         let op = if (shown == State::Draining) == (state == InstanceState::Serving) {
             let state = state.into();
             let request =

@@ -86,7 +86,7 @@ impl Consumers {
     /// Whether all members have committed in the stored generation.
     pub(in crate::world) fn have_settled(&self, model: &KafkaGroups) -> bool {
         let has_committed =
-            |it: &Member| it.committed.is_some() && it.committed == model.generation();
+            |member: &Member| member.committed.is_some() && member.committed == model.generation();
         self.members.iter().all(has_committed)
     }
 
@@ -101,7 +101,8 @@ impl Consumers {
             (self.current, self.rival_until) = (1 - self.current, outbox.within(LATE_MS_MAX));
         }
         for at in 0..self.hosts.len() {
-            let is_late = self.hosts[at].saving.as_ref().is_some_and(|it| it.until <= outbox.now);
+            let is_late =
+                self.hosts[at].saving.as_ref().is_some_and(|saving| saving.until <= outbox.now);
             if is_late || (at != self.current && self.rival_until <= outbox.now) {
                 self.reset(at);
             }
@@ -134,14 +135,17 @@ impl Consumers {
     /// Drops a coordinator. The members that wait for it send their requests again.
     fn reset(&mut self, host: usize) {
         self.hosts[host] = Host::default();
-        let waiting = self.members.iter_mut().filter(|it| it.host == host && it.ticket > 0);
+        let waiting =
+            self.members.iter_mut().filter(|member| member.host == host && member.ticket > 0);
         waiting.for_each(|member| member.due = Instant::ZERO);
     }
 
     pub(in crate::world) fn saved(&mut self, number: u64, done: &Done) {
         for at in 0..self.hosts.len() {
             let host = &mut self.hosts[at];
-            let Some(saving) = host.saving.take_if(|it| it.number == number) else { continue };
+            let Some(saving) = host.saving.take_if(|saving| saving.number == number) else {
+                continue;
+            };
             if let (Done::SaveKafkaGroup(saved), Some(coordinator)) = (done, &mut host.coordinator)
             {
                 coordinator.saved(saved.revision);
@@ -240,8 +244,8 @@ impl Member {
         match answer {
             GroupResponse::Joined(joined) => {
                 (*id, self.generation) = (joined.member_id, joined.generation);
-                let assign = |(it, _): (Identity, Bytes)| {
-                    (it.member_id, Bytes::from(outbox.number().to_string()))
+                let assign = |(member, _): (Identity, Bytes)| {
+                    (member.member_id, Bytes::from(outbox.number().to_string()))
                 };
                 self.stage = Stage::Syncing(joined.members.into_iter().map(assign).collect());
                 model.check_answer(&(self.generation, id.clone(), None))?;

@@ -75,7 +75,7 @@ impl Producer {
         is_oldest: bool,
         done: &Done,
     ) {
-        let index = self.open.iter().position(|it| it.sequence == Some(batch));
+        let index = self.open.iter().position(|open| open.sequence == Some(batch));
         let Some(index) = index else { return };
         let Done::Refusal(refusal) = done else {
             // The partition has the earlier ones too.

@@ -63,13 +63,17 @@ impl Database {
         match statement {
             Statement::Own(xid, operation) => self.execute_own(&xid, operation, ledger),
             Statement::Close(xid) => {
-                if let Some(branch) = self.branches.remove(&xid).filter(|it| it.is_prepared) {
+                if let Some(branch) = self.branches.remove(&xid).filter(|branch| branch.is_prepared)
+                {
                     self.branches.insert(xid, Branch { connection: Connection::Closed, ..branch });
                 }
                 Ok(Reply::Done)
             }
             Statement::Scan => {
-                let listed = self.branches.iter().filter(|(_, it)| it.is_prepared && !it.is_hidden);
+                let listed = self
+                    .branches
+                    .iter()
+                    .filter(|(_, branch)| branch.is_prepared && !branch.is_hidden);
                 Ok(Reply::Scanned(listed.map(|(xid, _)| xid.branch_id()).collect()))
             }
             Statement::Commit(xid) => self.settle(&xid, Stage::Committed, may_lie, ledger),
@@ -83,7 +87,8 @@ impl Database {
         operation: Operation,
         ledger: &mut Ledger,
     ) -> Result<Reply, Broken> {
-        let branch = self.branches.get_mut(xid).filter(|it| it.connection != Connection::Closed);
+        let branch =
+            self.branches.get_mut(xid).filter(|branch| branch.connection != Connection::Closed);
         let Some(branch) = branch else { return Ok(Reply::UnknownXid) };
         match (operation, branch.is_prepared) {
             // MariaDB prepares the other statements.
@@ -113,7 +118,8 @@ impl Database {
         may_lie: bool,
         ledger: &mut Ledger,
     ) -> Result<Reply, Broken> {
-        let branch = self.branches.get_mut(xid).filter(|it| it.is_prepared && !it.is_hidden);
+        let branch =
+            self.branches.get_mut(xid).filter(|branch| branch.is_prepared && !branch.is_hidden);
         let Some(branch) = branch else { return Ok(Reply::UnknownXid) };
         match branch.connection {
             Connection::Closing if self.is_mariadb && may_lie => {

@@ -83,7 +83,9 @@ impl Environment {
     /// Closes the connection of a branch. The server may notice that much later.
     pub(super) fn close(&mut self, database: usize, xid: &Xid) {
         let branch = self.databases[database].branches.get_mut(xid);
-        let Some(branch) = branch.filter(|it| it.connection == Connection::Open) else { return };
+        let Some(branch) = branch.filter(|branch| branch.connection == Connection::Open) else {
+            return;
+        };
         branch.connection = Connection::Closing;
         let request = Request::Statement(database, Statement::Close(xid.clone()));
         let delay = self.delay(2);

@@ -64,9 +64,11 @@ impl From<Done> for Reply {
         match done {
             Done::Refusal(refusal) => Self::Refused(format!("{:?}", refusal.reason())),
             Done::OpenSession(opened) => Self::Opened(opened.session_id),
-            Done::CommitTransaction(it) => Self::Decided(it.transaction.unwrap_or_default()),
-            Done::AbortTransaction(it) => Self::Decided(it.transaction.unwrap_or_default()),
-            Done::Write(it) if it.succeeded => Self::Written(it.keys.unwrap_or_default().revision),
+            Done::CommitTransaction(done) => Self::Decided(done.transaction.unwrap_or_default()),
+            Done::AbortTransaction(abort) => Self::Decided(abort.transaction.unwrap_or_default()),
+            Done::Write(write) if write.succeeded => {
+                Self::Written(write.keys.unwrap_or_default().revision)
+            }
             _ => Self::Done,
         }
     }

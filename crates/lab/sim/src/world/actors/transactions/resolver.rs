@@ -60,8 +60,10 @@ impl Program for Resolver {
             Action::List(request) => read(Query::List(request)),
             Action::Resolve(request) => read(Query::Resolve(request)),
             Action::Scan => execute(Statement::Scan),
-            Action::Commit(it) => execute(Statement::Commit(Xid::of(&resource.name, &it))),
-            Action::Rollback(it) => execute(Statement::Rollback(Xid::of(&resource.name, &it))),
+            Action::Commit(branch) => execute(Statement::Commit(Xid::of(&resource.name, &branch))),
+            Action::Rollback(branch) => {
+                execute(Statement::Rollback(Xid::of(&resource.name, &branch)))
+            }
             Action::Finish(request) => Next::command(Op::FinishBranches(request)),
             Action::Abort(request) => Next::command(Op::AbortTransaction(request)),
             Action::Report(request) => Next::command(Op::ReportScan(request)),

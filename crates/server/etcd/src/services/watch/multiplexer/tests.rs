@@ -31,15 +31,20 @@ impl Ends {
     /// Its changes before the filters. An empty key selects all keys.
     fn selected(&self, log: &[Event]) -> Vec<Event> {
         let key = &self.request.key;
-        let has_key = |it: &&Event| key.is_empty() || it.kv.as_ref().unwrap().key == key;
-        log.iter().filter(has_key).filter(|it| revision_of(it) > self.after).cloned().collect()
+        let has_key = |event: &&Event| key.is_empty() || event.kv.as_ref().unwrap().key == key;
+        log.iter()
+            .filter(has_key)
+            .filter(|event| revision_of(event) > self.after)
+            .cloned()
+            .collect()
     }
 
     fn assert_complete(&self, log: &[Event], through: i64) {
         let mut wanted = self.selected(log);
         // The filters have the numbers of the types that they omit.
-        wanted
-            .retain(|it| revision_of(it) <= through && !self.request.filters.contains(&it.r#type));
+        wanted.retain(|event| {
+            revision_of(event) <= through && !self.request.filters.contains(&event.r#type)
+        });
         assert_eq!(self.received, wanted, "through {through}");
     }
 
@@ -121,7 +126,7 @@ impl World {
         if is_periodic {
             (piece, passed) = (Vec::new(), ends.reported);
         } else if let Some(next) = piece.get(size).map(revision_of) {
-            let whole = piece.partition_point(|it| revision_of(it) < next);
+            let whole = piece.partition_point(|event| revision_of(event) < next);
             piece.truncate(if whole == 0 { size } else { whole });
             passed = next - 1;
         }
@@ -180,7 +185,9 @@ impl World {
             if !self.multiplexer.is_round_due() {
                 return;
             }
-            if self.watches.is_empty() || self.watches.values().any(|it| it.after > self.revision) {
+            if self.watches.is_empty()
+                || self.watches.values().any(|ends| ends.after > self.revision)
+            {
                 self.asked_at = None;
             }
             self.multiplexer.begin_round(self.revision);
@@ -205,7 +212,7 @@ impl World {
             ends.notify(&self.log, revision);
         } else if !response.created {
             let ends = self.watches.get_mut(&id).unwrap();
-            assert!(response.events.iter().all(|it| revision_of(it) > ends.resumes_after));
+            assert!(response.events.iter().all(|event| revision_of(event) > ends.resumes_after));
             ends.received.extend(response.events);
             if response.fragment {
                 assert!(ends.request.fragment);
@@ -221,7 +228,7 @@ impl World {
     fn settle(&mut self) {
         for _ in 0..10_000 {
             let is_read =
-                |it: &Ends| it.queue.is_empty() && it.read == it.selected(&self.log).len();
+                |ends: &Ends| ends.queue.is_empty() && ends.read == ends.selected(&self.log).len();
             if self.multiplexer.round.is_none() && self.watches.values().all(is_read) {
                 return;
             }
@@ -261,7 +268,8 @@ fn a_client_can_resume_after_any_response_and_each_request_for_progress_is_answe
 /// The id, the revision and the number of events of each response.
 fn responses(multiplexer: &mut Multiplexer<()>) -> Vec<(i64, i64, usize)> {
     let all = std::iter::from_fn(|| multiplexer.next_response());
-    all.map(|it| (it.watch_id, header_revision(&it), it.events.len())).collect()
+    all.map(|response| (response.watch_id, header_revision(&response), response.events.len()))
+        .collect()
 }
 
 fn two_watches(request: &WatchCreateRequest) -> Multiplexer<()> {

@@ -98,8 +98,10 @@ fn read(h: &Harness, of: &Selection<'_>, mut from: u64, count_max: usize) -> Vec
                 (event.data(), event.key()),
                 (decoded.data.as_deref(), decoded.key.as_deref())
             );
-            let headers =
-                decoded.headers.iter().map(|it| (it.name.as_bytes(), it.value.as_deref()));
+            let headers = decoded
+                .headers
+                .iter()
+                .map(|header| (header.name.as_bytes(), header.value.as_deref()));
             assert!(event.headers().eq(headers));
             assert_eq!(event.time_ms() == -6_995, decoded.event_time.is_some());
             seen.push(decoded);
@@ -118,12 +120,13 @@ fn check_reads(h: &Harness, rng: &mut Rng, model: &[RecordedEvent]) {
     let filters: Vec<EventFilter> = (0..rng.below(3)).map(|_| filter(rng)).collect();
     let stream = if rng.below(2) == 0 { word(rng) } else { String::new() };
     let of = Selection { stream: &stream, filters: &filters, backwards: rng.below(2) == 0 };
-    let place = |it: &RecordedEvent| if stream.is_empty() { it.position } else { it.version };
+    let place =
+        |event: &RecordedEvent| if stream.is_empty() { event.position } else { event.version };
     let mut expected = model.to_vec();
-    expected.retain(|it| it.stream.starts_with(&stream));
+    expected.retain(|event| event.stream.starts_with(&stream));
     let from = 1 + rng.below(expected.last().map_or(0, place) + 2);
     let places = if of.backwards { 0..=from } else { from..=u64::MAX };
-    expected.retain(|it| selects(&filters, it) && places.contains(&place(it)));
+    expected.retain(|event| selects(&filters, event) && places.contains(&place(event)));
     if of.backwards {
         expected.reverse();
     }
@@ -148,16 +151,16 @@ proptest! {
                 let stream = stream.clone();
                 h.apply(Op::TrimStream(TrimStreamRequest { stream, before, ..Default::default() }));
             }
-            model.retain(|it| !trims || it.stream != stream || it.position > position);
+            model.retain(|event| !trims || event.stream != stream || event.position > position);
             let known = WORDS.map(|stream| h.view().has_event(stream, id).unwrap());
-            prop_assert_eq!(known, WORDS.map(|it| it == stream && !trims));
-            let own = || model.iter().filter(|it| it.stream == stream);
+            prop_assert_eq!(known, WORDS.map(|word| word == stream && !trims));
+            let own = || model.iter().filter(|event| event.stream == stream);
             let request = DescribeStreamRequest { stream: stream.clone(), stale: false };
             let bytes = h.view().describe_stream(&request).unwrap().stream.unwrap().bytes;
-            prop_assert_eq!(bytes, own().map(|it| it.encoded_len() as u64).sum::<u64>());
+            prop_assert_eq!(bytes, own().map(|event| event.encoded_len() as u64).sum::<u64>());
             let after = rng.below(position + 1);
             let merged = h.view().merged_page(&[&stream], &[], after, usize::MAX).unwrap().unwrap();
-            prop_assert!(merged.events.iter().eq(own().filter(|it| it.position > after)));
+            prop_assert!(merged.events.iter().eq(own().filter(|event| event.position > after)));
             (0..4).for_each(|_| check_reads(&h, rng, &model));
         }
     }
@@ -186,7 +189,7 @@ fn a_derived_id_is_recognized_when_it_comes_back() {
     append(&mut h, "a", vec![event.clone(); 600]);
     let read = h.view().events("a", 255, 3, usize::MAX).unwrap();
     let again: Vec<Event> =
-        read.into_iter().map(|it| Event { id: it.id, ..event.clone() }).collect();
+        read.into_iter().map(|stored| Event { id: stored.id, ..event.clone() }).collect();
     let response = append(&mut h, "a", again.clone());
     assert_eq!(
         (response.duplicate, response.first_version, response.last_position),
