@@ -77,6 +77,7 @@ mod modules;
 mod phrases;
 mod plants;
 mod programs;
+mod pronouns;
 mod rules;
 
 /// A file of the repository.
@@ -97,6 +98,7 @@ fn the_house_is_tidy() {
     problems.extend(layers::check(&sources));
     problems.extend(plants::check(&sources));
     problems.extend(programs::check(&sources));
+    problems.extend(pronouns::check(&sources));
     problems.extend(rules::check(&sources));
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
 }

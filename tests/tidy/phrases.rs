@@ -82,7 +82,7 @@ fn check_names(table: &str, sources: &[Source]) -> Vec<String> {
 }
 
 /// Rust code without comments and strings, including strings of several lines.
-fn identifiers(text: &str) -> String {
+pub(super) fn identifiers(text: &str) -> String {
     let mut code = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find(['"', '/', '\'']) {
