@@ -61,7 +61,8 @@ pub async fn place(id: &str, item: &str, step: &str) -> Result<()> {
     let (client, orders, stock) = connect()?;
     let halt = Halt::at(step)?;
     // With one branch after the other, a halt between them finds the second untouched.
-    let builder = with_short_timeouts(&client).sequential().on_step(move |step, id| halt.reach(step, id));
+    let builder =
+        with_short_timeouts(&client).sequential().on_step(move |step, id| halt.reach(step, id));
     let shop = open(&client, builder.build(), orders, stock).await?;
     let result = shop.place(id.parse()?, item.parse()?).await;
     shop.coordinator.close().await;
