@@ -19,11 +19,12 @@ use quorate::{
     },
 };
 use quorate_sim::{
-    history::{Call, Line, Outcome},
+    answers::text,
+    history::{Call, Event, Line, Outcome},
     workload::{self, Family, Intent, Planned, Shape, generate},
 };
 use quorate_types::Rng;
-use quorate_web::live::executor::{self, Guarded, carry_out, text};
+use quorate_web::live::executor::{Guarded, carry_out};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep_until, timeout},
@@ -279,7 +280,7 @@ impl Load {
                 timeout(leave - Instant::now().min(leave), delivered.next()).await
             {
                 for event in response.events {
-                    let event = executor::event(event);
+                    let event = Event::from(event);
                     from = 1 + if stream.is_empty() { event.position } else { event.version };
                     self.record.line(|time| Line::SubscriptionDelivered {
                         time,

@@ -4,6 +4,7 @@
 //! according to a plan. The clients record a [`history`], which the checkers verify. The same
 //! workloads and checkers are used with real processes.
 
+pub mod answers;
 mod bugs;
 pub mod checker;
 mod clock;

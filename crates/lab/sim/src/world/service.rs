@@ -4,6 +4,7 @@
 //! without a leader and the age of an ended grant themselves, and do not ask the replica.
 
 use crate::{
+    answers,
     history::{Call, Outcome},
     invariants::Broken,
 };
@@ -15,7 +16,6 @@ use quorate_types::{Duration, Instant};
 use super::{
     World,
     actors::clients::{Attempt, Confirming},
-    users::answers,
 };
 
 /// A node may be without a leader for this many of the longest election timeouts.

@@ -1,6 +1,9 @@
 //! Consumer groups of every strategy and kind of filter, on streams that are trimmed and deleted.
 
-use crate::invariants::{ACK_TIMEOUT_MS, Given};
+use crate::{
+    answers::span,
+    invariants::{ACK_TIMEOUT_MS, Given},
+};
 use quorate_proto::{
     command::v1::command::Op,
     event::v1::{
@@ -12,17 +15,13 @@ use quorate_proto::{
         ParkedAction, SeekRequest, SettleParkedRequest, SettleRequest, Settlement, UpdateRequest,
     },
 };
-use quorate_types::{Duration, Rng};
+use quorate_types::Rng;
 
 const STREAMS: [&str; 3] = ["a-1", "a-2", "b"];
 const GROUPS: [&str; 3] = ["x", "y", "z"];
 
 pub(in crate::world) fn one_of<T: Clone>(all: &[T], rng: &mut Rng) -> T {
     all[rng.below(all.len() as u64) as usize].clone()
-}
-
-pub(in crate::world) fn span(millis: u64) -> Option<prost_types::Duration> {
-    Duration::from_millis(millis).try_into().ok()
 }
 
 /// The next command.

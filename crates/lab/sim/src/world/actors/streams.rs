@@ -6,6 +6,7 @@ use std::{
 };
 
 use crate::{
+    answers::text,
     invariants::Broken,
     plan::Settings,
     store::SimStore,
@@ -132,10 +133,6 @@ impl Watch {
         }
         Ok(())
     }
-}
-
-pub(in crate::world) fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }
 
 impl What {

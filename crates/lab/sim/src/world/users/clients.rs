@@ -5,10 +5,15 @@
 //! outcome, only a final refusal is recorded as one.
 
 use crate::{
-    checker,
+    answers, checker,
     history::{Answer, Call, Outcome},
     invariants::Broken,
-    world::actors::clients::{Attempt, Due, Open},
+    world::{
+        World, WorldEvent,
+        actors::clients::{Attempt, Due, Open},
+        node::place,
+        state::Phase,
+    },
 };
 use quorate_proto::{
     command::v1::{Command, Origin, Outcome as Applied, Reason, Refusal, command, outcome},
@@ -23,9 +28,6 @@ use quorate_replica::{
 use quorate_state_machine::{View, cancellation};
 use quorate_store::Store;
 use quorate_types::{Duration, LogIndex, SessionId, Term};
-
-use super::answers;
-use crate::world::{World, WorldEvent, node::place, state::Phase};
 
 /// The time limit of a call, excluding the time in a lock's queue.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);

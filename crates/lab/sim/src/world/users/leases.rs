@@ -6,13 +6,14 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::world::{
-    World, WorldEvent,
-    state::{LeaseCalls, Phase},
-};
 use crate::{
+    answers::span,
     invariants::{Leases, OWNER, PREFIX},
-    world::actors::groups::{one_of, span},
+    world::{
+        World, WorldEvent,
+        actors::groups::one_of,
+        state::{LeaseCalls, Phase},
+    },
 };
 use quorate_proto::{
     command::v1::command::Op,

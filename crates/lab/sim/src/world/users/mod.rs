@@ -1,7 +1,6 @@
 //! The simulated users of the cluster: clients, watchers, consumers, queries, leases, tenants,
 //! transactions, sagas, the members of a shard set, the users of topics and an operator.
 
-pub(in crate::world) mod answers;
 pub(in crate::world) mod asks;
 pub(in crate::world) mod clients;
 pub(in crate::world) mod consumers;

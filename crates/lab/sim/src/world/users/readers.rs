@@ -6,10 +6,14 @@
 use std::sync::Arc;
 
 use crate::{
+    answers::text,
     history::{Event, Line},
     invariants::Broken,
-    world::actors::streams::{
-        KEY, LiveEnd, NodeState, PIECES_BYTES, RANGE_END, Reader, Readers, Watch, What, text,
+    world::{
+        World, WorldEvent,
+        actors::streams::{
+            KEY, LiveEnd, NodeState, PIECES_BYTES, RANGE_END, Reader, Readers, Watch, What,
+        },
     },
 };
 use quorate_client::{Disposition, Resume as _};
@@ -23,8 +27,6 @@ use quorate_replica::{
 };
 use quorate_state_machine::{Keyspace, catch_refusal};
 use quorate_types::{Duration, KeyRange, LogIndex, Position, Revision};
-
-use crate::world::{World, WorldEvent};
 
 impl World {
     pub(in crate::world) fn begin_readers(&mut self) {
@@ -250,12 +252,7 @@ impl World {
         let events = update.items.iter().map(|event| event.decode().expect("a block is intact"));
         let events: Vec<_> = events.collect();
         for event in &events {
-            let event = Event {
-                stream: event.stream.clone(),
-                version: event.version,
-                position: event.position,
-                data: String::from_utf8_lossy(event.data()).into_owned(),
-            };
+            let event = Event::from(event.clone());
             self.recorder.line(Line::SubscriptionDelivered { time, subscription, event });
         }
         let Readers { readers, replay, .. } = &mut self.readers;

@@ -6,13 +6,14 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::world::{
-    World, WorldEvent,
-    state::{Phase, TenantCalls},
-};
 use crate::{
+    answers::span,
     invariants::{ACK_TIMEOUT_MS, Given, Tenants, Token},
-    world::actors::groups::{answer, one_of, span},
+    world::{
+        World, WorldEvent,
+        actors::groups::{answer, one_of},
+        state::{Phase, TenantCalls},
+    },
 };
 use quorate_proto::{
     auth::v1::{self as auth, Access, Grant, Kind, Mode, Quotas, Secret},

@@ -4,11 +4,14 @@
 use uuid::Uuid;
 
 use super::outbox::{Outbox, TOPICS};
-use crate::invariants::{
-    ACK_TIMEOUT_MS, COMPACTED, COMPACTED_PREFIX, COMPACTION_LAG_MS, Groups, KAFKA_GROUPS,
-    TOMBSTONE_AGE_MS, Topics, secret,
+use crate::{
+    answers::span,
+    invariants::{
+        ACK_TIMEOUT_MS, COMPACTED, COMPACTED_PREFIX, COMPACTION_LAG_MS, Groups, KAFKA_GROUPS,
+        TOMBSTONE_AGE_MS, Topics, secret,
+    },
+    world::actors::groups::answer,
 };
-use crate::world::actors::groups::{answer, span};
 use quorate_proto::{
     command::v1::command::Op,
     event::v1::{

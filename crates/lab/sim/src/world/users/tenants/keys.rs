@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::Draw;
-use crate::world::actors::groups::span;
+use crate::answers::span;
 use quorate_proto::{
     command::v1::{self as command, command::Op},
     kv::v1::{self as kv, compare::Target, request_op::Request, retention::Limit},

@@ -1,6 +1,7 @@
 //! Converts calls to commands, and outcomes and reads of the state to responses.
-
-use prost_types::Duration;
+//!
+//! The simulator proposes these commands itself. A workload for real processes sends the same
+//! requests with the client library.
 
 use crate::{
     history::{Answer, Call, Change, Contention, Event, Held, Versioned},
@@ -12,22 +13,22 @@ use quorate_proto::{
         ConfigCheck, Delivery, PublishConfig, RollbackConfig, command::Op, outcome::Result as Done,
     },
     config::v1::{DeleteRequest, Format, PublishRequest, RollbackRequest},
-    discovery::v1::{DeregisterRequest, RegisterRequest, ResolveRequest},
+    discovery::v1::{DeregisterRequest, RegisterRequest, ResolveRequest, ResolveResponse},
     election::v1::ProclaimRequest,
     event::v1::{
         AppendCondition, AppendRequest, Event as NewEvent, EventFilter, ExpectedState,
-        append_request::Expected,
+        RecordedEvent, append_request::Expected,
     },
     group::v1::{Action, CreateRequest, FetchRequest, Group, SettleRequest, Settlement, Strategy},
     kv::v1::{
         CompactRequest, Compare, DeleteRangeRequest, HeldLock, KeyValue, PutRequest, RangeRequest,
-        RequestOp, ResponseOp, TxnRequest, compare, request_op, response_op,
+        RangeResponse, RequestOp, ResponseOp, TxnRequest, compare, request_op, response_op,
     },
-    lock::v1::{AcquireRequest, BreakRequest, ReleaseRequest},
+    lock::v1::{AcquireRequest, BreakRequest, DescribeResponse, ReleaseRequest},
     session::v1::{CloseSessionRequest, OpenSessionRequest},
 };
 use quorate_state_machine::View;
-use quorate_types::KeyRange;
+use quorate_types::{Duration, KeyRange};
 
 /// The maximum number of events in a read of a stream.
 const EVENTS_MAX: usize = 10_000;
@@ -35,20 +36,21 @@ const EVENTS_MAX: usize = 10_000;
 const EVENTS_BYTES_MAX: usize = 1 << 20;
 
 /// Whether a call is answered without asking another node.
-pub(in crate::world) const fn is_stale(call: &Call) -> bool {
+pub(crate) const fn is_stale(call: &Call) -> bool {
     matches!(call, Call::Get { stale: true, .. })
 }
 
 /// What an append that requires that no event has its tag writes to a second stream, as a call of its
 /// own.
-pub(in crate::world) fn second(call: &Call) -> Option<Call> {
+pub(crate) fn second(call: &Call) -> Option<Call> {
     let Call::Append { data, once: Some(_), .. } = call else { return None };
     let data = vec![second_event(data)?];
     Some(Call::Append { stream: SECOND.to_owned(), data, expected_version: None, once: None })
 }
 
 /// The command for a call; `None` for reads and renewals.
-pub(in crate::world) fn op(call: &Call, request_id: &str) -> Option<Op> {
+#[must_use]
+pub fn op(call: &Call, request_id: &str) -> Option<Op> {
     let request_id = request_id.to_owned();
     Some(match call.clone() {
         Call::Put { key, value, require_lock } => Op::Put(PutRequest {
@@ -79,7 +81,7 @@ pub(in crate::world) fn op(call: &Call, request_id: &str) -> Option<Op> {
             Op::Txn(TxnRequest { compare, success, failure, request_id })
         }
         Call::OpenSession { ttl_ms } => {
-            let ttl = Some(span(ttl_ms));
+            let ttl = span(ttl_ms);
             Op::OpenSession(OpenSessionRequest { ttl, request_id, ..OpenSessionRequest::default() })
         }
         Call::CloseSession { session } => {
@@ -87,8 +89,8 @@ pub(in crate::world) fn op(call: &Call, request_id: &str) -> Option<Op> {
         }
         Call::Acquire { lock, owner, ttl_ms, wait_ms, session } => Op::Acquire(AcquireRequest {
             name: lock,
-            ttl: session.is_none().then(|| span(ttl_ms)),
-            wait: Some(span(wait_ms)),
+            ttl: span(ttl_ms).filter(|_| session.is_none()),
+            wait: span(wait_ms),
             session_id: session.unwrap_or(0),
             owner,
             request_id,
@@ -104,7 +106,7 @@ pub(in crate::world) fn op(call: &Call, request_id: &str) -> Option<Op> {
             service,
             instance_id: instance,
             address: "127.0.0.1:1".into(),
-            ttl: Some(span(ttl_ms)),
+            ttl: span(ttl_ms),
             request_id,
             ..RegisterRequest::default()
         }),
@@ -195,7 +197,7 @@ pub(in crate::world) fn op(call: &Call, request_id: &str) -> Option<Op> {
             let settings = Group {
                 name: group,
                 strategy: strategy.into(),
-                ack_timeout: Some(span(ACK_TIMEOUT_MS)),
+                ack_timeout: span(ACK_TIMEOUT_MS),
                 max_attempts: 3,
                 ..Group::default()
             };
@@ -228,11 +230,9 @@ pub(in crate::world) fn op(call: &Call, request_id: &str) -> Option<Op> {
     })
 }
 
-fn span(millis: u64) -> Duration {
-    Duration {
-        seconds: (millis / 1_000).cast_signed(),
-        nanos: i32::try_from(millis % 1_000 * 1_000_000).expect("less than a second"),
-    }
+/// A span of time in the format of requests.
+pub(crate) fn span(millis: u64) -> Option<prost_types::Duration> {
+    Duration::from_millis(millis).try_into().ok()
 }
 
 fn compare(key: &str, value: Option<String>) -> Compare {
@@ -264,7 +264,8 @@ fn range(key: &str) -> RequestOp {
 }
 
 /// The response for a command's result.
-pub(in crate::world) fn answer(call: &Call, result: &Done) -> Answer {
+#[must_use]
+pub fn answer(call: &Call, result: &Done) -> Answer {
     let done = |revision: u64| Answer::Done { revision: Some(revision) };
     match result {
         Done::Put(put) => done(put.revision),
@@ -319,9 +320,9 @@ fn contention(name: String, step: Contention, fencing_token: u64, request_id: St
             name,
             shared,
             permits,
-            ttl: Some(span(1_000)),
-            wait: Some(span(wait_ms.into())),
-            lock_delay: Some(span(delay_ms.into())),
+            ttl: span(1_000),
+            wait: span(wait_ms.into()),
+            lock_delay: span(delay_ms.into()),
             request_id,
             ..AcquireRequest::default()
         }),
@@ -355,45 +356,60 @@ fn versioned(kv: &KeyValue) -> Versioned {
     Versioned { value: text(&kv.value), mod_revision: Some(kv.mod_revision) }
 }
 
-fn text(bytes: &[u8]) -> String {
+/// Converts bytes to text; the workload writes only text.
+#[must_use]
+pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// The response of a read from a node's state.
-pub(in crate::world) fn read(view: &View, call: &Call) -> Answer {
+pub(crate) fn read(view: &View, call: &Call) -> Answer {
     let readable = "memory is readable";
     match call {
         Call::Get { key, .. } => {
             let request = RangeRequest { key: key.clone().into(), ..RangeRequest::default() };
-            let range = view.range(&request).expect("a plain read is served");
-            let revision = Some(range.revision);
-            Answer::Got { value: range.kvs.first().map(versioned), revision }
+            view.range(&request).expect("a plain read is served").into()
         }
-        Call::Describe { lock } => {
-            let described = view.lock(lock).expect(readable);
-            let holder = described.lock.and_then(|lock| lock.holder);
-            let holder = holder
-                .map(|holder| Held { owner: holder.owner, fencing_token: holder.fencing_token });
-            Answer::Described { holder, revision: Some(described.revision) }
-        }
+        Call::Describe { lock } => view.lock(lock).expect(readable).into(),
         Call::Resolve { service } => {
             let request = ResolveRequest { service: service.clone(), ..ResolveRequest::default() };
-            let resolved = view.resolve(&request).expect(readable);
-            let names = resolved.instances.into_iter().map(|instance| instance.instance_id);
-            let mut instances: Vec<String> = names.collect();
-            instances.sort();
-            Answer::Resolved { instances, revision: Some(resolved.revision) }
+            view.resolve(&request).expect(readable).into()
         }
         Call::ReadStream { stream, from } => {
             let events = view.events(stream, *from, EVENTS_MAX, EVENTS_BYTES_MAX).expect(readable);
-            let events = events.into_iter().map(|event| Event {
-                data: text(event.data()),
-                stream: event.stream,
-                version: event.version,
-                position: event.position,
-            });
-            Answer::Events { events: events.collect() }
+            Answer::Events { events: events.into_iter().map(Event::from).collect() }
         }
         other => unreachable!("{other:?} is not read"),
+    }
+}
+
+impl From<RangeResponse> for Answer {
+    fn from(range: RangeResponse) -> Self {
+        Self::Got { value: range.kvs.first().map(versioned), revision: Some(range.revision) }
+    }
+}
+
+impl From<DescribeResponse> for Answer {
+    fn from(described: DescribeResponse) -> Self {
+        let holder = described.lock.and_then(|lock| lock.holder);
+        let holder =
+            holder.map(|holder| Held { owner: holder.owner, fencing_token: holder.fencing_token });
+        Self::Described { holder, revision: Some(described.revision) }
+    }
+}
+
+impl From<ResolveResponse> for Answer {
+    fn from(resolved: ResolveResponse) -> Self {
+        let names = resolved.instances.into_iter().map(|instance| instance.instance_id);
+        let mut instances: Vec<String> = names.collect();
+        instances.sort();
+        Self::Resolved { instances, revision: Some(resolved.revision) }
+    }
+}
+
+impl From<RecordedEvent> for Event {
+    fn from(event: RecordedEvent) -> Self {
+        let data = text(event.data());
+        Self { data, stream: event.stream, version: event.version, position: event.position }
     }
 }
