@@ -1,8 +1,7 @@
 //! Descriptions of the messages between nodes, for traces and scenes.
 
-use prost::Message as _;
-
-use quorate_proto::command::v1::{Command, command::Op};
+use crate::invariants::recorded::command_of;
+use quorate_proto::command::v1::command::Op;
 use quorate_raft::{AppendResult, Entry, Message, Payload};
 use quorate_state_machine::policy;
 
@@ -68,9 +67,8 @@ pub(crate) fn payload(entry: &Entry) -> String {
     match &entry.payload {
         Payload::Noop => "the term begins".to_owned(),
         Payload::Membership(_) => "a membership".to_owned(),
-        Payload::Command(bytes) => {
-            let op = Command::decode(bytes.clone()).ok().and_then(|command| command.op);
-            op.map_or("an unreadable command".to_owned(), |op| name(&op))
+        Payload::Command(_) => {
+            command_of(entry).op.map_or("an unreadable command".to_owned(), |op| name(&op))
         }
     }
 }

@@ -24,3 +24,8 @@ impl fmt::Display for Broken {
         write!(f, "{}: {}", self.rule, self.message)
     }
 }
+
+/// Reports `rule` as broken unless it holds.
+pub(super) fn require(holds: bool, rule: &str, why: impl FnOnce() -> String) -> Result<(), Broken> {
+    if holds { Ok(()) } else { Err(Broken::new(rule, why())) }
+}

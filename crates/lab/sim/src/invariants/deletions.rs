@@ -1,13 +1,11 @@
 //! Checks the limit for deletions of keys while a disk is nearly full (decision 7).
 
-use prost::Message as _;
-
-use crate::invariants::Broken;
+use crate::invariants::{Broken, recorded::command_of};
 use quorate_proto::{
-    command::v1::{Command, Outcome, command::Op, outcome},
+    command::v1::{Outcome, command::Op, outcome},
     kv::v1::{TxnResponse, response_op::Response},
 };
-use quorate_raft::{Entry, Payload};
+use quorate_raft::Entry;
 use quorate_state_machine::{
     Applied, ChangeFilter, ChangeKind, ChangePosition, Keyspace, View, catch_refusal,
 };
@@ -22,9 +20,8 @@ pub(crate) fn check_deletions(
     applied: &Applied,
     view: &View,
 ) -> Result<(), Broken> {
-    let [Entry { payload: Payload::Command(data), .. }] = entries else { return Ok(()) };
-    let op = Command::decode(data.clone()).ok().and_then(|command| command.op);
-    let Some(Op::LimitedDeletion(limited)) = op else { return Ok(()) };
+    let [entry] = entries else { return Ok(()) };
+    let Some(Op::LimitedDeletion(limited)) = command_of(entry).op else { return Ok(()) };
     // The same entry may release keys of an ended session, which has no limit.
     let deleted_nothing = |(_, outcome): &(_, Outcome)| match &outcome.result {
         Some(outcome::Result::DeleteRange(response)) => response.deleted == 0,

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use prost::Message as _;
-
-use crate::invariants::Broken;
-use crate::invariants::recorded::recorded;
+use crate::invariants::{
+    Broken,
+    broken::require,
+    recorded::{command_of, recorded},
+};
 use quorate_proto::{
     command::v1::{Command, Deliveries, command::Op, outcome::Result as Done},
     event::v1::RecordedEvent,
@@ -18,7 +19,7 @@ use quorate_proto::{
         SeekRequest, Settlement, Strategy,
     },
 };
-use quorate_raft::{Entry, Payload};
+use quorate_raft::Entry;
 use quorate_state_machine::{Applied, Head, View, catch_refusal, policy, selects};
 use quorate_types::LogIndex;
 
@@ -101,10 +102,6 @@ pub(crate) struct Given {
     pub(crate) delivery_id: u64,
 }
 
-fn require(holds: bool, rule: &str, message: impl FnOnce() -> String) -> Result<(), Broken> {
-    if holds { Ok(()) } else { Err(Broken::new(rule, message())) }
-}
-
 impl Groups {
     /// The deliveries that consumers may answer.
     pub(crate) fn deliveries(&self) -> Vec<Given> {
@@ -151,10 +148,7 @@ impl Groups {
         let mut changed = false;
         for entry in entries.iter().filter(|entry| entry.index > checked) {
             self.log.index = entry.index;
-            let Payload::Command(bytes) = &entry.payload else { continue };
-            let Ok(Command { origin: Some(call), op: Some(op), .. }) =
-                Command::decode(bytes.clone())
-            else {
+            let Command { origin: Some(call), op: Some(op), .. } = command_of(entry) else {
                 continue;
             };
             if let Some(Some(done)) = outcomes.get(&(call.node_id, call.boot, call.sequence)) {

@@ -6,14 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use prost::Message as _;
-
-use crate::invariants::{Broken, Shards};
+use crate::invariants::{Broken, Shards, recorded::command_of};
 use quorate_proto::{
-    command::v1::{Command, command::Op, outcome},
+    command::v1::{command::Op, outcome},
     lock::v1::{Holder, Lock, LockEvent, lock_event::Kind},
 };
-use quorate_raft::{Entry, Payload};
+use quorate_raft::Entry;
 use quorate_state_machine::{Applied, Head, Keyspace, SessionEffect, View, lock_event};
 use quorate_types::{Duration, LogTime, SessionId};
 
@@ -75,11 +73,7 @@ impl Locks {
             }
         }));
         let entries = &entries[entries.partition_point(|entry| entry.index <= before.index)..];
-        let ops = entries.iter().filter_map(|entry| match &entry.payload {
-            Payload::Command(bytes) => Command::decode(bytes.clone()).ok()?.op,
-            _ => None,
-        });
-        let ops: Vec<_> = ops.collect();
+        let ops: Vec<_> = entries.iter().filter_map(|entry| command_of(entry).op).collect();
         for op in &ops {
             let named: Vec<u64> = match op {
                 Op::CloseSession(op) => vec![op.session_id],

@@ -3,14 +3,12 @@
 //! that names a registration changes no other one. An operator's maintenance lasts until an operator
 //! resumes. An instance is removed for its health only after its whole limit.
 
-use prost::Message as _;
-
-use crate::invariants::Broken;
+use crate::invariants::{Broken, recorded::command_of};
 use quorate_proto::{
-    command::v1::{Command, command::Op},
+    command::v1::command::Op,
     discovery::v1::{Health, Instance, InstanceState, ListMaintenanceRequest},
 };
-use quorate_raft::{Entry, Payload};
+use quorate_raft::Entry;
 use quorate_state_machine::{Applied, ChangeKind, Head, Keyspace, View, decode_instance};
 use quorate_types::{Duration, LogTime};
 
@@ -90,8 +88,7 @@ impl Probed {
         // A snapshot may have overtaken the first entries, which the machine then skips.
         for entry in entries.iter().filter(|entry| entry.index > before.index) {
             now = now.max(entry.time);
-            let Payload::Command(bytes) = &entry.payload else { continue };
-            let Ok(Command { op: Some(op), .. }) = Command::decode(bytes.clone()) else { continue };
+            let Some(op) = command_of(entry).op else { continue };
             self.follow_operator(&op);
             let Some(expected) = self.after(&op, now) else { continue };
             let expected = expected.map(|status| status.timed(now));

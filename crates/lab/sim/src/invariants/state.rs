@@ -35,22 +35,22 @@ impl Checks {
         view: &View,
     ) -> Result<(), Broken> {
         if let Some(tenants) = &self.tenants {
-            tenants.outcomes.check("rights-on-every-node", node, applied)?;
+            tenants.shadow.check("rights-on-every-node", node, applied)?;
             if applied.head.auth != before.auth {
                 tenants.check_view(node, view, TOKENS_PER_CHECK)?;
             }
         }
         if let Some(ledger) = &self.ledger {
-            ledger.outcomes.check("decision-of-the-model", node, applied)?;
+            ledger.shadow.check("decision-of-the-model", node, applied)?;
         }
         if let Some(shards) = &self.shards {
-            shards.outcomes.check("shard-on-every-node", node, applied)?;
+            shards.shadow.check("shard-on-every-node", node, applied)?;
         }
         if let Some(topics) = &self.topics {
-            topics.outcomes.check("topic-on-every-node", node, applied)?;
+            topics.shadow.check("topic-on-every-node", node, applied)?;
         }
         let Some(leases) = &self.leases else { return Ok(()) };
-        leases.outcomes.check("keys-of-the-model", node, applied)
+        leases.shadow.check("keys-of-the-model", node, applied)
     }
 
     /// Checks a node's state after a start or a snapshot against the model of the plan.

@@ -7,7 +7,7 @@
 use prost::Message as _;
 
 use super::{World, WorldEvent, node::place, state::Phase};
-use crate::invariants::Broken;
+use crate::invariants::{Broken, recorded::command_of};
 use quorate_proto::{
     command::v1::{Command, RaiseStateFormat, TestCommand, command::Op},
     raft::v1::{ForwardRequest, forward_request::Propose},
@@ -118,7 +118,7 @@ impl World {
                         format!("{:?} needs {:?} at {level}", entry.index, required_level(data));
                     return Err(Broken::new("command-within-level", message));
                 }
-                let op = Command::decode(data.clone()).ok().and_then(|command| command.op);
+                let op = command_of(entry).op;
                 let Some(Op::RaiseStateFormat(RaiseStateFormat { state_format })) = op else {
                     continue;
                 };

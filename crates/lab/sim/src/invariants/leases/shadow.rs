@@ -6,21 +6,24 @@ use std::{
     sync::Arc,
 };
 
-use prost::Message as _;
-
 use super::{
     model::{Model, PREFIX, changed, deletion},
     retention::Retained,
 };
-use crate::invariants::{Broken, outcomes::Outcomes};
+use crate::invariants::{
+    Broken,
+    broken::require,
+    recorded::command_of,
+    shadow::{Shadow, result_of},
+};
 use quorate_proto::{
-    command::v1::{Command, Reason, command::Op, outcome::Result as Done},
+    command::v1::{Reason, command::Op, outcome::Result as Done},
     kv::v1::{KvEvent, RangeRequest, RequestOp, request_op::Request, retention::Limit},
 };
-use quorate_raft::{Entry, Payload};
+use quorate_raft::Entry;
 use quorate_state_machine::{
-    Applied, ChangeFilter, ChangePosition, Head, Keyspace, Machine, MachineConfig, SessionEffect,
-    View, catch_refusal, policy,
+    Applied, ChangeFilter, ChangePosition, Head, Keyspace, MachineConfig, SessionEffect, View,
+    catch_refusal, policy,
 };
 use quorate_store::MemoryStore;
 use quorate_types::{KeyRange, Revision, SessionId};
@@ -37,14 +40,13 @@ const HISTORY_BYTES: usize = 2_000;
 /// The shadow machine and the model.
 #[derive(Debug)]
 pub(crate) struct Leases {
-    machine: Machine,
+    pub(in crate::invariants) shadow: Shadow,
     model: Model,
     retained: Retained,
     /// The sessions that must not expire.
     lasting: BTreeSet<u64>,
     /// The responses to the workload's request ids.
     answers: BTreeMap<String, Done>,
-    pub(crate) outcomes: Outcomes,
     /// What has happened since the last call of `follow`.
     seen: Vec<&'static str>,
 }
@@ -55,10 +57,6 @@ struct Step<'a> {
     applied: &'a Applied,
     /// Its changes of all keys.
     events: Vec<KvEvent>,
-}
-
-fn require(holds: bool, rule: &str, fault: impl FnOnce() -> String) -> Result<(), Broken> {
-    if holds { Ok(()) } else { Err(Broken::new(rule, fault())) }
 }
 
 fn is_modelled(key: &[u8]) -> bool {
@@ -73,17 +71,16 @@ impl Leases {
     pub(crate) fn new(config: MachineConfig) -> Self {
         Self {
             retained: Retained::new(config.retained_revisions),
-            machine: Machine::open(Arc::new(MemoryStore::default()), config).expect(READABLE),
+            shadow: Shadow::new(Arc::new(MemoryStore::default()), config),
             model: Model::default(),
             lasting: BTreeSet::new(),
             answers: BTreeMap::new(),
-            outcomes: Outcomes::default(),
             seen: Vec::new(),
         }
     }
 
     pub(crate) fn head(&self) -> &Head {
-        self.machine.head()
+        self.shadow.machine.head()
     }
 
     /// The open sessions of the workload, each with its lease id or 0.
@@ -102,17 +99,12 @@ impl Leases {
 
     fn follow_entry(&mut self, entry: &Entry) -> Result<(), Broken> {
         let before = self.head().clone();
-        let applied = self.machine.apply(core::slice::from_ref(entry)).expect(READABLE);
-        self.outcomes.record(&applied);
+        let applied = self.shadow.apply(entry);
         let changes = applied.changes.iter().filter(|change| change.keyspace == Keyspace::User);
         let events = changes.map(|change| without_prev(&change.clone().into())).collect();
         let mut step = Step { before: &before, applied: &applied, events };
-        let command = match &entry.payload {
-            Payload::Command(bytes) => Command::decode(bytes.clone()).unwrap_or_default(),
-            _ => Command::default(),
-        };
-        let outcome = applied.outcomes.iter().find(|outcome| Some(outcome.0) == command.origin);
-        let done = outcome.and_then(|(_, outcome)| outcome.result.as_ref());
+        let command = command_of(entry);
+        let done = result_of(&command, &applied);
         let (mut asked, mut set) = (0, None);
         if let (Some(op), Some(done)) = (&command.op, done)
             && !self.is_retry(op, done)?
@@ -135,7 +127,7 @@ impl Leases {
             let is_aged = matches!(limit, Some(Limit::Age(_)));
             self.seen.push(if is_aged { "compactions by age" } else { "compactions by count" });
         }
-        let view = View::new(self.machine.store().snapshot());
+        let view = self.shadow.view();
         if is_compacted {
             self.check_history(&view)?;
         }
@@ -241,7 +233,7 @@ impl Leases {
 
     /// Checks that the keys of a lease are gone when its revocation is answered.
     fn check_revoked(&self, session: u64) -> Result<(), Broken> {
-        let view = View::new(self.machine.store().snapshot());
+        let view = self.shadow.view();
         let exists = |key| {
             let request = RangeRequest { key, ..RangeRequest::default() };
             catch_refusal(view.range(&request)).expect(READABLE).is_ok_and(|found| found.count > 0)

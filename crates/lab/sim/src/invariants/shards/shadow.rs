@@ -3,23 +3,25 @@
 
 use std::sync::Arc;
 
-use prost::Message as _;
-
 use super::{
     rules::{Model, SHARD_SERVICE, SHARD_SET},
     table::{describe_member, describe_shard},
 };
-use crate::invariants::{Broken, outcomes::Outcomes};
+use crate::invariants::{
+    Broken,
+    recorded::command_of,
+    shadow::{Shadow, result_of},
+};
 use quorate_proto::{
     SHARD_PREFIX,
-    command::v1::{Command, Reason, command::Op, outcome::Result as Done},
+    command::v1::{Reason, command::Op, outcome::Result as Done},
     shard::v1::shard_event::Change as Changed,
 };
-use quorate_raft::{Entry, Payload};
+use quorate_raft::Entry;
 use quorate_shard::lock_name;
 use quorate_state_machine::{
-    Change, ChangeKind, Keyspace, Machine, MachineConfig, SessionEffect, decode_instance,
-    lock_event, shard_event,
+    Change, ChangeKind, Keyspace, MachineConfig, SessionEffect, decode_instance, lock_event,
+    shard_event,
 };
 use quorate_store::MemoryStore;
 
@@ -28,9 +30,8 @@ const READABLE: &str = "memory is readable";
 /// The shadow machine and the model.
 #[derive(Debug)]
 pub(crate) struct Shards {
-    machine: Machine,
+    pub(in crate::invariants) shadow: Shadow,
     pub(crate) model: Model,
-    pub(crate) outcomes: Outcomes,
     /// A line for each change, until the trace takes it.
     pub(crate) lines: Vec<String>,
 }
@@ -38,9 +39,8 @@ pub(crate) struct Shards {
 impl Shards {
     pub(crate) fn new(config: MachineConfig) -> Self {
         Self {
-            machine: Machine::open(Arc::new(MemoryStore::default()), config).expect(READABLE),
+            shadow: Shadow::new(Arc::new(MemoryStore::default()), config),
             model: Model::default(),
-            outcomes: Outcomes::default(),
             lines: Vec::new(),
         }
     }
@@ -53,7 +53,7 @@ impl Shards {
 
     /// Checks the entries that no node has applied before.
     pub(crate) fn follow(&mut self, entries: &[Entry]) -> Result<(), Broken> {
-        let through = self.machine.head().index;
+        let through = self.shadow.machine.head().index;
         entries
             .iter()
             .filter(|entry| entry.index > through)
@@ -61,21 +61,16 @@ impl Shards {
     }
 
     fn follow_entry(&mut self, entry: &Entry) -> Result<(), Broken> {
-        let applied = self.machine.apply(core::slice::from_ref(entry)).expect(READABLE);
-        self.outcomes.record(&applied);
+        let applied = self.shadow.apply(entry);
         self.model.table.now = applied.head.time;
-        let command = match &entry.payload {
-            Payload::Command(bytes) => Command::decode(bytes.clone()).unwrap_or_default(),
-            _ => Command::default(),
-        };
+        let command = command_of(entry);
         for effect in &applied.sessions {
             if let SessionEffect::Closed { session } = *effect {
                 let has_expired = matches!(&command.op, Some(Op::ExpireSessions(_)));
                 self.model.ended.insert(session.value(), has_expired);
             }
         }
-        let outcome = applied.outcomes.iter().find(|outcome| Some(outcome.0) == command.origin);
-        let done = outcome.and_then(|outcome| outcome.1.result.as_ref());
+        let done = result_of(&command, &applied);
         let op = command.op.as_ref().filter(|_| !matches!(done, Some(Done::Refusal(_))));
         for change in &applied.changes {
             self.follow_change(change, op)?;

@@ -10,24 +10,26 @@ use std::{
 };
 
 use bytes::Bytes;
-use prost::Message as _;
 
 use super::{
     audit,
     model::{Objects, Permissions, READABLE, Session, Token, transaction},
     policy, rows,
 };
-use crate::invariants::recorded::recorded;
-use crate::invariants::{Broken, outcomes::Outcomes};
+use crate::invariants::{
+    Broken,
+    recorded::{command_of, recorded},
+    shadow::Shadow,
+};
 use quorate_proto::{
     AUDIT_STREAM,
     auth::v1::{Access, Grant, Kind, Mode, Namespace, Usage},
     command::v1::{Actor, Command, Origin, Reason, command::Op, outcome::Result as Done},
     kv::v1::{RangeRequest, request_op::Request},
 };
-use quorate_raft::{Entry, Payload};
+use quorate_raft::Entry;
 use quorate_state_machine::{
-    Applied, Authorization, Head, Machine, MachineConfig, SessionEffect, View, policy, validate,
+    Applied, Authorization, Head, MachineConfig, SessionEffect, View, policy, validate,
 };
 use quorate_store::{Batch, MemoryStore, Reader, Rows, Store, StoreError};
 use quorate_types::{Duration, LogIndex, LogTime};
@@ -74,7 +76,7 @@ impl Store for Counting {
 /// The shadow machine and the model.
 #[derive(Debug)]
 pub(crate) struct Tenants {
-    machine: Machine,
+    pub(in crate::invariants) shadow: Shadow,
     store: Arc<Counting>,
     config: MachineConfig,
     pub(crate) permissions: Permissions,
@@ -91,7 +93,6 @@ pub(crate) struct Tenants {
     /// The stream of each position.
     streams: BTreeMap<u64, String>,
     usage: BTreeMap<String, Usage>,
-    pub(crate) outcomes: Outcomes,
 }
 
 /// A command, and what the model expects of it.
@@ -170,7 +171,7 @@ impl Tenants {
     pub(crate) fn new(config: MachineConfig) -> Self {
         let store = Arc::new(Counting::default());
         Self {
-            machine: Machine::open(store.clone(), config.clone()).expect(READABLE),
+            shadow: Shadow::new(store.clone(), config.clone()),
             store,
             config,
             permissions: Permissions::default(),
@@ -182,12 +183,11 @@ impl Tenants {
             requests: BTreeSet::new(),
             streams: BTreeMap::new(),
             usage: BTreeMap::new(),
-            outcomes: Outcomes::default(),
         }
     }
 
     pub(crate) fn head(&self) -> &Head {
-        self.machine.head()
+        self.shadow.machine.head()
     }
 
     pub(crate) fn view(&self) -> View {
@@ -200,8 +200,7 @@ impl Tenants {
         for entry in entries.iter().filter(|entry| entry.index > through) {
             let case = self.expect(entry)?;
             let before = self.head().clone();
-            let applied = self.machine.apply(core::slice::from_ref(entry)).expect(READABLE);
-            self.outcomes.record(&applied);
+            let applied = self.shadow.apply(entry);
             let own =
                 |case: &Case| applied.outcomes.iter().find(|outcome| outcome.0 == case.origin);
             let done = case.as_ref().and_then(own).and_then(|(_, outcome)| outcome.result.as_ref());
@@ -225,11 +224,11 @@ impl Tenants {
 
     /// Decides a command in the model, and checks its requirements against its rows.
     fn expect(&self, entry: &Entry) -> Result<Option<Case>, Broken> {
-        let Payload::Command(bytes) = &entry.payload else { return Ok(None) };
-        let Ok(Command { actor, origin, op: Some(op), .. }) = Command::decode(bytes.clone()) else {
+        let Command { actor, origin, op: Some(op), .. } = command_of(entry) else {
             return Ok(None);
         };
         let (view, now) = (self.view(), entry.time.max(self.head().time));
+        let next_timer = self.shadow.machine.next_timer();
         let mut case = Case {
             actor,
             origin: origin.unwrap_or_default(),
@@ -238,7 +237,7 @@ impl Tenants {
             denial: None,
             is_retry: false,
             intervenes: false,
-            is_alone: self.machine.next_timer().is_none_or(|due| due > now.after(WORK_INTERVAL)),
+            is_alone: next_timer.is_none_or(|due| due > now.after(WORK_INTERVAL)),
         };
         case.is_retry = match &case.op {
             Op::InitAuth(request) => self.permissions.token_of(request.secret.as_ref()).is_some(),

@@ -3,29 +3,26 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use prost::Message as _;
-
 use super::{
-    erasures::Erasures,
-    groups::KafkaGroups,
-    partitions::Partitions,
-    step::{READABLE, Step},
-    streams::Streams,
+    erasures::Erasures, groups::KafkaGroups, partitions::Partitions, step::Step, streams::Streams,
 };
 use crate::{
     Counts,
-    invariants::{Broken, Groups, outcomes::Outcomes},
+    invariants::{
+        Broken, Groups,
+        recorded::command_of,
+        shadow::{Shadow, result_of},
+    },
 };
-use quorate_proto::command::v1::{Command, outcome::Result as Done};
-use quorate_raft::{Entry, Payload};
-use quorate_state_machine::{Machine, MachineConfig, View};
+use quorate_proto::command::v1::outcome::Result as Done;
+use quorate_raft::Entry;
+use quorate_state_machine::{MachineConfig, View};
 use quorate_store::MemoryStore;
 
 /// The shadow machine and the models.
 #[derive(Debug)]
 pub(crate) struct Topics {
-    machine: Machine,
-    pub(crate) outcomes: Outcomes,
+    pub(in crate::invariants) shadow: Shadow,
     pub(crate) streams: Streams,
     partitions: Partitions,
     pub(crate) groups: KafkaGroups,
@@ -36,8 +33,7 @@ pub(crate) struct Topics {
 impl Topics {
     pub(crate) fn new(config: MachineConfig) -> Self {
         Self {
-            machine: Machine::open(Arc::new(MemoryStore::default()), config).expect(READABLE),
-            outcomes: Outcomes::default(),
+            shadow: Shadow::new(Arc::new(MemoryStore::default()), config),
             streams: Streams::default(),
             partitions: Partitions::default(),
             groups: KafkaGroups::default(),
@@ -54,7 +50,7 @@ impl Topics {
         readers: &mut Groups,
         counts: &mut Counts,
     ) -> Result<(), Broken> {
-        let through = self.machine.head().index;
+        let through = self.shadow.machine.head().index;
         for entry in entries.iter().filter(|entry| entry.index > through) {
             self.follow_entry(entry, counts)?;
             readers.compacted(entry.index, &core::mem::take(&mut self.streams.compacted));
@@ -63,16 +59,11 @@ impl Topics {
     }
 
     fn follow_entry(&mut self, entry: &Entry, counts: &mut Counts) -> Result<(), Broken> {
-        let timer = self.machine.next_timer();
-        let applied = self.machine.apply(core::slice::from_ref(entry)).expect(READABLE);
-        self.outcomes.record(&applied);
-        let command = match &entry.payload {
-            Payload::Command(bytes) => Command::decode(bytes.clone()).unwrap_or_default(),
-            _ => Command::default(),
-        };
-        let outcome = applied.outcomes.iter().find(|outcome| Some(outcome.0) == command.origin);
-        let call = command.op.as_ref().zip(outcome.and_then(|outcome| outcome.1.result.as_ref()));
-        let rows = self.machine.store().snapshot();
+        let timer = self.shadow.machine.next_timer();
+        let applied = self.shadow.apply(entry);
+        let command = command_of(entry);
+        let call = command.op.as_ref().zip(result_of(&command, &applied));
+        let rows = self.shadow.machine.store().snapshot();
         let view = View::new(Arc::clone(&rows));
         let step = &mut Step { applied: &applied, view: &view, call, counts };
         let Self { streams, partitions, groups, erasures, producer_ids, .. } = self;

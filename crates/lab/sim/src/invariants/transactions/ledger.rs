@@ -7,12 +7,17 @@ use prost::Message as _;
 use uuid::Uuid;
 
 use super::{
-    model::{Model, Stage, Xid, require, resource_of},
+    model::{Model, Stage, Xid, resource_of},
     sagas::Sagas,
 };
 use crate::{
     counts::Counts,
-    invariants::{Broken, outcomes::Outcomes},
+    invariants::{
+        Broken,
+        broken::require,
+        recorded::command_of,
+        shadow::{Shadow, result_of},
+    },
 };
 use quorate_proto::{
     command::v1::{Command, FoundCluster, command::Op},
@@ -34,10 +39,9 @@ const BRANCHES_IN_BACKUP: usize = 40;
 /// The shadow machine and the models.
 #[derive(Debug)]
 pub(crate) struct Ledger {
-    machine: Machine,
+    pub(in crate::invariants) shadow: Shadow,
     pub(crate) model: Model,
     pub(crate) sagas: Sagas,
-    pub(crate) outcomes: Outcomes,
     pub(crate) counts: Counts,
     /// The branch whose verdict was checked after the last entry.
     audited: Option<Xid>,
@@ -47,23 +51,18 @@ pub(crate) struct Ledger {
 impl Ledger {
     pub(crate) fn new(config: MachineConfig) -> Self {
         Self {
-            machine: Machine::open(Arc::new(MemoryStore::default()), config).expect(READABLE),
+            shadow: Shadow::new(Arc::new(MemoryStore::default()), config),
             model: Model::default(),
             sagas: Sagas::default(),
-            outcomes: Outcomes::default(),
             counts: Counts::default(),
             audited: None,
             backup: None,
         }
     }
 
-    fn view(&self) -> View {
-        View::new(self.machine.store().snapshot())
-    }
-
     /// Checks the entries that no node has applied before.
     pub(crate) fn follow(&mut self, entries: &[Entry]) -> Result<(), Broken> {
-        let through = self.machine.head().index;
+        let through = self.shadow.machine.head().index;
         entries
             .iter()
             .filter(|entry| entry.index > through)
@@ -71,19 +70,12 @@ impl Ledger {
     }
 
     fn follow_entry(&mut self, entry: &Entry) -> Result<(), Broken> {
-        let applied = self.machine.apply(core::slice::from_ref(entry)).expect(READABLE);
-        self.outcomes.record(&applied);
-        let view = self.view();
+        let applied = self.shadow.apply(entry);
+        let view = self.shadow.view();
         self.model.index = entry.index;
         self.model.cluster = self.model.cluster.or_else(|| view.cluster_id().expect(READABLE));
-        let command = match &entry.payload {
-            Payload::Command(bytes) => Command::decode(bytes.clone()).unwrap_or_default(),
-            _ => Command::default(),
-        };
-        let outcome = applied.outcomes.iter().find(|outcome| Some(outcome.0) == command.origin);
-        if let (Some(op), Some(done)) =
-            (&command.op, outcome.and_then(|outcome| outcome.1.result.as_ref()))
-        {
+        let command = command_of(entry);
+        if let (Some(op), Some(done)) = (&command.op, result_of(&command, &applied)) {
             self.model.follow(op, done)?.into_iter().for_each(|what| self.counts.count(what));
         }
         self.model.check_effects(&applied)?;
@@ -163,7 +155,7 @@ impl Ledger {
 
     /// Checks that all sagas have ended, and that only branches for an operator are left (rule T5).
     pub(crate) fn check_resolved(&self) -> Result<(), Broken> {
-        let (view, open) = (self.view(), self.sagas.open());
+        let (view, open) = (self.shadow.view(), self.sagas.open());
         require(open.is_empty(), "saga-ends", || format!("the sagas {open:?} are open"))?;
         let is_left = |(xid, stage): &(&Xid, &Stage)| {
             !matches!(stage, Stage::Committed | Stage::RolledBack)

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::invariants::Broken;
+use crate::invariants::{Broken, broken::require};
 use quorate_proto::{
     command::v1::{Reason, command::Op, outcome::Result as Done},
     event::v1::AppendRequest,
@@ -73,14 +73,6 @@ pub(crate) struct Model {
     event_ids: BTreeSet<String>,
     /// What the entry must write.
     effects: Vec<Effect>,
-}
-
-pub(super) fn require(
-    holds: bool,
-    rule: &str,
-    fault: impl FnOnce() -> String,
-) -> Result<(), Broken> {
-    if holds { Ok(()) } else { Err(Broken::new(rule, fault())) }
 }
 
 /// A database with the id that it stores.

@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::model::require;
-use crate::invariants::Broken;
+use crate::invariants::{Broken, broken::require};
 use quorate_proto::event::v1::RecordedEvent;
 use quorate_saga::{Call, Definition, EventType, Operation};
 

@@ -6,15 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use prost::Message as _;
-
 use crate::{
     history::{Answer, Call},
-    invariants::Broken,
+    invariants::{Broken, recorded::command_of},
     plan::Settings,
 };
-use quorate_proto::command::v1::{Command, command::Op};
-use quorate_raft::{Append, Entry, Payload};
+use quorate_proto::command::v1::command::Op;
+use quorate_raft::{Append, Entry};
 use quorate_replica::{
     calls::{Call as NodeCall, CallKind},
     replica::Event,
@@ -148,8 +146,7 @@ impl Promises {
             return Ok(());
         }
         for entry in entries.iter().filter(|entry| entry.index > before) {
-            let Payload::Command(bytes) = &entry.payload else { continue };
-            match Command::decode(bytes.clone()).ok().and_then(|command| command.op) {
+            match command_of(entry).op {
                 Some(Op::ExpireSessions(expire)) => {
                     let expired = expire.sessions.iter().map(|session| session.session_id);
                     for session in expired.filter(|session| closed.contains(session)) {
@@ -181,10 +178,7 @@ impl Promises {
             }
         }
         for entry in appends.iter().flat_map(|append| &append.entries) {
-            let Payload::Command(bytes) = &entry.payload else { continue };
-            let Ok(Command { op: Some(Op::ExpireSessions(expire)), .. }) =
-                Command::decode(bytes.clone())
-            else {
+            let Some(Op::ExpireSessions(expire)) = command_of(entry).op else {
                 continue;
             };
             for session in expire.sessions.iter().map(|session| session.session_id) {
