@@ -21,7 +21,7 @@ mod turn;
 mod upgrades;
 pub(crate) mod users;
 
-use std::{cmp::Reverse, collections::BinaryHeap};
+use std::collections::BTreeMap;
 
 use crate::{
     Counts,
@@ -35,7 +35,7 @@ pub(crate) use self::state::World;
 use self::{
     links::Net,
     node::Node,
-    state::{LeaseCalls, Phase, Scheduled, TenantCalls, WorldEvent},
+    state::{LeaseCalls, Phase, TenantCalls, WorldEvent},
 };
 use actors::{clients::Clients, owners::Analyst, promises::Promises, streams::Readers};
 
@@ -49,7 +49,7 @@ impl World {
             (1..=plan.settings.nodes).map(|id| Node::new(id, &plan.settings, &rng)).collect();
         let mut world = Self {
             now: Instant::ZERO.after(Duration::from_millis(1)),
-            queue: BinaryHeap::new(),
+            queue: BTreeMap::new(),
             order: 0,
             nodes,
             net: Net::new(plan.settings.nodes, plan.settings.latency_us, &rng),
@@ -81,16 +81,10 @@ impl World {
             let after = world.nodes[node].rng.between(Duration::ZERO, Duration::from_millis(300));
             world.after(after, WorldEvent::Start { node });
         }
-        for (at, timed) in world.plan.faults.iter().enumerate() {
-            let at_ms = timed.at_ms.min(world.plan.settings.faults_until_ms);
-            let scheduled = Scheduled {
-                at: Instant::ZERO.after(Duration::from_millis(at_ms)),
-                order: at as u64,
-                what: WorldEvent::Fault(at),
-            };
-            world.queue.push(Reverse(scheduled));
+        for at in 0..world.plan.faults.len() {
+            let at_ms = world.plan.faults[at].at_ms.min(world.plan.settings.faults_until_ms);
+            world.at(Instant::ZERO.after(Duration::from_millis(at_ms)), WorldEvent::Fault(at));
         }
-        world.order = world.plan.faults.len() as u64;
         world.plan_copies();
         if world.plan.settings.upgrades {
             world.begin_upgrades(rng.stream("upgrades"));
@@ -135,20 +129,20 @@ impl World {
     /// Runs the simulation to its end.
     pub(crate) fn run(&mut self) -> Result<(), Broken> {
         self.film_nodes(None);
-        while let Some(Reverse(next)) = self.queue.pop() {
-            if next.at > self.now {
-                (self.now, self.at_once) = (next.at, 0);
+        while let Some(((at, _), what)) = self.queue.pop_first() {
+            if at > self.now {
+                (self.now, self.at_once) = (at, 0);
             }
             self.at_once += 1;
             if self.at_once > AT_ONCE_MAX {
-                let message = format!("{AT_ONCE_MAX} things happened at once: {:?}", next.what);
+                let message = format!("{AT_ONCE_MAX} things happened at once: {what:?}");
                 return Err(Broken::new("time-moves", message));
             }
-            let turned = match next.what {
+            let turned = match what {
                 WorldEvent::Turn { boot, .. } => Some(boot.node),
                 _ => None,
             };
-            let result = self.dispatch(next.what);
+            let result = self.dispatch(what);
             self.film_nodes(turned);
             result?;
             if self.phase == Phase::Over {
@@ -204,7 +198,7 @@ impl World {
     /// Schedules an event at a time.
     fn at(&mut self, at: Instant, what: WorldEvent) {
         self.order += 1;
-        self.queue.push(Reverse(Scheduled { at, order: self.order, what }));
+        self.queue.insert((at, self.order), what);
     }
 
     /// The clients' history, the counts and the trace.

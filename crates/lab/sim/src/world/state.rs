@@ -1,9 +1,6 @@
 //! The state of a simulation, and the events that change it.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeSet, BinaryHeap},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     Counts,
@@ -124,39 +121,13 @@ pub(super) struct Operator {
     pub(super) broken: Option<NodeId>,
 }
 
-#[derive(Debug)]
-pub(super) struct Scheduled {
-    pub(super) at: Instant,
-    pub(super) order: u64,
-    pub(super) what: WorldEvent,
-}
-
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Self) -> bool {
-        (self.at, self.order) == (other.at, other.order)
-    }
-}
-
-impl Eq for Scheduled {}
-
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Self) -> Option<core::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Scheduled {
-    fn cmp(&self, other: &Self) -> core::cmp::Ordering {
-        (self.at, self.order).cmp(&(other.at, other.order))
-    }
-}
-
 /// A running simulation.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(super) plan: Plan,
     pub(super) now: Instant,
-    pub(super) queue: BinaryHeap<Reverse<Scheduled>>,
+    /// The future events by their time, and at equal times in the order of scheduling.
+    pub(super) queue: BTreeMap<(Instant, u64), WorldEvent>,
     pub(super) order: u64,
     pub(super) nodes: Vec<Node>,
     pub(super) net: Net,
