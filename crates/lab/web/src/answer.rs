@@ -26,7 +26,7 @@ const BODY_LIMIT: Duration = Duration::from_secs(10);
 pub(crate) type Answer = Result<Response, Failure>;
 
 /// An error response: its status, and one sentence.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Failure {
     status: StatusCode,
     why: String,
@@ -38,13 +38,7 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn new(status: StatusCode, why: impl Display) -> Self {
-        Self {
-            status,
-            why: why.to_string(),
-            reason: String::new(),
-            needs_token: false,
-            outcome_unknown: false,
-        }
+        Self { status, why: why.to_string(), ..Self::default() }
     }
 
     /// The viewer has no valid token. The status is not 401, after which browsers forget the login.

@@ -161,17 +161,13 @@ impl World {
         let mut reported = Reported::default();
         reported.waiting.extend(process.pending.keys().chain(&process.of_tenants));
         let own = (NodeId::new(node as u64 + 1), process.name);
-        let report = complete(applied, &before, &process.feed, own, &mut reported);
-        let (report, learned) = {
-            let mut report = report;
-            let learned =
-                members.then(|| learn(&view, &process.directory).expect("memory is readable"));
-            if let Some(Learned::Members { registered, .. }) = learned {
-                report.roster = Some(process.directory.roster());
-                (report.founded, report.registered) = (true, registered);
-            }
-            (report, learned)
-        };
+        let mut report = complete(applied, &before, &process.feed, own, &mut reported);
+        let learned =
+            members.then(|| learn(&view, &process.directory).expect("memory is readable"));
+        if let Some(Learned::Members { registered, .. }) = learned {
+            report.roster = Some(process.directory.roster());
+            (report.founded, report.registered) = (true, registered);
+        }
         let cluster = process.directory.cluster_id();
         for (sequence, outcome) in &reported.outcomes {
             process.owners.answered(*sequence, outcome);

@@ -275,7 +275,7 @@ impl World {
             _ => {}
         }
         let mut written = quorate_replica::threads::wal_writer::Written::default();
-        let jobs: Vec<_> = writing.jobs.into_iter().flatten().collect();
+        let jobs: Vec<_> = writing.into_iter().flatten().collect();
         me.in_flight = jobs.iter().map(DurableChange::of).collect();
         if quorate_replica::threads::wal_writer::write(wal, jobs, &mut written).is_ok() {
             let _ = wal.sync();

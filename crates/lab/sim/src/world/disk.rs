@@ -17,7 +17,7 @@ use quorate_types::Duration;
 
 use super::{
     World, WorldEvent,
-    node::{Boot, Persist, Writing},
+    node::{Boot, Persist},
 };
 
 impl World {
@@ -29,7 +29,7 @@ impl World {
         if process.writing.is_some() || process.writes.is_empty() {
             return;
         }
-        process.writing = Some(Writing { jobs: process.writes.drain(..).collect() });
+        process.writing = Some(process.writes.drain(..).collect());
         let boot = Boot { node, count: process.boot };
         let span = Duration::from_micros(from + me.sync_rng.below(to - from + 1));
         let at = self.now.after(span).max(me.stalled_until);
@@ -51,12 +51,11 @@ impl World {
             return Ok(());
         }
         let Some(process) = me.running(boot.count) else { return Ok(()) };
-        let Some(Writing { jobs }) = process.writing.take() else { return Ok(()) };
+        let Some(jobs) = process.writing.take() else { return Ok(()) };
         let batches = jobs.len() as u64;
         let jobs: Vec<WalJob> = jobs.into_iter().flatten().collect();
         let wal = process.wal.as_mut().expect("a process has its log");
-        let mut durable = Vec::with_capacity(jobs.len());
-        durable.extend(jobs.iter().map(crate::invariants::DurableChange::of));
+        let durable: Vec<_> = jobs.iter().map(crate::invariants::DurableChange::of).collect();
         let replaces = jobs.iter().any(|job| matches!(job, WalJob::Append(append) if append.truncate_from.is_some() || append.reset_to.is_some()));
         let mut written = Written::default();
         let done = wal_writer::write(wal, jobs, &mut written).and_then(|()| wal.sync());

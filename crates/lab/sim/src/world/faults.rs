@@ -13,6 +13,9 @@ use quorate_types::{Duration, Instant, LogTime, NodeId};
 
 use super::{World, WorldEvent, node::place, state::Phase};
 
+/// The interval at which the free disk space is checked.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
 impl World {
     pub(super) fn inject(&mut self, at: usize) {
         if self.phase != Phase::Faults {
@@ -103,7 +106,7 @@ impl World {
                 self.check_disk_space(node);
                 let looks = for_ms / 1_000;
                 for look in 1..=looks {
-                    let at = Self::look_interval() * u32::try_from(look).unwrap_or(1);
+                    let at = LOOK_INTERVAL * u32::try_from(look).unwrap_or(1);
                     self.after(at, WorldEvent::DiskCheck { node });
                 }
                 true
@@ -142,7 +145,7 @@ impl World {
                 let asked = (index(to) + 1) % self.nodes.len();
                 let runs = self.nodes[asked].process.is_some();
                 let target = Some(NodeId::new(to));
-                self.operate(asked, |_| CallKind::Transfer { target });
+                self.ask(asked, |_| CallKind::Transfer { target });
                 runs
             }
             Fault::RepairTime { node } => self.repair_time(index(node)),
@@ -208,7 +211,7 @@ impl World {
         };
         let Ok(Some(repair)) = machine::repair(process.machine.head(), clock) else { return false };
         self.note(Some(node), &format!("log time is repaired: {repair:?}"));
-        self.operate(node, |origin| {
+        self.ask(node, |origin| {
             let op = Some(command::Op::SetTimeOffset(repair));
             let command = Command { version: 1, actor: None, origin: Some(origin), op };
             CallKind::Propose { command: command.encode_to_vec().into(), cancellation: None }

@@ -111,8 +111,8 @@ pub(super) struct Process {
     pub(super) disk: quorate_replica::limits::disk::Disk,
     /// The queue of the log writer.
     pub(super) writes: VecDeque<Vec<WalJob>>,
-    /// The data that is being written.
-    pub(super) writing: Option<Writing>,
+    /// The data that is being written: the jobs of some turns of the driver.
+    pub(super) writing: Option<Vec<Vec<WalJob>>>,
     /// The queue of the applier.
     pub(super) jobs: VecDeque<ApplyJob>,
     pub(super) applying: bool,
@@ -156,12 +156,6 @@ pub(super) struct Persist {
     pub(super) index: LogIndex,
     /// The store, unless it is durable already and only the report is late.
     pub(super) store: Option<Arc<SimStore>>,
-}
-
-/// The data that a log writer is writing: the jobs of some turns of the driver.
-#[derive(Debug)]
-pub(super) struct Writing {
-    pub(super) jobs: Vec<Vec<WalJob>>,
 }
 
 impl Node {

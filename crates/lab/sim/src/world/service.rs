@@ -39,8 +39,7 @@ impl World {
             return Ok(());
         }
         for at in process.pending.values() {
-            if let Some(open) = &self.clients.clients[at.client].open
-                && (open.id, open.attempt) == (at.call, at.attempt)
+            if let Some(open) = self.clients.current(*at)
                 && open.asked < since.0
             {
                 let message = format!(
@@ -113,8 +112,7 @@ impl World {
 
     /// Completes a confirmation with the renewal. Returns whether the attempt has one.
     pub(super) fn grant_renewed(&mut self, at: Attempt) -> bool {
-        let open = self.clients.clients[at.client].open.as_mut();
-        let open = open.filter(|open| (open.id, open.attempt) == (at.call, at.attempt));
+        let open = self.clients.current(at);
         let Some(confirming) = open.and_then(|open| open.confirming.as_ref()) else { return false };
         if confirming.grant.is_confirmed_in(self.now.since(confirming.since)) {
             let answer = confirming.answer.clone();

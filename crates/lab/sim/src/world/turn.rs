@@ -27,8 +27,6 @@ const EVENTS_PER_TURN_MAX: usize = 1_024;
 const SLEEP_MAX: Duration = Duration::from_millis(500);
 /// After this time with a stalled disk, a node stops being the leader.
 const DISK_STALL: Duration = Duration::from_secs(2);
-/// The interval at which the free disk space is checked.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The space for deletions of keys on a disk that is nearly full, in bytes: enough for three keys.
 const DELETION_BYTES_MAX: u64 = 600;
@@ -189,10 +187,6 @@ impl World {
         if self.plan.settings.stored_log_bytes.is_some() {
             self.give(node, Event::LogHeadroom(if short { i64::MIN } else { i64::MAX }));
         }
-    }
-
-    pub(super) const fn look_interval() -> Duration {
-        LOOK_INTERVAL
     }
 }
 

@@ -89,25 +89,16 @@ pub(in crate::world) struct Confirming {
 impl Clients {
     pub(in crate::world) fn new(plan: &Plan) -> Self {
         let root = Rng::new(plan.settings.seed).stream("clients");
-        let mut clients: BTreeMap<u64, Actor> = BTreeMap::new();
+        let mut intents: BTreeMap<u64, Vec<Planned>> = BTreeMap::new();
         for planned in &plan.intents {
-            let actor = clients.entry(planned.client).or_insert_with(|| Actor {
-                client: Client::new(planned.client),
-                number: planned.client,
-                intents: VecDeque::new(),
-                rng: root.stream(&format!("client {}", planned.client)),
-                node: (planned.client % plan.settings.nodes) as usize,
-                answered_at: None,
-                open: None,
-            });
-            actor.intents.push_back(planned.clone());
+            intents.entry(planned.client).or_default().push(planned.clone());
         }
-        Self {
-            clients: clients.into_values().collect(),
-            root,
-            resources: BTreeMap::new(),
-            drawn_at: LogTime::ZERO,
+        let mut all =
+            Self { clients: Vec::new(), root, resources: BTreeMap::new(), drawn_at: LogTime::ZERO };
+        for (number, intents) in intents {
+            all.add(number, (number % plan.settings.nodes) as usize, intents);
         }
+        all
     }
 
     /// Adds a client with its own intents, starting at a node.
@@ -130,6 +121,12 @@ impl Clients {
             open: None,
         });
         self.clients.len() - 1
+    }
+
+    /// The open call of a client, if `at` is its current attempt.
+    pub(in crate::world) fn current(&mut self, at: Attempt) -> Option<&mut Open> {
+        let open = self.clients[at.client].open.as_mut();
+        open.filter(|open| (open.id, open.attempt) == (at.call, at.attempt))
     }
 
     /// Whether all clients have completed their intents.

@@ -6,7 +6,6 @@
 use std::{
     collections::BTreeMap,
     future::Future,
-    ops::{Deref, DerefMut},
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Waker},
@@ -152,38 +151,20 @@ impl Projection<Draft> for Chain {
     }
 }
 
-/// A transaction, which dereferences to the view.
-#[derive(Debug)]
-struct Transaction(Draft);
-
-impl Deref for Transaction {
-    type Target = Draft;
-
-    fn deref(&self) -> &Draft {
-        &self.0
-    }
-}
-
-impl DerefMut for Transaction {
-    fn deref_mut(&mut self) -> &mut Draft {
-        &mut self.0
-    }
-}
-
 #[async_trait]
 impl Views for Disk {
-    type Transaction = Transaction;
+    type Transaction = Box<Draft>;
 
-    async fn begin(&self, _: &str, _: u32) -> Result<(Transaction, Progress), BoxError> {
+    async fn begin(&self, _: &str, _: u32) -> Result<(Box<Draft>, Progress), BoxError> {
         let saved = self.saved();
-        Ok((Transaction(Draft { view: saved.view, events: 0 }), saved.progress.clone()))
+        Ok((Box::new(Draft { view: saved.view, events: 0 }), saved.progress.clone()))
     }
 
     async fn commit(
         &self,
         _: &str,
         _: u32,
-        Transaction(draft): Transaction,
+        draft: Box<Draft>,
         checkpoint: Checkpoint,
     ) -> Result<(), ViewError> {
         let mut saved = self.saved();
@@ -208,7 +189,7 @@ impl Views for Disk {
         Err("only a projector checks for gaps".into())
     }
 
-    fn is_full(&self, transaction: &Transaction, _: usize) -> bool {
+    fn is_full(&self, transaction: &Self::Transaction, _: usize) -> bool {
         transaction.events >= EVENTS_MANY
     }
 }

@@ -13,11 +13,6 @@ use super::clients::ATTEMPT;
 use crate::world::{World, WorldEvent, node::Boot, state::Phase};
 
 impl World {
-    /// Sends an operator's request to a node, without waiting for the response.
-    pub(in crate::world) fn operate(&mut self, node: usize, kind: impl FnOnce(Origin) -> CallKind) {
-        self.ask(node, kind);
-    }
-
     /// Proposes a command at a node. Returns the call's number if the node runs.
     pub(in crate::world) fn propose(&mut self, node: usize, op: Op) -> Option<u64> {
         self.propose_as(node, None, op)
@@ -57,7 +52,7 @@ impl World {
     }
 
     /// Opens a call without a client, which is abandoned after a while.
-    pub(super) fn ask(
+    pub(in crate::world) fn ask(
         &mut self,
         node: usize,
         kind: impl FnOnce(Origin) -> CallKind,

@@ -287,9 +287,7 @@ impl World {
 
     /// Handles the end of the process with an attempt.
     pub(in crate::world) fn connection_to_client_broke(&mut self, at: Attempt) {
-        if let Some(open) = self.clients.clients[at.client].open.as_mut()
-            && (open.id, open.attempt) == (at.call, at.attempt)
-        {
+        if let Some(open) = self.clients.current(at) {
             open.doubtful = true;
             self.elsewhere(at.client);
         }
@@ -332,8 +330,7 @@ impl World {
 
     /// Checks that a read sees everything that was committed before it was requested (thesis 6.4).
     fn check_read_index(&mut self, node: usize, at: Attempt, index: LogIndex) {
-        let open = self.clients.clients[at.client].open.as_ref();
-        let open = open.filter(|open| (open.id, open.attempt) == (at.call, at.attempt));
+        let open = self.clients.current(at);
         if let Some(open) = open.filter(|open| index < open.committed.0) {
             let message = format!(
                 "n{} is to answer call {} as of {index:?}; {:?} was committed when it was asked",
@@ -350,15 +347,9 @@ impl World {
     pub(in crate::world) fn serve_reads(&mut self, node: usize) {
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
         let applied = process.feed.head().index;
-        let far = |(index, _): &(LogIndex, Attempt)| *index <= applied;
-        let (ready, waiting) = core::mem::take(&mut process.reads).into_iter().partition(far);
-        process.reads = waiting;
-        let ready: Vec<(LogIndex, Attempt)> = ready;
+        let ready: Vec<_> = process.reads.extract_if(.., |(index, _)| *index <= applied).collect();
         for (_, at) in ready {
-            let Some(open) = self.clients.clients[at.client].open.as_ref() else { continue };
-            if (open.id, open.attempt) != (at.call, at.attempt) {
-                continue;
-            }
+            let Some(open) = self.clients.current(at) else { continue };
             let (call, grant) =
                 (open.call.clone(), open.confirming.as_ref().map(|held| held.grant.clone()));
             let process = self.nodes[node].process.as_deref().expect("it runs");
@@ -411,10 +402,7 @@ impl World {
     }
 
     pub(in crate::world) fn refused(&mut self, at: Attempt, refusal: &Refusal) {
-        let Some(open) = self.clients.clients[at.client].open.as_mut() else { return };
-        if (open.id, open.attempt) != (at.call, at.attempt) {
-            return;
-        }
+        let Some(open) = self.clients.current(at) else { return };
         let reason = reason_name(refusal.reason()).to_owned();
         match (refusal.reason(), finality(refusal.reason())) {
             (Reason::NoSpace, _) | (_, Finality::Transient) => self.elsewhere(at.client),
@@ -435,11 +423,9 @@ impl World {
     }
 
     pub(in crate::world) fn answered(&mut self, at: Attempt, outcome: Outcome) {
-        let Some(open) = self.clients.clients[at.client].open.as_ref() else { return };
-        if (open.id, open.attempt) != (at.call, at.attempt) {
-            return;
+        if self.clients.current(at).is_some() {
+            self.finish(at.client, outcome);
         }
-        self.finish(at.client, outcome);
     }
 
     fn finish(&mut self, client: usize, outcome: Outcome) {

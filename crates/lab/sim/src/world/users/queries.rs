@@ -92,7 +92,7 @@ impl World {
         }
         if share.is_needed && owners.renewal_due.is_none_or(|due| due <= self.now) {
             owners.renewal_due = Some(self.now.after(OFFER_TTL / 6));
-            self.operate(node, |_| CallKind::Renew { session });
+            self.ask(node, |_| CallKind::Renew { session });
         }
         let is_slow = self.plan.settings.sync_us.0 > 100_000;
         let size = if is_slow { EntrySize::default() } else { EntrySize { bytes: 300, events: 4 } };

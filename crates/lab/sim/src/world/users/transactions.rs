@@ -202,7 +202,7 @@ impl World {
     fn tick(&mut self, application: &mut Application) -> Result<bool, Broken> {
         for session in application.sessions() {
             if let Some(node) = self.some_node(&mut application.environment) {
-                self.operate(node, |_| CallKind::Renew { session });
+                self.ask(node, |_| CallKind::Renew { session });
             }
         }
         self.schedule(TICK, Due::Tick);
