@@ -7,8 +7,7 @@ use crate::checker::model::Entry;
 
 /// A list from which operations are removed and restored in reverse order.
 pub(super) struct Links {
-    prev: Vec<u32>,
-    next: Vec<u32>,
+    chain: Chain,
     /// The meaning of each node; the head and the end have none.
     nodes: Vec<Node>,
     /// Each entry's call.
@@ -65,10 +64,8 @@ impl Links {
                 Node::Border => {}
             }
         }
-        let len = u32::try_from(nodes.len()).expect("a history is smaller");
         Self {
-            prev: (0..len).map(|at| at.wrapping_sub(1)).collect(),
-            next: (1..=len).collect(),
+            chain: Chain::new(nodes.len()),
             nodes,
             call_of,
             return_of,
@@ -77,11 +74,11 @@ impl Links {
     }
 
     pub(super) fn first(&self) -> u32 {
-        self.next[0]
+        self.chain.next[0]
     }
 
     pub(super) fn next(&self, node: u32) -> u32 {
-        self.next[node as usize]
+        self.chain.next[node as usize]
     }
 
     pub(super) fn is_end(&self, node: u32) -> bool {
@@ -104,34 +101,23 @@ impl Links {
     }
 
     pub(super) fn lift(&mut self, entry: usize) {
-        for node in [self.call_of[entry], self.return_of[entry]] {
-            if node != NONE {
-                let (prev, next) = (self.prev[node as usize], self.next[node as usize]);
-                self.next[prev as usize] = next;
-                self.prev[next as usize] = prev;
-            }
-        }
-        self.returns.take(entry);
+        self.chain.remove(self.call_of[entry]);
+        self.chain.remove(self.return_of[entry]);
+        self.returns.chain.remove(self.returns.place[entry]);
     }
 
     /// Restores the entry that was removed last, and returns its call.
     pub(super) fn unlift(&mut self, entry: usize) -> u32 {
-        for node in [self.return_of[entry], self.call_of[entry]] {
-            if node != NONE {
-                let (prev, next) = (self.prev[node as usize], self.next[node as usize]);
-                self.next[prev as usize] = node;
-                self.prev[next as usize] = node;
-            }
-        }
-        self.returns.put_back(entry);
+        self.chain.restore(self.return_of[entry]);
+        self.chain.restore(self.call_of[entry]);
+        self.returns.chain.restore(self.returns.place[entry]);
         self.call_of[entry]
     }
 }
 
 /// The remaining entries, ordered by their returns.
 struct Returns {
-    prev: Vec<u32>,
-    next: Vec<u32>,
+    chain: Chain,
     /// The position of each entry, from 1; 0 is the head.
     place: Vec<u32>,
     entry: Vec<u32>,
@@ -143,36 +129,41 @@ impl Returns {
         for (at, entry) in (1_u32..).zip(order) {
             place[*entry as usize] = at;
         }
-        let len = u32::try_from(order.len() + 2).expect("a history is smaller");
         let entry = [NONE].into_iter().chain(order.iter().copied()).chain([NONE]).collect();
-        Self {
-            prev: (0..len).map(|at| at.wrapping_sub(1)).collect(),
-            next: (1..=len).collect(),
-            place,
-            entry,
-        }
+        Self { chain: Chain::new(order.len() + 2), place, entry }
     }
 
     fn first(&self) -> Option<usize> {
-        let entry = self.entry[self.next[0] as usize];
+        let entry = self.entry[self.chain.next[0] as usize];
         (entry != NONE).then_some(entry as usize)
     }
+}
 
-    fn take(&mut self, entry: usize) {
-        let at = self.place[entry];
-        if at != NONE {
-            let (prev, next) = (self.prev[at as usize], self.next[at as usize]);
+/// The links of a doubly linked list. A removed node keeps its own, so that it can be restored.
+struct Chain {
+    prev: Vec<u32>,
+    next: Vec<u32>,
+}
+
+impl Chain {
+    fn new(len: usize) -> Self {
+        let len = u32::try_from(len).expect("a history is smaller");
+        Self { prev: (0..len).map(|at| at.wrapping_sub(1)).collect(), next: (1..=len).collect() }
+    }
+
+    fn remove(&mut self, node: u32) {
+        if node != NONE {
+            let (prev, next) = (self.prev[node as usize], self.next[node as usize]);
             self.next[prev as usize] = next;
             self.prev[next as usize] = prev;
         }
     }
 
-    fn put_back(&mut self, entry: usize) {
-        let at = self.place[entry];
-        if at != NONE {
-            let (prev, next) = (self.prev[at as usize], self.next[at as usize]);
-            self.next[prev as usize] = at;
-            self.prev[next as usize] = at;
+    fn restore(&mut self, node: u32) {
+        if node != NONE {
+            let (prev, next) = (self.prev[node as usize], self.next[node as usize]);
+            self.next[prev as usize] = node;
+            self.prev[next as usize] = node;
         }
     }
 }

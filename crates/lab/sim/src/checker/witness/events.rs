@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::guard::{keep_largest, largest_before};
 use crate::{
     checker::{ops::End, witness::context::Checker},
     history::{Answer, Call, Event, Line},
@@ -281,19 +282,12 @@ impl<'j, 'a> Events<'j, 'a> {
     /// acknowledged before.
     fn check_reads(&mut self) {
         // By stream ("" is all): the last known position at each line where it changed.
-        let mut known: BTreeMap<&'a str, Vec<(usize, u64)>> = BTreeMap::new();
-        for (stream, line, place) in self.acknowledged() {
-            let all = known.entry(stream).or_default();
-            let last = all.last().map_or(0, |(_, place)| *place);
-            all.push((line, last.max(place)));
-        }
+        let acknowledged = self.acknowledged();
         for at in 0..self.checker.ops.len() {
             let op = self.checker.ops[at];
             let Call::ReadStream { stream, from } = op.call else { continue };
-            let floor = known.get(stream.as_str()).map_or(0, |all| {
-                let before = all.partition_point(|(line, _)| *line < op.called);
-                before.checked_sub(1).map_or(0, |last| all[last].1)
-            });
+            let floor =
+                largest_before(&acknowledged, stream, op.called).map_or(0, |(floor, _)| floor);
             let (end, legal) = match op.end {
                 End::Ok(Answer::Events { events }) => {
                     let place = |event: &Event| {
@@ -320,21 +314,24 @@ impl<'j, 'a> Events<'j, 'a> {
     }
 
     /// The acknowledged and read positions by line, for each stream and for all.
-    fn acknowledged(&self) -> Vec<(&'a str, usize, u64)> {
-        let mut all = Vec::new();
+    fn acknowledged(&self) -> BTreeMap<&'a str, Vec<(usize, u64, usize)>> {
+        let mut all: BTreeMap<&'a str, Vec<(usize, u64, usize)>> = BTreeMap::new();
+        let mut note = |stream: &'a str, line: usize, number: u64| {
+            all.entry(stream).or_default().push((line, number, 0))
+        };
         for op in &self.checker.ops {
             match (op.call, op.end) {
                 (
                     Call::Append { stream, data, .. },
                     End::Ok(Answer::Appended { first_version, first_position, .. }),
                 ) => {
-                    all.push((stream.as_str(), op.returned, last(*first_version, data.len())));
-                    all.push(("", op.returned, last(*first_position, data.len())));
+                    note(stream.as_str(), op.returned, last(*first_version, data.len()));
+                    note("", op.returned, last(*first_position, data.len()));
                 }
                 (_, End::Ok(Answer::Events { events })) => {
                     for event in events {
-                        all.push((event.stream.as_str(), op.returned, event.version));
-                        all.push(("", op.returned, event.position));
+                        note(event.stream.as_str(), op.returned, event.version);
+                        note("", op.returned, event.position);
                     }
                 }
                 _ => {}
@@ -342,22 +339,17 @@ impl<'j, 'a> Events<'j, 'a> {
         }
         for (line, what) in self.checker.history.lines.iter().enumerate() {
             if let Line::SubscriptionDelivered { event, .. } = what {
-                all.push((event.stream.as_str(), line, event.version));
-                all.push(("", line, event.position));
+                note(event.stream.as_str(), line, event.version);
+                note("", line, event.position);
             }
         }
-        all.sort_unstable_by_key(|(_, line, _)| *line);
+        all.values_mut().for_each(|numbers| keep_largest(numbers));
         all
     }
 
     /// Checks that expected versions are enforced, and that refusals because of them are plausible.
     fn check_expected(&mut self) {
-        let mut floors: BTreeMap<&str, Vec<(usize, u64)>> = BTreeMap::new();
-        for (stream, line, place) in self.acknowledged() {
-            let all = floors.entry(stream).or_default();
-            let last = all.last().map_or(0, |(_, place)| *place);
-            all.push((line, last.max(place)));
-        }
+        let acknowledged = self.acknowledged();
         for at in 0..self.checker.ops.len() {
             let op = self.checker.ops[at];
             let Call::Append { stream, expected_version: Some(expected), .. } = op.call else {
@@ -376,10 +368,8 @@ impl<'j, 'a> Events<'j, 'a> {
                 End::Refused { reason: "WRONG_EXPECTED_VERSION", actual: Some(actual) } => actual,
                 _ => continue,
             };
-            let floor = floors.get(stream.as_str()).map_or(0, |all| {
-                let before = all.partition_point(|(line, _)| *line < op.called);
-                before.checked_sub(1).map_or(0, |last| all[last].1)
-            });
+            let floor =
+                largest_before(&acknowledged, stream, op.called).map_or(0, |(floor, _)| floor);
             let made_later = self
                 .by_version
                 .get(&(stream.as_str(), actual))

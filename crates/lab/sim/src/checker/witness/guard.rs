@@ -52,7 +52,7 @@ pub(super) fn check_all(checker: &mut Checker<'_>) {
 }
 
 /// Sorts by line, and keeps the largest token up to each line.
-fn keep_largest(all: &mut [(usize, u64, usize)]) {
+pub(super) fn keep_largest(all: &mut [(usize, u64, usize)]) {
     all.sort_unstable();
     let mut largest = (0, 0);
     for (_, token, at) in all {
@@ -63,7 +63,7 @@ fn keep_largest(all: &mut [(usize, u64, usize)]) {
     }
 }
 
-fn largest_before(
+pub(super) fn largest_before(
     all: &BTreeMap<&str, Vec<(usize, u64, usize)>>,
     lock: &str,
     line: usize,

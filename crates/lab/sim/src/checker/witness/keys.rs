@@ -247,9 +247,6 @@ impl<'j, 'a> Keys<'j, 'a> {
                 let message = writer.describe();
                 ("write-once", format!("{what} was also seen at revision {other}: {message}"))
             }
-            (End::Refused { .. }, _) => {
-                ("refused-seen", format!("{what} was written by {}", writer.describe()))
-            }
             _ if !changed(writer) => {
                 ("refused-seen", format!("{what} was written by {}", writer.describe()))
             }

@@ -6,8 +6,9 @@
 //! violation. A grant with an unknown outcome may be revoked immediately.
 
 use core::ops::Bound::{Excluded, Unbounded};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map::Range};
 
+use super::guard::{keep_largest, largest_before};
 use crate::{
     checker::{
         ops::{End, Op},
@@ -46,6 +47,12 @@ struct Lock<'a> {
     required: Vec<usize>,
     /// Refusals according to which a token does not hold it.
     lost: Vec<(usize, u64)>,
+}
+
+impl<'a> Lock<'a> {
+    fn grants_after(&self, token: u64) -> Range<'_, u64, Grant<'a>> {
+        self.grants.range((Excluded(token), Unbounded))
+    }
 }
 
 /// Checks the locks.
@@ -99,14 +106,7 @@ fn check_growth(checker: &mut Checker<'_>) {
         }
     }
     for tokens in returned.values_mut() {
-        tokens.sort_unstable();
-        let mut largest = (0, 0);
-        for (_, token, at) in tokens {
-            if *token > largest.0 {
-                largest = (*token, *at);
-            }
-            (*token, *at) = largest;
-        }
+        keep_largest(tokens);
     }
     for (at, before, token) in twice {
         let why = format!("token {token} was granted by {}", checker.ops[before].describe());
@@ -115,9 +115,7 @@ fn check_growth(checker: &mut Checker<'_>) {
     for at in 0..checker.ops.len() {
         let op = checker.ops[at];
         let Some((lock, token)) = grant(&op) else { continue };
-        let tokens = &returned[lock];
-        let before = tokens.partition_point(|(line, ..)| *line < op.called);
-        let Some((_, largest, by)) = before.checked_sub(1).map(|last| tokens[last]) else {
+        let Some((largest, by)) = largest_before(&returned, lock, op.called) else {
             continue;
         };
         if token < largest {
@@ -368,12 +366,7 @@ impl<'a> LockChecker<'_, 'a> {
                     continue;
                 }
                 let Some(stamp) = stamp(&op) else { continue };
-                let later = self
-                    .lock
-                    .grants
-                    .range((Excluded(token), Unbounded))
-                    .next()
-                    .map(|(t, g)| (*t, g.op));
+                let later = self.lock.grants_after(token).next().map(|(t, g)| (*t, g.op));
                 if stamp.revision <= token {
                     let why = format!("revision {} is not after the grant", stamp.revision);
                     self.checker.find("lock-release", at, why, Vec::new());
@@ -442,12 +435,8 @@ impl<'a> LockChecker<'_, 'a> {
     fn check_holds(&mut self, at: usize, token: u64, revision: u64, rule: &'static str) {
         let why = if token > revision {
             Some(format!("token {token} was granted after revision {revision}"))
-        } else if let Some((later, grant)) = self
-            .lock
-            .grants
-            .range((Excluded(token), Unbounded))
-            .next()
-            .filter(|(later, _)| **later <= revision)
+        } else if let Some((later, grant)) =
+            self.lock.grants_after(token).next().filter(|(later, _)| **later <= revision)
         {
             let by = self.checker.ops[grant.op].describe();
             Some(format!("at revision {revision} token {later} held it, by {by}"))
@@ -475,8 +464,7 @@ impl<'a> LockChecker<'_, 'a> {
             }
             let later = self
                 .lock
-                .grants
-                .range((Excluded(token), Unbounded))
+                .grants_after(*token)
                 .find_map(|(_, grant)| (grant.line < op.called).then_some(grant.op));
             let released = self.lock.releases.get(token).into_iter().flatten().find(|release| {
                 let release = &self.checker.ops[**release];
