@@ -330,29 +330,16 @@ fn format_word(document: &Document) -> String {
 }
 
 fn versions(documents: &[Document]) -> Shown {
-    let mut table = Table::new(&[
-        "NAME",
-        "VERSION",
-        "FORMAT",
-        "SCHEMA",
-        "RESTORES",
-        "PUBLISHED",
-        "AUTHOR",
-        "COMMENT",
-    ]);
-    for document in documents {
-        table.row([
-            printable(&document.name).into(),
-            document.version.into(),
-            format_word(document).into(),
-            if document.schema_revision == 0 { "no" } else { "yes" }.into(),
-            id(document.restored_version).into(),
-            time(document.publish_time.as_ref()).into(),
-            optional(&document.author).into(),
-            optional(&document.comment).into(),
-        ]);
-    }
-    table.into()
+    Table::of(documents)
+        .column("NAME", |document| printable(&document.name))
+        .column("VERSION", |document| document.version)
+        .column("FORMAT", format_word)
+        .column("SCHEMA", |document| if document.schema_revision == 0 { "no" } else { "yes" })
+        .column("RESTORES", |document| id(document.restored_version))
+        .column("PUBLISHED", |document| time(document.publish_time.as_ref()))
+        .column("AUTHOR", |document| optional(&document.author))
+        .column("COMMENT", |document| optional(&document.comment))
+        .into()
 }
 
 async fn watch(context: &Context, request: WatchRequest) -> Result<(), Error> {

@@ -210,14 +210,12 @@ fn candidates_table(name: &str, answer: &DescribeResponse) -> Shown {
 
 fn leader_table(name: &str, leader: Option<&Leader>) -> Shown {
     let Some(leader) = leader else { return format!("{} has no leader", printable(name)).into() };
-    let mut table = Table::new(&["VALUE", "OWNER", "TOKEN", "SINCE"]);
-    table.row([
-        optional(&leader.value).into(),
-        optional(&leader.owner).into(),
-        leader.fencing_token.into(),
-        time(leader.elect_time.as_ref()).into(),
-    ]);
-    table.into()
+    Table::of([leader])
+        .column("VALUE", |leader| optional(&leader.value))
+        .column("OWNER", |leader| optional(&leader.owner))
+        .column("TOKEN", |leader| leader.fencing_token)
+        .column("SINCE", |leader| time(leader.elect_time.as_ref()))
+        .into()
 }
 
 fn state_line(ObserveResponse { leader, revision }: &ObserveResponse) -> Shown {

@@ -332,14 +332,12 @@ async fn release_after_command(guard: LockGuard) -> Result<(), String> {
 }
 
 fn grant_table(grant: &AcquireResponse) -> Shown {
-    let mut table = Table::new(&["NAME", "FENCING TOKEN", "SESSION", "TTL"]);
-    table.row([
-        printable(&grant.name).into(),
-        grant.fencing_token.into(),
-        grant.session_id.into(),
-        duration(grant.ttl.as_ref()).into(),
-    ]);
-    table.into()
+    Table::of([grant])
+        .column("NAME", |grant| printable(&grant.name))
+        .column("FENCING TOKEN", |grant| grant.fencing_token)
+        .column("SESSION", |grant| grant.session_id)
+        .column("TTL", |grant| duration(grant.ttl.as_ref()))
+        .into()
 }
 
 async fn renew(context: &Context, args: GrantArgs) -> Result<(), Error> {

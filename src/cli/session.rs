@@ -158,29 +158,16 @@ async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
 }
 
 fn sessions_table(sessions: &[Session]) -> Table {
-    let mut table = Table::new(&[
-        "SESSION",
-        "OWNER",
-        "OPENED FOR",
-        "TTL",
-        "LOCKS",
-        "INSTANCES",
-        "KEYS",
-        "WAITS",
-    ]);
-    for session in sessions {
-        table.row([
-            session.session_id.into(),
-            optional(&session.owner).into(),
-            purpose(session).into(),
-            duration(session.ttl.as_ref()).into(),
-            session.lock_count.into(),
-            session.instance_count.into(),
-            session.key_count.into(),
-            session.wait_count.into(),
-        ]);
-    }
-    table
+    Table::of(sessions)
+        .column("SESSION", |session| session.session_id)
+        .column("OWNER", |session| optional(&session.owner))
+        .column("OPENED FOR", purpose)
+        .column("TTL", |session| duration(session.ttl.as_ref()))
+        .column("LOCKS", |session| session.lock_count)
+        .column("INSTANCES", |session| session.instance_count)
+        .column("KEYS", |session| session.key_count)
+        .column("WAITS", |session| session.wait_count)
+        .into()
 }
 
 /// What the session was opened for, in one word; a lease also with its id.

@@ -221,31 +221,17 @@ async fn read(context: &Context, name: String, stale: bool) -> Result<DescribeRe
 }
 
 fn sets_table(sets: &[ShardSet]) -> Table {
-    let mut table = Table::new(&[
-        "SET",
-        "SERVICE",
-        "SHARDS",
-        "MOVES MAX",
-        "HAND-OVER",
-        "RESTART GRACE",
-        "CRITICAL GRACE",
-        "LOCK DELAY",
-        "ZONES",
-    ]);
-    for set in sets {
-        table.row([
-            printable(&set.name).into(),
-            printable(&set.service).into(),
-            set.shard_count.into(),
-            set.moves_max.into(),
-            duration(set.hand_over_timeout.as_ref()).into(),
-            duration(set.restart_grace.as_ref()).into(),
-            duration(set.critical_grace.as_ref()).into(),
-            duration(set.lock_delay.as_ref()).into(),
-            optional(&set.zones.join(",")).into(),
-        ]);
-    }
-    table
+    Table::of(sets)
+        .column("SET", |set| printable(&set.name))
+        .column("SERVICE", |set| printable(&set.service))
+        .column("SHARDS", |set| set.shard_count)
+        .column("MOVES MAX", |set| set.moves_max)
+        .column("HAND-OVER", |set| duration(set.hand_over_timeout.as_ref()))
+        .column("RESTART GRACE", |set| duration(set.restart_grace.as_ref()))
+        .column("CRITICAL GRACE", |set| duration(set.critical_grace.as_ref()))
+        .column("LOCK DELAY", |set| duration(set.lock_delay.as_ref()))
+        .column("ZONES", |set| optional(&set.zones.join(",")))
+        .into()
 }
 
 /// `STATE_OWNED` as `owned`.
@@ -311,19 +297,15 @@ fn members_table(found: &DescribeResponse) -> Table {
 }
 
 fn shards_table(shards: &[&Shard]) -> Table {
-    let mut table = Table::new(&["SHARD", "STATE", "OWNER", "TOKEN", "NEXT", "PIN", "SINCE"]);
-    for shard in shards {
-        table.row([
-            shard.number.into(),
-            word(shard.state().as_str_name()).into(),
-            optional(&shard.owner).into(),
-            id(shard.fencing_token).into(),
-            optional(&shard.next).into(),
-            optional(&shard.pin).into(),
-            time(shard.state_time.as_ref()).into(),
-        ]);
-    }
-    table
+    Table::of(shards)
+        .column("SHARD", |shard| shard.number)
+        .column("STATE", |shard| word(shard.state().as_str_name()))
+        .column("OWNER", |shard| optional(&shard.owner))
+        .column("TOKEN", |shard| id(shard.fencing_token))
+        .column("NEXT", |shard| optional(&shard.next))
+        .column("PIN", |shard| optional(&shard.pin))
+        .column("SINCE", |shard| time(shard.state_time.as_ref()))
+        .into()
 }
 
 fn locate(context: &Context, found: &DescribeResponse, key: &str) -> Result<(), Error> {

@@ -13,8 +13,8 @@ use crate::cli::{
     common::error::refused,
     context::Context,
     output::{
+        fields::fields,
         show::{Shown, say},
-        table::{Table, optional},
     },
 };
 use quorate_client::Token;
@@ -146,11 +146,11 @@ async fn can(context: &Context, request: CanRequest) -> Result<u8, Error> {
 
 fn status(answer: &StatusResponse) -> Shown {
     let user = answer.user.clone().unwrap_or_default();
-    let mut table = Table::new(&["FIELD", "VALUE"]);
-    table.row(["initialized".into(), if answer.initialized { "yes" } else { "no" }.into()]);
-    table.row(["mode".into(), answer.mode().word().into()]);
-    table.row(["user".into(), optional(&user.name).into()]);
-    table.row(["roles".into(), joined(&user.roles).into()]);
-    table.row(["namespace".into(), optional(&answer.namespace).into()]);
-    table.into()
+    fields([
+        ("initialized", if answer.initialized { "yes" } else { "no" }.to_owned()),
+        ("mode", answer.mode().word().to_owned()),
+        ("user", user.name),
+        ("roles", joined(&user.roles)),
+        ("namespace", answer.namespace.clone()),
+    ])
 }

@@ -133,22 +133,20 @@ async fn list(context: &Context, prefix: &str) -> Result<Vec<Role>, Error> {
 }
 
 fn table(answer: &ListRolesResponse) -> Shown {
-    let mut table = Table::new(&["ROLE", "GRANTS"]);
-    for role in &answer.roles {
-        table.row([optional(&role.name).into(), role.grants.len().into()]);
-    }
-    table.into()
+    Table::of(&answer.roles)
+        .column("ROLE", |role| optional(&role.name))
+        .column("GRANTS", |role| role.grants.len())
+        .into()
 }
 
 fn description(role: &Role) -> Shown {
-    let mut table = Table::new(&["ACCESS", "KIND", "NAME", "MATCH"]);
-    for grant in &role.grants {
-        table.row([
-            grant.access().word().into(),
-            grant.kind().word().into(),
-            if grant.name.is_empty() { "\"\"".to_owned() } else { text(&grant.name) }.into(),
-            if grant.prefix { "prefix" } else { "exact" }.into(),
-        ]);
-    }
-    table.into()
+    Table::of(&role.grants)
+        .column("ACCESS", |grant| grant.access().word())
+        .column("KIND", |grant| grant.kind().word())
+        .column(
+            "NAME",
+            |grant| if grant.name.is_empty() { "\"\"".to_owned() } else { text(&grant.name) },
+        )
+        .column("MATCH", |grant| if grant.prefix { "prefix" } else { "exact" })
+        .into()
 }

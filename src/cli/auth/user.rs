@@ -8,6 +8,7 @@ use crate::cli::{
     common::flags::Prefix,
     context::Context,
     output::{
+        fields::fields,
         show::Shown,
         table::{Table, optional, time},
     },
@@ -139,30 +140,21 @@ pub(super) async fn find(context: &Context, name: &str) -> Result<User, Error> {
 }
 
 fn table(users: &[User]) -> Shown {
-    let mut table = Table::new(&["USER", "ROLES", "TOKENS", "CERTIFICATES"]);
-    for user in users {
-        table.row([
-            optional(&user.name).into(),
-            joined(&user.roles).into(),
-            user.tokens.len().into(),
-            joined(&user.identities).into(),
-        ]);
-    }
-    table.into()
+    Table::of(users)
+        .column("USER", |user| optional(&user.name))
+        .column("ROLES", |user| joined(&user.roles))
+        .column("TOKENS", |user| user.tokens.len())
+        .column("CERTIFICATES", |user| joined(&user.identities))
+        .into()
 }
 
 fn description(user: &User) -> Shown {
-    let mut table = Table::new(&["FIELD", "VALUE"]);
-    table.row(["user".into(), optional(&user.name).into()]);
-    for role in &user.roles {
-        table.row(["role".into(), optional(role).into()]);
-    }
-    for identity in &user.identities {
-        table.row(["certificate".into(), optional(identity).into()]);
-    }
+    let mut facts = vec![("user", user.name.clone())];
+    facts.extend(user.roles.iter().map(|role| ("role", role.clone())));
+    facts.extend(user.identities.iter().map(|identity| ("certificate", identity.clone())));
     for token in &user.tokens {
-        let text = format!("{}, until {}", token.token_id, time(token.expire_time.as_ref()));
-        table.row(["token".into(), text.into()]);
+        let until = time(token.expire_time.as_ref());
+        facts.push(("token", format!("{}, until {until}", token.token_id)));
     }
-    table.into()
+    fields(facts)
 }

@@ -72,23 +72,17 @@ pub(super) async fn resolve(context: &Context, args: ResolveArgs) -> Result<(), 
 }
 
 fn instances_table(instances: &[Instance]) -> Table {
-    let columns =
-        ["INSTANCE", "ADDRESS", "HEALTH", "ZONE", "WEIGHT", "TTL", "METADATA", "VERSION", "DETAIL"];
-    let mut table = Table::new(&columns);
-    for instance in instances {
-        table.row([
-            printable(&instance.instance_id).into(),
-            printable(&instance.address).into(),
-            health_word(instance.health()).into(),
-            optional(&instance.zone).into(),
-            instance.weight.into(),
-            duration(instance.ttl.as_ref()).into(),
-            optional(&metadata(instance)).into(),
-            optional(&instance.version).into(),
-            optional(&instance.health_detail).into(),
-        ]);
-    }
-    table
+    Table::of(instances)
+        .column("INSTANCE", |instance| printable(&instance.instance_id))
+        .column("ADDRESS", |instance| printable(&instance.address))
+        .column("HEALTH", |instance| health_word(instance.health()))
+        .column("ZONE", |instance| optional(&instance.zone))
+        .column("WEIGHT", |instance| instance.weight)
+        .column("TTL", |instance| duration(instance.ttl.as_ref()))
+        .column("METADATA", |instance| optional(&metadata(instance)))
+        .column("VERSION", |instance| optional(&instance.version))
+        .column("DETAIL", |instance| optional(&instance.health_detail))
+        .into()
 }
 
 fn metadata(instance: &Instance) -> String {
@@ -103,11 +97,10 @@ pub(super) async fn list(context: &Context, args: ListArgs) -> Result<(), Error>
     let request = ListServicesRequest { stale: args.stale };
     let answer = context.client.discovery().list_services(request).await?;
     context.show.answer(&answer, |answer| {
-        let mut table = Table::new(&["SERVICE", "INSTANCES"]);
-        for service in &answer.services {
-            table.row([printable(&service.name).into(), service.instance_count.into()]);
-        }
-        table.into()
+        Table::of(&answer.services)
+            .column("SERVICE", |service| printable(&service.name))
+            .column("INSTANCES", |service| service.instance_count)
+            .into()
     })
 }
 
@@ -115,17 +108,13 @@ async fn list_maintenance(context: &Context, stale: bool) -> Result<(), Error> {
     let request = ListMaintenanceRequest { stale, ..Default::default() };
     let all = context.client.all_pages(request).await?;
     context.show.answer(&all, |all| {
-        let mut table = Table::new(&["SERVICE", "INSTANCE", "ADDRESS", "REGISTERED", "SINCE"]);
-        for entry in &all.entries {
-            table.row([
-                printable(&entry.service).into(),
-                printable(&entry.instance_id).into(),
-                printable(&entry.address).into(),
-                if entry.registered { "yes" } else { "no" }.into(),
-                time(entry.start_time.as_ref()).into(),
-            ]);
-        }
-        table.into()
+        Table::of(&all.entries)
+            .column("SERVICE", |entry| printable(&entry.service))
+            .column("INSTANCE", |entry| printable(&entry.instance_id))
+            .column("ADDRESS", |entry| printable(&entry.address))
+            .column("REGISTERED", |entry| if entry.registered { "yes" } else { "no" })
+            .column("SINCE", |entry| time(entry.start_time.as_ref()))
+            .into()
     })
 }
 

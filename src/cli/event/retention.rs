@@ -291,21 +291,18 @@ fn parse_bytes_or_none(text: &str) -> Result<u64, String> {
 
 /// The streams as a table.
 pub(crate) fn table(streams: &[Stream]) -> Table {
-    let mut table =
-        Table::new(&["STREAM", "VERSION", "FIRST", "LAST POSITION", "BYTES", "CREATED", "LIMITS"]);
-    for stream in streams {
-        let empty = stream.first_version > stream.version;
-        table.row([
-            printable(&stream.name).into(),
-            stream.version.into(),
-            if empty { Cell::from("-") } else { stream.first_version.into() },
-            stream.last_position.into(),
-            stream.bytes.into(),
-            time(stream.create_time.as_ref()).into(),
-            describe(stream).into(),
-        ]);
-    }
-    table
+    Table::of(streams)
+        .column("STREAM", |stream| printable(&stream.name))
+        .column("VERSION", |stream| stream.version)
+        .column("FIRST", |stream| match stream.first_version > stream.version {
+            true => Cell::from("-"),
+            false => stream.first_version.into(),
+        })
+        .column("LAST POSITION", |stream| stream.last_position)
+        .column("BYTES", |stream| stream.bytes)
+        .column("CREATED", |stream| time(stream.create_time.as_ref()))
+        .column("LIMITS", describe)
+        .into()
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::cli::{
     common::file,
     output::{
         csv, json, plain,
-        table::{Table, exactly},
+        table::{Columns, Table, exactly},
     },
 };
 
@@ -146,6 +146,12 @@ pub(crate) enum Shown {
 impl From<Table> for Shown {
     fn from(table: Table) -> Self {
         Self::Table(table)
+    }
+}
+
+impl<T> From<Columns<'_, T>> for Shown {
+    fn from(columns: Columns<'_, T>) -> Self {
+        Self::Table(columns.into())
     }
 }
 

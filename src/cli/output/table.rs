@@ -67,6 +67,13 @@ impl Table {
         Self { header: header.to_vec(), rows: Vec::new() }
     }
 
+    /// A table with one row for each of `items`, to which the columns are still to be added.
+    pub(crate) fn of<'a, T>(items: impl IntoIterator<Item = &'a T>) -> Columns<'a, T> {
+        let items = Vec::from_iter(items);
+        let rows = vec![Vec::new(); items.len()];
+        Columns { items, table: Self { header: Vec::new(), rows } }
+    }
+
     pub(crate) fn row<const N: usize>(&mut self, cells: [Cell; N]) {
         assert_eq!(N, self.header.len(), "a row has a cell under each header");
         self.rows.push(cells.into());
@@ -97,6 +104,32 @@ impl Table {
             });
         }
         out
+    }
+}
+
+/// Builds a [`Table`] column by column, so that each name is written beside its value.
+pub(crate) struct Columns<'a, T> {
+    items: Vec<&'a T>,
+    table: Table,
+}
+
+impl<'a, T> Columns<'a, T> {
+    pub(crate) fn column<C: Into<Cell>>(
+        mut self,
+        name: &'static str,
+        cell: impl Fn(&'a T) -> C,
+    ) -> Self {
+        self.table.header.push(name);
+        for (row, item) in self.table.rows.iter_mut().zip(&self.items) {
+            row.push(cell(*item).into());
+        }
+        self
+    }
+}
+
+impl<T> From<Columns<'_, T>> for Table {
+    fn from(columns: Columns<'_, T>) -> Self {
+        columns.table
     }
 }
 
