@@ -58,10 +58,19 @@ pub enum LockCommand {
     Describe(DescribeArgs),
     /// List held locks
     #[command(after_help = "Example:\n  quorate lock list --prefix jobs/")]
-    List(ListArgs),
+    List {
+        #[command(flatten)]
+        prefix: Prefix,
+        /// Read the local state of the node that answers, which may be stale
+        #[arg(long)]
+        stale: bool,
+    },
     /// Stream events when locks are granted and released
     #[command(after_help = "Example:\n  quorate lock watch --prefix jobs/")]
-    Watch(WatchArgs),
+    Watch {
+        #[command(flatten)]
+        locks: NameOrPrefix,
+    },
 }
 
 /// Flags of `lock acquire`.
@@ -148,23 +157,6 @@ pub struct DescribeArgs {
     stale: bool,
 }
 
-/// Flags of `lock list`.
-#[derive(Debug, Args)]
-pub struct ListArgs {
-    #[command(flatten)]
-    prefix: Prefix,
-    /// Read the local state of the node that answers, which may be stale
-    #[arg(long)]
-    stale: bool,
-}
-
-/// Flags of `lock watch`.
-#[derive(Debug, Args)]
-pub struct WatchArgs {
-    #[command(flatten)]
-    locks: NameOrPrefix,
-}
-
 impl LockCommand {
     /// Returns the exit code, which may be that of the user's command.
     pub(crate) async fn run(self, context: &Context) -> Result<u8, Error> {
@@ -181,8 +173,8 @@ impl LockCommand {
             Self::Renew(args) => renew(context, args).await?,
             Self::Release(args) => release(context, args).await?,
             Self::Describe(args) => describe(context, args).await?,
-            Self::List(args) => list(context, args).await?,
-            Self::Watch(args) => watch(context, args).await?,
+            Self::List { prefix, stale } => list(context, prefix, stale).await?,
+            Self::Watch { locks } => watch(context, locks).await?,
         }
         Ok(0)
     }
@@ -435,8 +427,8 @@ fn mode(shared: bool, permits: u32) -> String {
     }
 }
 
-async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
-    let all = held_locks(context, args.prefix.text(), args.stale).await?;
+async fn list(context: &Context, prefix: Prefix, stale: bool) -> Result<(), Error> {
+    let all = held_locks(context, prefix.text(), stale).await?;
     context.show.answer(&all, |all| locks_table(&all.locks).into())
 }
 
@@ -473,8 +465,8 @@ fn locks_table(locks: &[Lock]) -> Table {
     table
 }
 
-async fn watch(context: &Context, args: WatchArgs) -> Result<(), Error> {
-    let (name, prefix) = args.locks.split()?;
+async fn watch(context: &Context, locks: NameOrPrefix) -> Result<(), Error> {
+    let (name, prefix) = locks.split()?;
     let request = WatchRequest { name, prefix };
     let mut watch = context.client.locks().watch(request);
     let mut markers = Markers::default();

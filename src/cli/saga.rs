@@ -59,7 +59,16 @@ enum SagaCommand {
     #[command(
         after_help = "Example:\n  quorate saga start order.json --id order-7 --wait\n\nWith --wait, the exit code is 0 if the saga is completed, 74 if it is compensated, 73 if it is\nstuck, and 68 if it is still running."
     )]
-    Start(StartArgs),
+    Start {
+        /// The definition; - is standard input
+        #[arg(value_name = "FILE")]
+        file: Input,
+        /// The saga's id, which makes it safe to repeat this command [default: a new UUID]
+        #[arg(long)]
+        id: Option<String>,
+        #[command(flatten)]
+        waiting: Waiting,
+    },
     /// Show the state and the history of a saga
     #[command(after_help = "Example:\n  quorate saga describe order-7")]
     Describe {
@@ -104,18 +113,6 @@ struct RunArgs {
 }
 
 #[derive(Debug, Args)]
-struct StartArgs {
-    /// The definition; - is standard input
-    #[arg(value_name = "FILE")]
-    file: Input,
-    /// The saga's id, which makes it safe to repeat this command [default: a new UUID]
-    #[arg(long)]
-    id: Option<String>,
-    #[command(flatten)]
-    waiting: Waiting,
-}
-
-#[derive(Debug, Args)]
 struct Waiting {
     /// Wait until the saga has ended or is stuck, and describe it; without a value, forever
     #[arg(long, value_name = "forever|D", value_parser = parse_limit)]
@@ -137,7 +134,7 @@ impl SagaArgs {
                 sagas.retry(&id).await.map_err(failure)?;
                 (id, "retried", waiting)
             }
-            SagaCommand::Start(StartArgs { file, id, waiting }) => {
+            SagaCommand::Start { file, id, waiting } => {
                 let wrong = |why: String| Error::Usage(format!("{file}: {why}"));
                 let text = file.text(FILE_BYTES_MAX).map_err(|why| wrong(why.to_string()))?;
                 let definition =

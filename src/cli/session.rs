@@ -28,7 +28,14 @@ pub enum SessionCommand {
     #[command(
         after_help = "Example:\n  id=$(quorate session open --ttl 10s)\n  quorate session keep $id &\n  quorate kv put workers/ada idle --session-id $id\n  quorate session close $id"
     )]
-    Open(OpenArgs),
+    Open {
+        /// Time after the last renewal at which the session expires; 1s to 24h
+        #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = parse_duration)]
+        ttl: Duration,
+        /// Your name, shown to others as the owner
+        #[arg(long = "as", value_name = "NAME", alias = "owner")]
+        owner: Option<String>,
+    },
     /// Extend a session by its TTL
     #[command(after_help = "Example:\n  quorate session renew 15")]
     Renew(IdArgs),
@@ -42,23 +49,22 @@ pub enum SessionCommand {
     Close(IdArgs),
     /// List the open sessions and leases with the number of locks, instances and keys that they hold
     #[command(after_help = "Example:\n  quorate session list")]
-    List(ListArgs),
+    List {
+        /// Read the local state of the node that answers, which may be stale
+        #[arg(long)]
+        stale: bool,
+    },
     /// Show one session or lease, its remaining time, and what is bound to it
     #[command(
         after_help = "Examples:\n  quorate session describe 15\n  quorate session describe 694d77aa9e38260f"
     )]
-    Describe(DescribeArgs),
-}
-
-/// Flags of `session open`.
-#[derive(Debug, Args)]
-pub struct OpenArgs {
-    /// Time after the last renewal at which the session expires; 1s to 24h
-    #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = parse_duration)]
-    ttl: Duration,
-    /// Your name, shown to others as the owner
-    #[arg(long = "as", value_name = "NAME", alias = "owner")]
-    owner: Option<String>,
+    Describe {
+        #[command(flatten)]
+        session: IdArgs,
+        /// Read the local state of the node that answers, which may be stale and has no remaining time
+        #[arg(long)]
+        stale: bool,
+    },
 }
 
 /// Identifies a session or a lease.
@@ -93,29 +99,11 @@ impl IdArgs {
     }
 }
 
-/// Flags of `session list`.
-#[derive(Debug, Args)]
-pub struct ListArgs {
-    /// Read the local state of the node that answers, which may be stale
-    #[arg(long)]
-    stale: bool,
-}
-
-/// Flags of `session describe`.
-#[derive(Debug, Args)]
-pub struct DescribeArgs {
-    #[command(flatten)]
-    session: IdArgs,
-    /// Read the local state of the node that answers, which may be stale and has no remaining time
-    #[arg(long)]
-    stale: bool,
-}
-
 impl SessionCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         let (sessions, show) = (context.client.sessions(), context.show);
         match self {
-            Self::Open(OpenArgs { ttl, owner }) => {
+            Self::Open { ttl, owner } => {
                 let (ttl, owner) = (Some(to_proto(ttl, "--ttl")?), owner.unwrap_or_default());
                 let request = OpenSessionRequest { ttl, owner, ..Default::default() };
                 show.answer(&sessions.open(request).await?, |opened| {
@@ -140,8 +128,8 @@ impl SessionCommand {
                     format!("closed {}", args.id).into()
                 })
             }
-            Self::List(args) => list(context, args).await,
-            Self::Describe(DescribeArgs { session, stale }) => {
+            Self::List { stale } => list(context, stale).await,
+            Self::Describe { session, stale } => {
                 let (session_id, lease_id) = session.ids()?;
                 let request =
                     DescribeRequest { session_id, lease_id, stale, with_time_left: !stale };
@@ -151,8 +139,8 @@ impl SessionCommand {
     }
 }
 
-async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
-    let request = ListRequest { stale: args.stale, ..Default::default() };
+async fn list(context: &Context, stale: bool) -> Result<(), Error> {
+    let request = ListRequest { stale, ..Default::default() };
     let all = context.client.all_pages(request).await?;
     context.show.answer(&all, |all| sessions_table(&all.sessions).into())
 }

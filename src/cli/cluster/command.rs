@@ -1,6 +1,6 @@
 //! `quorate cluster`: members, leadership, comparison of the nodes' state, backups, log time.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
 use crate::cli::{
     Error,
@@ -39,10 +39,18 @@ pub enum ClusterCommand {
     #[command(
         after_help = "Examples:\n  quorate cluster transfer\n  quorate cluster transfer --to 2"
     )]
-    Transfer(TransferArgs),
+    Transfer {
+        /// Id of the new leader [default: the most up-to-date node]
+        #[arg(long, value_name = "ID", default_value_t = 0, hide_default_value = true)]
+        to: u64,
+    },
     /// Compare the hashes of all nodes' state; exits with 1 if two differ
     #[command(after_help = "Example:\n  quorate cluster hash")]
-    Hash(HashArgs),
+    Hash {
+        /// Revision of keys to hash at [default: the newest one that all nodes have]
+        #[arg(long, default_value_t = 0, hide_default_value = true)]
+        revision: u64,
+    },
     /// Compare all members' state row by row; exits with 1 if one differs or was not compared
     #[command(
         after_help = "Example:\n  quorate cluster scrub\n\nWrites continue meanwhile. It takes at least a minute per GiB of state."
@@ -63,30 +71,14 @@ pub enum ClusterCommand {
     RepairTime,
 }
 
-/// Flags of `cluster transfer`.
-#[derive(Debug, Args)]
-pub struct TransferArgs {
-    /// Id of the new leader [default: the most up-to-date node]
-    #[arg(long, value_name = "ID", default_value_t = 0, hide_default_value = true)]
-    to: u64,
-}
-
-/// Flags of `cluster hash`.
-#[derive(Debug, Args)]
-pub struct HashArgs {
-    /// Revision of keys to hash at [default: the newest one that all nodes have]
-    #[arg(long, default_value_t = 0, hide_default_value = true)]
-    revision: u64,
-}
-
 impl ClusterCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         match self {
             Self::Members(command) => command.run(context).await,
             Self::Describe { id } => status::describe(context, id).await,
             Self::Settings => config::effective(context).await,
-            Self::Transfer(args) => transfer(context, args).await,
-            Self::Hash(args) => hash(context, args).await,
+            Self::Transfer { to } => transfer(context, to).await,
+            Self::Hash { revision } => hash(context, revision).await,
             Self::Compact => compact(context).await,
             Self::Scrub => scrub(context).await,
             Self::Snapshot(command) => command.run(context).await,
@@ -95,8 +87,8 @@ impl ClusterCommand {
     }
 }
 
-async fn transfer(context: &Context, args: TransferArgs) -> Result<(), Error> {
-    let request = TransferLeadershipRequest { target_id: args.to };
+async fn transfer(context: &Context, to: u64) -> Result<(), Error> {
+    let request = TransferLeadershipRequest { target_id: to };
     let answer = context.client.cluster().transfer_leadership(request).await?;
     context.show.answer(&answer, |answer| {
         format!("node {} is the leader in term {}", answer.leader_id, answer.term).into()
@@ -150,11 +142,11 @@ async fn scrub(context: &Context) -> Result<(), Error> {
     if all.is_empty() { Ok(()) } else { Err(Error::failed(all.join("; "))) }
 }
 
-async fn hash(context: &Context, args: HashArgs) -> Result<(), Error> {
+async fn hash(context: &Context, revision: u64) -> Result<(), Error> {
     let status = context.client.cluster().status(StatusRequest::default()).await?;
     let (up, down): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.reachable);
     let newest = up.iter().map(|node| node.revision).min().unwrap_or_default();
-    let revision = if args.revision == 0 { newest } else { args.revision };
+    let revision = if revision == 0 { newest } else { revision };
     let mut hashes = Vec::new();
     for node in up {
         let one = context.client_of(core::slice::from_ref(&node.client_address))?;

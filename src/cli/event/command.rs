@@ -51,10 +51,22 @@ pub enum EventsCommand {
     /// List the streams
     #[command(after_help = "Example:\n  quorate events list --prefix order-")]
     #[command(name = "list", alias = "streams")]
-    Streams(StreamsArgs),
+    Streams {
+        #[command(flatten)]
+        prefix: Prefix,
+        /// Read the local state of the node that answers, which may be stale
+        #[arg(long)]
+        stale: bool,
+    },
     /// Show the versions, the size and the limits of one stream
     #[command(after_help = "Example:\n  quorate events describe orders")]
-    Describe(DescribeArgs),
+    Describe {
+        /// The stream's name
+        stream: String,
+        /// Read the local state of the node that answers, which may be stale
+        #[arg(long)]
+        stale: bool,
+    },
     /// Show or set the retention limits of a stream, or of all streams with a prefix
     #[command(
         after_help = "Examples:\n  quorate events limits orders --max-age 30d --max-count 1000000\n  quorate events limits orders --max-age none\n  quorate events limits prices --compact --compaction-lag 1h\n  quorate events limits orders\n  quorate events limits --prefix click- --max-age 7d\n  quorate events limits --prefix \"\"\n\nLimits that are not given stay unchanged; none, or 0, removes a limit. When a limit is exceeded,\nthe oldest events are deleted; this applies to existing events too. Versions and positions are\nnever reused. Limits can be set before the first event.\n\nA stream follows its own limits if it has any, or else those of its longest prefix. So a stream whose\nlast limit is removed follows its prefix again, which needs --inherit; --keep-all exempts it. The\nprefix \"\" is the default of all streams except $audit. Without a limit, --prefix lists the rules that\nstart with it."
@@ -159,34 +171,14 @@ pub struct SubscribeArgs {
     raw: bool,
 }
 
-/// Flags of `events describe`.
-#[derive(Debug, Args)]
-pub struct DescribeArgs {
-    /// The stream's name
-    stream: String,
-    /// Read the local state of the node that answers, which may be stale
-    #[arg(long)]
-    stale: bool,
-}
-
-/// Flags of `events list`.
-#[derive(Debug, Args)]
-pub struct StreamsArgs {
-    #[command(flatten)]
-    prefix: Prefix,
-    /// Read the local state of the node that answers, which may be stale
-    #[arg(long)]
-    stale: bool,
-}
-
 impl EventsCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         match self {
             Self::Append(args) => append(context, args).await,
             Self::Read(args) => read(context, args).await,
             Self::Subscribe(args) => subscribe(context, args).await,
-            Self::Streams(args) => streams(context, args).await,
-            Self::Describe(args) => describe(context, args).await,
+            Self::Streams { prefix, stale } => streams(context, prefix, stale).await,
+            Self::Describe { stream, stale } => describe(context, stream, stale).await,
             Self::Groups(command) => command.run(context).await,
             Self::Consume(args) => consume(context, args).await,
             Self::Export(args) => export::export(context, args).await,
@@ -265,16 +257,15 @@ fn lines(events: &[RecordedEvent]) -> Shown {
     Shown::Lines(events.iter().map(lines::render).collect())
 }
 
-async fn streams(context: &Context, args: StreamsArgs) -> Result<(), Error> {
-    let request =
-        ListStreamsRequest { prefix: args.prefix.text(), stale: args.stale, ..Default::default() };
+async fn streams(context: &Context, prefix: Prefix, stale: bool) -> Result<(), Error> {
+    let request = ListStreamsRequest { prefix: prefix.text(), stale, ..Default::default() };
     // The removals serve projections, and are no part of this command's output.
     let all = ListStreamsResponse { removals: None, ..context.client.all_pages(request).await? };
     context.show.answer(&all, |all| table(&all.streams).into())
 }
 
-async fn describe(context: &Context, args: DescribeArgs) -> Result<(), Error> {
-    let request = DescribeStreamRequest { stream: args.stream, stale: args.stale };
+async fn describe(context: &Context, stream: String, stale: bool) -> Result<(), Error> {
+    let request = DescribeStreamRequest { stream, stale };
     let answer = context.client.events().describe_stream(request).await?;
     context.show.answer(&answer, |answer| {
         let stream = answer.stream.clone().unwrap_or_default();

@@ -60,7 +60,13 @@ pub enum GroupsCommand {
     Seek(SeekArgs),
     /// Delete a group
     #[command(after_help = "Example:\n  quorate events groups delete billing")]
-    Delete(DeleteArgs),
+    Delete {
+        /// The group's name
+        group: String,
+        /// Delete it even if it has parked events
+        #[arg(long)]
+        drop_parked: bool,
+    },
     /// Print the parked events of a group, with their attempts and the reasons of their failures
     #[command(after_help = "Example:\n  quorate events groups parked billing")]
     Parked(NameArgs),
@@ -70,16 +76,6 @@ pub enum GroupsCommand {
     /// Drop parked events
     #[command(after_help = "Example:\n  quorate events groups drop billing 1042")]
     Drop(ParkedArgs),
-}
-
-/// Flags of `events groups delete`.
-#[derive(Debug, Args)]
-pub struct DeleteArgs {
-    /// The group's name
-    group: String,
-    /// Delete it even if it has parked events
-    #[arg(long)]
-    drop_parked: bool,
 }
 
 /// The name of a group.
@@ -172,7 +168,7 @@ impl GroupsCommand {
             Self::Update(args) => update(context, args).await,
             Self::Seek(args) => seek(context, args).await,
             Self::Create(args) => create(context, args).await,
-            Self::Delete(DeleteArgs { group, drop_parked }) => {
+            Self::Delete { group, drop_parked } => {
                 if !drop_parked {
                     refuse_parked(context, &group, "a deletion drops them").await?;
                 }

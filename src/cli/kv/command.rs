@@ -47,7 +47,16 @@ const INPUT_BYTES_MAX: u64 = 16 << 20;
 pub enum KvCommand {
     /// Print the raw value of a key; exits with 69 if the key does not exist
     #[command(after_help = "Example:\n  quorate kv get greeting")]
-    Get(GetArgs),
+    Get {
+        /// The key
+        key: String,
+        /// Read the state at this revision
+        #[arg(long, default_value_t = 0, hide_default_value = true)]
+        revision: u64,
+        /// Read the local state of the node that answers, which may be stale
+        #[arg(long)]
+        stale: bool,
+    },
     /// Write a key
     #[command(
         after_help = "Examples:\n  quorate kv put greeting hello\n  quorate kv put config - < config.json\n  quorate kv put cache/rates 1.08 --ttl 10m",
@@ -92,7 +101,10 @@ pub enum KvCommand {
     Txn(TxnArgs),
     /// Discard the history of keys up to a revision
     #[command(after_help = "Example:\n  quorate kv compact 1000")]
-    Compact(CompactArgs),
+    Compact {
+        /// Discard key versions that were replaced at or before this revision
+        revision: u64,
+    },
     /// Show or set how much history of keys the cluster keeps
     #[command(
         after_help = "Examples:\n  quorate kv retention\n  quorate kv retention --age 1h\n  quorate kv retention --manual"
@@ -103,19 +115,6 @@ pub enum KvCommand {
         after_help = "Examples:\n  quorate kv import --from-etcd 127.0.0.1:2379\n  quorate kv import --from-etcd https://a:2379,https://b:2379 --etcd-cacert ca.pem --prefix /registry/\n\nStop the programs that write to etcd first. The import discards the history of all keys in this\ncluster, and ends their watches. See docs/guides/etcd.md."
     )]
     Import(Box<ImportArgs>),
-}
-
-/// Flags of `kv get`.
-#[derive(Debug, Args)]
-pub struct GetArgs {
-    /// The key
-    key: String,
-    /// Read the state at this revision
-    #[arg(long, default_value_t = 0, hide_default_value = true)]
-    revision: u64,
-    /// Read the local state of the node that answers, which may be stale
-    #[arg(long)]
-    stale: bool,
 }
 
 /// Flags of `kv put`.
@@ -202,17 +201,10 @@ pub struct TxnArgs {
     format: String,
 }
 
-/// Flags of `kv compact`.
-#[derive(Debug, Args)]
-pub struct CompactArgs {
-    /// Discard key versions that were replaced at or before this revision
-    revision: u64,
-}
-
 impl KvCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         match self {
-            Self::Get(args) => get(context, args).await,
+            Self::Get { key, revision, stale } => get(context, key, revision, stale).await,
             Self::Put(args) => put(context, args).await,
             Self::Delete(args) => delete(context, args).await,
             Self::List(args) => list(context, args).await,
@@ -224,15 +216,14 @@ impl KvCommand {
             Self::Rollback(args) => rollback(context, args).await,
             Self::Watch(args) => watch(context, args).await,
             Self::Txn(args) => txn(context, args).await,
-            Self::Compact(args) => compact(context, args).await,
+            Self::Compact { revision } => compact(context, revision).await,
             Self::Retention(args) => retention(context, args).await,
             Self::Import(args) => import(context, *args).await,
         }
     }
 }
 
-async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
-    let GetArgs { key, revision, stale } = args;
+async fn get(context: &Context, key: String, revision: u64, stale: bool) -> Result<(), Error> {
     let request = RangeRequest { key: key.clone().into(), revision, stale, ..Default::default() };
     let answer = context.client.kv().range(request).await?;
     let show = &context.show;
@@ -475,15 +466,12 @@ fn operation(answer: &ResponseOp) -> Vec<String> {
     }
 }
 
-async fn compact(context: &Context, args: CompactArgs) -> Result<(), Error> {
-    let request = CompactRequest { revision: args.revision, ..Default::default() };
+async fn compact(context: &Context, revision: u64) -> Result<(), Error> {
+    let request = CompactRequest { revision, ..Default::default() };
     let answer = context.client.kv().compact(request).await?;
     context.show.answer(&answer, |answer| {
-        format!(
-            "compacted up to revision {}; the current revision is {}",
-            args.revision, answer.revision
-        )
-        .into()
+        let current = answer.revision;
+        format!("compacted up to revision {revision}; the current revision is {current}").into()
     })
 }
 

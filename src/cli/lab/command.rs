@@ -46,10 +46,10 @@ pub enum LabCommand {
     Clock(ClockArgs),
     /// Show active link faults and their effects so far
     #[command(after_help = "Example:\n  quorate lab links")]
-    Links(LinksArgs),
+    Links,
     /// Remove all faults of links, disks and clocks from all nodes
     #[command(after_help = "Example:\n  quorate lab heal")]
-    Heal(HealArgs),
+    Heal,
 }
 
 /// Flags of `lab link`.
@@ -123,14 +123,6 @@ struct Target {
     lease: Duration,
 }
 
-/// Flags of `lab links`.
-#[derive(Debug, Args)]
-pub struct LinksArgs {}
-
-/// Flags of `lab heal`.
-#[derive(Debug, Args)]
-pub struct HealArgs {}
-
 /// A kind of message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum KindArg {
@@ -162,8 +154,8 @@ impl LabCommand {
                 let fault = NodeFault { clock_offset_ms: offset, ..NodeFault::default() };
                 target.inject(context, fault, &format!("clock offset {offset:+}ms")).await
             }
-            Self::Links(_) => links(context).await,
-            Self::Heal(_) => heal(context).await,
+            Self::Links => links(context).await,
+            Self::Heal => heal(context).await,
         }
     }
 }

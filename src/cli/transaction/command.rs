@@ -34,12 +34,25 @@ use quorate_types::TransactionId;
 pub enum TransactionsCommand {
     /// List the branches in doubt, with their age
     #[command(after_help = "Example:\n  quorate transactions list --resource orders")]
-    List(ListArgs),
+    List {
+        /// Only the branches in this database
+        #[arg(long, value_name = "NAME")]
+        resource: Option<String>,
+        /// Read the local state of the node that answers, which may be stale
+        #[arg(long)]
+        stale: bool,
+    },
     /// Show the state of a transaction, and its branches
     #[command(
         after_help = "Example:\n  quorate transactions describe 6f1d7b1e000040008000000000000001-2a-7"
     )]
-    Describe(DescribeArgs),
+    Describe {
+        /// The transaction's id
+        id: TransactionId,
+        /// Read the local state of the node that answers, which may be stale; never act on it
+        #[arg(long)]
+        stale: bool,
+    },
     /// Abort an undecided transaction; exits with 73 if it is committed or unknown
     #[command(
         after_help = "Example:\n  quorate transactions abort 6f1d7b1e000040008000000000000001-2a-7 --reason 'client hangs'\n\nIts client or a resolver then rolls its branches back."
@@ -47,10 +60,22 @@ pub enum TransactionsCommand {
     Abort(AbortArgs),
     /// List the registered databases, with the time since a resolver's last scan
     #[command(after_help = "Example:\n  quorate transactions resources")]
-    Resources(ResourcesArgs),
+    Resources {
+        #[command(flatten)]
+        prefix: Prefix,
+        /// Read the local state of the node that answers, which may be stale
+        #[arg(long)]
+        stale: bool,
+    },
     /// Delete the registration of a database
     #[command(after_help = "Example:\n  quorate transactions delete-resource orders")]
-    DeleteResource(DeleteResourceArgs),
+    DeleteResource {
+        /// The resource's name
+        name: String,
+        /// Give up its unfinished branches; only for a database that is lost
+        #[arg(long)]
+        force: bool,
+    },
     /// Write keys and append events in one step: both or neither
     #[command(after_help = write::HELP)]
     Write(WriteArgs),
@@ -72,27 +97,6 @@ pub enum TransactionsCommand {
     Settle(DatabaseArgs),
 }
 
-/// Flags of `transactions list`.
-#[derive(Debug, Args)]
-pub struct ListArgs {
-    /// Only the branches in this database
-    #[arg(long, value_name = "NAME")]
-    resource: Option<String>,
-    /// Read the local state of the node that answers, which may be stale
-    #[arg(long)]
-    stale: bool,
-}
-
-/// Flags of `transactions describe`.
-#[derive(Debug, Args)]
-pub struct DescribeArgs {
-    /// The transaction's id
-    id: TransactionId,
-    /// Read the local state of the node that answers, which may be stale; never act on it
-    #[arg(long)]
-    stale: bool,
-}
-
 /// Flags of `transactions abort`.
 #[derive(Debug, Args)]
 pub struct AbortArgs {
@@ -106,26 +110,6 @@ pub struct AbortArgs {
     resource: Option<String>,
 }
 
-/// Flags of `transactions resources`.
-#[derive(Debug, Args)]
-pub struct ResourcesArgs {
-    #[command(flatten)]
-    prefix: Prefix,
-    /// Read the local state of the node that answers, which may be stale
-    #[arg(long)]
-    stale: bool,
-}
-
-/// Flags of `transactions delete-resource`.
-#[derive(Debug, Args)]
-pub struct DeleteResourceArgs {
-    /// The resource's name
-    name: String,
-    /// Give up its unfinished branches; only for a database that is lost
-    #[arg(long)]
-    force: bool,
-}
-
 impl TransactionsCommand {
     /// The commands of `quorate-db` get no context: it reads the settings itself.
     pub(crate) async fn run(
@@ -134,16 +118,16 @@ impl TransactionsCommand {
         context: impl FnOnce() -> Result<Context, Error>,
     ) -> Result<(), Error> {
         match self {
-            Self::List(args) => list(&context()?, args).await,
-            Self::Describe(DescribeArgs { id, stale }) => {
+            Self::List { resource, stale } => list(&context()?, resource, stale).await,
+            Self::Describe { id, stale } => {
                 let context = context()?;
                 let request = DescribeRequest { transaction_id: id.to_string(), stale };
                 let answer = context.client.transactions().describe(request).await?;
                 context.show.answer(&answer, description)
             }
             Self::Abort(args) => abort(&context()?, args).await,
-            Self::Resources(args) => resources(&context()?, args).await,
-            Self::DeleteResource(args) => delete_resource(&context()?, args).await,
+            Self::Resources { prefix, stale } => resources(&context()?, prefix, stale).await,
+            Self::DeleteResource { name, force } => delete_resource(&context()?, name, force).await,
             Self::Write(args) => args.run(&context()?).await,
             Self::Init(args) => Err(args.exec("transactions init", globals)),
             Self::Check(args) => Err(args.exec("transactions check", globals)),
@@ -153,9 +137,9 @@ impl TransactionsCommand {
     }
 }
 
-async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
-    let resource = args.resource.unwrap_or_default();
-    let request = ListRequest { resource, stale: args.stale, ..Default::default() };
+async fn list(context: &Context, resource: Option<String>, stale: bool) -> Result<(), Error> {
+    let resource = resource.unwrap_or_default();
+    let request = ListRequest { resource, stale, ..Default::default() };
     let all = context.client.all_pages(request).await?;
     context.show.answer(&all, |all| {
         let mut table = Table::new(&["RESOURCE", "TRANSACTION", "BRANCH", "STATE", "AGE"]);
@@ -174,9 +158,9 @@ async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
     })
 }
 
-async fn resources(context: &Context, args: ResourcesArgs) -> Result<(), Error> {
-    let prefix = args.prefix.text();
-    let request = ListResourcesRequest { prefix, stale: args.stale, ..Default::default() };
+async fn resources(context: &Context, prefix: Prefix, stale: bool) -> Result<(), Error> {
+    let prefix = prefix.text();
+    let request = ListResourcesRequest { prefix, stale, ..Default::default() };
     let all = context.client.all_pages(request).await?;
     context.show.answer(&all, |all| {
         let mut table =
@@ -213,8 +197,7 @@ async fn abort(context: &Context, args: AbortArgs) -> Result<(), Error> {
     Err(error.exiting_with(Some(refused(Code::FailedPrecondition))))
 }
 
-async fn delete_resource(context: &Context, args: DeleteResourceArgs) -> Result<(), Error> {
-    let DeleteResourceArgs { name, force } = args;
+async fn delete_resource(context: &Context, name: String, force: bool) -> Result<(), Error> {
     let request = DeleteResourceRequest { name: name.clone(), force, ..Default::default() };
     let transactions = context.client.transactions();
     let mut total = transactions.delete_resource(request.clone()).await?;
