@@ -17,7 +17,7 @@ use crate::{
     cli::{
         Error,
         child::Signals,
-        common::{error::refused, file::Input, globals::parse_limit},
+        common::{file::Input, globals::parse_limit},
         context::Context,
         output::{
             fields::fields,
@@ -168,7 +168,7 @@ fn failure(error: saga::Error) -> Error {
         saga::Error::Ended(_) => Code::FailedPrecondition,
         _ => return Error::Usage(error.to_string()),
     };
-    Error::failed(error.to_string()).exiting_with(Some(refused(code)))
+    Error::failed(error.to_string()).with_status(code)
 }
 
 async fn await_end(
@@ -201,7 +201,7 @@ async fn await_end(
             (Code::DeadlineExceeded, Error::with_hint(what, hint))
         }
     };
-    Err(error.exiting_with(Some(refused(code))))
+    Err(error.with_status(code))
 }
 
 /// The fields that a list and a description share. An ended saga has no step.

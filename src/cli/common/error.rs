@@ -78,6 +78,11 @@ impl Error {
         }
     }
 
+    /// The same error, with the exit code of a call that fails with `code`.
+    pub(crate) fn with_status(self, code: Code) -> Self {
+        self.exiting_with(Some(refused(code)))
+    }
+
     /// The same message and exit code, with this hint before its own.
     pub(crate) fn hinting(self, hint: impl Into<String>) -> Self {
         let hints = Vec::from_iter([hint.into()].into_iter().chain(self.hint()));

@@ -6,7 +6,7 @@ use std::env;
 
 use clap::Args;
 
-use crate::cli::Error;
+use crate::{cli::Error, server::parse_duration};
 use quorate_proto::kv::v1::HeldLock;
 
 /// What a list shows. The prefix may also stand without its flag.
@@ -76,6 +76,11 @@ impl Fence {
         let (name, fencing_token) = both.ok_or_else(missing)?;
         Ok(Some(HeldLock { name: name.to_owned(), fencing_token }))
     }
+}
+
+/// Parses a duration for a field of a request.
+pub(crate) fn parse_proto_duration(text: &str) -> Result<prost_types::Duration, String> {
+    parse_duration(text)?.try_into().map_err(|_| format!("`{text}` is too long"))
 }
 
 #[cfg(test)]

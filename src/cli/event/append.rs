@@ -17,7 +17,11 @@ use crate::cli::{
         rows::{Rows, RowsArgs},
         sender::{Existing, Summary, send},
     },
-    output::{lines, show::say, table::printable},
+    output::{
+        lines,
+        show::say,
+        table::{counted, printable},
+    },
 };
 use quorate_proto::event::v1::{
     AppendCondition, AppendRequest, AppendedStream, EventFilter, ExpectedState,
@@ -115,9 +119,8 @@ pub(super) async fn append(context: &Context, args: AppendArgs) -> Result<(), Er
         .await
         .map_err(|error| advised(error, existing))?;
     let Summary { appended, existing: known, .. } = summary;
-    let rows = if appended == 1 { "row" } else { "rows" };
-    let mut line =
-        format!("{}: appended {appended} {rows}, {known} existed already", printable(&stream));
+    let rows = counted(appended, "row");
+    let mut line = format!("{}: appended {rows}, {known} existed already", printable(&stream));
     if known > 0 && existing == Existing::Prefix {
         line.push_str(" (from a load of the same name; see --load-name)");
     }

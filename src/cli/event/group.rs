@@ -2,23 +2,20 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::{
-    cli::{
-        Error,
-        common::flags::Prefix,
-        context::Context,
-        event::{
-            FilterArgs,
-            start::{Start, parse_from},
-        },
-        output::{
-            fields::fields,
-            plain::delivery_lines,
-            show::{Shown, say},
-            table::{Table, duration, printable},
-        },
+use crate::cli::{
+    Error,
+    common::flags::{Prefix, parse_proto_duration},
+    context::Context,
+    event::{
+        FilterArgs,
+        start::{Start, parse_from},
     },
-    server::parse_duration,
+    output::{
+        fields::fields,
+        plain::delivery_lines,
+        show::{Shown, say},
+        table::{Table, duration, printable},
+    },
 };
 use quorate_proto::group::v1::{
     CreateRequest, DeleteRequest, DescribeRequest, Group, ListParkedRequest, ListParkedResponse,
@@ -112,7 +109,7 @@ pub struct CreateArgs {
     #[arg(long, default_value = "start", value_name = "start|end|N|TIME", value_parser = parse_from)]
     from: Start,
     /// Time for a consumer to settle an event, before another one gets it [default: 30s]
-    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_proto_duration)]
     ack_timeout: Option<prost_types::Duration>,
     /// Number of deliveries after which an event is parked [default: 10]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -125,7 +122,7 @@ pub struct UpdateArgs {
     /// The group's name
     group: String,
     /// Time for a consumer to settle an event, before another one gets it
-    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_proto_duration)]
     #[arg(required_unless_present = "max_attempts")]
     ack_timeout: Option<prost_types::Duration>,
     /// Number of deliveries after which an event is parked
@@ -412,9 +409,4 @@ async fn settle_parked(
         return Err(Error::with_hint(what, "`quorate events groups parked GROUP` lists them"));
     }
     Ok(())
-}
-
-fn parse_timeout(text: &str) -> Result<prost_types::Duration, String> {
-    let timeout = parse_duration(text)?;
-    prost_types::Duration::try_from(timeout).map_err(|_| format!("`{text}` is too long"))
 }

@@ -11,7 +11,7 @@ use crate::{
         common::flags::NameOrPrefix,
         context::Context,
         event::{Expect, parse_expect},
-        output::table::{Cell, Table, duration, optional, printable, time},
+        output::table::{Cell, Table, counted, duration, optional, printable, time},
     },
     server::parse_duration,
 };
@@ -210,7 +210,7 @@ pub(crate) async fn trim(context: &Context, args: TrimArgs) -> Result<(), Error>
     let request = TrimStreamRequest { stream: args.stream, before, request_id: String::new() };
     let answer = context.client.events().trim_stream(request).await?;
     context.show.answer(&answer, |answer| {
-        let events = plural(answer.trimmed_count);
+        let events = counted(answer.trimmed_count, "event");
         let (name, first) = (printable(&answer.stream), answer.first_version);
         format!("{name}: deleted {events}, first version is now {first}").into()
     })
@@ -231,14 +231,10 @@ pub(crate) async fn delete(context: &Context, args: DeleteArgs) -> Result<(), Er
     let request = DeleteStreamRequest { stream: args.stream, expected, request_id: String::new() };
     let answer = context.client.events().delete_stream(request).await?;
     context.show.answer(&answer, |answer| {
-        let events = plural(answer.deleted_count);
+        let events = counted(answer.deleted_count, "event");
         let (name, last) = (printable(&answer.stream), answer.last_version);
         format!("{name}: deleted {events}, last version was {last}").into()
     })
-}
-
-fn plural(events: u64) -> String {
-    if events == 1 { "1 event".to_owned() } else { format!("{events} events") }
 }
 
 /// A short description of a stream's limits, and where they come from.

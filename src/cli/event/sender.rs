@@ -11,7 +11,6 @@ use tonic::Code;
 
 use crate::cli::{
     Error, OutputFormat,
-    common::error::refused,
     context::Context,
     event::batches::{Batch, Batches, Parser, is_too_large},
     output::{
@@ -344,7 +343,7 @@ fn version_of_id(error: &quorate_client::Error) -> Option<u64> {
 
 /// The error for a row that is stored differently.
 fn conflict(line: u64, why: &str) -> Error {
-    Error::failed(format!("line {line}: {why}")).exiting_with(Some(refused(Code::AlreadyExists)))
+    Error::failed(format!("line {line}: {why}")).with_status(Code::AlreadyExists)
 }
 
 /// Whether `old` is the row `new` without the end of its last cell, which can change its JSON type.

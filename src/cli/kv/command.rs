@@ -5,29 +5,31 @@
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 
-use crate::cli::{
-    Error, OutputFormat,
-    common::{
-        file::Input,
-        flags::{Fence, NameOrPrefix, Prefix},
+use crate::{
+    cli::{
+        Error, OutputFormat,
+        common::{
+            file::Input,
+            flags::{Fence, NameOrPrefix, Prefix},
+        },
+        context::Context,
+        kv::{
+            batches::delete_in_batches,
+            history::{HistoryArgs, RollbackArgs, history, rollback},
+            import::{ImportArgs, import},
+            inspect::{CountArgs, DescribeArgs, count, describe, keys_with_prefix},
+            load::{LoadArgs, load},
+            rename::{RenameArgs, rename},
+            retention::{RetentionArgs, retention},
+        },
+        output::{
+            json, plain,
+            show::{Markers, Shown, say},
+            table::{Table, counted, id, text},
+        },
     },
-    context::Context,
-    kv::{
-        batches::delete_in_batches,
-        history::{HistoryArgs, RollbackArgs, history, rollback},
-        import::{ImportArgs, import},
-        inspect::{CountArgs, DescribeArgs, count, describe, keys_with_prefix},
-        load::{LoadArgs, load},
-        rename::{RenameArgs, rename},
-        retention::{RetentionArgs, retention},
-    },
-    output::{
-        json, plain,
-        show::{Markers, Shown, say},
-        table::{Table, id, text},
-    },
+    server::parse_duration,
 };
-use crate::server::parse_duration;
 use quorate_client::Reason;
 use quorate_proto::kv::v1::{
     CompactRequest, DeleteRangeRequest, DeleteRangeResponse, KeyValue, KvEvent, PutRequest,
@@ -321,8 +323,8 @@ async fn delete(context: &Context, args: DeleteArgs) -> Result<(), Error> {
 }
 
 fn deleted(answer: &DeleteRangeResponse) -> Shown {
-    let what = if answer.deleted == 1 { "key" } else { "keys" };
-    let printed = format!("deleted {} {what}, revision {}", answer.deleted, answer.revision);
+    let printed =
+        format!("deleted {}, revision {}", counted(answer.deleted, "key"), answer.revision);
     let gone = answer.prev_kvs.iter().map(|kv| format!("{} = {}", text(&kv.key), text(&kv.value)));
     Shown::Lines(std::iter::once(printed).chain(gone).collect())
 }

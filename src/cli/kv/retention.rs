@@ -2,16 +2,14 @@
 
 use clap::Args;
 
-use crate::{
-    cli::{
-        Error,
-        context::Context,
-        output::{
-            show::Shown,
-            table::{Table, duration, id},
-        },
+use crate::cli::{
+    Error,
+    common::flags::parse_proto_duration,
+    context::Context,
+    output::{
+        show::Shown,
+        table::{Table, duration, id},
     },
-    server::parse_duration,
 };
 use quorate_proto::kv::v1::{GetRetentionResponse, Retention, retention::Limit};
 
@@ -23,7 +21,7 @@ pub struct RetentionArgs {
     #[arg(long, value_name = "N")]
     revisions: Option<u64>,
     /// Keep the revisions of this long: 90s, 12h, 30d
-    #[arg(long, value_name = "DURATION", value_parser = parse_age)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_proto_duration)]
     age: Option<prost_types::Duration>,
     /// Keep all history until a client compacts it, as etcd does by default
     #[arg(long)]
@@ -48,8 +46,4 @@ fn description(answer: &GetRetentionResponse) -> Shown {
     let mut table = Table::new(&["RETENTION", "REVISION", "COMPACTED"]);
     table.row([kept.into(), answer.revision.into(), id(answer.compact_revision).into()]);
     table.into()
-}
-
-fn parse_age(text: &str) -> Result<prost_types::Duration, String> {
-    parse_duration(text)?.try_into().map_err(|_| format!("`{text}` is too long"))
 }

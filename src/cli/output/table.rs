@@ -221,6 +221,11 @@ pub(crate) fn optional(text: &str) -> String {
     if text.is_empty() { absent() } else { printable(text) }
 }
 
+/// The count with its noun: `1 key`, `2 keys`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,7 +10,7 @@ use crate::cli::{
     output::{
         csv, json, lines,
         show::{Show, say},
-        table::printable,
+        table::{counted, printable},
     },
     sql::{
         grid::{Grid, cut},
@@ -258,7 +258,6 @@ impl Printer {
     }
 
     fn counts(&self) -> String {
-        let counted = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
         let rows = match &self.live {
             Some(live) => counted(live.count, "row"),
             None => counted(self.rows, if self.is_updating() { "change" } else { "row" }),

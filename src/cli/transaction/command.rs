@@ -10,7 +10,7 @@ use tonic::Code;
 
 use crate::cli::{
     Error, Globals,
-    common::{error::refused, flags::Prefix},
+    common::flags::Prefix,
     context::Context,
     event::range,
     output::{
@@ -194,7 +194,7 @@ async fn abort(context: &Context, args: AbortArgs) -> Result<(), Error> {
         _ => ("may have committed", "check its databases, then use `quorate transactions settle`"),
     };
     let error = Error::with_hint(format!("transaction {id} {what} and cannot be aborted"), hint);
-    Err(error.exiting_with(Some(refused(Code::FailedPrecondition))))
+    Err(error.with_status(Code::FailedPrecondition))
 }
 
 async fn delete_resource(context: &Context, name: String, force: bool) -> Result<(), Error> {

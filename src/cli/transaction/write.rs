@@ -6,7 +6,7 @@ use tonic::Code;
 
 use crate::cli::{
     Error,
-    common::{error::refused, file::Input},
+    common::file::Input,
     context::Context,
     event::{Expect, batches::content, parse_expect, range},
     output::{json, lines, plain, show::Shown, table::printable},
@@ -77,7 +77,7 @@ impl WriteArgs {
             return Ok(());
         }
         let error = Error::failed("a comparison of --keys did not match; nothing was written");
-        Err(error.exiting_with(Some(refused(Code::FailedPrecondition))))
+        Err(error.with_status(Code::FailedPrecondition))
     }
 }
 

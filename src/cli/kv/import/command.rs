@@ -7,7 +7,6 @@ use uuid::Uuid;
 
 use crate::cli::{
     Error,
-    common::error::refused,
     context::Context,
     kv::{
         batches::delete_in_batches,
@@ -18,7 +17,10 @@ use crate::cli::{
             source::{Source, SourceArgs},
         },
     },
-    output::{show::say, table::lease_id},
+    output::{
+        show::say,
+        table::{counted, lease_id},
+    },
 };
 use quorate_client::{Delete, KeyRange, Kv, Range, Revision};
 use quorate_proto::{auth::v1 as auth, cluster::v1 as cluster};
@@ -67,7 +69,7 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
             "etcd has no such keys",
             "nothing was changed; check --from-etcd and --prefix",
         );
-        return Err(error.exiting_with(Some(refused(Code::NotFound))));
+        return Err(error.with_status(Code::NotFound));
     }
     // Deletions would still succeed.
     if let Some(node) =
@@ -75,15 +77,13 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
     {
         let what = format!("the disk of node {} is nearly full", node.node_id);
         let error = Error::with_hint(what, "nothing was changed; free disk space first");
-        return Err(error.exiting_with(Some(refused(Code::ResourceExhausted))));
+        return Err(error.with_status(Code::ResourceExhausted));
     }
     let existing = kv.range(Range::keys(range).limit(1).keys_only()).await?;
     if let Some(first) = existing.kvs.first().filter(|_| !args.replace) {
         let what = format!("this cluster already has {}", key_name(&first.key));
         let hint = "--replace first deletes all its keys, or those with --prefix";
-        return Err(
-            Error::with_hint(what, hint).exiting_with(Some(refused(Code::FailedPrecondition)))
-        );
+        return Err(Error::with_hint(what, hint).with_status(Code::FailedPrecondition));
     }
     let plan = Plan::read(&source, head).await?;
     let leases = Leases::find(&context.client, &plan).await?;
@@ -189,8 +189,4 @@ fn report(context: &Context, plan: &Plan, outcome: &Outcome) -> Result<(), Error
 fn leases_named(first: i64, count: usize) -> String {
     let others = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };
     format!("lease {}{others}", lease_id(first))
-}
-
-fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -14,7 +14,6 @@ use tonic::Code;
 
 use crate::cli::{
     Error,
-    common::error::refused,
     kv::import::{plan::Plan, source::CALLS_MAX},
     output::table::{duration, lease_id},
 };
@@ -47,7 +46,7 @@ impl Leases {
                     let what =
                         format!("lease {id} has a TTL of {ttl} here and of {}s in etcd", lease.ttl);
                     let error = Error::with_hint(what, "nothing was written; revoke one of them");
-                    return Err(error.exiting_with(Some(refused(Code::FailedPrecondition))));
+                    return Err(error.with_status(Code::FailedPrecondition));
                 }
                 known.insert(session.lease_id, SessionId::new(session.session_id));
             }

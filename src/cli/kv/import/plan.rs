@@ -8,7 +8,6 @@ use tonic::Code;
 
 use crate::cli::{
     Error,
-    common::error::refused,
     kv::import::source::{Head, Source},
     output::{
         show::Progress,
@@ -120,9 +119,7 @@ impl Plan {
                 all => format!("cannot import {all} keys or leases; the first is {first}"),
             };
             let hint = "nothing was written; change that in etcd, or leave it out with --prefix";
-            return Err(
-                Error::with_hint(what, hint).exiting_with(Some(refused(Code::InvalidArgument)))
-            );
+            return Err(Error::with_hint(what, hint).with_status(Code::InvalidArgument));
         }
         self.leased.sort_unstable();
         Ok(self)

@@ -13,10 +13,7 @@ use prost::Message as _;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
 
-use crate::cli::{
-    Error,
-    common::{error::refused, file::Input},
-};
+use crate::cli::{Error, common::file::Input};
 use quorate_client::{
     self as client, Client,
     balance::{Balancer, Http2Connector, Prefer, Static},
@@ -326,11 +323,7 @@ impl Source {
             "check --from-etcd and `etcdctl endpoint health`, or increase --timeout"
         };
         Error::with_hint(format!("etcd at {}: {message}", self.addresses.join(", ")), hint)
-            .exiting_with(Some(refused(if is_unknown {
-                Code::Unauthenticated
-            } else {
-                error.code()
-            })))
+            .with_status(if is_unknown { Code::Unauthenticated } else { error.code() })
     }
 }
 
