@@ -7,16 +7,9 @@ use similar::TextDiff;
 
 use crate::cli::{
     Error,
-    common::{
-        file::Input,
-        flags::{NameOrPrefix, Prefix},
-    },
+    common::{Input, NameOrPrefix, Prefix},
     context::Context,
-    output::{
-        fields::fields,
-        show::{Markers, Shown, say},
-        table::{Table, id, optional, printable, time},
-    },
+    output::{Markers, Shown, Table, fields, id, optional, printable, say, time},
 };
 use quorate_proto::config::v1::{
     DeleteRequest, Document, DocumentEvent, Format, GetRequest, HistoryRequest, ListRequest,

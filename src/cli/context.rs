@@ -11,9 +11,10 @@ use std::{
 use clap::ValueEnum as _;
 use serde::{Deserialize, de::IgnoredAny};
 
-use crate::{
-    cli::{Error, Globals, OutputFormat, common::globals::parse_limit, output::show::Show},
-    server::parse_duration,
+use crate::cli::{
+    Error, Globals, OutputFormat,
+    common::{parse_duration, parse_limit},
+    output::Show,
 };
 use quorate_client as client;
 use quorate_client::Client;

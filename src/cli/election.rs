@@ -4,13 +4,10 @@ use clap::{ArgGroup, Args, Subcommand, builder::NonEmptyStringValueParser};
 
 use crate::cli::{
     Error,
-    common::flags::Prefix,
+    common::Prefix,
     context::Context,
     lock::{HoldArgs, held_locks},
-    output::{
-        show::Shown,
-        table::{Table, id, optional, printable, time},
-    },
+    output::{Shown, Table, id, optional, printable, time},
 };
 use quorate_proto::{
     ELECTION_PREFIX,

@@ -10,18 +10,14 @@ use std::{convert::Infallible, ffi::OsString, future::Future};
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, sleep_until};
 
-use crate::{
-    cli::{
-        Error,
-        child::{Ending, Job, Setup, Watchdog, check_program, grace},
-        common::flags::{NameOrPrefix, Prefix},
-        context::Context,
-        output::{
-            show::{Markers, Shown, say, stderr_is_terminal},
-            table::{self, Table, duration, optional, printable, time},
-        },
+use crate::cli::{
+    Error,
+    child::{Ending, Job, Setup, Watchdog, check_program, grace},
+    common::{NameOrPrefix, Prefix, parse_duration},
+    context::Context,
+    output::{
+        self, Markers, Shown, Table, duration, optional, printable, say, stderr_is_terminal, time,
     },
-    server::parse_duration,
 };
 use quorate_client as client;
 use quorate_client::LockGuard;
@@ -410,7 +406,7 @@ fn description(lock: &Lock) -> Shown {
             format!("waiter {}", waiter.position).into(),
             optional(&waiter.owner).into(),
             "-".into(),
-            table::id(waiter.session_id).into(),
+            output::id(waiter.session_id).into(),
             "-".into(),
             mode(waiter.shared, waiter.permits).into(),
             time(waiter.enqueue_time.as_ref()).into(),
@@ -450,8 +446,8 @@ fn locks_table(locks: &[Lock]) -> Table {
         table.row([
             printable(&lock.name).into(),
             optional(&holder.owner).into(),
-            table::id(holder.fencing_token).into(),
-            table::id(holder.session_id).into(),
+            output::id(holder.fencing_token).into(),
+            output::id(holder.session_id).into(),
             duration(holder.ttl.as_ref()).into(),
             lock.waiter_count.into(),
             u64::from(lock.grant_count).into(),

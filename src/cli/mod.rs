@@ -33,7 +33,6 @@ mod tests;
 mod transaction;
 mod up;
 
-pub use common::error::Error;
-pub use common::globals::{Globals, OutputFormat};
+pub use common::{Error, Globals, OutputFormat};
 pub use program::args::{Cli, Command};
 pub use program::run::main;

@@ -9,8 +9,8 @@ use clap::Args;
 use crate::{
     cli::{
         Error, OutputFormat,
-        common::file::{Input, backup_to_restore},
-        output::show::Show,
+        common::{Input, file::backup_to_restore},
+        output::Show,
     },
     server::{self, Settings, Sources},
 };

@@ -13,19 +13,12 @@ use tokio::{
 };
 use tonic::Code;
 
-use crate::{
-    cli::{
-        Error,
-        child::Signals,
-        common::{file::Input, globals::parse_limit},
-        context::Context,
-        output::{
-            fields::fields,
-            show::{Shown, say},
-            table::{Table, optional, printable, time},
-        },
-    },
-    server::parse_duration,
+use crate::cli::{
+    Error,
+    child::Signals,
+    common::{Input, parse_duration, parse_limit},
+    context::Context,
+    output::{Shown, Table, fields, optional, printable, say, time},
 };
 use quorate_net::{ProbeTrust, probe_config};
 use quorate_saga::{

@@ -2,18 +2,12 @@
 
 use clap::{Args, Subcommand};
 
-use crate::{
-    cli::{
-        Error,
-        context::Context,
-        lock::to_proto,
-        output::{
-            fields::fields,
-            show::Shown,
-            table::{Table, duration, lease_id, optional, text},
-        },
-    },
-    server::parse_duration,
+use crate::cli::{
+    Error,
+    common::parse_duration,
+    context::Context,
+    lock::to_proto,
+    output::{Shown, Table, duration, fields, lease_id, optional, text},
 };
 use quorate_proto::session::v1::{
     CloseSessionRequest, DescribeRequest, DescribeResponse, ListRequest, OpenSessionRequest,

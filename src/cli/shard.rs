@@ -5,19 +5,12 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use crate::{
-    cli::{
-        Error, OutputFormat,
-        common::flags::Prefix,
-        context::Context,
-        lock::to_proto,
-        output::{
-            fields::fields,
-            show::{Shown, say},
-            table::{Table, duration, id, optional, printable, time},
-        },
-    },
-    server::parse_duration,
+use crate::cli::{
+    Error, OutputFormat,
+    common::{Prefix, parse_duration},
+    context::Context,
+    lock::to_proto,
+    output::{Shown, Table, duration, fields, id, optional, printable, say, time},
 };
 use quorate_client::Reason;
 use quorate_proto::shard::v1::{

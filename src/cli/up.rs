@@ -7,7 +7,7 @@ use clap::Args;
 use crate::{
     cli::{
         Error,
-        common::file::{Input, backup_to_restore},
+        common::{Input, file::backup_to_restore},
     },
     local::up::{self, LabOptions, UpOptions},
     server::Adapter,

@@ -10,12 +10,9 @@ use crate::cli::{
         recover::recover,
         token::{self, Expiry},
     },
-    common::error::refused,
+    common::refused,
     context::Context,
-    output::{
-        fields::fields,
-        show::{Shown, say},
-    },
+    output::{Shown, fields, say},
 };
 use quorate_client::Token;
 use quorate_proto::auth::v1::{

@@ -5,7 +5,7 @@ use clap::{
     builder::{PossibleValuesParser, TypedValueParser},
 };
 
-use crate::cli::{Error, common::flags::NameOrPrefix, output::table::optional};
+use crate::cli::{Error, common::NameOrPrefix, output::optional};
 use quorate_proto::auth::v1::{Access, Grant, Kind};
 
 /// The names that a grant covers.

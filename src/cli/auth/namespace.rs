@@ -5,12 +5,9 @@ use clap::{Args, Subcommand};
 use crate::cli::{
     Error,
     auth::common::not_found,
-    common::flags::Prefix,
+    common::Prefix,
     context::Context,
-    output::{
-        show::Shown,
-        table::{Table, is_exact, optional},
-    },
+    output::{Shown, Table, is_exact, optional},
 };
 use quorate_proto::auth::v1::{
     CreateNamespaceRequest, DeleteNamespaceRequest, ListNamespacesRequest, ListNamespacesResponse,

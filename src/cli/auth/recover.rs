@@ -7,7 +7,7 @@ use std::{io::Write as _, path::Path};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    cli::{Error, output::show::say},
+    cli::{Error, output::say},
     server::request_recovery,
 };
 use quorate_net::Token;

@@ -5,12 +5,9 @@ use clap::{Args, Subcommand};
 use crate::cli::{
     Error,
     auth::common::{Names, not_found},
-    common::flags::Prefix,
+    common::Prefix,
     context::Context,
-    output::{
-        show::{Shown, say},
-        table::{Table, optional, text},
-    },
+    output::{Shown, Table, optional, say, text},
 };
 use quorate_client::{Auth, Reason};
 use quorate_proto::auth::v1::{

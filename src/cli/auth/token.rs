@@ -3,21 +3,15 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use crate::{
-    cli::{
-        Error,
-        auth::{
-            common::{joined, not_found},
-            user,
-        },
-        context::Context,
-        output::{
-            fields::fields,
-            show::say,
-            table::{Table, optional, time},
-        },
+use crate::cli::{
+    Error,
+    auth::{
+        common::{joined, not_found},
+        user,
     },
-    server::parse_duration,
+    common::parse_duration,
+    context::Context,
+    output::{Table, fields, optional, say, time},
 };
 use quorate_client::Token;
 use quorate_proto::auth::v1::{

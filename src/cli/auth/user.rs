@@ -5,13 +5,9 @@ use clap::{Args, Subcommand};
 use crate::cli::{
     Error,
     auth::common::{joined, not_found},
-    common::flags::Prefix,
+    common::Prefix,
     context::Context,
-    output::{
-        fields::fields,
-        show::Shown,
-        table::{Table, optional, time},
-    },
+    output::{Shown, Table, fields, optional, time},
 };
 use quorate_proto::auth::v1::{
     CreateUserRequest, DeleteUserRequest, ListUsersRequest, ListUsersResponse, UpdateUserRequest,

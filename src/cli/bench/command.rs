@@ -13,7 +13,7 @@ use crate::cli::{
         put_stream,
     },
     context::Context,
-    output::show::{say, stderr_is_terminal},
+    output::{say, stderr_is_terminal},
 };
 use quorate_client::Client;
 use quorate_harness::load::{ClientFailed, Drive};

@@ -10,7 +10,7 @@ use crate::cli::{
         options::{GetArgs, PutArgs, Run},
         report::Report,
     },
-    output::show::{say, stderr_is_terminal},
+    output::{say, stderr_is_terminal},
 };
 use quorate_client::{Client, Range};
 use quorate_harness::load::{Drive, Worker};

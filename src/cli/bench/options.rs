@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::server::parse_duration;
+use crate::cli::common::parse_duration;
 use quorate_client::Client;
 use quorate_types::Duration;
 

@@ -4,10 +4,7 @@ use serde_json::{Map, Value, json};
 
 use crate::cli::{
     Error,
-    output::{
-        show::{Show, Shown},
-        table::span_text,
-    },
+    output::{Show, Shown, span_text},
 };
 use quorate_harness::load::Measured;
 use quorate_types::Duration;

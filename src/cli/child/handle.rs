@@ -40,7 +40,7 @@ use super::{
     tree::Tree,
     watchdog::NAME,
 };
-use crate::cli::{Error, output::show::say};
+use crate::cli::{Error, output::say};
 use quorate_client::LockGuard;
 use quorate_types::Duration;
 

@@ -7,10 +7,7 @@ use crate::cli::{
     cluster::{members::MembersCommand, snapshot::SnapshotCommand, status},
     config,
     context::Context,
-    output::{
-        show::Shown,
-        table::{self, Cell, Paint, Table},
-    },
+    output::{self, Cell, Paint, Shown, Table},
 };
 use quorate_proto::{
     cluster::v1::{
@@ -110,7 +107,7 @@ async fn repair_time(context: &Context) -> Result<(), Error> {
         match lead {
             Some(lead) => format!(
                 "repaired log time: it was {} ahead of the clocks",
-                table::duration(Some(&lead))
+                output::duration(Some(&lead))
             ),
             None => "log time is correct, nothing to repair".to_owned(),
         }

@@ -9,10 +9,7 @@ use crate::cli::{
     Error,
     cluster::start_command::start_command,
     context::Context,
-    output::{
-        show::{Shown, say},
-        table::{Cell, Paint, Table, id, optional},
-    },
+    output::{Cell, Paint, Shown, Table, id, optional, say},
 };
 use quorate_proto::{
     cluster::v1::{

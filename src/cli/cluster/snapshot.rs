@@ -15,12 +15,9 @@ use super::status::cannot_apply;
 use crate::cli::{
     Error,
     child::Signals,
-    common::file::{self, Input, Output, Stored, blocking},
+    common::{Input, Output, Stored, blocking, file},
     context::Context,
-    output::{
-        show::{self, Progress, Shown},
-        table::{Table, is_exact},
-    },
+    output::{self, Progress, Shown, Table, is_exact},
 };
 use quorate_proto::cluster::v1::{
     SaveSnapshotRequest, SnapshotHeader, SnapshotSummary, StatusRequest,
@@ -106,7 +103,7 @@ async fn verify(input: Input) -> Result<SnapshotSummary, Error> {
         let copy = stored.path.display().to_string();
         Error::failed(error.to_string().replace(&copy, &input.to_string()))
     })?;
-    show::say(&format!("{input} is complete and undamaged"));
+    output::say(&format!("{input} is complete and undamaged"));
     Ok(summary)
 }
 
@@ -145,7 +142,7 @@ async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Erro
         .and_then(|()| fs::remove_dir_all(&work))
         .and_then(|()| File::open(directory)?.sync_all())
         .map_err(failed)?;
-    show::say(&format!("saved to {}", path.display()));
+    output::say(&format!("saved to {}", path.display()));
 
     // Files that a wrong clock has dated later neither count nor are deleted.
     let mut older = Vec::new();
@@ -157,7 +154,7 @@ async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Erro
     for old in older.iter().rev().skip(keep.get() - 1) {
         let path = directory.join(old);
         fs::remove_file(&path).map_err(failed)?;
-        show::say(&format!("deleted {}", path.display()));
+        output::say(&format!("deleted {}", path.display()));
     }
     Ok(summary)
 }
@@ -205,7 +202,7 @@ async fn save_to(context: &Context, args: &SaveArgs) -> Result<SnapshotSummary, 
     } else {
         receive(context, &output.target(), args).await?
     };
-    show::say(&format!("saved to {output}"));
+    output::say(&format!("saved to {output}"));
     Ok(summary)
 }
 
@@ -258,7 +255,7 @@ async fn warn_of_stopped_source(context: &Context, index: u64) {
     let status = context.client.cluster().status(StatusRequest::default()).await;
     let nodes = status.unwrap_or_default().nodes;
     if nodes.iter().any(|node| cannot_apply(node) && node.applied_index == index) {
-        show::say(&omission(index + 1));
+        output::say(&omission(index + 1));
     }
 }
 
@@ -277,16 +274,16 @@ async fn replay(directory: &Path, path: &Path, args: &SaveArgs) -> Result<Snapsh
     let replayed = blocking(move || {
         let member = StoppedMember::open(&directory, &beside, crate::server::machine_config())?;
         let (term, index) = member.last();
-        show::say(&format!("{}: last term {term}, last index {index}", directory.display()));
+        output::say(&format!("{}: last term {term}, last index {index}", directory.display()));
         if member.has_torn_tail() {
-            show::say(
+            output::say(
                 "warning: a damaged write at the end of the log is left out; unless a crash has \
                  interrupted it, this member does not count towards a majority",
             );
         }
         member.replay(until).inspect(|_| {
             if let Some(until) = until.filter(|until| *until < index) {
-                show::say(&omission(until.next().value()));
+                output::say(&omission(until.next().value()));
             }
         })
     });

@@ -9,11 +9,7 @@ use crate::cli::{
     Error, OutputFormat,
     cluster::members::state_name,
     context::Context,
-    output::{
-        fields::fields,
-        show::say,
-        table::{Cell, Paint, Table, id, optional},
-    },
+    output::{Cell, Paint, Table, fields, id, optional, say},
 };
 use quorate_proto::{
     NODE_SERVICE,

@@ -1,6 +1,15 @@
 //! What all commands share: the global flags, files, errors and exit codes.
 
-pub(crate) mod error;
+mod error;
 pub(crate) mod file;
-pub(crate) mod flags;
-pub(crate) mod globals;
+mod flags;
+mod globals;
+
+pub use error::Error;
+pub(crate) use error::refused;
+pub(crate) use file::{BYTE_ORDER_MARK, Input, Output, Stored, blocking};
+pub(crate) use flags::{Fence, NameOrPrefix, Prefix, parse_proto_duration};
+pub(crate) use globals::parse_limit;
+pub use globals::{Globals, OutputFormat};
+
+pub(crate) use crate::server::parse_duration;

@@ -18,15 +18,12 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::{
-    cli::{
-        Error,
-        child::{Ending, Job, Orders, Setup, Signals, Status, Watchdog},
-        common::file::{Output, blocking},
-        context::Context,
-        output::show::say,
-    },
-    server::parse_duration,
+use crate::cli::{
+    Error,
+    child::{Ending, Job, Orders, Setup, Signals, Status, Watchdog},
+    common::{Output, blocking, parse_duration},
+    context::Context,
+    output::say,
 };
 use quorate_client::{self as client, Configs};
 use quorate_config::{Permissions, replace_file};

@@ -12,7 +12,7 @@ use std::{
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::cli::{Error, common::file::Input, context::Context, output::show::say};
+use crate::cli::{Error, common::Input, context::Context, output::say};
 use quorate_client::Token;
 use quorate_proto::{NODE_SERVICE, discovery::v1::ResolveRequest};
 

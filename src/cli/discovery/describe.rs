@@ -7,11 +7,7 @@ use crate::cli::{
     Error,
     context::Context,
     discovery::values::health_word,
-    output::{
-        fields::fields,
-        show::Shown,
-        table::{duration, id, time},
-    },
+    output::{Shown, duration, fields, id, time},
 };
 use quorate_proto::discovery::v1::{Health, Instance, Probe, ResolveRequest, ResolveResponse};
 

@@ -6,7 +6,7 @@ use crate::cli::{
     Error,
     context::Context,
     discovery::values::{State, checked_health, health_word},
-    output::table::printable,
+    output::printable,
 };
 use quorate_proto::discovery::v1::{
     DeregisterRequest, Health, InstanceState, SetInstanceHealthRequest, SetInstanceStateRequest,

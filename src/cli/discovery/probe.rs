@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 
-use crate::{
-    cli::{Error, common::file::Input, lock::to_proto},
-    server::parse_duration,
+use crate::cli::{
+    Error,
+    common::{Input, parse_duration},
+    lock::to_proto,
 };
 use quorate_proto::discovery::v1::Probe;
 use quorate_types::Duration;

@@ -6,10 +6,7 @@ use crate::cli::{
     Error,
     context::Context,
     discovery::values::{health, health_word, key_value},
-    output::{
-        show::{Markers, Shown},
-        table::{Table, duration, optional, printable, time},
-    },
+    output::{Markers, Shown, Table, duration, optional, printable, time},
 };
 use quorate_proto::discovery::v1::{
     Health, Instance, InstanceEvent, ListMaintenanceRequest, ListServicesRequest, ResolveRequest,

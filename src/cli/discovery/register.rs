@@ -19,19 +19,17 @@ use clap::Args;
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::{
-    cli::{
-        Error,
-        child::{Ending, Job, Orders, Setup, Signals, Watchdog, grace},
-        context::Context,
-        discovery::{
-            probe::ProbeArgs,
-            values::{State, checked_health, key_value},
-        },
-        lock::to_proto,
-        output::{show::say, table::printable},
+use crate::cli::{
+    Error,
+    child::{Ending, Job, Orders, Setup, Signals, Watchdog, grace},
+    common::parse_duration,
+    context::Context,
+    discovery::{
+        probe::ProbeArgs,
+        values::{State, checked_health, key_value},
     },
-    server::parse_duration,
+    lock::to_proto,
+    output::{printable, say},
 };
 use quorate_client::{Registration, RegistrationState};
 use quorate_proto::discovery::v1::{Health, InstanceState, RegisterRequest, RegisterResponse};

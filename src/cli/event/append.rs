@@ -10,18 +10,14 @@ use tonic::Code;
 
 use crate::cli::{
     Error, OutputFormat,
-    common::{error::refused, file::Input},
+    common::{Input, refused},
     context::Context,
     event::{
         batches::Batches,
         rows::{Rows, RowsArgs},
         sender::{Existing, Summary, send},
     },
-    output::{
-        lines,
-        show::say,
-        table::{counted, printable},
-    },
+    output::{counted, lines, printable, say},
 };
 use quorate_proto::event::v1::{
     AppendCondition, AppendRequest, AppendedStream, EventFilter, ExpectedState,
@@ -74,7 +70,7 @@ pub struct AppendArgs {
     #[arg(long, default_value_t = 0, value_name = "POSITION", hide_default_value = true)]
     after: u64,
     #[command(flatten)]
-    fence: crate::cli::common::flags::Fence,
+    fence: crate::cli::common::Fence,
     #[command(flatten)]
     rows: RowsArgs,
 }

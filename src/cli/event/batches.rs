@@ -15,8 +15,8 @@ use tonic::Code;
 
 use crate::cli::{
     Error,
-    common::file::{BYTE_ORDER_MARK, Input},
-    output::show::say,
+    common::{BYTE_ORDER_MARK, Input},
+    output::say,
 };
 use quorate_client::Reason;
 use quorate_proto::{

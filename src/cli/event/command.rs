@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error, OutputFormat,
-    common::flags::Prefix,
+    common::Prefix,
     context::Context,
     event::{
         append::{self, AppendArgs, append},
@@ -19,13 +19,7 @@ use crate::cli::{
         retention::{self, DeleteArgs, LimitsArgs, TrimArgs, table},
         start::{Start, parse_from, parse_read_from},
     },
-    output::{
-        fields::fields,
-        lines,
-        plain::subscription_lines,
-        show::{Markers, Shown},
-        table::{id, time},
-    },
+    output::{Markers, Shown, fields, id, lines, plain::subscription_lines, time},
 };
 use quorate_proto::event::v1::{
     DescribeStreamRequest, ListStreamsRequest, ListStreamsResponse, ReadRequest, RecordedEvent,
@@ -245,7 +239,7 @@ async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> 
 }
 
 /// Whether to print canonical JSON: `--raw` has the same effect as `-o proto-json`.
-fn canonical(context: &Context, raw: bool) -> crate::cli::output::show::Show {
+fn canonical(context: &Context, raw: bool) -> crate::cli::output::Show {
     let mut show = context.show;
     if raw {
         show.format = OutputFormat::ProtoJson;

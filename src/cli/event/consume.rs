@@ -20,12 +20,9 @@ use self::{
 };
 use crate::cli::{
     Error,
-    common::file::blocking,
+    common::blocking,
     context::Context,
-    output::{
-        lines,
-        show::{Shown, say},
-    },
+    output::{Shown, lines, say},
 };
 use quorate_proto::group::v1::{Action, FetchResponse};
 

@@ -10,11 +10,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::cli::{
     Error,
     context::Context,
-    output::{
-        fields::fields,
-        show::{Shown, say},
-        table::{printable, time},
-    },
+    output::{Shown, fields, printable, say, time},
 };
 use quorate_proto::event::v1::{
     DescribeErasureRequest, DescribeErasureResponse, EraseStreamRequest, Erasure, ErasureState,

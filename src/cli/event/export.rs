@@ -19,13 +19,10 @@ use serde_json::value::RawValue;
 
 use crate::cli::{
     Error, OutputFormat,
-    common::file::Output,
+    common::Output,
     context::Context,
     event::{FilterArgs, range},
-    output::{
-        lines,
-        show::{Progress, say},
-    },
+    output::{Progress, lines, say},
 };
 use quorate_client::{Events, Reason, cloudevents};
 use quorate_proto::cluster::v1::StatusRequest;

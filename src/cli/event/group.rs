@@ -4,18 +4,13 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use crate::cli::{
     Error,
-    common::flags::{Prefix, parse_proto_duration},
+    common::{Prefix, parse_proto_duration},
     context::Context,
     event::{
         FilterArgs,
         start::{Start, parse_from},
     },
-    output::{
-        fields::fields,
-        plain::delivery_lines,
-        show::{Shown, say},
-        table::{Table, duration, printable},
-    },
+    output::{Shown, Table, duration, fields, plain::delivery_lines, printable, say},
 };
 use quorate_proto::group::v1::{
     CreateRequest, DeleteRequest, DescribeRequest, Group, ListParkedRequest, ListParkedResponse,

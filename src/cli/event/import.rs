@@ -6,14 +6,14 @@ use clap::Args;
 
 use crate::cli::{
     Error,
-    common::file::Input,
+    common::Input,
     context::Context,
     event::{
         batches::Batches,
         export::LineFormat,
         sender::{Existing, send},
     },
-    output::{lines, show::say},
+    output::{lines, say},
 };
 use quorate_client::cloudevents;
 use quorate_proto::event::v1::{AppendRequest, Event};

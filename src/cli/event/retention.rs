@@ -5,15 +5,12 @@
 use clap::Args;
 use tonic::Code;
 
-use crate::{
-    cli::{
-        Error,
-        common::flags::NameOrPrefix,
-        context::Context,
-        event::{Expect, parse_expect},
-        output::table::{Cell, Table, counted, duration, optional, printable, time},
-    },
-    server::parse_duration,
+use crate::cli::{
+    Error,
+    common::{NameOrPrefix, parse_duration},
+    context::Context,
+    event::{Expect, parse_expect},
+    output::{Cell, Table, counted, duration, optional, printable, time},
 };
 use quorate_proto::event::v1::{
     DeleteStreamRequest, DescribeStreamRequest, ListPrefixLimitsRequest, PrefixLimits,

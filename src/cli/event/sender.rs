@@ -13,10 +13,7 @@ use crate::cli::{
     Error, OutputFormat,
     context::Context,
     event::batches::{Batch, Batches, Parser, is_too_large},
-    output::{
-        show::{Progress, Shown, say},
-        table::printable,
-    },
+    output::{Progress, Shown, printable, say},
 };
 use quorate_client::Reason;
 use quorate_proto::event::v1::{

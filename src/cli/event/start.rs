@@ -2,7 +2,7 @@
 
 use prost_types::Timestamp;
 
-use crate::server::parse_duration;
+use crate::cli::common::parse_duration;
 use quorate_runtime::Clock;
 
 /// The fields of a request that say where it begins. At most one is set.

@@ -5,30 +5,20 @@
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 
-use crate::{
-    cli::{
-        Error, OutputFormat,
-        common::{
-            file::Input,
-            flags::{Fence, NameOrPrefix, Prefix},
-        },
-        context::Context,
-        kv::{
-            batches::delete_in_batches,
-            history::{HistoryArgs, RollbackArgs, history, rollback},
-            import::{ImportArgs, import},
-            inspect::{CountArgs, DescribeArgs, count, describe, keys_with_prefix},
-            load::{LoadArgs, load},
-            rename::{RenameArgs, rename},
-            retention::{RetentionArgs, retention},
-        },
-        output::{
-            json, plain,
-            show::{Markers, Shown, say},
-            table::{Table, counted, id, text},
-        },
+use crate::cli::{
+    Error, OutputFormat,
+    common::{Fence, Input, NameOrPrefix, Prefix, parse_duration},
+    context::Context,
+    kv::{
+        batches::delete_in_batches,
+        history::{HistoryArgs, RollbackArgs, history, rollback},
+        import::{ImportArgs, import},
+        inspect::{CountArgs, DescribeArgs, count, describe, keys_with_prefix},
+        load::{LoadArgs, load},
+        rename::{RenameArgs, rename},
+        retention::{RetentionArgs, retention},
     },
-    server::parse_duration,
+    output::{Markers, Shown, Table, counted, id, json, plain, say, text},
 };
 use quorate_client::Reason;
 use quorate_proto::kv::v1::{

@@ -7,12 +7,9 @@ use tonic::Status;
 
 use crate::cli::{
     Error,
-    common::flags::Fence,
+    common::Fence,
     context::Context,
-    output::{
-        show::{Shown, say},
-        table::{Table, id, text},
-    },
+    output::{Shown, Table, id, say, text},
 };
 use quorate_client::{Kv, Range, Reason, Revision, Watch};
 use quorate_proto::kv::v1::{KvEvent, PutRequest, WatchResponse, kv_event::Kind};

@@ -5,12 +5,9 @@ use serde_json::json;
 
 use crate::cli::{
     Error,
-    common::flags::Prefix,
+    common::Prefix,
     context::Context,
-    output::{
-        fields::fields,
-        table::{duration, id, lease_id, text},
-    },
+    output::{duration, fields, id, lease_id, text},
 };
 use quorate_client::{Kv, Range, Reason};
 use quorate_proto::{

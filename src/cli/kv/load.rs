@@ -12,9 +12,9 @@ use tokio::{
 
 use crate::cli::{
     Error,
-    common::file::{BYTE_ORDER_MARK, Input},
+    common::{BYTE_ORDER_MARK, Input},
     context::Context,
-    output::{plain, show::Progress},
+    output::{Progress, plain},
 };
 use quorate_client::PutStream;
 use quorate_proto::{

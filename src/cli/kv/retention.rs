@@ -4,12 +4,9 @@ use clap::Args;
 
 use crate::cli::{
     Error,
-    common::flags::parse_proto_duration,
+    common::parse_proto_duration,
     context::Context,
-    output::{
-        show::Shown,
-        table::{Table, duration, id},
-    },
+    output::{Shown, Table, duration, id},
 };
 use quorate_proto::kv::v1::{GetRetentionResponse, Retention, retention::Limit};
 

@@ -6,16 +6,10 @@
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::{
-    cli::{
-        Error, Globals, OutputFormat,
-        common::file::{self, Input, Output},
-        output::{
-            show::{Show, Shown, say},
-            table::{Cell, Paint, Table, printable},
-        },
-    },
-    server::parse_duration,
+use crate::cli::{
+    Error, Globals, OutputFormat,
+    common::{Input, Output, file, parse_duration},
+    output::{Cell, Paint, Show, Shown, Table, printable, say},
 };
 use quorate_sim::{
     checker::{Budget, Counts, Report, Verdict, black_box, check_form, picture, witness},

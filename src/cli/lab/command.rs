@@ -6,17 +6,12 @@
 use clap::{Args, Subcommand, ValueEnum};
 use tonic::Code;
 
-use crate::{
-    cli::{
-        Error,
-        context::Context,
-        lab::experiment::ExperimentCommand,
-        output::{
-            show::{Shown, say},
-            table::Table,
-        },
-    },
-    server::parse_duration,
+use crate::cli::{
+    Error,
+    common::parse_duration,
+    context::Context,
+    lab::experiment::ExperimentCommand,
+    output::{Shown, Table, say},
 };
 use quorate_client as client;
 use quorate_proto::{

@@ -8,11 +8,8 @@ use serde_json::json;
 
 use crate::cli::{
     Error, OutputFormat,
-    common::file::{self, Input, Output},
-    output::{
-        show::{Show, say},
-        table::{Table, printable},
-    },
+    common::{Input, Output, file},
+    output::{Show, Table, printable, say},
 };
 use quorate_experiments::{Experiment, Variant, catalogue, find};
 use quorate_timeline::{Event, Op, Verdict, What};

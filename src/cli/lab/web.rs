@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use clap::Args;
 
-use crate::cli::{Error, child::Signals, common::file::Input, context::Context};
+use crate::cli::{Error, child::Signals, common::Input, context::Context};
 use quorate_net::TlsFiles;
 use quorate_web::{Access, BindError, Listener, Login, Site};
 

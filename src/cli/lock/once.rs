@@ -9,10 +9,7 @@ use prost_types::Timestamp;
 use tokio::time::{Instant, sleep_until};
 use uuid::Uuid;
 
-use crate::{
-    cli::{Error, context::Context, output::show::say},
-    server::parse_duration,
-};
+use crate::cli::{Error, common::parse_duration, context::Context, output::say};
 use quorate_client::{Condition, Delete, Kv, Put, Revision, Txn};
 use quorate_runtime::Clock;
 use quorate_types::{Duration, LogTime};

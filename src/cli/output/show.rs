@@ -15,7 +15,7 @@ use crate::cli::{
     common::file,
     output::{
         csv, json, plain,
-        table::{Columns, Table, exactly},
+        table::{Columns, Table, exactly, optional},
     },
 };
 
@@ -253,4 +253,13 @@ impl Markers {
             say(&format!("caught up at {place}"));
         }
     }
+}
+
+/// The table of a `describe` command: one row for each fact, with `-` for an empty value.
+pub(crate) fn fields(facts: impl IntoIterator<Item = (&'static str, String)>) -> Shown {
+    let mut table = Table::new(&["FIELD", "VALUE"]);
+    for (name, value) in facts {
+        table.row([name.into(), optional(&value).into()]);
+    }
+    table.into()
 }

@@ -3,7 +3,7 @@
 use clap::{Args, Command};
 use clap_complete::Shell;
 
-use crate::cli::{Error, OutputFormat, output::show::Show};
+use crate::cli::{Error, OutputFormat, output::Show};
 
 /// Flags of `completions`.
 #[derive(Debug, Args)]

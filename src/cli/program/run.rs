@@ -13,7 +13,7 @@ use crate::{
         child::watchdog,
         common::file,
         context::Context,
-        output::show::{Show, say},
+        output::{Show, say},
     },
     server::{ConfigError, LogFormat, telemetry},
 };

@@ -9,7 +9,7 @@ use clap::Args;
 
 use crate::cli::{
     Error, Globals, OutputFormat,
-    common::file::Input,
+    common::Input,
     context::Context,
     sql::{
         flink::FlinkArgs,

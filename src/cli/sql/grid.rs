@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::value::RawValue;
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
-use crate::cli::output::table::printable;
+use crate::cli::output::printable;
 use quorate_proto::sql::v1::Column;
 
 /// The space between two columns.

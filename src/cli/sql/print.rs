@@ -7,11 +7,7 @@ use std::{fmt::Write as _, io, mem};
 
 use crate::cli::{
     Error,
-    output::{
-        csv, json, lines,
-        show::{Show, say},
-        table::{counted, printable},
-    },
+    output::{Show, counted, csv, json, lines, printable, say},
     sql::{
         grid::{Grid, cut},
         live::LiveRows,

@@ -9,7 +9,7 @@ use unicode_width::UnicodeWidthStr as _;
 use crate::cli::{
     Error,
     context::Context,
-    output::{show::say, table::printable},
+    output::{printable, say},
     sql::print::{Printer, Style},
 };
 use quorate_client::SqlScript;

@@ -13,7 +13,7 @@ use rustyline::{
 };
 use tokio::time::Duration;
 
-use crate::cli::{Error, output::show::say, sql::script::Runner};
+use crate::cli::{Error, output::say, sql::script::Runner};
 use quorate_client::Client;
 use quorate_proto::sql::v1::{Definition, ListDefinitionsRequest};
 use quorate_sql::{Catalog, split};

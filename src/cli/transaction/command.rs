@@ -10,14 +10,10 @@ use tonic::Code;
 
 use crate::cli::{
     Error, Globals,
-    common::flags::Prefix,
+    common::Prefix,
     context::Context,
     event::range,
-    output::{
-        fields::fields,
-        show::Shown,
-        table::{Cell, Paint, Table, duration, printable, span_text, time},
-    },
+    output::{Cell, Paint, Shown, Table, duration, fields, printable, span_text, time},
     transaction::{
         database::DatabaseArgs,
         write::{self, WriteArgs},

@@ -6,10 +6,10 @@ use tonic::Code;
 
 use crate::cli::{
     Error,
-    common::file::Input,
+    common::Input,
     context::Context,
     event::{Expect, batches::content, parse_expect, range},
-    output::{json, lines, plain, show::Shown, table::printable},
+    output::{Shown, json, lines, plain, printable},
 };
 use quorate_client::Write;
 use quorate_proto::{event::v1::AppendRequest, kv::v1::TxnRequest, transaction::v1::WriteResponse};

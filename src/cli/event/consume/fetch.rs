@@ -3,7 +3,7 @@
 use tokio::time::{Instant, sleep_until};
 use tonic::Code;
 
-use crate::cli::{Error, context::Context, output::show::say};
+use crate::cli::{Error, context::Context, output::say};
 use quorate_client::{self as client, Groups};
 use quorate_proto::group::v1::{Delivery, FetchRequest};
 use quorate_types::Duration;

@@ -19,17 +19,15 @@ use super::{
     fetch::{Fetcher, RETRY_INTERVAL, is_transient},
     process::{Tail, payload, variables},
 };
-use crate::{
-    cli::{
-        Error,
-        child::{
-            Ending, Job, NOT_FOUND, NOT_RUN, Orders, Setup, Signals, Status, Watchdog,
-            check_program, grace,
-        },
-        context::Context,
-        output::show::say,
+use crate::cli::{
+    Error,
+    child::{
+        Ending, Job, NOT_FOUND, NOT_RUN, Orders, Setup, Signals, Status, Watchdog, check_program,
+        grace,
     },
-    server::parse_duration,
+    common::parse_duration,
+    context::Context,
+    output::say,
 };
 use quorate_client::{self as client, Client};
 use quorate_proto::{

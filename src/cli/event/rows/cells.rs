@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use clap::ValueEnum;
 use serde_json::value::RawValue;
 
-use crate::cli::output::{lines::compact, plain::EXACT_MAX, show::say};
+use crate::cli::output::{lines::compact, plain::EXACT_MAX, say};
 
 /// The JSON type of a column's cells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -4,7 +4,7 @@
 
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
 
-use crate::cli::common::file::BYTE_ORDER_MARK;
+use crate::cli::common::BYTE_ORDER_MARK;
 use quorate_state_machine::DATA_BYTES_MAX;
 
 /// A row that is being read. A quoted cell may span lines.

@@ -12,7 +12,7 @@ use uuid::{Builder, Uuid};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::cli::{
-    common::file::Input,
+    common::Input,
     event::{
         batches::{Parser, check, content},
         rows::{

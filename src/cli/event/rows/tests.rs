@@ -3,7 +3,7 @@
 use clap::Parser as _;
 
 use super::{Rows, RowsArgs, times::TimeFormat};
-use crate::cli::{common::file::Input, event::batches::Batches};
+use crate::cli::{common::Input, event::batches::Batches};
 use quorate_proto::event::v1::Event;
 
 #[derive(clap::Parser)]

@@ -17,10 +17,7 @@ use crate::cli::{
             source::{Source, SourceArgs},
         },
     },
-    output::{
-        show::say,
-        table::{counted, lease_id},
-    },
+    output::{counted, lease_id, say},
 };
 use quorate_client::{Delete, KeyRange, Kv, Range, Revision};
 use quorate_proto::{auth::v1 as auth, cluster::v1 as cluster};

@@ -11,7 +11,7 @@ use crate::cli::{
         plan::{Plan, key_name},
         source::{CALLS_MAX, Source},
     },
-    output::show::Progress,
+    output::Progress,
 };
 use quorate_client::{Kv, Put, Range};
 use quorate_etcd_proto::mvccpb;

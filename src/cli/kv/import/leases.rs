@@ -15,7 +15,7 @@ use tonic::Code;
 use crate::cli::{
     Error,
     kv::import::{plan::Plan, source::CALLS_MAX},
-    output::table::{duration, lease_id},
+    output::{duration, lease_id},
 };
 use quorate_client::{Client, Reason, SessionId, Sessions};
 use quorate_proto::session::v1::{ListRequest, OpenSessionRequest};

@@ -9,10 +9,7 @@ use tonic::Code;
 use crate::cli::{
     Error,
     kv::import::source::{Head, Source},
-    output::{
-        show::Progress,
-        table::{lease_id, text},
-    },
+    output::{Progress, lease_id, text},
 };
 use quorate_etcd_proto::mvccpb::KeyValue;
 use quorate_proto::kv::v1::StreamedPut;

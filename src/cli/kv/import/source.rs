@@ -13,7 +13,7 @@ use prost::Message as _;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
 
-use crate::cli::{Error, common::file::Input};
+use crate::cli::{Error, common::Input};
 use quorate_client::{
     self as client, Client,
     balance::{Balancer, Http2Connector, Prefer, Static},

@@ -17,8 +17,8 @@ use clap::{
 
 use crate::cli::{
     Error,
-    common::file::{self, Input, Output},
-    output::show,
+    common::{Input, Output, file},
+    output,
 };
 use quorate_sim::{
     BUGS, Counts, Report,
@@ -193,7 +193,7 @@ impl SimArgs {
         });
         let found = sweep.state.into_inner().unwrap_or_else(PoisonError::into_inner);
         if std::io::stderr().is_terminal() {
-            show::say("");
+            output::say("");
         }
         print_counts(&found.counts)?;
         for &seed in &found.failed {
@@ -236,14 +236,14 @@ impl Sweep {
         state.counts.add(&report.counts);
         if let Some(broken) = &report.broken {
             state.failed.push(seed);
-            show::say(&format!("seed {seed}: {broken}"));
+            output::say(&format!("seed {seed}: {broken}"));
             if state.failed.len() >= FAILURES_MAX {
                 self.over.store(true, Ordering::Relaxed);
             }
         }
         if std::io::stderr().is_terminal() && state.done.is_multiple_of(50) {
             let rate = state.done as f64 / began.elapsed().as_secs_f64().max(0.001);
-            show::say_over(&format!(
+            output::say_over(&format!(
                 "{} of {seeds} seeds, {rate:.1}/s, {} failed",
                 state.done,
                 state.failed.len()
@@ -271,7 +271,7 @@ impl ShrinkArgs {
         let mut on_progress = |progress: Progress| {
             if terminal && progress.runs.is_multiple_of(10) {
                 let Progress { runs, faults, intents } = progress;
-                show::say_over(&format!("{runs} runs: {faults} faults, {intents} intents left"));
+                output::say_over(&format!("{runs} runs: {faults} faults, {intents} intents left"));
             }
             true
         };
@@ -279,7 +279,7 @@ impl ShrinkArgs {
         let smaller = shrink(&plan, &broken.rule, self.runs, &mut on_progress);
         SIMULATES.set(false);
         if terminal {
-            show::say("");
+            output::say("");
         }
         write_plan(&smaller, &out)?;
         say(format_args!(
