@@ -20,7 +20,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
-use quorate_replica::{from_store_error, streaming::StreamScope};
+use quorate_replica::{streaming::StreamScope, to_refusal};
 use quorate_state_machine::{Authorization, RequiredAccess, Requirement, Requires, Rights, View};
 use quorate_types::Duration;
 
@@ -138,8 +138,7 @@ impl Api {
             return Err(self.auth.refused("", call.label(), denial));
         }
         let find = || -> Result<Option<(Principal, Vec<u8>)>, Refusal> {
-            let secrets =
-                self.node.view().secrets_of(user).map_err(|error| from_store_error(&error))?;
+            let secrets = self.node.view().secrets_of(user).map_err(to_refusal)?;
             Ok(secrets.iter().find_map(|secret| {
                 let signature = proof.verify(secret.scram.as_ref()?)?;
                 Some((Principal::Token(secret.sha256[..].try_into().ok()?), signature))

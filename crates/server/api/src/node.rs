@@ -28,11 +28,9 @@ use quorate_proto::{
     discovery::v1::Probe,
     refusal,
 };
-use quorate_replica::{
-    Directory, Handle, Needs, from_store_error, streaming::StreamScope, to_refusal,
-};
+use quorate_replica::{Directory, Handle, Needs, streaming::StreamScope, to_refusal};
 use quorate_state_machine::{
-    self as machine, Authorization, Disk, Error, Keyspace, Policy, Requires, Rights, View,
+    self as machine, Authorization, Disk, Keyspace, Policy, Requires, Rights, View,
 };
 use quorate_store::StoreError;
 use quorate_types::{Duration, NodeId, Revision, SessionId};
@@ -196,11 +194,9 @@ impl Api {
         request: &(impl Requires + Sync),
         find: impl Fn(&View) -> Result<Option<SessionId>, StoreError>,
     ) -> Result<Renewed, Refusal> {
-        let find = |view: &View| find(view).map_err(|error| from_store_error(&error));
+        let find = |view: &View| find(view).map_err(to_refusal);
         let is_own = |view: &View, session| {
-            view.may_renew(session)
-                .map(|may| may != Some(false))
-                .map_err(|error| from_store_error(&error))
+            view.may_renew(session).map(|may| may != Some(false)).map_err(to_refusal)
         };
         let known = {
             let rights = self.rights(call)?;
@@ -315,14 +311,9 @@ fn refused(directory: &Directory, mut refusal: Refusal) -> Refusal {
     refusal
 }
 
-/// The response of a read, or its refusal.
-pub(crate) fn flatten_read<T>(read: Result<T, impl Into<Error>>) -> Result<T, Refusal> {
-    read.map_err(to_refusal)
-}
-
 /// The newest revision of a part of the keyspace.
 pub(crate) fn revision(view: &View, keyspace: Keyspace) -> Result<Revision, Refusal> {
-    Ok(view.head().map_err(|error| from_store_error(&error))?.revision_of(keyspace))
+    Ok(view.head().map_err(to_refusal)?.revision_of(keyspace))
 }
 
 /// The refusal of an invalid request.

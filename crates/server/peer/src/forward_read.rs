@@ -29,7 +29,7 @@ use quorate_proto::{
     status::to_refusal,
 };
 use quorate_replica::{
-    Handle, LAG_ENTRIES_MAX, from_store_error,
+    Handle, LAG_ENTRIES_MAX,
     streaming::{Changes, Cursor},
 };
 use quorate_resilience::{backoff, outlier};
@@ -245,7 +245,7 @@ impl LocalResolver {
                 let view = self.node.view();
                 let revision = view
                     .head()
-                    .map_err(|error| from_store_error(&error))?
+                    .map_err(quorate_replica::to_refusal)?
                     .revision_of(Keyspace::Instances);
                 let range = KeyRange::prefix(format!("{NODE_SERVICE}\0").as_bytes());
                 let changes = Changes::new(self.node.clone(), Keyspace::Instances, range);
@@ -278,7 +278,7 @@ impl Resolver for LocalResolver {
 fn instances(view: &View) -> Result<Vec<Instance>, Refusal> {
     let request = ResolveRequest { service: NODE_SERVICE.to_owned(), ..Default::default() };
     let resolved = view.resolve(&request);
-    Ok(resolved.map_err(|error| from_store_error(&error))?.instances)
+    Ok(resolved.map_err(quorate_replica::to_refusal)?.instances)
 }
 
 /// The address of a node for its peers.

@@ -40,7 +40,7 @@ pub use members::founding::MembersError;
 pub use members::levels::Support;
 pub use members::program::{machine_config, supported_level};
 pub use outages::{Needs, Outages};
-pub use read_error::{from_store_error, to_refusal};
+pub use read_error::to_refusal;
 pub use scrub::ScrubPeers;
 pub use start::{NodeOptions, Running, start};
 pub use transport::{SnapshotChunks, SnapshotOffer, SnapshotSource, Transport};

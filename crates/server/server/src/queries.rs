@@ -23,7 +23,7 @@ use quorate_api::sql::{Input, Lease, Pool};
 use quorate_metrics::QueryKind;
 use quorate_persistent_query::{EntrySize, Owner, OwnerStep};
 use quorate_proto::command::v1::{AssignQueries, Refusal, command::Op, outcome};
-use quorate_replica::{Handle, from_store_error};
+use quorate_replica::{Handle, to_refusal};
 use quorate_state_machine::{Assignment, OFFER_TTL};
 use quorate_types::SessionId;
 
@@ -198,7 +198,7 @@ impl PersistentQueries {
                     new.skipped - old.skipped,
                 );
             }
-            Ok((owner, step.map_err(|error| from_store_error(&error))?))
+            Ok((owner, step.map_err(to_refusal)?))
         };
         lease.run(job).await?
     }

@@ -1,6 +1,6 @@
 //! Users, roles and namespaces: their reads. Their changes are ordinary commands.
 
-use crate::{node::flatten_read, read::Read};
+use crate::read::Read;
 use quorate_proto::{
     auth::v1::{
         CanRequest, CanResponse, ListNamespacesRequest, ListNamespacesResponse, ListRolesRequest,
@@ -8,7 +8,7 @@ use quorate_proto::{
     },
     command::v1::Refusal,
 };
-use quorate_replica::from_store_error;
+use quorate_replica::to_refusal;
 use quorate_state_machine::View;
 
 impl Read for StatusRequest {
@@ -17,30 +17,30 @@ impl Read for StatusRequest {
     }
 
     fn run(&self, view: &View) -> Result<StatusResponse, Refusal> {
-        view.auth_status().map_err(|error| from_store_error(&error))
+        view.auth_status().map_err(to_refusal)
     }
 }
 
 impl Read for CanRequest {
     fn run(&self, view: &View) -> Result<CanResponse, Refusal> {
-        flatten_read(view.can(self))
+        view.can(self).map_err(to_refusal)
     }
 }
 
 impl Read for ListUsersRequest {
     fn run(&self, view: &View) -> Result<ListUsersResponse, Refusal> {
-        view.users(self).map_err(|error| from_store_error(&error))
+        view.users(self).map_err(to_refusal)
     }
 }
 
 impl Read for ListRolesRequest {
     fn run(&self, view: &View) -> Result<ListRolesResponse, Refusal> {
-        view.roles(self).map_err(|error| from_store_error(&error))
+        view.roles(self).map_err(to_refusal)
     }
 }
 
 impl Read for ListNamespacesRequest {
     fn run(&self, view: &View) -> Result<ListNamespacesResponse, Refusal> {
-        view.namespaces(self).map_err(|error| from_store_error(&error))
+        view.namespaces(self).map_err(to_refusal)
     }
 }

@@ -26,8 +26,8 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{
-    from_store_error,
     streaming::{Queue, Updates, updates},
+    to_refusal,
 };
 use quorate_state_machine::{SnapshotWriter, View};
 use quorate_types::Duration;
@@ -87,7 +87,7 @@ impl Watch for SaveSnapshotRequest {
 
 fn header(view: &View) -> Result<SnapshotHeader, Refusal> {
     let description = "this node has no state yet; retry once the cluster has a leader";
-    let header = view.backup_header().map_err(|error| from_store_error(&error))?;
+    let header = view.backup_header().map_err(to_refusal)?;
     header.ok_or_else(|| refusal(Reason::NoQuorum, description))
 }
 
@@ -111,7 +111,7 @@ async fn stream(
         let next;
         (next, writer, permit) = read;
         let Some(data) = next else { break };
-        let data = data.map_err(|error| from_store_error(&error))?;
+        let data = data.map_err(to_refusal)?;
         end.chunks += 1;
         end.bytes += data.len() as u64;
         let crc32c = crc32c::crc32c(&data);

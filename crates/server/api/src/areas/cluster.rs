@@ -4,12 +4,7 @@ use std::sync::Arc;
 
 use tokio::{task::JoinSet, time::Instant};
 
-use crate::{
-    call::Call,
-    node::{Api, flatten_read},
-    peers::Peers,
-    read::Read,
-};
+use crate::{call::Call, node::Api, peers::Peers, read::Read};
 use quorate_proto::{
     cluster::v1::{
         ListMembersRequest, ListMembersResponse, MemberState, NodeStatus, ObserveRequest,
@@ -20,7 +15,7 @@ use quorate_proto::{
     command::v1::{AdvanceTime, Reason, RecordCall, Refusal, command::Op, record_call},
     refusal,
 };
-use quorate_replica::{Needs, Peer, from_store_error};
+use quorate_replica::{Needs, Peer, to_refusal};
 use quorate_state_machine::{self as machine, ApplyFailure, View};
 use quorate_types::{Duration, LogTime, NodeId, Revision};
 
@@ -80,7 +75,8 @@ impl Api {
         // too.
         let timeout = Instant::now() + STATUS_TIMEOUT;
         let _ = self.barrier(Some(call.deadline.map_or(timeout, |at| at.min(timeout)))).await;
-        let hash = move |view: &View| flatten_read(view.hash_of_keys(Revision::new(revision)));
+        let hash =
+            move |view: &View| view.hash_of_keys(Revision::new(revision)).map_err(to_refusal);
         let (hash, newest, oldest) = self.reads.run_hash(self.node.view(), hash).await?;
         Ok(KeysHash { hash, revision: newest.value(), compact_revision: oldest.value() })
     }
@@ -143,7 +139,7 @@ impl Api {
         let revision = Revision::new(request.revision);
         let hash = self
             .reads
-            .run_hash(self.node.view(), move |view| flatten_read(view.state_hash(revision)));
+            .run_hash(self.node.view(), move |view| view.state_hash(revision).map_err(to_refusal));
         let node_id = self.node.directory().node_id.value();
         Ok(StateHashResponse { node_id, ..hash.await? })
     }
@@ -197,7 +193,7 @@ impl Api {
         self.propose(Op::AdvanceTime(AdvanceTime {}), &call).await?;
         for _ in 0..REPAIRS_MAX {
             let view = self.view(false, &call).await?;
-            let head = view.head().map_err(|error| from_store_error(&error))?;
+            let head = view.head().map_err(to_refusal)?;
             let nodes = self.nodes(call.deadline).await;
             let clock = |id: NodeId| {
                 let node = nodes.iter().find(|node| node.node_id == id.value());
@@ -248,7 +244,7 @@ impl Api {
         call: &Call,
     ) -> Result<(), Refusal> {
         let view = self.view(false, call).await?;
-        let roster = view.roster().map_err(|error| from_store_error(&error))?;
+        let roster = view.roster().map_err(to_refusal)?;
         let voters = roster.members().filter(|member| member.state() == MemberState::Voter);
         let (leaving, rest): (Vec<u64>, Vec<u64>) =
             voters.map(|member| member.node_id).partition(|id| *id == node_id);
@@ -269,8 +265,7 @@ impl Api {
         let lacks_majority = |unresponsive: &[u64]| (rest.len() - unresponsive.len()) * 2 <= voters;
         // A node whose disk hangs still responds, so each must apply a new entry.
         self.propose(Op::AdvanceTime(AdvanceTime {}), call).await?;
-        let index =
-            self.view(true, call).await?.head().map_err(|error| from_store_error(&error))?.index;
+        let index = self.view(true, call).await?.head().map_err(to_refusal)?.index;
         let own_id = self.node.directory().node_id.value();
         let mut unresponsive: Vec<u64> = rest.iter().copied().filter(|id| *id != own_id).collect();
         let until = Instant::now() + 2 * STATUS_TIMEOUT;
@@ -303,7 +298,7 @@ impl Read for ListMembersRequest {
     }
 
     fn run(&self, view: &View) -> Result<ListMembersResponse, Refusal> {
-        let roster = view.roster().map_err(|error| from_store_error(&error))?;
+        let roster = view.roster().map_err(to_refusal)?;
         let mut members: Vec<_> = roster.members().cloned().collect();
         // While the old voters are needed too, a new one does not compensate for the loss of one.
         let membership = roster.membership();

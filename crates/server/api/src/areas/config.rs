@@ -11,7 +11,7 @@ use prost::Message as _;
 use crate::{
     call::Call,
     documents,
-    node::{Api, flatten_read, invalid, revision},
+    node::{Api, invalid, revision},
     read::Read,
     watch::Watch,
 };
@@ -29,7 +29,6 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{
-    from_store_error,
     streaming::{Changes, Update, Updates, follow_rows},
     to_refusal,
 };
@@ -121,7 +120,7 @@ fn with_check(mut op: Op, view: &View) -> Result<Op, Refusal> {
     // The state machine refuses a rollback to a version that is missing.
     let stored = |name: &str, version| match catch_refusal(view.document(name, version)) {
         Ok(found) => Ok(found.unwrap_or_default()),
-        Err(error) => Err(from_store_error(&error)),
+        Err(error) => Err(to_refusal(error)),
     };
     if let Op::RollbackConfig(RollbackConfig { request: Some(request), .. }) = &op {
         let old = stored(&request.name, request.version)?;
@@ -214,19 +213,21 @@ fn refuse(field: &str, what: &str, mut fault: Fault) -> Refusal {
 
 impl Read for GetRequest {
     fn run(&self, view: &View) -> Result<GetResponse, Refusal> {
-        Ok(GetResponse { document: Some(flatten_read(view.document(&self.name, self.version))?) })
+        Ok(GetResponse {
+            document: Some(view.document(&self.name, self.version).map_err(to_refusal)?),
+        })
     }
 }
 
 impl Read for HistoryRequest {
     fn run(&self, view: &View) -> Result<HistoryResponse, Refusal> {
-        Ok(HistoryResponse { versions: flatten_read(view.document_history(&self.name))? })
+        Ok(HistoryResponse { versions: view.document_history(&self.name).map_err(to_refusal)? })
     }
 }
 
 impl Read for ListRequest {
     fn run(&self, view: &View) -> Result<ListResponse, Refusal> {
-        view.documents(self).map_err(|error| from_store_error(&error))
+        view.documents(self).map_err(to_refusal)
     }
 }
 

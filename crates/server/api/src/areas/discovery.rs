@@ -19,8 +19,8 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{
-    from_store_error,
     streaming::{Changes, Update, Updates, follow_rows},
+    to_refusal,
 };
 use quorate_state_machine::{
     ChangeKind, Keyspace, Precheck, View, check_registration, decode_instance, validate_resolve,
@@ -79,7 +79,7 @@ impl Api {
             Renewed::WithoutSession => None,
             Renewed::Gone => {
                 let other = self.node.view().instance(&service, &instance_id);
-                if let Some(other) = other.map_err(|error| from_store_error(&error))? {
+                if let Some(other) = other.map_err(to_refusal)? {
                     check_registration(&other, registration_id)?;
                 }
                 return Err(gone());
@@ -95,13 +95,13 @@ impl Read for ResolveRequest {
     }
 
     fn run(&self, view: &View) -> Result<ResolveResponse, Refusal> {
-        view.resolve(self).map_err(|error| from_store_error(&error))
+        view.resolve(self).map_err(to_refusal)
     }
 }
 
 impl Read for ListServicesRequest {
     fn run(&self, view: &View) -> Result<ListServicesResponse, Refusal> {
-        view.services().map_err(|error| from_store_error(&error))
+        view.services().map_err(to_refusal)
     }
 }
 
@@ -114,7 +114,7 @@ impl Read for ListMaintenanceRequest {
     }
 
     fn run(&self, view: &View) -> Result<ListMaintenanceResponse, Refusal> {
-        view.maintenance(self).map_err(|error| from_store_error(&error))
+        view.maintenance(self).map_err(to_refusal)
     }
 }
 

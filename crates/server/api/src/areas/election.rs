@@ -13,8 +13,8 @@ use quorate_proto::{
     lock::v1 as lock,
 };
 use quorate_replica::{
-    from_store_error,
     streaming::{Changes, Update, Updates, follow},
+    to_refusal,
 };
 use quorate_state_machine::{
     Change, Keyspace, View, check_election, leader_of, lock_event, lock_rows,
@@ -97,7 +97,7 @@ impl Read for LeaderRequest {
     }
 
     fn run(&self, view: &View) -> Result<LeaderResponse, Refusal> {
-        view.leader(&self.name).map_err(|error| from_store_error(&error))
+        view.leader(&self.name).map_err(to_refusal)
     }
 }
 
@@ -110,11 +110,8 @@ impl Watch for ObserveRequest {
         call: Call,
     ) -> Result<Updates<Vec<ObserveResponse>>, Refusal> {
         let rows = lock_rows(&lock_of(&self.name)?);
-        let LeaderResponse { leader, revision } = api
-            .view(false, &call)
-            .await?
-            .leader(&self.name)
-            .map_err(|error| from_store_error(&error))?;
+        let LeaderResponse { leader, revision } =
+            api.view(false, &call).await?.leader(&self.name).map_err(to_refusal)?;
         let changes = Changes::new(api.node.clone(), Keyspace::Locks, rows);
         Ok(follow(
             api.scope(call),

@@ -7,7 +7,7 @@ use uuid::Uuid;
 use crate::{
     areas::stored::WithEvents,
     call::Call,
-    node::{Api, flatten_read, invalid},
+    node::{Api, invalid},
     read::Read,
     watch::Watch,
 };
@@ -21,11 +21,11 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{
-    from_store_error,
     streaming::{
         Delivered, EventPlace, Events, Queue, Subscription, SubscriptionPosition, Update, Updates,
         follow, updates,
     },
+    to_refusal,
 };
 use quorate_state_machine::{
     EventPage, Selection, StoredEvent, StreamBounds, View, check_filters, check_from, check_past,
@@ -78,7 +78,7 @@ impl Api {
                 let mut missing = Vec::new();
                 for event in events {
                     let id = Uuid::try_parse(&event.id).unwrap_or_default();
-                    if !view.has_event(&stream, id).map_err(|error| from_store_error(&error))? {
+                    if !view.has_event(&stream, id).map_err(to_refusal)? {
                         missing.push(event);
                     }
                 }
@@ -116,7 +116,7 @@ impl Watch for ReadRequest {
         match self.from_time {
             Some(time) if self.backwards => {
                 let stream = self.stream.clone();
-                let search = move |view: &View| flatten_read(view.last_until(&stream, time));
+                let search = move |view: &View| view.last_until(&stream, time).map_err(to_refusal);
                 last = api.reads.run(view, search).await?;
             }
             Some(time) => self.from = first_since(api, view, self.stream.clone(), time).await?,
@@ -154,7 +154,7 @@ impl Watch for SubscribeRequest {
         let mut from = self.from;
         if let Some(time) = self.from_time {
             let view = api.view(false, &call).await?;
-            let head = view.head().map_err(|error| from_store_error(&error))?;
+            let head = view.head().map_err(to_refusal)?;
             // Log time does not advance while the cluster is idle.
             check_past(time, head.time_of_day().max(api.node.wall()))?;
             from = first_since(api, view, self.stream.clone(), time).await?;
@@ -192,7 +192,7 @@ fn first_notice(view: &View, request: &SubscribeRequest, from: u64) -> Result<u6
         let error = || invalid("`from_deletion` needs `deletions`; set both or neither");
         return if request.from_deletion == 0 { Ok(0) } else { Err(error()) };
     }
-    let next = view.head().map_err(|error| from_store_error(&error))?.notices + 1;
+    let next = view.head().map_err(to_refusal)?.notices + 1;
     if request.from_deletion > next {
         let message = format!(
             "`from_deletion` {} is after the next notice, {next}; resume with the last \
@@ -202,36 +202,39 @@ fn first_notice(view: &View, request: &SubscribeRequest, from: u64) -> Result<u6
         return Err(refusal(Reason::FutureRevision, message).with("next_deletion", next));
     }
     if request.from_deletion > 0 {
-        return flatten_read(view.notices(request.from_deletion, 1)).map(|_| request.from_deletion);
+        return view
+            .notices(request.from_deletion, 1)
+            .map_err(to_refusal)
+            .map(|_| request.from_deletion);
     }
     if from <= 1 {
         return Ok(next);
     }
     if request.stream.is_empty() {
-        return flatten_read(view.first_notice_after(from - 1));
+        return view.first_notice_after(from - 1).map_err(to_refusal);
     }
     // If the event before the start is no longer retained, the subscriber may have missed any
     // notice.
     let of = Selection { stream: &request.stream, filters: &[], backwards: true };
     let before = page(view, &of, from - 1, 1)?.events;
-    flatten_read(view.first_notice_after(before.first().map_or(0, |event| event.position)))
+    view.first_notice_after(before.first().map_or(0, |event| event.position)).map_err(to_refusal)
 }
 
 impl Read for ListStreamsRequest {
     fn run(&self, view: &View) -> Result<ListStreamsResponse, Refusal> {
-        flatten_read(view.streams(self))
+        view.streams(self).map_err(to_refusal)
     }
 }
 
 impl Read for ListPrefixLimitsRequest {
     fn run(&self, view: &View) -> Result<ListPrefixLimitsResponse, Refusal> {
-        view.prefix_limits(self).map_err(|error| from_store_error(&error))
+        view.prefix_limits(self).map_err(to_refusal)
     }
 }
 
 impl Read for quorate_proto::event::v1::DescribeErasureRequest {
     fn run(&self, view: &View) -> Result<Self::Response, Refusal> {
-        let erasure = Some(flatten_read(view.erasure(self.erasure_id))?);
+        let erasure = Some(view.erasure(self.erasure_id).map_err(to_refusal)?);
         Ok(quorate_proto::event::v1::DescribeErasureResponse { erasure })
     }
 }
@@ -242,7 +245,7 @@ impl Read for DescribeStreamRequest {
     }
 
     fn run(&self, view: &View) -> Result<DescribeStreamResponse, Refusal> {
-        flatten_read(view.describe_stream(self))
+        view.describe_stream(self).map_err(to_refusal)
     }
 }
 
@@ -253,7 +256,9 @@ async fn first_since(
     stream: String,
     time: prost_types::Timestamp,
 ) -> Result<u64, Refusal> {
-    api.reads.run(view, move |view: &View| flatten_read(view.first_since(&stream, time))).await
+    api.reads
+        .run(view, move |view: &View| view.first_since(&stream, time).map_err(to_refusal))
+        .await
 }
 
 /// The id of this cluster, unless a resumed subscription began at another one.
@@ -320,7 +325,7 @@ fn page(
     if !of.stream.is_empty() && !of.backwards {
         from = bounds(view, of.stream)?.start(of.stream, from)?;
     }
-    view.stored_page(of, from, count_max, READ_BYTES).map_err(|error| from_store_error(&error))
+    view.stored_page(of, from, count_max, READ_BYTES).map_err(to_refusal)
 }
 
 /// An event's version if one stream is read, else its position.
@@ -335,11 +340,11 @@ fn end(view: &View, stream: &str) -> Result<EventPlace, Refusal> {
 }
 
 fn head(view: &View) -> Result<Position, Refusal> {
-    Ok(view.head().map_err(|error| from_store_error(&error))?.position)
+    Ok(view.head().map_err(to_refusal)?.position)
 }
 
 fn bounds(view: &View, stream: &str) -> Result<StreamBounds, Refusal> {
-    view.stream_bounds(stream).map_err(|error| from_store_error(&error))
+    view.stream_bounds(stream).map_err(to_refusal)
 }
 
 fn subscribe_response(

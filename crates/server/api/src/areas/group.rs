@@ -5,12 +5,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::{
-    call::Call,
-    fetch_locks::FetchProgress,
-    node::{Api, flatten_read},
-    read::Read,
-};
+use crate::{call::Call, fetch_locks::FetchProgress, node::Api, read::Read};
 use quorate_proto::{
     command::v1::{Deliveries, Reason, Refusal, command::Op, outcome},
     group::v1::{
@@ -19,7 +14,7 @@ use quorate_proto::{
     },
     refusal,
 };
-use quorate_replica::{Needs, from_store_error};
+use quorate_replica::{Needs, to_refusal};
 use quorate_state_machine::{self as machine, Availability, View};
 use quorate_types::Duration;
 
@@ -92,7 +87,7 @@ impl Api {
             let mut seen = last.seen;
             // The search may skip many events, so it runs on a blocking thread.
             let mut search = move |view: &View| {
-                let supply = flatten_read(view.supply(&group, &consumer, &mut seen))?;
+                let supply = view.supply(&group, &consumer, &mut seen).map_err(to_refusal)?;
                 Ok((supply, seen))
             };
             let view = self.node.view();
@@ -121,26 +116,25 @@ impl Api {
     }
 
     async fn contents(&self, given: Deliveries) -> Result<Vec<Delivery>, Refusal> {
-        let read =
-            move |view: &View| view.deliveries(&given).map_err(|error| from_store_error(&error));
+        let read = move |view: &View| view.deliveries(&given).map_err(to_refusal);
         self.reads.run(self.node.view(), read).await
     }
 }
 
 impl Read for ListRequest {
     fn run(&self, view: &View) -> Result<ListResponse, Refusal> {
-        view.groups(self).map_err(|error| from_store_error(&error))
+        view.groups(self).map_err(to_refusal)
     }
 }
 
 impl Read for DescribeRequest {
     fn run(&self, view: &View) -> Result<DescribeResponse, Refusal> {
-        flatten_read(view.describe_group(self))
+        view.describe_group(self).map_err(to_refusal)
     }
 }
 
 impl Read for ListParkedRequest {
     fn run(&self, view: &View) -> Result<ListParkedResponse, Refusal> {
-        flatten_read(view.parked(self))
+        view.parked(self).map_err(to_refusal)
     }
 }

@@ -9,13 +9,7 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::{
-    call::Call,
-    node::{Api, flatten_read},
-    operation::Permission,
-    peers::Pending,
-    retry::RETRY_TIMEOUT,
-};
+use crate::{call::Call, node::Api, operation::Permission, peers::Pending, retry::RETRY_TIMEOUT};
 use quorate_proto::{
     KAFKA_ADDRESS_KEY, NODE_SERVICE,
     auth::v1::{Access, Kind},
@@ -25,7 +19,7 @@ use quorate_proto::{
     kafka::v1::{Group, Offset, ProduceRequest, ProduceResponse, SaveGroupRequest},
     refusal,
 };
-use quorate_replica::{Needs, from_store_error};
+use quorate_replica::{Needs, to_refusal};
 use quorate_state_machine::{self as machine, Names, RequiredAccess, Requirement, Selection, View};
 use quorate_types::{Duration, Position};
 
@@ -158,8 +152,7 @@ impl Kafka<'_> {
     pub fn brokers(self, own_address: &str) -> Result<Brokers, Refusal> {
         let (own, raft_leader) = (self.node_id(), self.api.node.leader().map(|id| id.value()));
         let request = ResolveRequest { service: NODE_SERVICE.into(), ..Default::default() };
-        let instances =
-            self.api.node.view().resolve(&request).map_err(|error| from_store_error(&error))?;
+        let instances = self.api.node.view().resolve(&request).map_err(to_refusal)?;
         let broker = |mut node: Instance| {
             let id = node.instance_id.strip_prefix("node-")?.parse().ok()?;
             let serves = node.state() != InstanceState::Draining || raft_leader == Some(id);
@@ -185,7 +178,7 @@ impl Kafka<'_> {
     /// # Errors
     /// If the state cannot be read.
     pub fn majority(self) -> Result<usize, Refusal> {
-        let roster = self.api.node.view().roster().map_err(|error| from_store_error(&error))?;
+        let roster = self.api.node.view().roster().map_err(to_refusal)?;
         let voters = roster.members().filter(|member| member.state() == MemberState::Voter).count();
         Ok(voters / 2 + 1)
     }
@@ -210,7 +203,7 @@ impl Kafka<'_> {
         check_count(names.len())?;
         let is_current = self.try_catch_up(call).await;
         let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
-        let read = move |view: &View| flatten_read(view.topics(&names));
+        let read = move |view: &View| view.topics(&names).map_err(to_refusal);
         Ok(replace_unconfirmed(self.api.reads.run(view, read).await?, &is_current))
     }
 
@@ -225,7 +218,7 @@ impl Kafka<'_> {
         let _ = self.try_catch_up(call).await;
         let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
         let prefix = self.namespace(call);
-        let read = move |view: &View| flatten_read(view.all_topics(&prefix));
+        let read = move |view: &View| view.all_topics(&prefix).map_err(to_refusal);
         let (topics, is_cut) = self.api.reads.run(view, read).await?;
         if is_cut {
             tracing::warn!(listed = topics.len(), "list of topics cut, clients must name the rest");
@@ -422,7 +415,7 @@ impl Kafka<'_> {
     /// `NO_QUORUM` or `DEADLINE_EXCEEDED`.
     pub async fn load_group(self, name: &str) -> Result<Option<(Group, u64)>, Refusal> {
         self.api.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
-        flatten_read(self.api.node.view().kafka_group(name))
+        self.api.node.view().kafka_group(name).map_err(to_refusal)
     }
 
     /// The names of at most `limit` groups that have members, for the node itself as the coordinator.
@@ -431,7 +424,7 @@ impl Kafka<'_> {
     /// As [`Kafka::load_group`].
     pub async fn occupied_groups(self, limit: usize) -> Result<Vec<String>, Refusal> {
         self.api.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
-        let read = move |view: &View| flatten_read(view.occupied_kafka_groups(limit));
+        let read = move |view: &View| view.occupied_kafka_groups(limit).map_err(to_refusal);
         self.api.reads.run(self.api.node.view(), read).await
     }
 
@@ -440,7 +433,7 @@ impl Kafka<'_> {
     /// # Errors
     /// `PERMISSION_DENIED` if the caller may neither read nor write it; `UNAUTHENTICATED`, `NO_QUORUM`.
     pub async fn group(self, name: &str, call: &Call) -> Result<Option<(Group, u64)>, Refusal> {
-        flatten_read(self.view_of_group(name, call).await?.kafka_group(name))
+        self.view_of_group(name, call).await?.kafka_group(name).map_err(to_refusal)
     }
 
     /// The committed offsets of a group, at most 2 MiB, ordered by topic and partition. The result
@@ -450,7 +443,10 @@ impl Kafka<'_> {
     /// As [`Kafka::group`].
     pub async fn committed(self, group: &str, call: &Call) -> Result<Vec<Offset>, Refusal> {
         let (view, group) = (self.view_of_group(group, call).await?, group.to_owned());
-        self.api.reads.run(view, move |view| flatten_read(view.committed_offsets(&group))).await
+        self.api
+            .reads
+            .run(view, move |view| view.committed_offsets(&group).map_err(to_refusal))
+            .await
     }
 
     /// The groups of the caller's namespace that it may read, ordered by name.
@@ -465,7 +461,7 @@ impl Kafka<'_> {
             &Permission::Credential,
         )?;
         let prefix = self.namespace(call);
-        self.api.reads.run(view, move |view| flatten_read(view.kafka_groups(&prefix))).await
+        self.api.reads.run(view, move |view| view.kafka_groups(&prefix).map_err(to_refusal)).await
     }
 
     fn node_id(self) -> u64 {
@@ -527,7 +523,7 @@ fn replace_unconfirmed<T>(results: Each<T>, is_current: &Result<(), Refusal>) ->
 /// The partitions of a fetch, each with its first offset, which is within its bounds.
 fn locate(view: &View, fetch: &Fetch) -> Each<(Partition, u64)> {
     let locate = |from: &FetchFrom| {
-        let partition = flatten_read(view.partition(&from.topic, from.partition))?;
+        let partition = view.partition(&from.topic, from.partition).map_err(to_refusal)?;
         let (start, end) = (partition.start, partition.end);
         let reason = match u64::try_from(from.offset) {
             Ok(offset) if (start..=end).contains(&offset) => return Ok((partition, offset)),
@@ -553,7 +549,7 @@ fn read_records(
             let of = Selection { stream: &partition.stream, ..Selection::default() };
             let limit = from.bytes_max.min(bytes_max - bytes);
             let page = view.stored_page(&of, partition.base + offset + 1, RECORDS_MAX, limit);
-            let page = page.map_err(|error| from_store_error(&error))?;
+            let page = page.map_err(to_refusal)?;
             let is_first = bytes == 0;
             bytes += page.events.iter().map(StoredEvent::size).sum::<usize>();
             is_full |= page.more;
@@ -566,7 +562,7 @@ fn read_records(
     };
     let found = located.into_iter().zip(&fetch.partitions).map(|(at, from)| read(at?, from));
     let found = found.collect();
-    let position = view.head().map_err(|error| from_store_error(&error))?.position;
+    let position = view.head().map_err(to_refusal)?.position;
     Ok((found, position, is_full || bytes >= fetch.bytes_min.min(bytes_max)))
 }
 
@@ -574,11 +570,13 @@ fn find_offset(
     view: &View,
     (topic, partition, at): &(String, u32, OffsetAt),
 ) -> Result<Option<FoundOffset>, Refusal> {
-    let partition = flatten_read(view.partition(topic, *partition))?;
+    let partition = view.partition(topic, *partition).map_err(to_refusal)?;
     Ok(match *at {
         OffsetAt::Start => Some(FoundOffset { offset: partition.start, time_ms: None }),
         OffsetAt::End => Some(FoundOffset { offset: partition.end, time_ms: None }),
-        OffsetAt::Time(time_ms) => flatten_read(view.offset_since(&partition, time_ms))?
+        OffsetAt::Time(time_ms) => view
+            .offset_since(&partition, time_ms)
+            .map_err(to_refusal)?
             .map(|(offset, time_ms)| FoundOffset { offset, time_ms: Some(time_ms) }),
     })
 }

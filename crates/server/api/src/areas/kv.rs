@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     admission::Memory,
     call::Call,
-    node::{Api, flatten_read, revision, set_trace_subject},
+    node::{Api, revision, set_trace_subject},
     read::Read,
     watch::Watch,
 };
@@ -16,7 +16,10 @@ use quorate_proto::{
         WatchResponse,
     },
 };
-use quorate_replica::streaming::{Changes, Updates, follow};
+use quorate_replica::{
+    streaming::{Changes, Updates, follow},
+    to_refusal,
+};
 use quorate_state_machine::{Keyspace, View, validate_range};
 use quorate_types::{KeyRange, Revision};
 
@@ -32,7 +35,7 @@ impl Read for RangeRequest {
     }
 
     fn run(&self, view: &View) -> Result<RangeResponse, Refusal> {
-        flatten_read(view.range(self))
+        view.range(self).map_err(to_refusal)
     }
 }
 
@@ -42,7 +45,7 @@ impl Read for GetRetentionRequest {
     }
 
     fn run(&self, view: &View) -> Result<GetRetentionResponse, Refusal> {
-        flatten_read(view.retention())
+        view.retention().map_err(to_refusal)
     }
 }
 
@@ -84,7 +87,7 @@ impl Api {
         let (memory, mut held) = (Memory::of(&call), None);
         let mut reserve = move |bytes| memory.hold_read(&mut held, bytes);
         self.reads
-            .run(view, move |view| flatten_read(view.range_whole(&request, &mut reserve)))
+            .run(view, move |view| view.range_whole(&request, &mut reserve).map_err(to_refusal))
             .await
     }
 
@@ -94,7 +97,7 @@ impl Api {
         let view = self.authorized_view(self.view(false, call).await?, call, &op)?;
         let Op::Txn(request) = op else { unreachable!("the caller has matched it") };
         self.reads
-            .run(view, move |view| flatten_read(view.txn(&request)))
+            .run(view, move |view| view.txn(&request).map_err(to_refusal))
             .await
             .map(outcome::Result::Txn)
     }

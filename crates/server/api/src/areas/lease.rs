@@ -8,14 +8,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_stream::Stream;
 
-use crate::{
-    admission::deadline::DEADLINE_DEFAULT,
-    call::Call,
-    node::{Api, flatten_read},
-    operation::Permission,
-};
+use crate::{admission::deadline::DEADLINE_DEFAULT, call::Call, node::Api, operation::Permission};
 use quorate_proto::command::v1::Refusal;
-use quorate_replica::{from_store_error, streaming::Updates};
+use quorate_replica::{streaming::Updates, to_refusal};
 use quorate_state_machine::{SessionInfo, View};
 use quorate_types::{Duration, SessionId};
 
@@ -57,7 +52,9 @@ impl Api {
     /// As [`Api::lease`]; `TOO_LARGE` if they are too many for a response.
     pub async fn lease_ids(&self, call: &Call) -> Result<Vec<i64>, Refusal> {
         self.barrier(call.deadline).await?;
-        self.reads.run(self.view_of_leases(call)?, |view| flatten_read(view.lease_ids())).await
+        self.reads
+            .run(self.view_of_leases(call)?, |view| view.lease_ids().map_err(to_refusal))
+            .await
     }
 
     /// The remaining time of a lease; `None` if it does not exist. It does not renew the lease.
@@ -76,9 +73,7 @@ impl Api {
         // The keys come first: if the lease still exists afterwards, it existed when they were read.
         let mut keys = Vec::new();
         if with_keys {
-            let read = move |view: &View| {
-                view.lease_keys(session).map_err(|error| from_store_error(&error))
-            };
+            let read = move |view: &View| view.lease_keys(session).map_err(to_refusal);
             keys = self.reads.run(self.view_of_leases(call)?, read).await?;
         }
         let left = self.unless_ended(self.node.time_left(session, call.deadline).await)?;
@@ -101,14 +96,14 @@ impl Api {
 }
 
 fn find(view: &View, lease_id: i64) -> Result<Option<SessionInfo>, Refusal> {
-    view.lease(lease_id).map_err(|error| from_store_error(&error))
+    view.lease(lease_id).map_err(to_refusal)
 }
 
 /// The session of a lease in this node's state, if the caller may renew it.
 fn renewable(api: &Api, call: &Call, lease_id: i64) -> Result<Option<SessionId>, Refusal> {
     let view = api.view_of_leases(call)?;
     let Some(lease) = find(&view, lease_id)? else { return Ok(None) };
-    let may = view.may_renew(lease.session).map_err(|error| from_store_error(&error))?;
+    let may = view.may_renew(lease.session).map_err(to_refusal)?;
     Ok((may == Some(true)).then_some(lease.session))
 }
 

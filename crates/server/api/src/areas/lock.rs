@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     call::Call,
-    node::{Api, Renewed, flatten_read, invalid, revision},
+    node::{Api, Renewed, invalid, revision},
     read::Read,
     watch::Watch,
 };
@@ -17,8 +17,8 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{
-    from_store_error,
     streaming::{Changes, Update, Updates, follow_rows},
+    to_refusal,
 };
 use quorate_state_machine::{self as machine, Keyspace, View};
 use quorate_types::KeyRange;
@@ -59,13 +59,13 @@ impl Read for DescribeRequest {
     }
 
     fn run(&self, view: &View) -> Result<DescribeResponse, Refusal> {
-        view.describe_lock(self).map_err(|error| from_store_error(&error))
+        view.describe_lock(self).map_err(to_refusal)
     }
 }
 
 impl Read for ListRequest {
     fn run(&self, view: &View) -> Result<ListResponse, Refusal> {
-        flatten_read(view.locks(self))
+        view.locks(self).map_err(to_refusal)
     }
 }
 

@@ -9,7 +9,7 @@ use prost::Message as _;
 
 use crate::{
     call::Call,
-    node::{Api, flatten_read, revision},
+    node::{Api, revision},
     read::Read as _,
     watch::Watch,
 };
@@ -17,7 +17,10 @@ use quorate_proto::{
     command::v1::Refusal,
     kv::v1::{KeyValue, RangeRequest, RangeResponse},
 };
-use quorate_replica::streaming::{Queue, Updates, updates};
+use quorate_replica::{
+    streaming::{Queue, Updates, updates},
+    to_refusal,
+};
 use quorate_state_machine::{Keyspace, Require, Requires, View};
 
 /// Requests a range in parts; `limit` applies to all together. With `whole` there is one part, as
@@ -58,7 +61,7 @@ async fn send(api: Arc<Api>, mut pages: Pages, queue: Queue<RangeResponse>) -> R
     while let Ok(slot) = queue.reserve_read().await {
         let (part, is_last) = loop {
             let request = pages.next.clone();
-            let read = move |view: &View| flatten_read(view.range(&request));
+            let read = move |view: &View| view.range(&request).map_err(to_refusal);
             let page = api.reads.run(api.node.view(), read).await?;
             let is_last = !page.more;
             if let Some(part) = pages.add(page) {

@@ -8,7 +8,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use crate::{
     admission::deadline::DEADLINE_DEFAULT,
     call::Call,
-    node::{Api, flatten_read, invalid},
+    node::{Api, invalid},
     read::Read,
 };
 use quorate_proto::{
@@ -20,8 +20,8 @@ use quorate_proto::{
     },
 };
 use quorate_replica::{
-    from_store_error,
     streaming::{Queue, Updates, updates},
+    to_refusal,
 };
 use quorate_state_machine::View;
 use quorate_types::{Duration, SessionId};
@@ -92,7 +92,7 @@ impl Api {
 
 impl Read for ListRequest {
     fn run(&self, view: &View) -> Result<ListResponse, Refusal> {
-        flatten_read(view.session_list(self))
+        view.session_list(self).map_err(to_refusal)
     }
 }
 
@@ -108,10 +108,11 @@ impl Read for DescribeRequest {
     }
 
     fn run(&self, view: &View) -> Result<DescribeResponse, Refusal> {
-        flatten_read(match self.lease_id {
+        let description = match self.lease_id {
             0 => view.session_description(SessionId::new(self.session_id)),
             lease_id => view.lease_description(lease_id),
-        })
+        };
+        description.map_err(to_refusal)
     }
 }
 
@@ -166,7 +167,7 @@ async fn renew(
     let gone = KeepAliveResponse { session_id, ttl: None, expired: true };
     let may_use = || -> Result<_, Refusal> {
         let view = api.authorized_view(api.node.view(), &call, &request)?;
-        let may = view.may_renew(session).map_err(|error| from_store_error(&error))?;
+        let may = view.may_renew(session).map_err(to_refusal)?;
         // The leader knows sessions that this node does not yet, but not their users.
         Ok(may.or(view.viewer().is_some_and(|rights| !rights.is_restricted()).then_some(true)))
     };

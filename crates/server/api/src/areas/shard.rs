@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     call::Call,
-    node::{Api, flatten_read, revision},
+    node::{Api, revision},
     read::Read,
     watch::Watch,
 };
@@ -15,20 +15,20 @@ use quorate_proto::{
     },
 };
 use quorate_replica::{
-    from_store_error,
     streaming::{Changes, Update, Updates, follow_rows},
+    to_refusal,
 };
 use quorate_state_machine::{Keyspace, View, shard_event, shard_rows};
 
 impl Read for DescribeRequest {
     fn run(&self, view: &View) -> Result<DescribeResponse, Refusal> {
-        flatten_read(view.describe_shards(self))
+        view.describe_shards(self).map_err(to_refusal)
     }
 }
 
 impl Read for ListRequest {
     fn run(&self, view: &View) -> Result<ListResponse, Refusal> {
-        view.shard_sets(self).map_err(|error| from_store_error(&error))
+        view.shard_sets(self).map_err(to_refusal)
     }
 }
 
@@ -37,7 +37,7 @@ impl Watch for WatchRequest {
 
     async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<WatchResponse>, Refusal> {
         let view = api.view(false, &call).await?;
-        flatten_read(view.shard_set(&self.name))?;
+        view.shard_set(&self.name).map_err(to_refusal)?;
         let revision = revision(&view, Keyspace::Shards)?;
         let changes = Changes::new(api.node.clone(), Keyspace::Shards, shard_rows(&self.name));
         Ok(follow_rows(api.scope(call), changes, revision, watch_response))

@@ -20,8 +20,8 @@ use quorate_proto::{
     discovery::v1::{Instance, ResolveRequest, WatchRequest},
 };
 use quorate_replica::{
-    from_store_error,
     streaming::{Changes, Guard as _, Queue, Updates, updates},
+    to_refusal,
 };
 use quorate_state_machine::{
     Keyspace, Require, RequiredAccess, Requirement, Requires, View, catch_refusal,
@@ -157,8 +157,7 @@ impl ServiceReader {
     /// If the state cannot be read.
     pub async fn read(&mut self) -> Result<ServiceState, Refusal> {
         let (service, known) = (self.service.clone(), self.policy.clone());
-        let work =
-            move |view: &View| read(view, service, known).map_err(|error| from_store_error(&error));
+        let work = move |view: &View| read(view, service, known).map_err(to_refusal);
         let (policy_revision, state) = self.api.reads.run(self.api.node.view(), work).await?;
         self.policy = (policy_revision, Arc::clone(&state.policy));
         Ok(state)

@@ -2,11 +2,7 @@
 
 use prost_types::Timestamp;
 
-use crate::{
-    call::Call,
-    node::{Api, flatten_read},
-    read::Read,
-};
+use crate::{call::Call, node::Api, read::Read};
 use quorate_proto::{
     command::v1::{Refusal, command::Op},
     transaction::v1::{
@@ -15,6 +11,7 @@ use quorate_proto::{
         WriteResponse,
     },
 };
+use quorate_replica::to_refusal;
 use quorate_state_machine::{View, only_reads, validate};
 use quorate_types::LogTime;
 
@@ -40,7 +37,7 @@ impl Read for ResolveRequest {
     }
 
     fn run(&self, view: &View) -> Result<ResolveResponse, Refusal> {
-        flatten_read(view.transaction_verdicts(self))
+        view.transaction_verdicts(self).map_err(to_refusal)
     }
 }
 
@@ -50,13 +47,13 @@ impl Read for DescribeRequest {
     }
 
     fn run(&self, view: &View) -> Result<DescribeResponse, Refusal> {
-        flatten_read(view.transaction_description(self))
+        view.transaction_description(self).map_err(to_refusal)
     }
 }
 
 impl Read for ListRequest {
     fn run(&self, view: &View) -> Result<ListResponse, Refusal> {
-        flatten_read(view.transaction_list(self))
+        view.transaction_list(self).map_err(to_refusal)
     }
 
     fn complete(response: &mut ListResponse, api: &Api) {
@@ -66,7 +63,7 @@ impl Read for ListRequest {
 
 impl Read for ListResourcesRequest {
     fn run(&self, view: &View) -> Result<ListResourcesResponse, Refusal> {
-        flatten_read(view.resource_list(self))
+        view.resource_list(self).map_err(to_refusal)
     }
 
     fn complete(response: &mut ListResourcesResponse, api: &Api) {

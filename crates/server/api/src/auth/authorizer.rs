@@ -11,7 +11,7 @@ use quorate_proto::{
     command::v1::{Actor, Reason, Refusal},
     refusal,
 };
-use quorate_replica::{Handle, from_store_error};
+use quorate_replica::{Handle, to_refusal};
 use quorate_state_machine::{Authorization, Requires, Rights, RightsCache, View};
 use quorate_types::LogTime;
 
@@ -35,7 +35,7 @@ impl Authorizer {
         principal: &Principal,
         known: Option<&Arc<Rights>>,
     ) -> Result<Arc<Rights>, Refusal> {
-        let version = view.auth_version().map_err(|error| from_store_error(&error))?;
+        let version = view.auth_version().map_err(to_refusal)?;
         if let Some(known) = known.filter(|known| known.head().version == version) {
             return Ok(Arc::clone(known));
         }
@@ -56,7 +56,7 @@ impl Authorizer {
                 return Err(refusal(Reason::Unauthenticated, message));
             }
         };
-        let rights = Arc::new(rights.map_err(|error| from_store_error(&error))?);
+        let rights = Arc::new(rights.map_err(to_refusal)?);
         // Unknown tokens are not cached: anyone can invent them, and they would evict the tokens of
         // users.
         if rights.is_known() || !matches!(principal, Principal::Token(_)) {
@@ -77,7 +77,7 @@ impl Authorizer {
         rights: &Rights,
         request: &dyn Requires,
     ) -> Result<Authorization, Refusal> {
-        view.authorize(rights, request, self.now(rights)).map_err(|error| from_store_error(&error))
+        view.authorize(rights, request, self.now(rights)).map_err(to_refusal)
     }
 
     /// Reports the authorization of the call `what`, and fails if it is a denial.

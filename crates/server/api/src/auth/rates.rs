@@ -15,7 +15,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal, command::Op},
     refusal,
 };
-use quorate_replica::{Handle, from_store_error};
+use quorate_replica::{Handle, to_refusal};
 use quorate_state_machine::{Rate, Requirement, Requires, Rights, namespace_of};
 use quorate_types::Duration;
 
@@ -127,10 +127,7 @@ impl Rates {
     ) -> Result<Option<RateLimited>, Refusal> {
         let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if buckets.version < rights.head().version {
-            let all = node
-                .view()
-                .namespaces(&Default::default())
-                .map_err(|error| from_store_error(&error))?;
+            let all = node.view().namespaces(&Default::default()).map_err(to_refusal)?;
             buckets.configure(all.namespaces, Instant::now());
             buckets.version = rights.head().version;
         }

@@ -9,7 +9,7 @@ use prost::Message as _;
 
 use crate::{
     call::Call,
-    node::{Api, flatten_read},
+    node::Api,
     read::Read,
     sql::{
         interactive::send,
@@ -30,6 +30,7 @@ use quorate_proto::{
 use quorate_replica::{
     Needs,
     streaming::{Queue, Updates, updates},
+    to_refusal,
 };
 use quorate_state_machine::View;
 
@@ -94,7 +95,7 @@ impl Watch for ExecuteRequest {
 
 impl Read for ListDefinitionsRequest {
     fn run(&self, view: &View) -> Result<ListDefinitionsResponse, Refusal> {
-        let mut page = flatten_read(view.definitions(self))?;
+        let mut page = view.definitions(self).map_err(to_refusal)?;
         // A readable view may be built on others that are not.
         let is_visible = |name: &String| {
             view.viewer()
@@ -107,7 +108,7 @@ impl Read for ListDefinitionsRequest {
 
 impl Read for ListQueriesRequest {
     fn run(&self, view: &View) -> Result<ListQueriesResponse, Refusal> {
-        flatten_read(view.queries(self))
+        view.queries(self).map_err(to_refusal)
     }
 }
 

@@ -14,7 +14,7 @@ use quorate_proto::{
     command::v1::{AdvanceTime, Refusal, command::Op},
     event::v1::EventFilter,
 };
-use quorate_replica::{Handle, from_store_error, streaming::catch_up};
+use quorate_replica::{Handle, streaming::catch_up, to_refusal};
 use quorate_sql::Selection;
 use quorate_state_machine::{Block, Error, EventPage, View};
 use quorate_store::StoreError;
@@ -112,7 +112,7 @@ impl Input {
             sleep_until(until).await;
         }
         // Events after this head are recorded at its time or later.
-        let head = self.node.view().head().map_err(|error| from_store_error(&error))?;
+        let head = self.node.view().head().map_err(to_refusal)?;
         let (mut page, trimmed) = match self.live() {
             Some(page) => (page, 0),
             None => self.history().await?,

@@ -20,10 +20,9 @@ use quorate_proto::{
     command::v1::{Refusal, command::Op},
     sql::v1::{ExecuteRequest, ExecuteResponse, ObjectKind, execute_response::Part},
 };
-use quorate_replica::from_store_error;
+use quorate_replica::to_refusal;
 use quorate_sql::{Catalog, Inspector, Object, Query, SqlError, Statement, is_stored};
 use quorate_state_machine::{RequiredAccess, Requires, SQL_BYTES_MAX, View, definition_not_found};
-use quorate_store::StoreError;
 
 /// The maximum number of streams without a source in one statement. Each costs a sample and another
 /// planning.
@@ -52,10 +51,6 @@ struct Planner<'a> {
     inferred: Vec<String>,
 }
 
-fn stored<T>(result: Result<T, StoreError>) -> Result<T, Refusal> {
-    result.map_err(|error| from_store_error(&error))
-}
-
 pub(super) fn plan(
     api: &Api,
     call: &Call,
@@ -64,9 +59,9 @@ pub(super) fn plan(
 ) -> Result<Planned, Refusal> {
     Definitions::check_length(&request.sql)?;
     let view = &api.authorized_view(api.node.view(), call, request)?;
-    let mut definitions = stored(Definitions::read(view))?.paced(lease.pace());
+    let mut definitions = Definitions::read(view).map_err(to_refusal)?.paced(lease.pace());
     // The last entry of an idle log is old, and this node's clock may be behind the log.
-    let now = stored(view.head())?.time_of_day().max(api.node.wall());
+    let now = view.head().map_err(to_refusal)?.time_of_day().max(api.node.wall());
     definitions.set_now(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
     temporaries::load(&mut definitions, request)?;
     let streams = Streams { view, proceed: &|| lease.yield_if_due() };
@@ -168,8 +163,8 @@ impl Planner<'_> {
                 }
                 return Err(self.refuse(error));
             };
-            if !stored(self.streams.has(&name))? {
-                let hint = stored(self.streams.nearest(&name))?;
+            if !self.streams.has(&name).map_err(to_refusal)? {
+                let hint = self.streams.nearest(&name).map_err(to_refusal)?;
                 let has_hint = error.message.contains("; did you mean");
                 if !has_hint && hint.is_empty() {
                     error.message += "; SHOW STREAMS lists the streams";
@@ -189,7 +184,7 @@ impl Planner<'_> {
                      CREATE SOURCE that DESCRIBE STREAM `{name}` prints, or use one with a PREFIX"
                 );
             } else {
-                let sql = stored(self.streams.infer(&name))?.source(&name);
+                let sql = self.streams.infer(&name).map_err(to_refusal)?.source(&name);
                 self.inferred.push(self.definitions.add_local(&sql).map_err(invalid_sql)?);
                 continue;
             }
@@ -201,19 +196,21 @@ impl Planner<'_> {
         match statement {
             Statement::Select(query) | Statement::Explain(query) => Ok([
                 query.notes().to_vec(),
-                stored(self.streams.missing_notes(&query.selections()))?,
+                self.streams.missing_notes(&query.selections()).map_err(to_refusal)?,
             ]
             .concat()),
             Statement::Create { object: Object::Source, selections, .. } => {
-                stored(self.streams.missing_notes(selections))
+                self.streams.missing_notes(selections).map_err(to_refusal)
             }
-            Statement::Insert { query, .. } => stored(self.streams.preview(query)),
+            Statement::Insert { query, .. } => self.streams.preview(query).map_err(to_refusal),
             Statement::Set(members) => {
                 let mut notes = Vec::new();
                 for (_, sql) in members {
                     let query = self.definitions.catalog().query(sql).map_err(invalid_sql)?;
                     notes.extend_from_slice(query.notes());
-                    notes.extend(stored(self.streams.missing_notes(&query.selections()))?);
+                    notes.extend(
+                        self.streams.missing_notes(&query.selections()).map_err(to_refusal)?,
+                    );
                 }
                 notes.sort();
                 notes.dedup();
@@ -235,7 +232,7 @@ impl Planner<'_> {
             query.is_continuous().then(|| Delivery::new(self.view, sql, query, resume_token));
         let inferred = self.inferred.iter().filter_map(|name| self.definitions.local(name));
         let selected = SelectOptions {
-            last: stored(self.view.head())?.position.value(),
+            last: self.view.head().map_err(to_refusal)?.position.value(),
             include_late: *include_late,
             inferred: inferred.map(|definition| definition.sql.clone()).collect(),
             notes,
@@ -247,13 +244,13 @@ impl Planner<'_> {
 
     /// The inferred CREATE SOURCE. A persistent query often has the name of its stream.
     fn describe_stream(&self, stream: &str) -> Result<Vec<Part>, Refusal> {
-        if !stored(self.streams.has(stream))? {
-            let hint = stored(self.streams.nearest(stream))?;
+        if !self.streams.has(stream).map_err(to_refusal)? {
+            let hint = self.streams.nearest(stream).map_err(to_refusal)?;
             return Err(invalid_sql(at_start(format!("unknown stream `{stream}`{hint}"))));
         }
         let known = &self.definitions;
         let is_taken = |name: &str| known.local(name).is_some() || known.get(name).is_some();
-        let sql = stored(self.streams.infer(stream))?.free_source(stream, is_taken);
+        let sql = self.streams.infer(stream).map_err(to_refusal)?.free_source(stream, is_taken);
         Ok(vec![Part::Text(sql + ";")])
     }
 
@@ -261,12 +258,12 @@ impl Planner<'_> {
     fn show(&mut self, name: &str, describes: bool) -> Result<Vec<Part>, Refusal> {
         let found = self.definitions.local(name).or_else(|| self.definitions.get(name)).cloned();
         let Some(found) = found else {
-            if stored(self.streams.has(name))? {
+            if self.streams.has(name).map_err(to_refusal)? {
                 return self.describe_stream(name);
             }
             self.require(&vec![grants::of_definition(name)])?;
             let mut absent = definition_not_found(name);
-            absent.message += &stored(self.streams.nearest(name))?;
+            absent.message += &self.streams.nearest(name).map_err(to_refusal)?;
             return Err(absent);
         };
         if self.definitions.local(name).is_none() {

@@ -13,7 +13,7 @@ use quorate_proto::{
     refusal,
     sql::v1::{Progress, Row},
 };
-use quorate_replica::from_store_error;
+use quorate_replica::to_refusal;
 use quorate_sql::Query;
 use quorate_state_machine::View;
 
@@ -113,14 +113,14 @@ impl Delivery {
             ));
         }
         let mark = &sent.mark;
-        let end = view.head().map_err(|error| from_store_error(&error))?.position.value();
+        let end = view.head().map_err(to_refusal)?.position.value();
         let is_ordered = [mark.skipped, mark.events, mark.position, end].is_sorted()
             && [mark.changes.count, sent.changes.count, i64::MAX as u64].is_sorted();
         if !is_ordered {
             return Err(foreign());
         }
         for (stream, &read) in named(query).iter().zip(&mark.versions) {
-            let bounds = view.stream_bounds(stream).map_err(|error| from_store_error(&error))?;
+            let bounds = view.stream_bounds(stream).map_err(to_refusal)?;
             if read > bounds.last {
                 return Err(foreign());
             } else if let Err(trimmed) = bounds.start(stream, read + 1) {

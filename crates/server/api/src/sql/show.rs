@@ -1,12 +1,12 @@
 //! The results of SHOW and DESCRIBE.
 
-use crate::node::flatten_read;
 use quorate_persistent_query::Definitions;
 use quorate_proto::{
     command::v1::Refusal,
     event::v1::ListStreamsRequest,
     sql::v1::{self as pb, ObjectKind, execute_response::Part},
 };
+use quorate_replica::to_refusal;
 use quorate_sql::{Column, Row, Type, Value, write_row};
 use quorate_state_machine::View;
 
@@ -26,7 +26,7 @@ pub(crate) fn names(definitions: &Definitions, kind: ObjectKind) -> Vec<Part> {
 /// SHOW QUERIES.
 pub(crate) fn queries(view: &View) -> Result<Vec<Part>, Refusal> {
     let listed = view.queries(&pb::ListQueriesRequest::default());
-    let listed = flatten_read(listed)?;
+    let listed = listed.map_err(to_refusal)?;
     let rows = listed.queries.into_iter().map(|query| {
         let state = query.state().as_str_name().trim_start_matches("QUERY_STATE_").to_lowercase();
         let pb::Progress { position, events, late, skipped, rows, state_bytes, watermark, .. } =
@@ -56,7 +56,7 @@ pub(crate) fn columns(columns: impl Iterator<Item = [String; 3]>) -> Vec<Part> {
 pub(crate) fn streams(view: &View, page_token: String) -> Result<(Vec<Part>, String), Refusal> {
     let request =
         ListStreamsRequest { page_token, page_size: STREAMS_PER_PAGE, ..Default::default() };
-    let page = flatten_read(view.streams(&request))?;
+    let page = view.streams(&request).map_err(to_refusal)?;
     let rows =
         page.streams.iter().filter(|stream| stream.version > 0 && !stream.deleted).map(|stream| {
             vec![
