@@ -8,7 +8,7 @@
 use std::{
     fs,
     os::unix::fs::MetadataExt as _,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{Arc, Mutex, OnceLock, Weak},
 };
 
 use arc_swap::ArcSwap;
@@ -33,7 +33,7 @@ use crate::{
     expiry::{Expiry, Warning},
     files::{Origin, provider},
 };
-use quorate_types::Duration;
+use quorate_types::{Duration, lock};
 
 /// The interval at which the files are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -379,10 +379,6 @@ fn check_apart(
         file(clients),
         file(peers)
     )))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn stamps(files: &TlsFiles) -> Vec<Option<Stamp>> {

@@ -13,11 +13,13 @@ use std::{
     collections::VecDeque,
     fmt, io,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, Condvar, Mutex, PoisonError, mpsc},
     thread,
 };
 
 use tokio::time::{Duration, Instant};
+
+use quorate_types::lock;
 
 /// The stack of each thread, in bytes. Only the part that is used takes memory.
 const STACK_BYTES: usize = 64 << 20;
@@ -73,7 +75,7 @@ impl Background {
         let threads = Self(Arc::new(shared));
         #[cfg(feature = "simulated")]
         if crate::simulated::is_on() {
-            threads.0.queues().is_closed = true;
+            lock(&threads.0.queues).is_closed = true;
             return Ok(threads);
         }
         let processors = thread::available_parallelism().map_or(1, usize::from);
@@ -94,7 +96,7 @@ impl Background {
             let _logged = catch_unwind(AssertUnwindSafe(job));
             return;
         }
-        let mut queues = self.0.queues();
+        let mut queues = lock(&self.0.queues);
         // Without threads, which is after a simulation, the job is dropped.
         if !queues.is_closed {
             queues.new.push_back((Box::new(job), Instant::now()));
@@ -106,7 +108,7 @@ impl Background {
     /// threads. It is at most 250 ms ahead.
     #[must_use]
     pub fn rest_until(&self) -> Option<Instant> {
-        self.0.queues().rest_until.filter(|until| *until > Instant::now())
+        lock(&self.0.queues).rest_until.filter(|until| *until > Instant::now())
     }
 
     /// Whether the calling job has run for 10 ms, and should yield. False outside of a job.
@@ -148,10 +150,6 @@ fn processor_time() -> Duration {
 }
 
 impl PoolState {
-    fn queues(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn add_thread(self: &Arc<Self>, prepare: fn()) -> io::Result<()> {
         let shared = Arc::clone(self);
         let work = move || {
@@ -160,7 +158,7 @@ impl PoolState {
                 let (began, used) = (Instant::now(), processor_time());
                 CURRENT.set(Some((Arc::clone(&shared), began)));
                 let _logged = catch_unwind(AssertUnwindSafe(job));
-                shared.queues().ended(queued, processor_time() - used, Instant::now());
+                lock(&shared.queues).ended(queued, processor_time() - used, Instant::now());
             }
         };
         thread::Builder::new().name(self.name.clone()).stack_size(STACK_BYTES).spawn(work).map(drop)
@@ -169,14 +167,14 @@ impl PoolState {
     /// `None` if the calling thread must end: a paused job has replaced it, or no job is left.
     fn next(&self) -> Option<Job> {
         let is_idle = |of: &mut Queues| of.new.is_empty() && of.paused.is_empty() && !of.is_closed;
-        let queues = self.changed.wait_while(self.queues(), is_idle);
+        let queues = self.changed.wait_while(lock(&self.queues), is_idle);
         let mut queues = queues.unwrap_or_else(PoisonError::into_inner);
         let is_due = queues.new.is_empty() || queues.resume_at <= Some(Instant::now());
         if is_due && queues.paused.pop_front().is_some() { None } else { queues.new.pop_front() }
     }
 
     fn pause(self: &Arc<Self>, used: Duration) {
-        let mut queues = self.queues();
+        let mut queues = lock(&self.queues);
         let is_replaced = match queues.new.is_empty() {
             true => queues.paused.pop_front().is_some(),
             false => self.add_thread(|| ()).is_ok(),
@@ -195,7 +193,7 @@ impl PoolState {
 
 impl Drop for Background {
     fn drop(&mut self) {
-        self.0.queues().is_closed = true;
+        lock(&self.0.queues).is_closed = true;
         self.0.changed.notify_all();
     }
 }

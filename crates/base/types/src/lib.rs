@@ -4,6 +4,7 @@
 //! that the caller passes in, and random numbers come from a seed.
 
 mod ids;
+mod mutex;
 mod plant;
 #[cfg(feature = "lab")]
 mod planted;
@@ -16,6 +17,7 @@ mod transaction;
 pub use ids::{
     ClusterId, FencingToken, Incarnation, LogIndex, NodeId, Position, Revision, SessionId, Term,
 };
+pub use mutex::lock;
 #[cfg(feature = "lab")]
 pub use planted::{Planted, Planting, planted};
 pub use range::KeyRange;

@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -17,7 +17,7 @@ use quorate_proto::{
     lab::v1::MessageKind,
 };
 use quorate_runtime::Clock;
-use quorate_types::{Duration, Instant, NodeId};
+use quorate_types::{Duration, Instant, NodeId, lock};
 
 /// How long the node records after an observation.
 const RECORDING_DURATION: Duration = Duration::from_secs(10);
@@ -95,7 +95,7 @@ impl Activity {
 
     /// Adds the counts and samples to an observation, and continues to record.
     pub(crate) fn report(&self, into: &mut ObserveResponse) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = lock(&self.counts);
         let now = self.clock.now();
         counts.until = now.after(RECORDING_DURATION);
         self.is_observed.store(true, Relaxed);
@@ -118,7 +118,7 @@ impl Activity {
         if !self.is_observed() {
             return None;
         }
-        let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = lock(&self.counts);
         let now = self.clock.now();
         if now > counts.until {
             self.is_observed.store(false, Relaxed);

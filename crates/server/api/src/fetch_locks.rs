@@ -2,11 +2,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
 };
 
 use quorate_state_machine::SearchCursor;
-use quorate_types::LogIndex;
+use quorate_types::{LogIndex, lock};
 
 /// One lock for each group with waiting fetches. The fetches search for events one at a time, so
 /// that an event leads to one command of this node and not to one for each consumer.
@@ -26,7 +26,7 @@ pub(crate) struct FetchProgress {
 impl FetchLocks {
     pub(crate) fn of(&self, group: &str) -> Arc<FetchLock> {
         // Each change of the map is atomic, so a poisoned lock is harmless.
-        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = lock(&self.0);
         if let Some(fetch_lock) = locks.get(group).and_then(Weak::upgrade) {
             return fetch_lock;
         }

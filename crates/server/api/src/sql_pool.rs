@@ -8,7 +8,7 @@
 use std::{
     io,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -27,6 +27,7 @@ use quorate_proto::{
 };
 use quorate_runtime::Background;
 use quorate_sql::Pace;
+use quorate_types::lock;
 
 /// The maximum number of threads for queries.
 const THREADS_MAX: usize = 4;
@@ -156,7 +157,7 @@ impl Pool {
 
     /// Whether the caller is the first within `interval` that wants to advance the log's time.
     pub(crate) fn claim_tick(&self, interval: Duration) -> bool {
-        let mut usage = self.usage();
+        let mut usage = lock(&self.0.usage);
         let is_due = usage.ticked.is_none_or(|last| last.elapsed() >= interval);
         if is_due {
             usage.ticked = Some(Instant::now());
@@ -165,7 +166,7 @@ impl Pool {
     }
 
     fn lease(&self, kind: QueryKind, permit: Option<Permit>, refusal: Option<Refusal>) -> Lease {
-        let mut usage = self.usage();
+        let mut usage = lock(&self.0.usage);
         usage.queries[kind as usize] += 1;
         self.report(&usage, kind);
         Lease(Arc::new(Account {
@@ -177,10 +178,6 @@ impl Pool {
             interruption: OnceLock::new(),
             _permit: permit,
         }))
-    }
-
-    fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.0.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn report(&self, usage: &Usage, kind: QueryKind) {
@@ -260,7 +257,7 @@ impl Lease {
     pub fn set_memory(&self, bytes: usize) -> Result<(), Refusal> {
         let Account { pool, kind, .. } = &*self.0;
         let limit = pool.limits().memory;
-        let mut usage = pool.usage();
+        let mut usage = lock(&pool.0.usage);
         let before = self.0.bytes.load(Relaxed);
         let mut wanted = usage.bytes;
         wanted[*kind as usize] = wanted[*kind as usize] - before + bytes;
@@ -282,7 +279,7 @@ impl Lease {
 
 impl Drop for Account {
     fn drop(&mut self) {
-        let mut usage = self.pool.usage();
+        let mut usage = lock(&self.pool.0.usage);
         usage.queries[self.kind as usize] -= 1;
         usage.bytes[self.kind as usize] -= self.bytes.load(Relaxed);
         self.pool.report(&usage, self.kind);

@@ -10,7 +10,7 @@ use std::{
     future::poll_fn,
     mem,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     task::{Context, Poll, ready},
 };
 
@@ -27,6 +27,7 @@ use crate::{
 use quorate_api::{AdmittedCall, Kind, Memory, Refusal, Ticket, deadline_exceeded};
 use quorate_net::Permit;
 use quorate_resilience::layers::{BoxFuture, Due, deadline};
+use quorate_types::lock;
 
 /// A larger message is decoded and validated off the runtime's threads: it may have so many fields
 /// that this takes long.
@@ -158,7 +159,7 @@ impl Incoming {
         let incomplete = self.scanner.incomplete(bytes_max).ok_or_else(|| too_large(bytes_max))?;
         let bytes = finished.max(incomplete);
         if bytes > Memory::UNCOUNTED_MAX {
-            let mut held = self.held.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut held = lock(&self.held.0);
             self.memory.hold_request(&mut held, bytes)?;
         }
         if incomplete == 0 && self.partial.is_empty() {

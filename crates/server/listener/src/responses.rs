@@ -6,7 +6,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     task::{Context, Poll},
 };
 
@@ -18,6 +18,7 @@ use prost::Message;
 use tonic::{Response, Status, body::Body};
 
 use crate::shape::PREFIX_BYTES;
+use quorate_types::lock;
 
 /// Messages that are ready share a frame until it has this many bytes.
 const FRAME_BYTES: usize = 32 << 10;
@@ -42,7 +43,7 @@ pub fn streamed<R: Message>(
 /// Gives a response from [`streamed`] its body. Others stay as they are.
 pub(crate) fn restore(response: &mut http::Response<Body>) {
     if let Some(Replacement(body)) = response.extensions_mut().remove() {
-        let mut body = body.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut body = lock(&body);
         *response.body_mut() = std::mem::take(&mut body);
     }
 }

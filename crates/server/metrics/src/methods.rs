@@ -4,7 +4,7 @@
 use std::{
     fmt,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicI64, AtomicU64, Ordering},
     },
 };
@@ -15,7 +15,7 @@ use prometheus_client::{
 };
 
 use crate::histogram::{Histogram, TIMES};
-use quorate_types::Duration;
+use quorate_types::{Duration, lock};
 
 /// The gRPC codes by number.
 const CODES: [&str; 17] = [
@@ -109,7 +109,7 @@ pub(crate) struct Methods(Arc<Mutex<Vec<MethodMetrics>>>);
 impl Methods {
     /// The counters of a method; the same ones for each call.
     pub(crate) fn of(&self, service: &str, method: &str) -> MethodMetrics {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.0);
         let same = |m: &&MethodMetrics| m.service() == service && m.method() == method;
         if let Some(known) = all.iter().find(same) {
             return known.clone();
@@ -120,7 +120,7 @@ impl Methods {
     }
 
     fn all(&self) -> Vec<MethodMetrics> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 }
 

@@ -7,10 +7,12 @@ use core::fmt;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
 };
+
+use quorate_types::lock;
 
 /// What a reader's position refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +49,7 @@ pub(crate) struct Readers(Arc<Mutex<Open>>);
 
 impl Readers {
     pub(crate) fn open(&self, kind: ReaderKind, position: u64) -> Reader {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = lock(&self.0);
         open.next += 1;
         let (key, position) = ((kind, open.next), Arc::new(AtomicU64::new(position)));
         open.positions.insert(key, Arc::clone(&position));
@@ -56,7 +58,7 @@ impl Readers {
 
     /// The number of readers of a kind, and the lag of the slowest one behind `head`.
     pub(crate) fn measure(&self, kind: ReaderKind, head: u64) -> (u64, u64) {
-        let open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = lock(&self.0);
         let mut measured = (0, 0);
         for (_, position) in open.positions.iter().filter(|((of, _), _)| *of == kind) {
             let behind = head.saturating_sub(position.load(Ordering::Relaxed));
@@ -82,7 +84,7 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        let mut open = self.readers.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = lock(&self.readers.0);
         open.positions.remove(&self.key);
     }
 }

@@ -4,10 +4,7 @@
 //! starts a trace with [`traced`], which returns it at the end.
 
 use core::cell::RefCell;
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::VecDeque, sync::Mutex};
 
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder},
@@ -16,7 +13,7 @@ use prometheus_client::{
 use tokio::time::Instant as Moment;
 
 use crate::histogram::{Histogram, TIMES};
-use quorate_types::{Duration, Instant};
+use quorate_types::{Duration, Instant, lock};
 
 /// How many of the latest log batches are remembered.
 const WAL_BATCHES_MAX: usize = 512;
@@ -146,7 +143,7 @@ pub(crate) struct WalBatches(Mutex<VecDeque<WalBatch>>);
 
 impl WalBatches {
     pub(crate) fn push(&self, batch: WalBatch) {
-        let mut batches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut batches = lock(&self.0);
         if batches.len() == WAL_BATCHES_MAX {
             batches.pop_front();
         }
@@ -155,7 +152,7 @@ impl WalBatches {
 
     /// The batch that contains the data passed to the writer at this time.
     pub(crate) fn at(&self, handed: Instant) -> Option<WalBatch> {
-        let batches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let batches = lock(&self.0);
         let holds = |batch: &&WalBatch| batch.handed <= handed && handed <= batch.handed_last;
         batches.iter().rev().find(holds).copied()
     }

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
 };
 
 use tokio::{
@@ -18,12 +18,11 @@ use tokio_util::sync::CancellationToken;
 
 use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse};
 use quorate_raft::Message;
-use quorate_types::{Duration, Instant, NodeId};
+use quorate_types::{Duration, Instant, NodeId, lock};
 
 use crate::{
     faults::{Action, Counts, Flow, Kind, LinkFaults, MessagePath, Rule, kind_of},
     inbox::Inbox,
-    link::lock,
 };
 
 /// The maximum number of held messages; further ones are dropped.
@@ -56,7 +55,7 @@ struct HeldMessage {
 
 impl fmt::Debug for LinkLab {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LinkLab").field("faults", &self.state().faults).finish_non_exhaustive()
+        f.debug_struct("LinkLab").field("faults", &lock(&self.state).faults).finish_non_exhaustive()
     }
 }
 
@@ -74,14 +73,14 @@ impl Default for LinkLab {
 impl LinkLab {
     /// Activates a valid rule and returns its number; `None` if there are too many.
     pub(crate) fn add(&self, rule: Rule, lease: Duration) -> Option<u64> {
-        let number = self.state().faults.add(self.now(), rule, lease);
+        let number = lock(&self.state).faults.add(self.now(), rule, lease);
         self.changed.send_replace(());
         number
     }
 
     /// As [`LinkFaults::clear`]. Messages that no other rule delays are delivered now, in order.
     pub(crate) fn clear(&self, numbers: &[u64]) -> usize {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let now = self.now();
         let cleared = state.faults.clear(now, numbers);
         for ((due, sequence), held) in core::mem::take(&mut state.held) {
@@ -96,12 +95,12 @@ impl LinkLab {
 
     /// As [`LinkFaults::rules`].
     pub(crate) fn rules(&self) -> Vec<(u64, Rule, Duration)> {
-        self.state().faults.rules(self.now())
+        lock(&self.state).faults.rules(self.now())
     }
 
     /// As [`LinkFaults::counts`].
     pub(crate) fn counts(&self) -> BTreeMap<MessagePath, Counts> {
-        self.state().faults.counts().clone()
+        lock(&self.state).faults.counts().clone()
     }
 
     /// Delivers held messages when they are due, until `stop`.
@@ -120,7 +119,7 @@ impl LinkLab {
                 () = wait => {}
             }
         }
-        self.state().held.clear();
+        lock(&self.state).held.clear();
     }
 
     /// Delivers a message now, later, twice or never. Returns `true` if it was accepted, which is
@@ -130,7 +129,7 @@ impl LinkLab {
         path: MessagePath,
         delivery: impl Fn() -> bool + Send + Sync + 'static,
     ) -> bool {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let now = self.now();
         let (copies, in_order) = match state.faults.decide(now, path) {
             Action::Lost => return true,
@@ -166,7 +165,8 @@ impl LinkLab {
             Action::Held { copies, .. } => {
                 let mut changed = self.changed.subscribe();
                 let cleared = async {
-                    while self.state().faults.delays(path) && changed.changed().await.is_ok() {}
+                    while lock(&self.state).faults.delays(path) && changed.changed().await.is_ok() {
+                    }
                 };
                 let _or_due = timeout_at(self.deadline(copies[0]), cleared).await;
                 true
@@ -176,7 +176,7 @@ impl LinkLab {
 
     /// Decides the action for a message that the caller itself delays; see [`LinkLab::deadline`].
     pub(crate) fn decide(&self, path: MessagePath) -> Action {
-        self.state().faults.decide(self.now(), path)
+        lock(&self.state).faults.decide(self.now(), path)
     }
 
     /// Converts the time of an [`Action`] to a deadline for sleeping.
@@ -186,7 +186,7 @@ impl LinkLab {
 
     /// Whether connections in this direction are cut; counts the rejected connection if so.
     pub(crate) fn rejects(&self, peer: NodeId, flow: Flow) -> bool {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let cut = state.faults.is_cut(self.now(), peer, flow);
         if cut {
             state.faults.count_cut(peer, flow);
@@ -233,7 +233,7 @@ impl LinkLab {
     /// Delivers all messages that are due; returns when the next one is.
     fn deliver_due(&self) -> Option<Instant> {
         loop {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             let due = state.held.keys().next()?.0;
             if due > self.now() {
                 return Some(due);
@@ -242,17 +242,13 @@ impl LinkLab {
             drop(state);
             (held.delivery)();
             if held.in_order {
-                self.state().left(held.path);
+                lock(&self.state).left(held.path);
             }
         }
     }
 
     fn now(&self) -> Instant {
         Instant::ZERO.after(self.epoch.elapsed())
-    }
-
-    fn state(&self) -> MutexGuard<'_, LabState> {
-        lock(&self.state)
     }
 }
 

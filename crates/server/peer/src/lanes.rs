@@ -22,14 +22,14 @@ use quorate_proto::raft::v1::{
 };
 use quorate_raft::Message;
 use quorate_replica::wire::raft as wire;
-use quorate_types::{Duration, NodeId, Rng};
+use quorate_types::{Duration, NodeId, Rng, lock};
 
 use crate::{
     batch::Batches,
     channel::{backoff, client, connect, text},
     faults::{Flow, Kind, MessagePath},
     inbox::Inbox,
-    link::{APPENDS_MAX, FORWARDS_MAX, HEARTBEATS_MAX, Link, lock},
+    link::{APPENDS_MAX, FORWARDS_MAX, HEARTBEATS_MAX, Link},
     responses::numbers,
     shared::TransportShared,
 };

@@ -6,7 +6,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 
 use quorate_proto::raft::v1::ForwardRequest;
 use quorate_raft::Message;
-use quorate_types::NodeId;
+use quorate_types::{NodeId, lock};
 
 /// The maximum number of queued heartbeats per peer. They are small and soon outdated.
 pub(crate) const HEARTBEATS_MAX: usize = 64;
@@ -113,10 +113,4 @@ impl<T> fmt::Debug for Slot<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Slot").field(&lock(&self.0).is_some()).finish()
     }
-}
-
-/// Locks a mutex. No code in this module leaves inconsistent data behind a lock, so poisoning is
-/// harmless.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -11,11 +11,10 @@ use std::{
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-use crate::link::lock;
 use quorate_proto::raft::v1::{AppendEntriesResponse, ForwardResponse, Identity};
 use quorate_raft::{AppendResponse, HeartbeatResponse, VoteResponse};
 use quorate_replica::{Directory, wire::raft as wire};
-use quorate_types::NodeId;
+use quorate_types::{NodeId, lock};
 
 pub(crate) type AppendResult = Result<AppendEntriesResponse, Status>;
 

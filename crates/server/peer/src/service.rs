@@ -24,7 +24,7 @@ use quorate_proto::raft::v1::{
 use quorate_proto::status::from_refusal;
 use quorate_raft::Message;
 use quorate_replica::wire::raft as wire;
-use quorate_types::{Duration, NodeId};
+use quorate_types::{Duration, NodeId, lock};
 
 use crate::{
     batch::Batches,
@@ -32,7 +32,6 @@ use crate::{
     inbound::{self, RESPONSES_MAX},
     inbox::Inbox,
     lanes::{NODE_METADATA, learn_client_address},
-    link::lock,
     members, serve_read,
     shared::{CLUSTER_ID_METADATA, TransportShared},
     snapshot::receive,

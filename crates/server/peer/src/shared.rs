@@ -20,7 +20,7 @@ use crate::{
     faults::{Flow, Kind, MessagePath},
     inbox::Inbox,
     lab::LinkLab,
-    link::{Link, lock},
+    link::Link,
     members,
     responses::{ResponseStreams, Votes},
     shared::{incoming::IncomingSnapshots, pace::SnapshotPace},
@@ -33,7 +33,7 @@ use quorate_raft::Message;
 use quorate_replica::Directory;
 use quorate_runtime::Clock;
 use quorate_storage::WeakDataDir;
-use quorate_types::{ClusterId, Duration, NodeId};
+use quorate_types::{ClusterId, Duration, NodeId, lock};
 
 /// The metadata key of a refusal with the cluster id of the refusing node.
 pub(crate) const CLUSTER_ID_METADATA: &str = "quorate-cluster-id";

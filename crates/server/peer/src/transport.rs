@@ -22,7 +22,7 @@ use crate::{
     faults::{Kind, MessagePath, kind_of},
     inbox::{Inbox, NodeInbox},
     lanes::{Lane, LaneTask},
-    link::{Link, lock},
+    link::Link,
     service::PeerService,
     shared::{
         PeerOptions, Started, TransportShared, incoming::remove_leftovers, pace::SnapshotPace,
@@ -37,7 +37,7 @@ use quorate_proto::{
 use quorate_raft::Message;
 use quorate_replica::{Directory, Handle, SnapshotSource, Transport};
 use quorate_runtime::Clock;
-use quorate_types::{Duration, NodeId, Rng};
+use quorate_types::{Duration, NodeId, Rng, lock};
 
 /// How long a shutdown waits for tasks, such as the installation of a snapshot.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,13 +3,13 @@
 //! Only the lab service adds them. A node that never had one reads a flag and takes no lock.
 
 use std::sync::{
-    Mutex, MutexGuard, PoisonError,
+    Mutex, MutexGuard,
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use quorate_proto::lab::v1::{ActiveNodeFault, NodeFault};
 use quorate_runtime::Clock;
-use quorate_types::{Duration, Instant, LogTime};
+use quorate_types::{Duration, Instant, LogTime, lock};
 
 /// How often a delayed sync checks whether its fault has ended.
 const RECHECK: Duration = Duration::from_millis(20);
@@ -91,7 +91,7 @@ impl NodeFaults {
     }
 
     fn leases(&self) -> MutexGuard<'_, Vec<Lease>> {
-        let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leases = lock(&self.leases);
         let now = self.clock.now();
         leases.retain(|lease| lease.until > now);
         leases

@@ -2,7 +2,7 @@
 
 mod install;
 
-use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use crate::{
     Support,
@@ -16,7 +16,7 @@ use quorate_proto::raft::v1::{
 };
 use quorate_raft::Message;
 use quorate_storage::free_bytes;
-use quorate_types::{LogIndex, NodeId};
+use quorate_types::{LogIndex, NodeId, lock};
 
 /// Receives messages from the network. Clonable; no call waits. Messages are dropped if the queue
 /// is full, and Raft handles the loss. Events that must not be lost are queued separately.
@@ -91,7 +91,7 @@ impl Mailbox {
         } else {
             Installation::OverState
         };
-        let mut space = shared.snapshot_space.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut space = lock(&shared.snapshot_space);
         let admitted =
             space.admit(now, (size, installation), free, shared.min_free_disk.load(Relaxed));
         shared.space.snapshot_needs.store(space.needed(now), Relaxed);

@@ -3,7 +3,7 @@
 //! makes things worse.
 
 use std::sync::{
-    Arc, Mutex, PoisonError,
+    Arc, Mutex,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -16,6 +16,7 @@ use quorate_proto::cluster::v1::NodeStatus;
 use quorate_replica::{Handle, LAG_ENTRIES_MAX};
 use quorate_resilience::layers::scope::Task;
 use quorate_state_machine::ApplyFailure;
+use quorate_types::lock;
 
 /// The cluster service, which also works without a leader.
 const OPERATOR_SERVICE: &str = "quorate.cluster.v1.ClusterService";
@@ -97,7 +98,7 @@ impl NodeHealth {
     /// Reports the current status, and returns it with the resulting readiness.
     pub(crate) fn refresh(&self) -> (NodeStatus, Report) {
         // Locked first, so that an older status never replaces a newer one.
-        let mut reporters = self.reporters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reporters = lock(&self.reporters);
         let status = self.handle.status();
         let directory = self.handle.directory();
         let registered = directory.is_registered() && !is_catching_up(directory);

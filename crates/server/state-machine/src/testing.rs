@@ -5,7 +5,7 @@ mod recount;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use quorate_proto::{
 };
 use quorate_raft::{Entry, Payload};
 use quorate_store::{Batch, Reader, Row, Rows, Store, StoreError};
-use quorate_types::{KeyRange, LogIndex, LogTime, Revision, Term};
+use quorate_types::{KeyRange, LogIndex, LogTime, Revision, Term, lock};
 
 /// The rows of a store.
 pub type Map = BTreeMap<Bytes, Bytes>;
@@ -42,23 +42,23 @@ pub struct ReadSoFar {
 impl MapStore {
     /// What was read so far, without reads from snapshots.
     pub fn read(&self) -> ReadSoFar {
-        *self.1.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.1)
     }
 
     /// The start keys of the scans since the last call.
     pub fn scans(&self) -> Vec<Bytes> {
-        core::mem::take(&mut self.2.lock().unwrap_or_else(PoisonError::into_inner))
+        core::mem::take(&mut lock(&self.2))
     }
 
     fn count(&self, value: &Bytes) {
-        let mut read = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut read = lock(&self.1);
         read.rows += 1;
         read.bytes += value.len();
     }
 
     /// The current rows.
     pub fn rows(&self) -> Arc<Map> {
-        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&lock(&self.0))
     }
 }
 
@@ -94,7 +94,7 @@ impl Reader for MapStore {
     }
 
     fn scan<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Rows<'a> {
-        let mut scans = self.2.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut scans = lock(&self.2);
         scans.push(Bytes::copy_from_slice(start));
         let rows = rows(&self.rows(), start, end).into_iter();
         Box::new(rows.inspect(|(_, value)| self.count(value)).map(Ok))
@@ -107,7 +107,7 @@ impl Reader for MapStore {
 
 impl Store for MapStore {
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
-        let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut map = lock(&self.0);
         let map = Arc::make_mut(&mut map);
         for (key, value) in batch.rows {
             match value {

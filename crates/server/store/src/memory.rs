@@ -8,12 +8,13 @@ use core::fmt;
 use std::{
     collections::BTreeMap,
     ops::Bound,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
 
 use crate::{Batch, Reader, Rows, Store, StoreError};
+use quorate_types::lock;
 
 /// The current rows, and those of the last persist.
 #[derive(Default)]
@@ -36,31 +37,26 @@ impl MemoryStore {
 
     /// Discards what was not persisted, like a power loss.
     pub fn crash(&self) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.rows = Arc::clone(&state.persisted);
     }
 
     /// Another store with the same rows, which are copied only when one of the two changes.
     #[must_use]
     pub fn fork(&self) -> Self {
-        let State { rows, persisted } = &*self.lock();
+        let State { rows, persisted } = &*lock(&self.state);
         let (rows, persisted) = (Arc::clone(rows), Arc::clone(persisted));
         Self { state: Mutex::new(State { rows, persisted }) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No code that holds the lock can leave the state inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn view(&self) -> Arc<View> {
-        Arc::clone(&self.lock().rows)
+        Arc::clone(&lock(&self.state).rows)
     }
 }
 
 impl Reader for MemoryStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.lock().rows.get(key)
+        lock(&self.state).rows.get(key)
     }
 
     fn scan<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Rows<'a> {
@@ -86,7 +82,7 @@ impl Reader for MemoryStore {
 
 impl Store for MemoryStore {
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let rows = &mut Arc::make_mut(&mut state.rows).0;
         for (key, value) in batch.rows {
             match value {
@@ -102,7 +98,7 @@ impl Store for MemoryStore {
     }
 
     fn persist(&self) -> Result<(), StoreError> {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.persisted = Arc::clone(&state.rows);
         Ok(())
     }
@@ -110,7 +106,7 @@ impl Store for MemoryStore {
 
 impl fmt::Debug for MemoryStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MemoryStore").field("rows", &self.lock().rows.0.len()).finish()
+        f.debug_struct("MemoryStore").field("rows", &lock(&self.state).rows.0.len()).finish()
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
 };
 
 use bytes::Bytes;
@@ -28,7 +28,7 @@ use crate::{
 use quorate_api::{Refusal, ServiceReader, ServiceState, Subscriber, traffic::Policy};
 use quorate_metrics::Metrics;
 use quorate_proto::{command::v1::Reason, refusal};
-use quorate_types::Duration;
+use quorate_types::{Duration, lock};
 
 /// The shortest delay after a read. A slow read is followed by a delay of its own length.
 const READ_INTERVAL_MIN: Duration = Duration::from_millis(20);
@@ -64,7 +64,7 @@ impl Snapshot {
     pub(crate) fn resource(&self, kind: Kind, name: &str, zone: &str) -> Encoded {
         let zone = if kind == Kind::Assignment && self.zones.contains(zone) { zone } else { "" };
         let key = (kind, name.to_owned(), zone.to_owned());
-        let kept = || self.encoded.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = || lock(&self.encoded);
         if let Some(encoded) = kept().get(&key) {
             return encoded.clone();
         }
@@ -112,7 +112,7 @@ struct SharedService {
 impl Drop for SharedService {
     fn drop(&mut self) {
         self.task.abort();
-        let mut services = self.hub.services.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut services = lock(&self.hub.services);
         // A successor may have taken the entry.
         if services.get(&self.service).is_some_and(|entry| entry.strong_count() == 0) {
             services.remove(&self.service);
@@ -127,7 +127,7 @@ impl Hub {
 
     /// Subscribes to one of the subscriber's services. Call [`Subscription::wait_for_revision`] next.
     pub(crate) fn subscribe(self: &Arc<Self>, service: &str, by: &Subscriber) -> Subscription {
-        let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut services = lock(&self.services);
         let shared = services.get(service).and_then(Weak::upgrade).unwrap_or_else(|| {
             let publisher = Publisher {
                 hub: Arc::clone(self),

@@ -1,12 +1,12 @@
 //! Counts what clients reject and what they do not get, and logs it at a limited rate.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use tokio::time::Instant;
 
 use crate::{pb::Node, resources::Kind};
 use quorate_metrics::Metrics;
-use quorate_types::Duration;
+use quorate_types::{Duration, lock};
 
 /// The most lines of one kind in a period. The metrics count the others too.
 const LINES_MAX: u32 = 10;
@@ -28,7 +28,7 @@ struct LogRate(Mutex<(Option<Instant>, u32)>);
 impl LogRate {
     fn admits(&self) -> bool {
         let now = Instant::now();
-        let mut period = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut period = lock(&self.0);
         if period.0.is_none_or(|end| end <= now) {
             *period = (Some(now + PERIOD), 0);
         }

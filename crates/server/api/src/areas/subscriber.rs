@@ -4,7 +4,7 @@
 //! may send what it has read only on a stream whose [`Subscriber`] has that service. Each stream is
 //! authorized, limited and ended like one watch of each of its services.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use crate::{
     auth::guard::{CallGuard, required_accesses},
@@ -27,7 +27,7 @@ use quorate_state_machine::{
     Keyspace, Require, RequiredAccess, Requirement, Requires, View, catch_refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{KeyRange, Revision};
+use quorate_types::{KeyRange, Revision, lock};
 
 /// The longest name of a service, in bytes.
 const SERVICE_BYTES_MAX: usize = 256;
@@ -51,7 +51,7 @@ struct Grants(Arc<Mutex<Vec<RequiredAccess<'static>>>>);
 
 impl Requires for Grants {
     fn requires<'a>(&'a self, require: Require<'_, 'a>) {
-        for wanted in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for wanted in lock(&self.0).iter() {
             require(Requirement::Grant(wanted.clone()));
         }
     }
@@ -100,8 +100,8 @@ impl Subscriber {
             wanted.extend(required_accesses(&GetRequest { name, ..GetRequest::default() }));
         }
         let current = revision(&api.view(false, call).await?, Keyspace::Instances)?;
-        *self.wanted.0.lock().unwrap_or_else(PoisonError::into_inner) = wanted;
-        *self.guard.allowed.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *lock(&self.wanted.0) = wanted;
+        *lock(&self.guard.allowed) = None;
         self.guard.check()?;
         self.hold_permits(services.len().saturating_sub(1))?;
         Ok(current.value())

@@ -1,16 +1,12 @@
 //! Counts denials, and logs them at a limited rate. They never enter the replicated log.
 
-use std::{
-    collections::BTreeSet,
-    net::IpAddr,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeSet, net::IpAddr, sync::Mutex};
 
 use tokio::time::Instant;
 
 use quorate_metrics::Metrics;
 use quorate_proto::command::v1::{Reason, Refusal};
-use quorate_types::Duration;
+use quorate_types::{Duration, lock};
 
 /// In each such period, a denial of one user and call is logged once.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -76,7 +72,7 @@ impl Denials {
         };
         metrics.record_denial(kind, is_enforced);
         let reason = &*denial.message;
-        let mut period = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut period = lock(&self.0);
         let Some(suppressed) = period.admit(Instant::now(), (user, call, reason)) else { return };
         drop(period);
         let (call, from) = (call.call, call.from.map(tracing::field::display));

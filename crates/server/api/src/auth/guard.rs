@@ -1,7 +1,7 @@
 //! Authorizes an open stream or a waiting call again when permissions change or its token expires.
 
 use core::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::time::{Instant, sleep_until};
 
@@ -13,7 +13,7 @@ use quorate_net::Permit;
 use quorate_proto::{auth::v1::Mode, command::v1::Refusal};
 use quorate_replica::streaming::Guard;
 use quorate_state_machine::{RequiredAccess, Requirement, Requires, Rights};
-use quorate_types::Duration;
+use quorate_types::{Duration, lock};
 
 /// The longest wait for an expiry without reading the wall clock, which may be set meanwhile.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -40,7 +40,7 @@ impl CallGuard {
             let expires = rights.expires().filter(|_| rights.head().mode == Mode::Enforce)?;
             Some(expires.since(authorizer.now(rights)))
         };
-        let mut allowed = self.allowed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut allowed = lock(&self.allowed);
         let rights = authorizer.rights(&view, principal, allowed.as_ref())?;
         let is_same = allowed.as_ref().is_some_and(|allowed| Arc::ptr_eq(allowed, &rights));
         let valid_for = left(&rights);

@@ -3,10 +3,7 @@
 //! A bucket holds the writes of one second. A request passes while tokens are left, and may make
 //! the balance negative, so a batch is never too large and the average holds.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Mutex};
 
 use tokio::time::Instant;
 
@@ -17,7 +14,7 @@ use quorate_proto::{
 };
 use quorate_replica::{Handle, to_refusal};
 use quorate_state_machine::{Rate, Requirement, Requires, Rights, namespace_of};
-use quorate_types::Duration;
+use quorate_types::{Duration, lock};
 
 /// A change of permissions counts as this many writes, because all open calls are authorized again.
 const PERMISSION_CHANGE_WRITES: f64 = 50.0;
@@ -125,7 +122,7 @@ impl Rates {
         request: &dyn Requires,
         counts_locks: bool,
     ) -> Result<Option<RateLimited>, Refusal> {
-        let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = lock(&self.0);
         if buckets.version < rights.head().version {
             let all = node.view().namespaces(&Default::default()).map_err(to_refusal)?;
             buckets.configure(all.namespaces, Instant::now());

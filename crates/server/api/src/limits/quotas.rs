@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use crate::{
@@ -20,6 +20,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_state_machine::HomeNamespace;
+use quorate_types::lock;
 
 /// The maximum number of open health check and reflection calls. They have separate quotas, so
 /// that they work when everything else is refused; a client that watches a node's health has one
@@ -147,7 +148,7 @@ impl Quotas {
             (_, Class::Sessions) => (&self.shares[2], "streams that keep sessions alive"),
             _ => (&self.shares[1], "streams"),
         };
-        let mut namespaces = self.namespaces.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut namespaces = lock(&self.namespaces);
         let share = quota.of(Some(namespaces.entry(home.number).or_default()));
         drop(namespaces);
         share.take(1).map(Arc::new).map_err(|full| {

@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -26,7 +26,7 @@ use crate::errors::Code;
 use quorate_api::{Api, Call, RETRY_TIMEOUT, Refusal};
 use quorate_proto::{command::v1::Reason, kafka::v1::Group};
 use quorate_runtime::Clock;
-use quorate_types::Duration;
+use quorate_types::{Duration, lock};
 
 /// The most groups with members.
 const GROUPS_MAX: usize = 10_000;
@@ -99,18 +99,14 @@ impl Groups {
 impl Drop for Groups {
     fn drop(&mut self) {
         self.resuming.abort();
-        self.shared.table().tasks.clear();
+        lock(&self.shared.table).tasks.clear();
     }
 }
 
 impl GroupsShared {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The table of the current term, if this node coordinates.
     fn current(&self) -> Result<MutexGuard<'_, Table>, Code> {
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         let term = self.api.kafka().coordinator_term();
         if table.term != term {
             *table = Table { term, ..Table::default() };
@@ -177,7 +173,7 @@ impl GroupTask {
         let ended = self.coordinate().await;
         self.requests.close();
         self.resize(0);
-        let mut table = self.shared.table();
+        let mut table = lock(&self.shared.table);
         if table.tasks.get(&self.name).is_some_and(|task| task.queue.is_closed()) {
             table.tasks.remove(&self.name);
         }
@@ -238,7 +234,7 @@ impl GroupTask {
 
     /// A queued request, or else closes the queue. Senders hold the same lock, so none is lost.
     fn last_request(&mut self) -> Option<Message> {
-        let _table = self.shared.table();
+        let _table = lock(&self.shared.table);
         self.requests.try_recv().inspect_err(|_| self.requests.close()).ok()
     }
 
@@ -251,7 +247,7 @@ impl GroupTask {
     /// Returns by how many bytes the group may grow.
     fn resize(&mut self, bytes: usize) -> usize {
         let before = core::mem::replace(&mut self.bytes, bytes);
-        let mut shares = self.shared.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shares = lock(&self.shared.shares);
         shares.resize(&self.name, before, bytes, BYTES_MAX)
     }
 }

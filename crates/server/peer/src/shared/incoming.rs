@@ -17,8 +17,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::link::lock;
-use quorate_types::{Duration, LogIndex, NodeId, Term};
+use quorate_types::{Duration, LogIndex, NodeId, Term, lock};
 
 /// A transfer without a chunk for this long is replaced by another node's.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);

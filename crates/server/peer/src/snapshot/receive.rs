@@ -23,14 +23,13 @@ use quorate_proto::raft::v1::{
     InstallSnapshotRequest, InstallSnapshotResponse, SummarizeStateRequest, SummarizeStateResponse,
 };
 use quorate_replica::{NoSpace, SnapshotOffer, SnapshotSize};
-use quorate_types::{Duration, LogIndex, NodeId, Term};
+use quorate_types::{Duration, LogIndex, NodeId, Term, lock};
 
 use crate::{
     channel::text,
     faults::{Flow, Kind, MessagePath},
     inbound,
     inbox::Inbox,
-    link::lock,
     shared::{
         TransportShared,
         incoming::{BeginError, IncomingSnapshot, SnapshotKey},

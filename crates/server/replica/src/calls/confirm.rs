@@ -4,11 +4,11 @@
 //! that started after they arrived, so they never displace other calls. The read is a separate
 //! task, so that a stream with a stalled reader does not delay other streams.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use tokio::sync::watch;
 
-use quorate_types::LogIndex;
+use quorate_types::{LogIndex, lock};
 
 /// The state of the shared reads.
 #[derive(Debug, Default)]
@@ -29,13 +29,9 @@ struct ReadCounters {
 }
 
 impl Confirmations {
-    fn counters(&self) -> MutexGuard<'_, ReadCounters> {
-        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The number of the next read; `None` if no stream waits for a response any more.
     pub(crate) fn next(&self) -> Option<u64> {
-        let mut counters = self.counters();
+        let mut counters = lock(&self.counters);
         let completed = self.completed.borrow().0;
         if completed >= counters.wanted || self.completed.receiver_count() == 0 {
             counters.running = false;
@@ -48,7 +44,7 @@ impl Confirmations {
     /// Requests a read that starts from now on. Returns the channel for its response, its number,
     /// and whether the caller must start the task that sends the reads.
     pub(crate) fn request_read(&self) -> (watch::Receiver<(u64, LogIndex)>, u64, bool) {
-        let mut counters = self.counters();
+        let mut counters = lock(&self.counters);
         let completed = self.completed.subscribe();
         counters.wanted = counters.started + 1;
         let starts = !core::mem::replace(&mut counters.running, true);

@@ -3,14 +3,14 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
 };
 
 use tokio::sync::oneshot;
 
 use crate::calls::{Reply, capacity::Reserved};
 use quorate_proto::command::v1::Outcome;
-use quorate_types::Instant;
+use quorate_types::{Instant, lock};
 
 /// The number of tables for calls, so that services and applier rarely need the same lock.
 const SHARDS: usize = 16;
@@ -89,12 +89,12 @@ impl Pending {
     /// Completes every call without a response, because the node stops.
     pub(crate) fn clear(&self) {
         for shard in &self.shards {
-            shard.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            lock(shard).clear();
         }
     }
 
     fn shard(&self, sequence: u64) -> MutexGuard<'_, Table> {
         let shard = usize::try_from(sequence % SHARDS as u64).expect("a small number");
-        self.shards[shard].lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shards[shard])
     }
 }

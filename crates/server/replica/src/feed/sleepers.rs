@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use super::intervals::Intervals;
 use quorate_state_machine::Keyspace;
-use quorate_types::{KeyRange, plant};
+use quorate_types::{KeyRange, lock, plant};
 
 /// What a reader follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,7 +73,7 @@ impl Sleepers {
 
     /// Waits for a range after a revision or position; `None` if later ones exist already.
     pub(super) fn add(&self, topic: Topic, range: &KeyRange, after: u64) -> Option<Sleeper> {
-        let mut index = self.lock();
+        let mut index = lock(&self.0);
         if after < index.through[topic.counter()] {
             return None;
         }
@@ -106,7 +106,7 @@ impl Sleepers {
     }
 
     fn ring(&self, through: Counters, find: impl FnOnce(&mut Index, &mut Vec<Arc<Wakeup>>)) {
-        let (mut index, mut found) = (self.lock(), Vec::new());
+        let (mut index, mut found) = (lock(&self.0), Vec::new());
         find(&mut index, &mut found);
         let before = core::mem::replace(&mut index.through, through);
         plant!(WokenWatchSkipsBatch => let before = through);
@@ -116,11 +116,6 @@ impl Sleepers {
         drop(index);
         found.iter().for_each(|wakeup| wakeup.notify.notify_one());
     }
-
-    fn lock(&self) -> MutexGuard<'_, Index> {
-        // A panic of a thread ends the node.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Sleeper {
@@ -128,7 +123,7 @@ impl Sleeper {
     /// reader was woken.
     pub(crate) fn unmatched_through(&self) -> (u64, bool) {
         let counter = self.topic.counter();
-        let index = self.sleepers.lock();
+        let index = lock(&self.sleepers.0);
         let before = self.wakeup.before.get();
         (before.unwrap_or(&index.through)[counter], before.is_some())
     }
@@ -144,7 +139,7 @@ impl Sleeper {
 impl Drop for Sleeper {
     fn drop(&mut self) {
         if self.wakeup.before.get().is_none()
-            && let Some(ranges) = self.sleepers.lock().topics.get_mut(&self.topic)
+            && let Some(ranges) = lock(&self.sleepers.0).topics.get_mut(&self.topic)
         {
             ranges.remove(&self.start, self.number);
         }

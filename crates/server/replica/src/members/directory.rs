@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -22,7 +22,7 @@ use quorate_proto::{
 };
 use quorate_state_machine::Roster;
 use quorate_storage::{Disks, LOST_MEMBER};
-use quorate_types::{ClusterId, Incarnation, NodeId, plant};
+use quorate_types::{ClusterId, Incarnation, NodeId, lock, plant};
 
 /// The most peers, including those that have joined after the entries that this node has applied.
 const PEERS_MAX: usize = 128;
@@ -142,7 +142,7 @@ impl Directory {
         }
         let others = self.voters.get().map_or(0, |voters| voters.len().saturating_sub(1));
         // The set stays valid after a panic, because it is only changed by inserts.
-        let mut by = self.accepted_by.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by = lock(&self.accepted_by);
         by.insert(peer);
         let enough = by.len() * 2 > others;
         self.accepted.store(enough, Ordering::Release);
@@ -171,7 +171,7 @@ impl Directory {
     /// The voters that have not confirmed yet that they remember this node's disk.
     #[must_use]
     pub fn unconfirmed_voters(&self) -> BTreeSet<NodeId> {
-        let by = self.accepted_by.lock().unwrap_or_else(PoisonError::into_inner);
+        let by = lock(&self.accepted_by);
         let voters = self.voters.get().into_iter().flatten().copied();
         voters.filter(|node| *node != self.node_id && !by.contains(node)).collect()
     }
@@ -235,11 +235,6 @@ impl Directory {
         roster.is_removed(node) && !roster.membership().contains(node)
     }
 
-    fn sources(&self) -> MutexGuard<'_, BTreeMap<NodeId, Source>> {
-        // The map stays valid after a panic, because each change is a single operation.
-        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Updates the peers from the roster in this node's state.
     pub fn follow(&self, roster: Roster) {
         if **self.roster.load() == roster {
@@ -248,7 +243,7 @@ impl Directory {
         if !roster.founders().is_empty() {
             self.start_with(roster.founders().clone());
         }
-        let (roster, mut sources) = (Arc::new(roster), self.sources());
+        let (roster, mut sources) = (Arc::new(roster), lock(&self.sources));
         self.roster.store(Arc::clone(&roster));
         sources.retain(|&node, _| !self.has_left(node));
         self.peers.rcu(|before| {
@@ -279,7 +274,7 @@ impl Directory {
 
     /// Records the address that a peer has named in a handshake. It replaces any other.
     pub fn record_handshake_address(&self, node: NodeId, address: &str) {
-        let mut sources = self.sources();
+        let mut sources = lock(&self.sources);
         if address.is_empty() || self.has_left(node) {
             return;
         }

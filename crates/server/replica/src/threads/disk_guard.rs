@@ -5,7 +5,7 @@
 //! which rejects commands at once.
 
 use std::sync::{
-    Arc, PoisonError,
+    Arc,
     atomic::Ordering::Relaxed,
     mpsc::{Receiver, RecvTimeoutError},
 };
@@ -19,7 +19,7 @@ use crate::{
     threads::shared::NodeShared,
 };
 use quorate_storage::{disk_bytes, free_bytes};
-use quorate_types::Duration;
+use quorate_types::{Duration, lock};
 
 /// The interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -86,7 +86,7 @@ pub(crate) fn run(shared: &Arc<NodeShared>, stop: &Receiver<()>) {
 
 /// Returns the free space that the node waits for, and logs a change.
 fn report_catch_up(shared: &NodeShared, free: u64, before: u64) -> u64 {
-    let space = shared.snapshot_space.lock().unwrap_or_else(PoisonError::into_inner);
+    let space = lock(&shared.snapshot_space);
     shared.space.snapshot_needs.store(space.needed(shared.clock.now()), Relaxed);
     drop(space);
     let needed = shared.space.catch_up_needs();

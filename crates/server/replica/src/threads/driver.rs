@@ -7,7 +7,7 @@ use std::{
     collections::VecDeque,
     future::poll_fn,
     pin::{Pin, pin},
-    sync::{Arc, PoisonError, atomic::Ordering::Relaxed, mpsc::Sender},
+    sync::{Arc, atomic::Ordering::Relaxed, mpsc::Sender},
     task::Poll,
     thread::JoinHandle,
 };
@@ -33,7 +33,7 @@ use quorate_metrics::{Queue, ReadStage, Stage};
 use quorate_proto::command::v1::Reason;
 use quorate_raft::{Diverged, Entry, Payload, ReadLog, RoleKind};
 use quorate_storage::{LOST_MEMBER, with_advice};
-use quorate_types::{Instant, LogIndex, NodeId};
+use quorate_types::{Instant, LogIndex, NodeId, lock};
 
 /// The most events in one turn.
 const EVENTS_PER_TURN_MAX: usize = 1_024;
@@ -215,8 +215,7 @@ impl Driver {
         if let Some(diverged) = jobs.diverged {
             self.shared.fail(divergence_message(diverged));
         }
-        *self.shared.status.lock().unwrap_or_else(PoisonError::into_inner) =
-            self.replica.status().clone();
+        *lock(&self.shared.status) = self.replica.status().clone();
         self.shared.holds_log.store(self.replica.stored_log_bytes() > 0, Relaxed);
         let is_far = self.replica.is_far_behind();
         let was_far = self.shared.is_far_behind.swap(is_far, Relaxed);
@@ -355,7 +354,7 @@ impl Driver {
         let status = self.replica.status();
         let node = self.shared.directory.node_id.value();
         let leader = status.leader.map_or(0, NodeId::value);
-        *self.shared.status.lock().unwrap_or_else(PoisonError::into_inner) = status.clone();
+        *lock(&self.shared.status) = status.clone();
         let before = self.shared.status_changes.borrow().leader_id;
         self.shared.status_changes.send_replace(self.shared.node_status());
         self.shared.metrics.set_role(status.role);

@@ -9,9 +9,11 @@
 use std::{
     collections::VecDeque,
     future::poll_fn,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     task::{Context, Poll, Waker},
 };
+
+use quorate_types::lock;
 
 /// A queue with one receiver.
 #[derive(Debug)]
@@ -63,7 +65,7 @@ impl<T> Inputs<T> {
     }
 
     fn push(&self, input: T, max: usize, waker: fn(&mut Queue<T>) -> Option<Waker>) -> bool {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.0);
         let Some(inputs) = queue.inputs.as_mut().filter(|inputs| inputs.len() < max) else {
             return false;
         };
@@ -80,7 +82,7 @@ impl<T> Inputs<T> {
         loop {
             let mut has_waited = false;
             let is_open = poll_fn(|context| {
-                let mut queue = self.lock();
+                let mut queue = lock(&self.0);
                 let Some(inputs) = &queue.inputs else { return Poll::Ready(false) };
                 if core::mem::replace(&mut has_waited, true) {
                     return Poll::Ready(true);
@@ -105,7 +107,7 @@ impl<T> Inputs<T> {
 
     /// Ready if an input waits.
     pub(crate) fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.0);
         if queue.inputs.as_ref().is_some_and(|inputs| !inputs.is_empty()) {
             return Poll::Ready(());
         }
@@ -115,24 +117,19 @@ impl<T> Inputs<T> {
 
     /// Moves the oldest inputs to `taken`, at most `max`.
     pub(crate) fn take(&self, max: usize, taken: &mut Vec<T>) {
-        if let Some(inputs) = &mut self.lock().inputs {
+        if let Some(inputs) = &mut lock(&self.0).inputs {
             taken.extend(inputs.drain(..max.min(inputs.len())));
         }
     }
 
     /// Drops all inputs, also later ones.
     pub(crate) fn close(&self) {
-        let inputs = self.lock().inputs.take();
+        let inputs = lock(&self.0).inputs.take();
         drop(inputs);
-        let relay = core::mem::replace(&mut self.lock().relay, Relay::Absent);
+        let relay = core::mem::replace(&mut lock(&self.0).relay, Relay::Absent);
         if let Relay::Waiting(relay) = relay {
             relay.wake();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue<T>> {
-        // The queue stays valid after a panic, because each change is a single operation.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -157,7 +154,7 @@ mod tests {
     fn only_relayed_inputs_wait_for_the_relay() {
         let (inputs, context) = (Inputs::default(), &mut Context::from_waker(Waker::noop()));
         let mut relay = std::pin::pin!(inputs.relay());
-        let is_asleep = || inputs.lock().receiver.is_some();
+        let is_asleep = || lock(&inputs.0).receiver.is_some();
         assert!(relay.as_mut().poll(context).is_pending());
         for _ in 0..2 {
             assert!(inputs.poll_ready(context).is_pending());

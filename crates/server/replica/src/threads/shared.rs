@@ -28,7 +28,7 @@ use quorate_runtime::Clock;
 use quorate_state_machine::{ApplyFailure, Delta, Head, View};
 use quorate_storage::{DataDir, PendingState};
 use quorate_store::Store;
-use quorate_types::{Instant, NodeId, Term};
+use quorate_types::{Instant, NodeId, Term, lock};
 
 /// The length of the driver's queue from which calls are refused.
 pub(crate) const DRIVER_QUEUE_MAX: usize = 4_096;
@@ -222,12 +222,12 @@ impl NodeShared {
 
     /// The leader that this node knows.
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner).leader
+        lock(&self.status).leader
     }
 
     /// How many committed entries this node has yet to apply.
     pub(crate) fn apply_lag(&self) -> u64 {
-        let commit = self.status.lock().unwrap_or_else(PoisonError::into_inner).commit;
+        let commit = lock(&self.status).commit;
         commit.since(self.feed.head().index)
     }
 
@@ -259,7 +259,7 @@ impl NodeShared {
 
     /// The status of this node.
     pub(crate) fn node_status(&self) -> NodeStatus {
-        let status = self.status.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let status = lock(&self.status).clone();
         let head = self.feed.head();
         let support = Support::capped_at(self.feature_level_max.load(Ordering::Relaxed));
         let role = match status.role {

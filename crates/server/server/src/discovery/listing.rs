@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use prost::Message as _;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use quorate_proto::discovery::v1::{Instance, ResolveRequest};
 use quorate_state_machine::View;
-use quorate_types::Duration;
+use quorate_types::{Duration, lock};
 
 /// A service is large if its instances have more bytes than this.
 const LARGE_BYTES: usize = 32 << 10;
@@ -58,7 +58,7 @@ impl Listings {
 
     /// `None` if the state cannot be read.
     pub(super) fn get(&self, view: &View, service: &str) -> Option<Arc<Listing>> {
-        let kept = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = || lock(&self.0);
         if let Some((until, listing)) = kept().get(service)
             && Instant::now() < *until
         {

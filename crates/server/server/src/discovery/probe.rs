@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
 };
 
 use tokio::{
@@ -22,7 +22,7 @@ use quorate_proto::{
     discovery::v1::{Health, Instance, Probe},
 };
 use quorate_replica::Handle;
-use quorate_types::{Duration, LogTime, Rng};
+use quorate_types::{Duration, LogTime, Rng, lock};
 
 /// The most probes and reports in flight on a node. Others wait, and their time limit starts later.
 pub(crate) const IN_FLIGHT_MAX: usize = 256;
@@ -105,7 +105,7 @@ impl Probes {
     }
 
     fn service_permits(&self, service: &str) -> Arc<Semaphore> {
-        let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut services = lock(&self.services);
         services.get(service).and_then(Weak::upgrade).unwrap_or_else(|| {
             services.retain(|_, share| share.strong_count() > 0);
             let share = Arc::new(Semaphore::new(PER_SERVICE_MAX));

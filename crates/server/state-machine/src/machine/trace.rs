@@ -27,6 +27,7 @@ use quorate_proto::{
 };
 use quorate_raft::Entry;
 use quorate_store::{Batch, Reader, Rows, StoreError};
+use quorate_types::lock;
 
 /// What a row belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +62,7 @@ struct Recording<'a> {
 
 impl Recording<'_> {
     fn record(&self, row: Used) {
-        self.rows.lock().unwrap_or_else(PoisonError::into_inner).push(row);
+        lock(&self.rows).push(row);
     }
 
     fn scanned<'a>(&'a self, rows: Rows<'a>) -> Rows<'a> {

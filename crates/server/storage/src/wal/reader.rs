@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::RangeInclusive,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
 };
 use quorate_raft::Entry;
 use quorate_store::files::Files;
-use quorate_types::{LogIndex, plant, planted_helper};
+use quorate_types::{LogIndex, lock, plant, planted_helper};
 
 /// Batches share a row of the index up to this size.
 const EXTENT_BYTES: u64 = 256 << 10;
@@ -90,7 +90,7 @@ impl LogReader {
     }
 
     pub(super) fn extents(&self) -> MutexGuard<'_, Extents> {
-        self.extents.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.extents)
     }
 
     /// The first entries of a range, up to the one that reaches `bytes_max`. The range must be synced

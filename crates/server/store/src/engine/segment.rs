@@ -18,9 +18,10 @@ use super::{
     block::{self, Row},
     filter::{self, Slots},
     options::EngineOptions,
-    space::{Extent, Result, Space, lock},
+    space::{Extent, Result, Space},
 };
 use crate::INDEX_TABLE;
+use quorate_types::lock;
 
 /// A segment of the index is loaded after this many uses. So replaying the log after a start does
 /// not load a large index.

@@ -7,14 +7,14 @@ use core::fmt;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::StoreError;
 use crate::files::File;
-use quorate_types::plant;
+use quorate_types::{lock, plant};
 
 /// The unit of allocation, in bytes. A torn write damages only the pages that it writes.
 pub(super) const PAGE: u64 = 4096;
@@ -26,11 +26,6 @@ const PIECES_MAX: u64 = 128;
 const ZEROES_MAX: u64 = 256 << 10;
 
 pub(super) type Result<T> = core::result::Result<T, StoreError>;
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic of a thread ends the node.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The file.
 pub(super) struct Space {

@@ -24,7 +24,7 @@ use super::{
     options::EngineOptions,
     run::{Tables, table_of},
     segment::Context,
-    space::{DATA_START, PAGE, Result, Space, lock},
+    space::{DATA_START, PAGE, Result, Space},
     view::View,
 };
 use crate::files::{DiskFiles, File, Files};
@@ -32,6 +32,7 @@ use crate::{
     Batch, INDEX_TABLE, Reader, Rows, Store, StoreError,
     changes::{Changes, Value},
 };
+use quorate_types::lock;
 
 /// The approximate overhead of a row in the write buffer, in bytes.
 const ROW_BYTES: usize = 64;

@@ -9,11 +9,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use crate::files::{File, Files};
-use quorate_types::Rng;
+use quorate_types::{Rng, lock};
 
 /// The unit that a disk writes completely or not at all, in bytes.
 const SECTOR: usize = 512;
@@ -163,7 +163,7 @@ impl MemoryFiles {
 
     fn lock(&self) -> MutexGuard<'_, Disk> {
         // A test that panicked while it held the lock has failed anyway.
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.disk)
     }
 }
 
@@ -344,7 +344,7 @@ struct MemoryFile {
 
 impl MemoryFile {
     fn with<T>(&self, run: impl FnOnce(&mut Disk) -> io::Result<T>) -> io::Result<T> {
-        let mut disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut disk = lock(&self.disk);
         if disk.generation != self.generation {
             return Err(io::Error::other("the file was open when the power went"));
         }
