@@ -3,7 +3,6 @@
 use std::{future::ready, sync::Arc};
 
 use http::{Request, Version, header::CONTENT_TYPE};
-use tokio::task::JoinHandle;
 use tonic::body::Body;
 
 use crate::{
@@ -22,7 +21,7 @@ use quorate_etcd_proto::{
     v3lockpb::lock_server::LockServer,
 };
 use quorate_health::Health;
-use quorate_listener::{Handler, Listener, Reporters, Requests, ResponseFuture, Services};
+use quorate_listener::{Handler, Reporters, Requests, ResponseFuture, Services};
 use quorate_net::Caller;
 use quorate_types::Duration;
 
@@ -51,12 +50,6 @@ impl Frontend {
         let requests =
             Requests::new(&ETCD, &api, services(&translator).with(health.grpc()), reporters);
         Self { calls: Calls { api, requests }, health }
-    }
-
-    /// Serves clients until the listener stops, then until the last connection has closed.
-    pub fn serve(self, listener: Listener) -> JoinHandle<()> {
-        let admission = self.calls.api.admission().clone();
-        listener.serve(Arc::new(self), admission)
     }
 }
 

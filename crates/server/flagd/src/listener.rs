@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use http::{Request, header::AUTHORIZATION};
-use tokio::task::JoinHandle;
 use tonic::{Status, body::Body};
 
 use crate::{pb::flag_sync_service_server::FlagSyncServiceServer, sync::Translator};
@@ -14,7 +13,7 @@ use quorate_api::{
 };
 use quorate_health::Health;
 use quorate_listener::{
-    Handler, Listener, Protocol, Protos, Reporters, Requests, ResponseFuture, Services,
+    Handler, Protocol, Protos, Reporters, Requests, ResponseFuture, Services,
     rows::{exempt, exempt_stream, read, stream},
 };
 use quorate_net::Caller;
@@ -48,7 +47,6 @@ static FLAGD: Protocol = Protocol {
 /// flagd's sync service on a node.
 #[derive(Debug)]
 pub struct Frontend {
-    api: Arc<Api>,
     requests: Arc<Requests>,
 }
 
@@ -59,13 +57,7 @@ impl Frontend {
         let server = FlagSyncServiceServer::new(Translator::new(Arc::clone(&api)))
             .max_decoding_message_size(api.admission().message_bytes_max());
         let services = Services::default().with(server).with(health.grpc());
-        Self { requests: Requests::new(&FLAGD, &api, services, reporters), api }
-    }
-
-    /// Serves clients until the listener stops, then until the last connection has closed.
-    pub fn serve(self, listener: Listener) -> JoinHandle<()> {
-        let admission = self.api.admission().clone();
-        listener.serve(Arc::new(self), admission)
+        Self { requests: Requests::new(&FLAGD, &api, services, reporters) }
     }
 }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use http::{Request, header::AUTHORIZATION};
-use tokio::task::JoinHandle;
 use tonic::{Status, body::Body, service::Routes};
 use tower::ServiceExt as _;
 
@@ -14,7 +13,7 @@ use crate::{
 use quorate_api::Api;
 use quorate_health::Health;
 use quorate_listener::{
-    Handler, Listener, NATIVE_PROTOS, Protocol, Reporters, Requests, ResponseFuture, Services,
+    Handler, NATIVE_PROTOS, Protocol, Reporters, Requests, ResponseFuture, Services,
 };
 use quorate_net::Caller;
 use quorate_proto::{
@@ -86,11 +85,6 @@ impl Frontend {
     pub fn follow_leader(&self) -> impl Future<Output = ()> + use<> {
         let hint = self.requests.leader.clone();
         self.api.follow_leader(move |address| hint.set(address))
-    }
-
-    /// Serves clients until `stop`, then until the last connection has closed.
-    pub fn serve(&self, listener: Listener) -> JoinHandle<()> {
-        listener.serve(Arc::new(self.clone()), self.api.admission().clone())
     }
 }
 

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use serde_json::json;
-use tokio::task::JoinHandle;
 use tonic::{Status, body::Body};
 
 use crate::{
@@ -17,7 +16,7 @@ use crate::{
 use quorate_api::{Api, Class, Operation, Permission::OfRequest};
 use quorate_health::{Health, Probe};
 use quorate_listener::{
-    Handler, Listener, Protocol, Protos, Reporters, Requests, ResponseFuture, Serve, Services,
+    Handler, Protocol, Protos, Reporters, Requests, ResponseFuture, Serve, Services,
     rows::{change, read},
 };
 use quorate_net::Caller;
@@ -54,12 +53,6 @@ impl Frontend {
     #[must_use]
     pub fn new(api: Arc<Api>, reporters: Arc<Reporters>, health: Health) -> Self {
         Self { requests: Requests::new(&HTTP, &api, Services::default(), reporters), api, health }
-    }
-
-    /// Serves clients until the listener stops, then until the last connection has closed.
-    pub fn serve(self, listener: Listener) -> JoinHandle<()> {
-        let admission = self.api.admission().clone();
-        listener.serve(Arc::new(self), admission)
     }
 
     /// For a load balancer in front of this port. It needs no credential.

@@ -26,7 +26,7 @@ impl Frontend {
     /// Serves clients until the listener stops, then until the last connection has closed. It ignores
     /// the listener's gate, because error codes make these clients use another node.
     pub fn serve(self, listener: Listener) -> JoinHandle<()> {
-        let Listener { mut incoming, limits, stop, gate: _ } = listener;
+        let Listener { mut incoming, limits, stop, .. } = listener;
         tokio::spawn(async move {
             let shared = Arc::new(ListenerShared::new(self.api, &self.address));
             let mut connections = JoinSet::new();

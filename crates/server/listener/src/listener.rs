@@ -80,12 +80,15 @@ pub struct Listener {
     pub stop: CancellationToken,
     /// Closes each connection in the same way, for a time.
     pub gate: Option<Gate>,
+    /// Reports the connections that keep memory and read nothing.
+    pub admission: Admission,
 }
 
 impl Listener {
     /// Serves clients until `stop`, then until the last connection has closed.
-    pub fn serve(self, handler: Arc<dyn Handler>, admission: Admission) -> JoinHandle<()> {
-        let Self { mut incoming, limits, stop, gate } = self;
+    pub fn serve(self, handler: impl Handler) -> JoinHandle<()> {
+        let Self { mut incoming, limits, stop, gate, admission } = self;
+        let handler: Arc<dyn Handler> = Arc::new(handler);
         let connections = TaskTracker::new();
         tokio::spawn(async move {
             // Serves the connections that were accepted since the gate opened.

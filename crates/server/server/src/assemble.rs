@@ -256,6 +256,7 @@ impl Server {
             limits: limits.connections,
             stop: closing.clone(),
             gate,
+            admission: api.admission().clone(),
         };
         let native = quorate_net::incoming(bound.client, client_options.clone());
         let mut clients = Vec::new();
@@ -270,22 +271,22 @@ impl Server {
                 Adapter::Etcd => {
                     let progress_interval = limits.etcd_progress_interval;
                     let options = quorate_etcd::Options { health, progress_interval };
-                    quorate_etcd::Frontend::new(api, reporters, options).serve(listener)
+                    listener.serve(quorate_etcd::Frontend::new(api, reporters, options))
                 }
                 Adapter::Kafka => {
                     let address = registration.metadata(KAFKA_ADDRESS_KEY);
                     quorate_kafka::Frontend::new(api, address).serve(listener)
                 }
-                Adapter::Xds => quorate_xds::Frontend::new(api, reporters, health).serve(listener),
+                Adapter::Xds => listener.serve(quorate_xds::Frontend::new(api, reporters, health)),
                 Adapter::Flagd => {
-                    quorate_flagd::Frontend::new(api, reporters, health).serve(listener)
+                    listener.serve(quorate_flagd::Frontend::new(api, reporters, health))
                 }
                 Adapter::Http => {
-                    quorate_http::Frontend::new(api, reporters, health).serve(listener)
+                    listener.serve(quorate_http::Frontend::new(api, reporters, health))
                 }
             });
         }
-        clients.push(grpc.serve(listener(native, None)));
+        clients.push(listener(native, None).serve(grpc.clone()));
         let peer_routes = listeners::peer_routes(&transport);
         let peers = consensus.within(|| {
             let stop = tasks.handle().token();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
 use http::header::AUTHORIZATION;
-use tokio::{task::JoinHandle, time::timeout};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming, body::Body};
 
 use crate::{
@@ -23,8 +23,8 @@ use crate::{
 use quorate_api::{Api, Class, Kind, Operation, Permission::Public};
 use quorate_health::Health;
 use quorate_listener::{
-    Handler, Listener, Protocol, Protos, Reporters, Requests, ResponseFuture, Responses, Services,
-    parts, rows, streamed,
+    Handler, Protocol, Protos, Reporters, Requests, ResponseFuture, Responses, Services, parts,
+    rows, streamed,
 };
 use quorate_net::Caller;
 use quorate_proto::status::from_refusal;
@@ -61,7 +61,6 @@ static XDS: Protocol = Protocol {
 /// The xDS service of a node.
 #[derive(Debug)]
 pub struct Frontend {
-    api: Arc<Api>,
     requests: Arc<Requests>,
 }
 
@@ -73,13 +72,7 @@ impl Frontend {
         let server = AggregatedDiscoveryServiceServer::new(service)
             .max_decoding_message_size(REQUEST_BYTES_MAX);
         let services = Services::default().with(server).with(health.grpc());
-        Self { requests: Requests::new(&XDS, &api, services, reporters), api }
-    }
-
-    /// Serves clients until the listener stops, then until the last connection has closed.
-    pub fn serve(self, listener: Listener) -> JoinHandle<()> {
-        let admission = self.api.admission().clone();
-        listener.serve(Arc::new(self), admission)
+        Self { requests: Requests::new(&XDS, &api, services, reporters) }
     }
 }
 
