@@ -13,7 +13,7 @@ use prometheus_client::{
         text::{encode_eof, encode_registry},
     },
     metrics::{counter::Counter, family::Family, gauge::Gauge},
-    registry::{Metric, Registry, Unit},
+    registry::{Registry, Unit},
 };
 
 use crate::{
@@ -50,19 +50,14 @@ pub struct Metrics {
 }
 
 /// Metrics that are updated per request or batch take no lock.
+#[derive(Default)]
 pub(super) struct Inner {
     pub(super) registry: Registry,
     /// Metrics with the same name in every process.
     pub(super) process: Registry,
-    pub(super) writes: Staged<6>,
-    pub(super) reads: Staged<3>,
+    pub(super) histograms: Histograms,
     pub(super) proposals: Counter,
     pub(super) applied: Counter,
-    pub(super) fsync: Histogram,
-    pub(super) fsync_entries: Histogram,
-    pub(super) fsync_bytes: Histogram,
-    pub(super) apply_entries: Histogram,
-    pub(super) turn_events: Histogram,
     pub(super) wal_batches: WalBatches,
     pub(super) queues: [Gauge; Queue::ALL.len()],
     pub(super) role: Family<RoleLabel, Gauge>,
@@ -98,6 +93,54 @@ pub(super) struct Inner {
     pub(super) overload: Overload,
     pub(super) sql: Sql,
     pub(super) denials: Denials,
+}
+
+/// The durations of stages, and the sizes of batches.
+pub(super) struct Histograms {
+    pub(super) writes: Staged<6>,
+    pub(super) reads: Staged<3>,
+    pub(super) fsync: Histogram,
+    pub(super) fsync_entries: Histogram,
+    pub(super) fsync_bytes: Histogram,
+    pub(super) apply_entries: Histogram,
+    pub(super) turn_events: Histogram,
+}
+
+impl Default for Histograms {
+    fn default() -> Self {
+        Self {
+            writes: Staged::writes(),
+            reads: Staged::reads(),
+            fsync: Histogram::new(&TIMES),
+            fsync_entries: Histogram::new(&COUNTS),
+            fsync_bytes: Histogram::new(&SIZES),
+            apply_entries: Histogram::new(&COUNTS),
+            turn_events: Histogram::new(&COUNTS),
+        }
+    }
+}
+
+impl Histograms {
+    fn register(&self, registry: &mut Registry) {
+        let help = "Time that writes spent in each stage";
+        registry.register_with_unit("write_stage", help, Unit::Seconds, self.writes.clone());
+        let help = "Time that linearizable reads spent in each stage";
+        registry.register_with_unit("read_stage", help, Unit::Seconds, self.reads.clone());
+        let help = "Duration of a write and fsync of the log";
+        registry.register_with_unit("wal_fsync", help, Unit::Seconds, self.fsync.clone());
+        for (name, help, sizes) in [
+            ("wal_fsync_batch_entries", "Entries made durable by one fsync", &self.fsync_entries),
+            ("wal_fsync_batch_bytes", "Bytes made durable by one fsync", &self.fsync_bytes),
+            ("apply_batch_entries", "Entries applied in one batch", &self.apply_entries),
+            (
+                "driver_turn_events",
+                "Events that the driver processed in one batch",
+                &self.turn_events,
+            ),
+        ] {
+            registry.register(name, help, sizes.clone());
+        }
+    }
 }
 
 /// The queues inside a node.
@@ -166,50 +209,8 @@ impl Metrics {
         let queue = |queue: Queue| queues.get_or_create_owned(&QueueLabel { queue: queue.name() });
         let mut inner = Inner {
             registry: Registry::with_prefix("quorate"),
-            process: Registry::default(),
-            writes: Staged::writes(),
-            reads: Staged::reads(),
-            proposals: Counter::default(),
-            applied: Counter::default(),
-            fsync: Histogram::new(&TIMES),
-            fsync_entries: Histogram::new(&COUNTS),
-            fsync_bytes: Histogram::new(&SIZES),
-            apply_entries: Histogram::new(&COUNTS),
-            turn_events: Histogram::new(&COUNTS),
-            wal_batches: WalBatches::default(),
             queues: Queue::ALL.map(queue),
-            role: Family::default(),
-            term: Gauge::default(),
-            commit_index: Gauge::default(),
-            applied_index: Gauge::default(),
-            leader_changes: Counter::default(),
-            pre_votes: Family::default(),
-            elections: Family::default(),
-            methods: Methods::default(),
-            open_calls: Gauge::default(),
-            lock_waiters: Gauge::default(),
-            readers: Readers::default(),
-            reader_count: Family::default(),
-            reader_lag: Family::default(),
-            fell_behind: Counter::default(),
-            forwards: Counter::default(),
-            reads_forwarded: Counter::default(),
-            reads_for_peers: Counter::default(),
-            snapshots: Snapshots::default(),
-            discovery: Discovery::default(),
-            scrub: Scrub::default(),
-            stored_log: StoredLog::default(),
-            index: Index::default(),
-            disk: Default::default(),
-            levels: Levels::default(),
-            clocks: Clocks::default(),
-            cluster: Cluster::default(),
-            transactions: Transactions::default(),
-            connections: Connections::default(),
-            settings: Settings::default(),
-            overload: Overload::default(),
-            sql: Sql::default(),
-            denials: Denials::default(),
+            ..Inner::default()
         };
         for reason in REASONS.map(reason_label) {
             drop(inner.elections.get_or_create(&reason));
@@ -217,9 +218,9 @@ impl Metrics {
                 drop(inner.pre_votes.get_or_create(&reason));
             }
         }
-        inner.register_stages();
+        inner.histograms.register(&mut inner.registry);
         inner.register_raft();
-        inner.register("queue_depth", "Items waiting in a queue of this node", &queues);
+        inner.registry.register("queue_depth", "Items waiting in a queue of this node", queues);
         inner.register_disk();
         inner.register_requests();
         inner.register_streams();
@@ -263,99 +264,44 @@ impl fmt::Debug for Metrics {
 }
 
 impl Inner {
-    fn register(&mut self, name: &str, help: &str, metric: &(impl Metric + Clone)) {
-        self.registry.register(name, help, metric.clone());
-    }
-
-    fn register_seconds(&mut self, name: &str, help: &str, metric: &(impl Metric + Clone)) {
-        self.registry.register_with_unit(name, help, Unit::Seconds, metric.clone());
-    }
-
-    fn register_stages(&mut self) {
-        let (writes, reads, fsync) = (self.writes.clone(), self.reads.clone(), self.fsync.clone());
-        self.register_seconds("write_stage", "Time that writes spent in each stage", &writes);
-        self.register_seconds(
-            "read_stage",
-            "Time that linearizable reads spent in each stage",
-            &reads,
-        );
-        self.register_seconds("wal_fsync", "Duration of a write and fsync of the log", &fsync);
-        let sizes = [
-            (
-                "wal_fsync_batch_entries",
-                "Entries made durable by one fsync",
-                self.fsync_entries.clone(),
-            ),
-            ("wal_fsync_batch_bytes", "Bytes made durable by one fsync", self.fsync_bytes.clone()),
-            ("apply_batch_entries", "Entries applied in one batch", self.apply_entries.clone()),
-            (
-                "driver_turn_events",
-                "Events that the driver processed in one batch",
-                self.turn_events.clone(),
-            ),
-        ];
-        for (name, help, metric) in sizes {
-            self.register(name, help, &metric);
-        }
-    }
-
     fn register_raft(&mut self) {
         let counters = [
-            (
-                "raft_proposals",
-                "Commands proposed by this node as the leader",
-                self.proposals.clone(),
-            ),
-            ("raft_applied_entries", "Log entries applied by this node", self.applied.clone()),
-            (
-                "raft_leader_changes",
-                "Leader changes observed by this node",
-                self.leader_changes.clone(),
-            ),
-            (
-                "raft_forwards",
-                "Requests forwarded by this node to the leader",
-                self.forwards.clone(),
-            ),
+            ("raft_proposals", "Commands proposed by this node as the leader", &self.proposals),
+            ("raft_applied_entries", "Log entries applied by this node", &self.applied),
+            ("raft_leader_changes", "Leader changes observed by this node", &self.leader_changes),
+            ("raft_forwards", "Requests forwarded by this node to the leader", &self.forwards),
             (
                 "reads_passed_on",
                 "Reads of this node's clients answered by another node",
-                self.reads_forwarded.clone(),
+                &self.reads_forwarded,
             ),
             (
                 "reads_for_others",
                 "Reads answered by this node for other nodes",
-                self.reads_for_peers.clone(),
+                &self.reads_for_peers,
             ),
         ];
         for (name, help, metric) in counters {
-            self.register(name, help, &metric);
+            self.registry.register(name, help, metric.clone());
         }
         let gauges = [
-            ("raft_term", "Current Raft term of this node", self.term.clone()),
+            ("raft_term", "Current Raft term of this node", &self.term),
             (
                 "raft_commit_index",
                 "Highest log index that this node knows to be committed",
-                self.commit_index.clone(),
+                &self.commit_index,
             ),
-            (
-                "raft_applied_index",
-                "Highest log index applied by this node",
-                self.applied_index.clone(),
-            ),
+            ("raft_applied_index", "Highest log index applied by this node", &self.applied_index),
         ];
         for (name, help, metric) in gauges {
-            self.register(name, help, &metric);
+            self.registry.register(name, help, metric.clone());
         }
-        let (role, pre_votes, elections) =
-            (self.role.clone(), self.pre_votes.clone(), self.elections.clone());
-        self.register("raft_role", "1 for the current Raft role of this node", &role);
-        self.register(
-            "raft_pre_votes",
-            "Pre-vote rounds started by this node, by reason",
-            &pre_votes,
-        );
-        self.register("raft_elections", "Elections started by this node, by reason", &elections);
+        let help = "1 for the current Raft role of this node";
+        self.registry.register("raft_role", help, self.role.clone());
+        let help = "Pre-vote rounds started by this node, by reason";
+        self.registry.register("raft_pre_votes", help, self.pre_votes.clone());
+        let help = "Elections started by this node, by reason";
+        self.registry.register("raft_elections", help, self.elections.clone());
     }
 
     fn register_disk(&mut self) {
@@ -390,29 +336,19 @@ impl Inner {
             "Requests in flight, including streams",
             InFlight(methods),
         );
-        let (open, waiters) = (self.open_calls.clone(), self.lock_waiters.clone());
-        self.register("calls_open", "Calls of this node's clients that wait for a result", &open);
-        self.register(
-            "lock_waiters",
-            "Calls of this node's clients that wait for a lock",
-            &waiters,
-        );
+        let help = "Calls of this node's clients that wait for a result";
+        self.registry.register("calls_open", help, self.open_calls.clone());
+        let help = "Calls of this node's clients that wait for a lock";
+        self.registry.register("lock_waiters", help, self.lock_waiters.clone());
     }
 
     fn register_streams(&mut self) {
-        let (count, lag) = (self.reader_count.clone(), self.reader_lag.clone());
-        self.register("stream_readers", "Open watches and subscriptions", &count);
-        self.register(
-            "stream_lag_max",
-            "Revisions or positions by which the slowest reader lags behind",
-            &lag,
-        );
-        let fell_behind = self.fell_behind.clone();
-        self.register(
-            "stream_fell_behind",
-            "Slow readers that had to continue from stored history",
-            &fell_behind,
-        );
+        let help = "Open watches and subscriptions";
+        self.registry.register("stream_readers", help, self.reader_count.clone());
+        let help = "Revisions or positions by which the slowest reader lags behind";
+        self.registry.register("stream_lag_max", help, self.reader_lag.clone());
+        let help = "Slow readers that had to continue from stored history";
+        self.registry.register("stream_fell_behind", help, self.fell_behind.clone());
     }
 }
 

@@ -103,26 +103,26 @@ impl Metrics {
     /// Counts entries that this node applied in one batch, and records the time since their commit.
     pub fn record_applied(&self, entries: usize, since_commit: Duration) {
         self.inner.applied.inc_by(entries as u64);
-        self.inner.apply_entries.observe(entries as u64, 1);
+        self.inner.histograms.apply_entries.observe(entries as u64, 1);
         self.observe_stage(Stage::Apply, since_commit, entries);
     }
 
     /// Records the duration of a stage for `writes` writes.
     pub fn observe_stage(&self, stage: Stage, span: Duration, writes: usize) {
-        self.inner.writes.of(stage).observe_time(span, writes as u64);
+        self.inner.histograms.writes.of(stage).observe_time(span, writes as u64);
     }
 
     /// Records the duration of a stage of a linearizable read.
     pub fn observe_read_stage(&self, stage: ReadStage, span: Duration) {
-        self.inner.reads.of_read(stage).observe_time(span, 1);
+        self.inner.histograms.reads.of_read(stage).observe_time(span, 1);
     }
 
     /// Records one write and fsync of the log.
     pub fn observe_wal_batch(&self, batch: WalBatch) {
         let inner = &*self.inner;
-        inner.fsync.observe_time(batch.fsync, 1);
-        inner.fsync_entries.observe(batch.entries as u64, 1);
-        inner.fsync_bytes.observe(batch.bytes, 1);
+        inner.histograms.fsync.observe_time(batch.fsync, 1);
+        inner.histograms.fsync_entries.observe(batch.entries as u64, 1);
+        inner.histograms.fsync_bytes.observe(batch.bytes, 1);
         if batch.entries > 0 {
             self.observe_stage(Stage::Append, batch.append, batch.entries);
             self.observe_stage(Stage::Fsync, batch.fsync, batch.entries);
@@ -139,7 +139,7 @@ impl Metrics {
 
     /// Records how many events the driver processed in a batch.
     pub fn observe_turn(&self, events: usize) {
-        self.inner.turn_events.observe(events as u64, 1);
+        self.inner.histograms.turn_events.observe(events as u64, 1);
         self.set_queue(Queue::Driver, events as u64);
     }
 
