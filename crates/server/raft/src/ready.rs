@@ -331,9 +331,10 @@ pub enum TransferOutcome {
 }
 
 /// A role without its data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RoleKind {
     /// Follows a leader, or waits for one.
+    #[default]
     Follower,
     /// Asks whether it could win an election.
     PreCandidate,
@@ -344,7 +345,7 @@ pub enum RoleKind {
 }
 
 /// The status of a cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// The role.
     pub role: RoleKind,

@@ -12,14 +12,8 @@ use tokio::sync::watch;
 pub(crate) const PUT_STREAM_BYTES_MAX: usize = 8 << 20;
 
 /// How many bytes are in flight.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Capacity(Arc<watch::Sender<usize>>);
-
-impl Default for Capacity {
-    fn default() -> Self {
-        Self(Arc::new(watch::Sender::new(0)))
-    }
-}
 
 impl Capacity {
     /// Reserves `bytes` if they fit. Any number fits while nothing else is in flight.

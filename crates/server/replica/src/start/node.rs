@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use crate::{
-    Directory, Error, Feed, FeedHead, Handle, Support, Transport, Tuning,
+    Directory, Error, Feed, Handle, Support, Transport, Tuning,
     calls::{
         capacity::Capacity, confirm::Confirmations, first_sequence, pending::Pending,
         stamps::Stamps,
@@ -27,6 +27,7 @@ use crate::{
     threads::{
         applier::{Applier, learn_members},
         clock_monitor::ClockMonitor,
+        complete::feed_head,
         disk_guard,
         driver::Driver,
         inputs::Inputs,
@@ -38,13 +39,11 @@ use crate::{
 };
 use quorate_metrics::Metrics;
 use quorate_proto::{cluster::v1::NodeStatus, command::v1::RegisterMember};
-use quorate_raft::{
-    Append, Config, HardMark, LogMark, LogStart, Membership, Restored, RoleKind, Status,
-};
+use quorate_raft::{Append, Config, HardMark, LogMark, LogStart, Restored};
 use quorate_runtime::Clock;
 use quorate_state_machine::{Head, Machine};
 use quorate_storage::{DataDir, Loaded, RecoveredLog, Wal, WalOptions};
-use quorate_types::{LogIndex, NodeId, Term};
+use quorate_types::NodeId;
 
 /// The parts and settings of a node.
 #[derive(Debug)]
@@ -164,15 +163,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     let (applier, applier_jobs) = mpsc::channel();
     let (wal_jobs, wal_inputs) = mpsc::channel::<WalJobs>();
     let (log_reader, log_reads) = mpsc::channel();
-    let head = machine.head();
-    let feed = Feed::new(FeedHead {
-        index: head.index,
-        revision: head.revision,
-        kv_revision: head.kv_revision(),
-        position: head.position,
-        notices: head.notices,
-        installs: 0,
-    });
+    let feed = Feed::new(feed_head(machine.head()));
     let boot = quorate_runtime::seed();
     let shared = Arc::new(NodeShared {
         directory,
@@ -210,7 +201,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         settings_invalid: AtomicBool::new(false),
         confirmations: Confirmations::default(),
         installing: tokio::sync::Mutex::default(),
-        status: Mutex::new(no_status()),
+        status: Mutex::default(),
         status_changes: watch::Sender::new(NodeStatus::default()),
         outage: watch::Sender::new(None),
         fatal: watch::Sender::new(None),
@@ -394,20 +385,6 @@ fn replica_config(shared: &NodeShared) -> ReplicaConfig {
             peer_address: directory.peer_address.clone(),
             client_address: directory.client_address.clone(),
         },
-    }
-}
-
-fn no_status() -> Status {
-    Status {
-        role: RoleKind::Follower,
-        term: Term::ZERO,
-        leader: None,
-        leader_ready: false,
-        first: LogIndex::ZERO,
-        last: LogIndex::ZERO,
-        commit: LogIndex::ZERO,
-        applied: LogIndex::ZERO,
-        membership: Membership::default(),
     }
 }
 
