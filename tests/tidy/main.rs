@@ -132,12 +132,15 @@ const TABLES: &[(&str, &str)] = &[
 fn the_files_that_architecture_names_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let page = fs::read_to_string(root.join("ARCHITECTURE.md")).expect("the page can be read");
-    let mut named = page.split('`').skip(1).step_by(2).filter(|name| {
-        let place = ["crates/", "src/", "proto/", "docs/", "tests/"];
-        place.iter().any(|folder| name.starts_with(folder))
-            && !name.contains(|c: char| c.is_uppercase() || c.is_whitespace())
-    });
-    assert_eq!(named.find(|name| !root.join(name).exists()), None, "ARCHITECTURE.md names it");
+    let mut named = page.split('`').skip(1).step_by(2).filter(|name| name.contains('/'));
+    let folders = ["", "crates/server", "crates/server/state-machine/src", "crates/libs/sql/src"];
+    let exists = |name: &str| folders.iter().any(|folder| root.join(folder).join(name).exists());
+    assert_eq!(
+        named.find(|name| !name.contains('\n') && !exists(name)),
+        None,
+        "ARCHITECTURE.md names it"
+    );
+    assert!(page.len() < 18_000, "ARCHITECTURE.md has {} bytes: move details to docs/", page.len());
 }
 
 #[test]
