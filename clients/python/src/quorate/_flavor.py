@@ -86,6 +86,9 @@ class Scope(Handle[F]):
         """Never fails, and may be called at any time and repeatedly."""
         raise NotImplementedError
 
+    def _report(self, error: BaseException | None) -> None:
+        """Raises the handle's own failure at the end of the block, unless that has ended with `error`."""
+
     def _begin(self, *, is_async: bool) -> None:
         self._expect(is_async=is_async)
         if self._is_used:
@@ -113,6 +116,7 @@ class Scope(Handle[F]):
                 # Ctrl-C may have come before the work began.
                 self._abandon()
                 raise
+        self._report(error)
 
     async def __aenter__(self: H) -> H:
         self._begin(is_async=True)
@@ -126,6 +130,7 @@ class Scope(Handle[F]):
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if self._core.runner.is_connected:
             await self._core.runner.wait(self._close, closes=True)
+        self._report(error)
 
     @overload
     def start(self: "Scope[Blocking]") -> None: ...

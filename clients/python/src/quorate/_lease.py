@@ -16,7 +16,7 @@ import random
 import threading
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 from ._core import Core, end_of_wait
 from ._flavor import F, Handle, Scope, operation
@@ -40,13 +40,15 @@ async def sleep_until(moment: float) -> None:
 
 
 class Grant(Scope[F]):
-    """Subclasses set `_request`, and implement the three calls."""
+    """Subclasses set `_LABEL`, and implement the three calls."""
 
-    _request: Any
+    # Names the grant in messages. It may refer to the fields of the request.
+    _LABEL: ClassVar[str]
 
-    def __init__(self, parent: Handle[F], label: str) -> None:
+    def __init__(self, parent: Handle[F], request: Any) -> None:
         super().__init__(parent)
-        self._label = label
+        self._request = request
+        self._label = self._LABEL.format(request=request)
         self._ttl = 0.0
         self._is_granted = False
         self._is_in_doubt = False
@@ -158,8 +160,8 @@ class Grant(Scope[F]):
 class Lease(Grant[F]):
     """A grant that guards work, so that its loss is reported."""
 
-    def __init__(self, parent: Handle[F], label: str, on_lost: Callable[[], object] | None, cancel: bool) -> None:
-        super().__init__(parent, label)
+    def __init__(self, parent: Handle[F], request: Any, on_lost: Callable[[], object] | None, cancel: bool) -> None:
+        super().__init__(parent, request)
         if not self._is_async and inspect.iscoroutinefunction(on_lost):
             raise TypeError("an on_lost with `async def` needs quorate.aio.Client")
         self._on_lost = on_lost
@@ -296,7 +298,6 @@ class Lease(Grant[F]):
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self._stop_claiming()
         super().__exit__(kind, error, trace)
-        self._report(error)
 
     async def __aenter__(self: L) -> L:
         await Scope.__aenter__(self)
@@ -315,4 +316,3 @@ class Lease(Grant[F]):
             if isinstance(error, asyncio.CancelledError) and not others:
                 error = None
         await super().__aexit__(kind, error, trace)
-        self._report(error)

@@ -84,10 +84,11 @@ class Registration(Grant[F]):
     one stays out until the other one has left.
     """
 
+    _LABEL = "the instance of {request.service!r}"
+
     def __init__(self, parent: Handle[F], request: pb.discovery.RegisterRequest) -> None:
-        super().__init__(parent, f"the instance of {request.service!r}")
+        super().__init__(parent, request)
         self._error: QuorateError | None = None
-        self._request = request
         self._ids: dict[str, Any] = {}
         self._valid_until = 0.0
         # Keeps a repeated registration from overwriting a newer state.

@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
 
 from . import pb
 from ._core import Core
@@ -27,6 +27,10 @@ class Fence(Lease[F]):
 
     _proof: pb.kv.HeldLock | None = None
 
+    def __init__(self, parent: Handle[F], request: Any, on_lost: Callable[[], object] | None, cancel: bool) -> None:
+        super().__init__(parent, request, on_lost, cancel)
+        self.name: str = request.name
+
     @property
     def proof(self) -> pb.kv.HeldLock:
         """The lock's name and token, for `require_lock` of a raw request."""
@@ -43,19 +47,10 @@ class Fence(Lease[F]):
 class Lock(Fence[F]):
     """A lock that is renewed while it is held. See `Client.lock`."""
 
+    _LABEL = "lock {request.name!r}"
+
     acquire = Scope.start
     release = Scope.close
-
-    def __init__(
-        self,
-        parent: Handle[F],
-        request: pb.lock.AcquireRequest,
-        on_lost: Callable[[], object] | None,
-        cancel: bool,
-    ) -> None:
-        super().__init__(parent, f"lock {request.name!r}", on_lost, cancel)
-        self.name = request.name
-        self._request = request
 
     async def _acquire(self) -> float:
         grant = await self._core.call(self._request, pb.lock.AcquireResponse)
@@ -74,16 +69,7 @@ class Lock(Fence[F]):
 class Leadership(Fence[F]):
     """The leadership in an election. See `Client.leadership`."""
 
-    def __init__(
-        self,
-        parent: Handle[F],
-        request: pb.election.CampaignRequest,
-        on_lost: Callable[[], object] | None,
-        cancel: bool,
-    ) -> None:
-        super().__init__(parent, f"the leadership of {request.name!r}", on_lost, cancel)
-        self.name = request.name
-        self._request = request
+    _LABEL = "the leadership of {request.name!r}"
 
     @operation
     async def proclaim(self, value: str) -> None:
@@ -108,17 +94,8 @@ class Leadership(Fence[F]):
 class Session(Lease[F]):
     """A session, whose keys are deleted when it ends. See `Client.session`."""
 
+    _LABEL = "the session"
     _id = 0
-
-    def __init__(
-        self,
-        parent: Handle[F],
-        request: pb.session.OpenSessionRequest,
-        on_lost: Callable[[], object] | None,
-        cancel: bool,
-    ) -> None:
-        super().__init__(parent, "the session", on_lost, cancel)
-        self._request = request
 
     @property
     def id(self) -> int:

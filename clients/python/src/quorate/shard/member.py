@@ -114,14 +114,6 @@ class Member(Scope[F]):
             await asyncio.wait([self._life], timeout=None if timeout is None else seconds(timeout))
         return self._life is None or self._life.done()
 
-    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        super().__exit__(kind, error, trace)
-        self._report(error)
-
-    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        await super().__aexit__(kind, error, trace)
-        self._report(error)
-
     def _report(self, error: BaseException | None) -> None:
         if self.error and error is None:
             raise self.error

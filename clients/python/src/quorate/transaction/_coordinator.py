@@ -36,10 +36,11 @@ class Committed(NamedTuple):
 class Owner(Session[Any]):
     """The session that transactions belong to."""
 
+    _LABEL = "the session of transactions"
+
     def __init__(self, parent: Handle[Any], ttl: float, cluster: uuid.UUID) -> None:
         super().__init__(parent, pb.session.OpenSessionRequest(ttl=duration(ttl), owner=process_name()), None, False)
         self.checked: set[Resource] = set()
-        self._label = "the session of transactions"
         self._thread = threading.main_thread()
         self._cluster = cluster
         self._numbers = itertools.count(1)
