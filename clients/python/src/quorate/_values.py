@@ -8,10 +8,13 @@ import sys
 import time
 import uuid
 from datetime import datetime, timedelta
+from typing import TypeVar
 
 from google.protobuf.duration_pb2 import Duration
+from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 
+T = TypeVar("T")
 Seconds = float | timedelta | str
 Data = str | bytes
 
@@ -80,6 +83,12 @@ def timestamp(moment: datetime | None) -> Timestamp | None:
     result = Timestamp()
     result.FromDatetime(moment)
     return result
+
+
+def from_message(kind: type[T], message: Message, **converted: object) -> T:
+    """A dataclass whose fields are those of the message with the same names, except for the `converted` ones."""
+    names = vars(kind)["__dataclass_fields__"].keys() - converted.keys()
+    return kind(**{name: getattr(message, name) for name in names}, **converted)
 
 
 def encode(data: Data) -> bytes:

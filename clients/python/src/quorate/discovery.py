@@ -11,7 +11,7 @@ from ._core import Core
 from ._flavor import F, Handle, Stream, operation
 from ._lease import Grant
 from ._runner import log
-from ._values import Seconds, duration, now, seconds
+from ._values import Seconds, duration, from_message, now, seconds
 from .errors import InvalidArgument, NotFound, QuorateError
 
 Health = Literal["passing", "warning", "critical", "maintenance", "draining"]
@@ -61,16 +61,8 @@ class Instance:
 
 
 def _instance(instance: pb.discovery.Instance) -> Instance:
-    health: Any = pb.discovery.Health.Name(instance.health).removeprefix("HEALTH_").lower()
-    return Instance(
-        instance.instance_id,
-        instance.address,
-        health,
-        instance.zone,
-        instance.weight,
-        instance.version,
-        dict(instance.metadata),
-    )
+    health = pb.discovery.Health.Name(instance.health).removeprefix("HEALTH_").lower()
+    return from_message(Instance, instance, id=instance.instance_id, health=health, metadata=dict(instance.metadata))
 
 
 def _health(name: Health) -> "pb.discovery.Health.ValueType":

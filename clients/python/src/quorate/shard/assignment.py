@@ -8,7 +8,7 @@ from typing import Any, Literal
 import xxhash
 
 from .. import pb
-from .._values import Data, encode, seconds
+from .._values import Data, encode, from_message, seconds
 
 
 def shard_of(key: Data, shard_count: int) -> int:
@@ -32,19 +32,9 @@ class ShardSet:
 
     @staticmethod
     def _of(message: pb.shard.ShardSet) -> "ShardSet":
-        times = (message.hand_over_timeout, message.restart_grace, message.critical_grace, message.lock_delay)
-        hand_over, restart, critical, delay = map(seconds, times)
-        return ShardSet(
-            message.name,
-            message.service,
-            message.shard_count,
-            message.moves_max,
-            hand_over,
-            restart,
-            critical,
-            delay,
-            tuple(message.zones),
-        )
+        names = ("hand_over_timeout", "restart_grace", "critical_grace", "lock_delay")
+        times = {name: seconds(getattr(message, name)) for name in names}
+        return from_message(ShardSet, message, zones=tuple(message.zones), **times)
 
 
 @dataclass(frozen=True)
@@ -60,9 +50,7 @@ class MemberStatus:
 
     @staticmethod
     def _of(member: pb.shard.Member) -> "MemberStatus":
-        return MemberStatus(
-            member.instance_id, member.address, _state(member), member.zone, member.weight, member.session_id
-        )
+        return from_message(MemberStatus, member, id=member.instance_id, state=_state(member))
 
 
 @dataclass(frozen=True)
@@ -82,17 +70,7 @@ class Shard:
     @staticmethod
     def _of(shard: pb.shard.Shard) -> "Shard":
         time = shard.state_time.ToDatetime(timezone.utc) if shard.HasField("state_time") else None
-        return Shard(
-            shard.number,
-            _state(shard),
-            shard.owner,
-            shard.session_id,
-            shard.fencing_token,
-            shard.next,
-            shard.next_session_id,
-            shard.pin,
-            time,
-        )
+        return from_message(Shard, shard, state=_state(shard), state_time=time)
 
 
 def _state(message: pb.shard.Member | pb.shard.Shard) -> Any:
