@@ -12,7 +12,7 @@ import random
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, ParamSpec, TypeVar
 
 from google.protobuf.descriptor_pb2 import MethodOptions
 from google.protobuf.message import Message
@@ -25,7 +25,9 @@ from ._values import RequestIds, duration, now, seconds
 from .errors import Compacted, OutcomeUnknown, QuorateError, Unavailable
 from .generated import options_pb2
 
+P = ParamSpec("P")
 R = TypeVar("R", bound=Message)
+T = TypeVar("T")
 
 # A read changes nothing. A write takes effect at most once, even if it is sent several times.
 Effect = Literal["read", "write", "once"]
@@ -58,6 +60,11 @@ def _effect(options: MethodOptions) -> Effect:
         return "read"
     has_id = options.Extensions[options_pb2.method].repeat == options_pb2.Method.WITH_ID
     return "write" if has_id or options.idempotency_level == MethodOptions.IDEMPOTENT else "once"
+
+
+def scoped(generate: Callable[P, AsyncGenerator[T]]) -> Callable[P, aclosing[AsyncGenerator[T]]]:
+    """Makes a generator usable only in an `async with` block, so that no stream stays open after its reader."""
+    return lambda *args, **kwargs: aclosing(generate(*args, **kwargs))
 
 
 def backoff(failures: int) -> float:
@@ -102,6 +109,16 @@ class Core:
             self.ids.correct(int(time))
         return error.reason in ("GRANT_ENDED", "REQUEST_FORGOTTEN")
 
+    async def pages(self, request: Any, response: type[R], items: Callable[[R], T]) -> AsyncGenerator[T]:
+        """Yields the `items` of each page of a listing with a `page_token`."""
+        while True:
+            page: Any = await self.call(request, response)
+            yield items(page)
+            if not page.next_page_token:
+                return
+            request.page_token = page.next_page_token
+
+    @scoped
     async def stream(
         self,
         request: Message,

@@ -46,6 +46,16 @@ def open_channel(settings: Settings, address: str) -> grpc.Channel:
     return grpc.insecure_channel(f"dns:///{address}", _OPTIONS)
 
 
+async def response_of(call: Any) -> bytes:
+    """Waits for the future of a unary gRPC call. Cancelling cancels the call."""
+    future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+    call.add_done_callback(lambda done: resolver(future)(done.result))
+    try:
+        return await future
+    finally:
+        call.cancel()
+
+
 class Node:
     def __init__(self, address: str, nodes: "Nodes") -> None:
         self.address = address
@@ -79,12 +89,7 @@ class Node:
                 # A future needs a new thread, which Python 3.12 refuses at exit.
                 return bytes(method(request, _EXIT_ATTEMPT_SECONDS, metadata))
             call = method.future(request, timeout, metadata)
-            future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-            call.add_done_callback(lambda done: resolver(future)(done.result))
-            try:
-                response = await future
-            finally:
-                call.cancel()
+            response = await response_of(call)
         except grpc.RpcError as failure:
             raise self._failed(failure, metadata) from None
         self._nodes.leader = dict(call.initial_metadata() or ()).get("quorate-leader", self._nodes.leader)

@@ -5,7 +5,6 @@ import copy
 import dataclasses
 import math
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
-from contextlib import aclosing
 from typing import Any, ClassVar, TypeVar, overload
 
 import grpc
@@ -287,8 +286,7 @@ class BaseClient(Handle[F]):
         """Sends any request of `quorate.pb` with a stream of responses. The stream is not resumed."""
 
         async def batches() -> AsyncGenerator[list[Message]]:
-            responses = self._core.stream(request, _response(request, is_stream=True), resumes=False)
-            async with aclosing(responses):
+            async with self._core.stream(request, _response(request, is_stream=True), resumes=False) as responses:
                 async for response, _ in responses:
                     yield [response]
 

@@ -51,8 +51,7 @@ async def _versions(core: Core, name: str) -> AsyncGenerator[list[Document | Non
     """The current version, then each change. It yields an empty list if a reconnection shows none."""
     last: list[Document | None] = []
     current, is_complete = None, False
-    responses = core.stream(pb.config.WatchRequest(name=name), pb.config.WatchResponse, has_snapshot=True)
-    async with aclosing(responses):
+    async with core.stream(pb.config.WatchRequest(name=name), pb.config.WatchResponse, has_snapshot=True) as responses:
         async for response, is_first in responses:
             if is_first:
                 current, is_complete = None, False

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Collection, Mapping
-from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Literal
 
@@ -178,13 +177,8 @@ class Services(Handle[F]):
         request = pb.discovery.ResolveRequest(
             service=service, health=map(_health, health), zone=zone, version=version, metadata=metadata
         )
-        found: list[Instance] = []
-        while True:
-            page = await self._core.call(request, pb.discovery.ResolveResponse)
-            found += map(_instance, page.instances)
-            if not page.next_page_token:
-                return found
-            request.page_token = page.next_page_token
+        pages = self._core.pages(request, pb.discovery.ResolveResponse, lambda page: page.instances)
+        return [_instance(instance) async for page in pages for instance in page]
 
     @operation
     async def watch(self, service: str, *, health: Collection[Health] = _USABLE) -> Stream[F, list[Instance]]:
@@ -197,8 +191,7 @@ class Services(Handle[F]):
             known: dict[str, Instance] = {}
             last, is_complete = None, False
             request = pb.discovery.WatchRequest(service=service)
-            responses = self._core.stream(request, pb.discovery.WatchResponse, has_snapshot=True)
-            async with aclosing(responses):
+            async with self._core.stream(request, pb.discovery.WatchResponse, has_snapshot=True) as responses:
                 async for response, is_first in responses:
                     if is_first:
                         known, is_complete = {}, False

@@ -2,8 +2,8 @@
 
 import json
 import uuid
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -12,7 +12,7 @@ from typing import Any, Literal
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from . import pb
-from ._flavor import F, Handle, Stream, operation
+from ._flavor import F, Handle, Stream, T, operation
 from ._status import Code
 from ._values import Data, Seconds, as_uuid, duration, encode, timestamp
 from .errors import QuorateError, StreamNotFound, Trimmed, WrongIdentity
@@ -283,8 +283,7 @@ class Events(Handle[F]):
                 was_interrupted = False
 
             try:
-                responses = self._core.stream(request, pb.event.ReadResponse, ends=True, resumes=resumes)
-                async with aclosing(responses):
+                async with self._core.stream(request, pb.event.ReadResponse, ends=True, resumes=resumes) as responses:
                     async for response, _ in responses:
                         await check()
                         events = response.events
@@ -321,13 +320,8 @@ class Events(Handle[F]):
         request = pb.event.SubscribeRequest(
             stream=stream, filters=_filters(filters), cluster_id=cluster_id, **_start(first)
         )
-
-        async def batches() -> AsyncGenerator[Iterable[RecordedEvent]]:
-            async with aclosing(self._responses(request)) as responses:
-                async for response in responses:
-                    yield map(_recorded, response.events)
-
-        return await Stream(self, batches())._opened()
+        batches = self._subscription(request, lambda response: map(_recorded, response.events))
+        return await Stream(self, batches)._opened()
 
     @operation
     async def subscribe_with_deletions(
@@ -353,16 +347,16 @@ class Events(Handle[F]):
             **_start(start),
         )
 
-        async def batches() -> AsyncGenerator[Iterable[RecordedEvent | Deletion]]:
-            async with aclosing(self._responses(request)) as responses:
-                async for response in responses:
-                    yield [*map(_recorded, response.events), *map(_deletion, response.deletions)]
+        def items(response: pb.event.SubscribeResponse) -> Iterable[RecordedEvent | Deletion]:
+            return [*map(_recorded, response.events), *map(_deletion, response.deletions)]
 
-        return await Stream(self, batches())._opened()
+        return await Stream(self, self._subscription(request, items))._opened()
 
-    async def _responses(self, request: pb.event.SubscribeRequest) -> AsyncGenerator[pb.event.SubscribeResponse]:
-        """The responses of a subscription. Each one advances the request, with which it is resumed."""
-        async with aclosing(self._core.stream(request, pb.event.SubscribeResponse)) as responses:
+    async def _subscription(
+        self, request: pb.event.SubscribeRequest, items: Callable[[pb.event.SubscribeResponse], T]
+    ) -> AsyncGenerator[T]:
+        """The `items` of each response. Each response advances the request, with which it is resumed."""
+        async with self._core.stream(request, pb.event.SubscribeResponse) as responses:
             async for response, _ in responses:
                 request.cluster_id = response.cluster_id or request.cluster_id
                 request.from_deletion = max(request.from_deletion, response.next_deletion)
@@ -380,7 +374,7 @@ class Events(Handle[F]):
                 # A reader at the end of a stream has a position in it, even without events.
                 if passed or (response.caught_up and request.stream):
                     _resume_at(request, max(getattr(request, "from"), passed + 1))
-                yield response
+                yield items(response)
 
     @operation
     async def cluster_id(self) -> str:
@@ -393,7 +387,7 @@ class Events(Handle[F]):
         is_same = await self._end_of(stream) >= number
         request = pb.event.ReadRequest(stream=stream, limit=1, **_start(number))
         with suppress(Trimmed, StreamNotFound):
-            async with aclosing(self._core.stream(request, pb.event.ReadResponse, ends=True)) as responses:
+            async with self._core.stream(request, pb.event.ReadResponse, ends=True) as responses:
                 async for response, _ in responses:
                     for event in response.events:
                         if (event.version if stream else event.position) == number:

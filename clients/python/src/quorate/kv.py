@@ -3,7 +3,6 @@
 import contextlib
 import secrets
 from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Any
 
@@ -270,7 +269,7 @@ class Kv(Handle[F]):
         async def batches() -> AsyncGenerator[Iterable[Change]]:
             # A stream resumes at whole revisions, so it repeats the delivered parts of a large one.
             delivered = repeated = 0
-            async with aclosing(self._core.stream(request, pb.kv.WatchResponse)) as responses:
+            async with self._core.stream(request, pb.kv.WatchResponse) as responses:
                 async for response, is_first in responses:
                     repeated = delivered if is_first else repeated
                     events = response.events[repeated:]

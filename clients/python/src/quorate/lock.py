@@ -1,7 +1,6 @@
 """Locks, elections and sessions."""
 
 from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -150,8 +149,7 @@ class Elections(Handle[F]):
             last: list[Leader | None] = []
             revision = 0
             request = pb.election.ObserveRequest(name=name)
-            responses = self._core.stream(request, pb.election.ObserveResponse, has_snapshot=True)
-            async with aclosing(responses):
+            async with self._core.stream(request, pb.election.ObserveResponse, has_snapshot=True) as responses:
                 async for state, _ in responses:
                     if state.revision >= revision and [_leader(state)] != last:
                         revision, last = state.revision, [_leader(state)]

@@ -8,7 +8,6 @@ import json
 import re
 import uuid
 from collections.abc import Sequence
-from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime
 from typing import Any, Literal
@@ -190,7 +189,7 @@ class Sagas(Handle[F]):
             if stored and stored.get("state", "running") == "running":
                 request = pb.kv.WatchRequest(key=self._key(id), start_revision=revision + 1)
                 with contextlib.suppress(Compacted):
-                    async with aclosing(self._core.stream(request, pb.kv.WatchResponse)) as responses:
+                    async with self._core.stream(request, pb.kv.WatchResponse) as responses:
                         async for response, _ in responses:
                             if response.events:
                                 break
@@ -220,7 +219,7 @@ class Sagas(Handle[F]):
         # Only a read of all streams uses the index of tags.
         filters = _filters([Filter(stream_prefix=self.queue, tags=[f"saga:{id}"])])
         request, events = pb.event.ReadRequest(filters=filters), []
-        async with aclosing(self._core.stream(request, pb.event.ReadResponse, ends=True)) as responses:
+        async with self._core.stream(request, pb.event.ReadResponse, ends=True) as responses:
             async for response, _ in responses:
                 for event in response.events:
                     _resume_at(request, event.position + 1)

@@ -8,7 +8,6 @@ import base64
 import json
 import re
 from collections.abc import AsyncGenerator, Callable, Iterable
-from contextlib import aclosing
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from typing import Any, Literal
@@ -150,8 +149,7 @@ class _Query:
         # With an id, a retry is safe even for a change that the pattern has missed.
         self._request.request_id = self._request.request_id or self._core.ids.draw()
         converters: dict[str, _Convert] = {}
-        parts = self._core.stream(self._request, pb.sql.ExecuteResponse, ends=True, resumes=self._survives)
-        async with aclosing(parts):
+        async with self._core.stream(self._request, pb.sql.ExecuteResponse, ends=True, resumes=self._survives) as parts:
             async for part, _ in parts:
                 if part.HasField("header"):
                     self.columns = {column.name: column.type for column in part.header.columns}

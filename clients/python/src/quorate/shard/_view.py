@@ -45,8 +45,8 @@ class View:
     async def updates(self, core: Core) -> AsyncGenerator[Set[int]]:
         """Applies each snapshot and each batch of changes, and yields the shards that may have changed."""
         snapshot: list[pb.shard.ShardEvent] | None = None
-        responses = core.stream(pb.shard.WatchRequest(name=self.name), pb.shard.WatchResponse, has_snapshot=True)
-        async with aclosing(responses):
+        stream = core.stream(pb.shard.WatchRequest(name=self.name), pb.shard.WatchResponse, has_snapshot=True)
+        async with stream as responses:
             async for response, is_first in responses:
                 if is_first:
                     snapshot = []

@@ -9,7 +9,8 @@ from typing import Any, NoReturn
 import grpc
 
 from .._flavor import F, Handle, Scope, operation
-from .._runner import resolver, spawn
+from .._nodes import response_of
+from .._runner import spawn
 from .._status import Code, was_not_sent
 from .._values import Data, encode, now, seconds
 from ..errors import NOT_OWNER, ClientClosed, QuorateError, Unavailable
@@ -46,13 +47,7 @@ class _Link:
 
     async def call(self, path: str, request: bytes, **options: Any) -> bytes:
         method: Any = self.channel.unary_unary(path)
-        call = method.future(request, **options)
-        future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        call.add_done_callback(lambda done: resolver(future)(done.result))
-        try:
-            return await future
-        finally:
-            call.cancel()
+        return await response_of(method.future(request, **options))
 
     def connect(self) -> None:
         if not self.is_ready and not self._probe:

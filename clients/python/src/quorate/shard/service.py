@@ -141,14 +141,8 @@ class Shards(Handle[F]):
     @operation
     async def list(self, prefix: str = "") -> builtins.list[ShardSet]:
         """The sets whose names have this prefix, ordered by name."""
-        request = pb.shard.ListRequest(prefix=prefix)
-        found: builtins.list[ShardSet] = []
-        while True:
-            page = await self._core.call(request, pb.shard.ListResponse)
-            found += map(ShardSet._of, page.sets)
-            if not page.next_page_token:
-                return found
-            request.page_token = page.next_page_token
+        pages = self._core.pages(pb.shard.ListRequest(prefix=prefix), pb.shard.ListResponse, lambda page: page.sets)
+        return [ShardSet._of(settings) async for page in pages for settings in page]
 
     @operation
     async def pin(self, name: str, shard: int, instance_id: str | None) -> None:

@@ -2,7 +2,7 @@
 
 import re
 import uuid
-from collections.abc import AsyncGenerator, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, overload
 
@@ -93,16 +93,8 @@ class Transactions(Caller[F]):
     async def list(self, resource: str = "") -> Stream[F, pb.transaction.BranchInDoubt]:
         """The branches in doubt in one resource, or in all that the user may read. It reads them page by page."""
         request = pb.transaction.ListRequest(resource=resource)
-
-        async def pages() -> AsyncGenerator[Iterable[pb.transaction.BranchInDoubt]]:
-            while True:
-                page = await self._core.call(request, pb.transaction.ListResponse)
-                yield page.branches
-                if not page.next_page_token:
-                    return
-                request.page_token = page.next_page_token
-
-        return await Stream(self, pages())._opened()
+        pages = self._core.pages(request, pb.transaction.ListResponse, lambda page: page.branches)
+        return await Stream(self, pages)._opened()
 
     @operation
     async def describe(self, transaction_id: str) -> pb.transaction.Transaction:
