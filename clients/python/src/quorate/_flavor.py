@@ -11,7 +11,9 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterable
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
-from ._core import Core
+from google.protobuf.message import Message
+
+from ._core import Core, R
 from ._runner import Work
 from ._values import Seconds, seconds
 from .errors import ClientClosed
@@ -42,6 +44,29 @@ class Handle(Generic[F]):
         if is_async != self._is_async:
             use = "`async with` and `async for`" if self._is_async else "`with` and `for`, or quorate.aio"
             raise TypeError(f"use {use} for this {type(self).__name__}")
+
+
+def run_now(work: Work[T]) -> T:
+    try:
+        work.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    raise AssertionError("a blocking driver never suspends")
+
+
+class Caller(Handle[F]):
+    """A handle with coroutines that run in the caller's thread or task."""
+
+    def _run(self, work: Work[Any]) -> Any:
+        return work if self._is_async else run_now(work)
+
+    async def _wait(self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
+        runner = self._core.runner
+        return await runner.wait(start, closes=closes) if self._is_async else runner.block(start, closes=closes)
+
+    async def _call(self, request: Message, response: type[R]) -> R:
+        return await self._wait(lambda: self._core.call(request, response))
 
 
 class operation(Generic[P, T]):

@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Any, Literal, overload
 
 from . import pb
-from ._flavor import Async, Blocking, F, Handle, Stream, operation
+from ._flavor import Async, Blocking, Caller, F, Handle, Stream, operation
 from ._runner import Work, as_error, log
 from ._status import is_fault, is_transient
 from ._values import Seconds, as_uuid, duration, now, positive, process_name, seconds
@@ -89,7 +89,7 @@ def _ends_consumer(error: BaseException) -> bool:
     return not isinstance(error, Exception) or isinstance(error, LockLost | ClientClosed | _WrongHandler)
 
 
-class Consumer(Handle[F]):
+class Consumer(Caller[F]):
     """A member of a group. See `Groups.consumer`."""
 
     def __init__(self, parent: Handle[F], group: str, name: str, batch: int) -> None:
@@ -120,35 +120,23 @@ class Consumer(Handle[F]):
         Raises `GroupNotFound` without such a group, and `Unavailable` if no node responds at the start, or
         later within the client's `reconnect_timeout`.
         """
-        return self._run_async(handler) if self._is_async else self._run_blocking(handler)
+        return self._run(self._consume(handler))
 
     def stop(self) -> None:
         """Makes `run` return after the fetched events. Any thread or signal handler may call it."""
         self._is_stopped = True
         self._core.runner.soon(lambda: self._fetching and self._fetching.cancel())
 
-    def _run_blocking(self, handler: Callable[[Delivery], Any]) -> None:
-        runner = self._core.runner
+    async def _consume(self, handler: Callable[[Delivery], Any]) -> None:
         with self._alone():
             try:
-                while delivery := runner.block(self._next):
-                    with self._settling(delivery):
-                        self._check(handler(_delivery(delivery)))
-            finally:
-                if not runner.is_closed:
-                    runner.block(self._finish, closes=True)
-
-    async def _run_async(self, handler: Callable[[Delivery], Any]) -> None:
-        runner = self._core.runner
-        with self._alone():
-            try:
-                while delivery := await runner.wait(self._next):
+                while delivery := await self._wait(self._next):
                     with self._settling(delivery):
                         result = handler(_delivery(delivery))
-                        self._check(await result if inspect.isawaitable(result) else result)
+                        self._check(await result if self._is_async and inspect.isawaitable(result) else result)
             finally:
-                if not runner.is_closed:
-                    await runner.wait(self._finish, closes=True)
+                if not self._core.runner.is_closed:
+                    await self._wait(self._finish, closes=True)
 
     @contextlib.contextmanager
     def _alone(self) -> Iterator[None]:

@@ -14,15 +14,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from google.protobuf.message import Message
-
 from .. import pb
-from .._flavor import F, Handle
 from .._runner import Work
 from .._status import Code
 from ..errors import ResourceNotFound, WrongResource
 
-R = TypeVar("R", bound=Message)
 T = TypeVar("T")
 
 BUSY = "the connection is inside a transaction; commit it or roll it back first"
@@ -60,15 +56,6 @@ class Resource:
         return pb.transaction.Resource(name=self.name, resource_id=str(self.id))
 
 
-def run_now(work: Work[T]) -> T:
-    try:
-        work.send(None)
-    except StopIteration as stop:
-        result: T = stop.value
-        return result
-    raise AssertionError("a blocking driver never suspends")
-
-
 async def settled(result: Any) -> Any:
     """The result of a call to either kind of driver."""
     return await result if inspect.isawaitable(result) else result
@@ -81,19 +68,6 @@ def code_of(error: Exception) -> object:
 
 def unfit(why: str) -> WrongResource:
     return WrongResource(why, code=Code.FAILED_PRECONDITION)
-
-
-class Caller(Handle[F]):
-    """A handle with coroutines that run in the caller's thread or task."""
-
-    def _run(self, work: Work[Any]) -> Any:
-        return work if self._is_async else run_now(work)
-
-    async def _wait(self, start: Callable[[], Work[T]]) -> T:
-        return await self._core.runner.wait(start) if self._is_async else self._core.runner.block(start)
-
-    async def _call(self, request: Message, response: type[R]) -> R:
-        return await self._wait(lambda: self._core.call(request, response))
 
 
 class Database:

@@ -4,9 +4,10 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from .. import pb
+from .._flavor import run_now
 from .._values import saga_name
 from ..errors import StepRefused
-from ._database import Database, run_now
+from ._database import Database
 
 _HEADERS = ("quorate-saga-queue", "quorate-saga-id", "quorate-saga-step", "quorate-saga-operation")
 # By operation and state: whether to do the work, and the next state. All other calls are refused.

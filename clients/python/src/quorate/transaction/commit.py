@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Literal, TypeVar, overload
 
 from .. import pb
-from .._flavor import Async, Blocking, F, Handle
+from .._flavor import Async, Blocking, Caller, F, Handle
 from .._runner import Work, finished, log
 from .._values import Data
 from ..errors import QuorateError, Refused, TransactionAborted, TransactionUnknown
@@ -19,7 +19,7 @@ from ..kv import Op
 from ..lock import Session
 from ._branch import Branch, MysqlBranch, PostgresBranch
 from ._coordinator import Committed, Coordinator, Owner
-from ._database import Caller, Database, Resource
+from ._database import Database, Resource
 
 C = TypeVar("C")
 T = TypeVar("T")

@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from typing import Any, Literal, overload
 
 from .. import pb
-from .._flavor import Async, Blocking, F, Stream, operation
+from .._flavor import Async, Blocking, Caller, F, Stream, operation
 from .._runner import Work
 from .._values import as_uuid
 from ..errors import ResourceNotFound, WrongResource
 from ..event import Event, Filter, RecordedEvent, _append
 from ..kv import TxnResult, _entry
-from ._database import Caller, Database, Resource, unfit
+from ._database import Database, Resource, unfit
 
 
 @dataclass(frozen=True)
