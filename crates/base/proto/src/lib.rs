@@ -3,10 +3,10 @@
 
 mod codec;
 #[cfg(test)]
-mod compatibility;
+mod compatibility_tests;
 mod grant;
 #[cfg(test)]
-mod levels;
+mod levels_tests;
 mod outcome;
 mod partition;
 mod probe;

@@ -416,6 +416,6 @@ pub(crate) fn recount(
 }
 
 #[cfg(test)]
-mod late;
+mod late_retry_tests;
 #[cfg(test)]
 mod tests;

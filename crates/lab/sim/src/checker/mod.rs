@@ -8,21 +8,21 @@
 
 pub(crate) mod black_box;
 #[cfg(test)]
-mod brute;
+mod brute_force_tests;
 mod budget;
 mod describe;
 mod links;
 mod model;
 mod ops;
 mod picture;
+#[cfg(test)]
+mod random_history_tests;
 mod refute;
 mod report;
 mod rules;
 mod search;
 mod seen;
 pub(crate) mod witness;
-#[cfg(test)]
-mod world;
 
 pub use black_box::black_box;
 pub use budget::Budget;

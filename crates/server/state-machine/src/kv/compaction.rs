@@ -199,6 +199,6 @@ fn sweep_retained_deletions(buffer: &mut WriteBuffer<'_>, steps: usize) -> Resul
 }
 
 #[cfg(test)]
-mod model;
+mod model_tests;
 #[cfg(test)]
 mod tests;

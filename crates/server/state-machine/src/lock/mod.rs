@@ -24,7 +24,7 @@ pub use read::lock_event;
 pub(crate) use release::{end_delay, leave_queues, release_ended, time_out};
 
 #[cfg(test)]
-mod model;
+mod model_tests;
 #[cfg(test)]
 mod sharing_tests;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What locks promise, rule by rule. The random walk over all of them is in `model.rs`.
+//! What locks promise, rule by rule. The random walk over all of them is in `model_tests.rs`.
 
 use super::holds::RECEIVERS_MAX;
 use crate::{Applied, SessionEffect, testing::Harness};

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, env, fs, path::Path};
 
 use prost_types::{DescriptorProto, EnumDescriptorProto};
 
-use crate::compatibility::{previous_release, today};
+use crate::compatibility_tests::{previous_release, today};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
 const LIST: &str = "crates/server/state-machine/levels.txt";
@@ -18,8 +18,7 @@ const SOURCES: [&str; 3] =
     ["base/proto/src/lib.rs", "server/state-machine/src", "libs/sql/src/engine/graph.rs"];
 
 /// Tests, and code that applying an entry never runs.
-const EXEMPT: [&str; 9] =
-    ["scrub", "test", "late.rs", "fuzz", "model", "format", "full.rs", "delta", "level"];
+const EXEMPT: [&str; 7] = ["scrub", "test", "fuzz", "format", "full.rs", "delta", "level"];
 
 fn read(path: &str) -> String {
     fs::read_to_string(Path::new(ROOT).join(path)).expect("the file is readable")
