@@ -24,9 +24,6 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 
 impl View {
     /// `auth.v1.AuthService/Status`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn auth_status(&self) -> Result<StatusResponse, StoreError> {
         let head = self.head()?;
         let known = self.viewer().filter(|rights| rights.authenticate(head.time).is_ok());
@@ -73,9 +70,6 @@ impl View {
     }
 
     /// `auth.v1.AuthService/ListUsers`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn users(&self, request: &ListUsersRequest) -> Result<ListUsersResponse, StoreError> {
         let offset = self.head()?.time_offset;
         let rows = self.managed(Table::UserName, &request.prefix, &request.page_token);
@@ -87,9 +81,6 @@ impl View {
     }
 
     /// `auth.v1.AuthService/ListRoles`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn roles(&self, request: &ListRolesRequest) -> Result<ListRolesResponse, StoreError> {
         let rows = self.managed(Table::Role, &request.prefix, &request.page_token);
         let (roles, next_page_token) = page(rows, request.page_size, |(_, role)| decode(role))?;
@@ -97,9 +88,6 @@ impl View {
     }
 
     /// `auth.v1.AuthService/ListNamespaces`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn namespaces(
         &self,
         request: &ListNamespacesRequest,

@@ -222,17 +222,11 @@ pub(crate) fn salt(buffer: &WriteBuffer<'_>) -> Result<u64, StoreError> {
 
 impl View {
     /// The cluster's id; `None` before the founding.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn cluster_id(&self) -> Result<Option<ClusterId>, StoreError> {
         id(self.reader().as_ref())
     }
 
     /// The header of a backup of this state; `None` before the first entry.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn backup_header(&self) -> Result<Option<SnapshotHeader>, StoreError> {
         let (head, cluster) = (self.head()?, self.cluster_id()?);
         Ok((!head.index.is_zero()).then(|| SnapshotHeader {
@@ -247,9 +241,6 @@ impl View {
     }
 
     /// The digest of the backup that the cluster was founded from; `None` if it was founded empty.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn restored_from(&self) -> Result<Option<String>, StoreError> {
         self.reader()
             .get(&restored_from_key())?
@@ -258,9 +249,6 @@ impl View {
     }
 
     /// The registered members, in the order of their ids.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn members(&self) -> Result<Vec<RegisterMember>, StoreError> {
         let rows =
             keyspace::rows(self.reader().as_ref(), Keyspace::Members, &KeyRange::prefix(b""));

@@ -188,9 +188,6 @@ impl Roster {
 
 impl View {
     /// The members.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn roster(&self) -> Result<Roster, StoreError> {
         Roster::load(self.reader().as_ref(), self.head()?.membership)
     }

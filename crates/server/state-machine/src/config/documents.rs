@@ -368,17 +368,11 @@ fn find(reader: &dyn Reader, name: &str, version: u64) -> Result<Document, Error
 
 impl View {
     /// One version of a document; 0 is the newest.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn document(&self, name: &str, version: u64) -> Result<Document, Error> {
         find(self.reader().as_ref(), name, version)
     }
 
     /// The kept versions of a document, newest first, without content and schema.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn document_history(&self, name: &str) -> Result<Vec<Document>, Error> {
         let range = Key::of(Table::DocumentSummary).name(name.as_bytes()).prefix();
         let rows = self.reader().scan_back(&range.start, range.end.as_deref());
@@ -391,9 +385,6 @@ impl View {
     }
 
     /// A page of the documents, without content and schema.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn documents(&self, request: &ListRequest) -> Result<ListResponse, StoreError> {
         let reader = self.reader().as_ref();
         let mut page = ListResponse::default();

@@ -65,9 +65,6 @@ fn is_selected(request: &ResolveRequest, instance: &Instance) -> bool {
 
 impl View {
     /// `discovery.v1.DiscoveryService/Resolve`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn resolve(&self, request: &ResolveRequest) -> Result<ResolveResponse, StoreError> {
         let mut range = KeyRange::prefix(&row_key(&request.service, ""));
         range.start = page_start(range.start, &row_key(&request.service, &request.page_token));
@@ -92,9 +89,6 @@ impl View {
     }
 
     /// One instance; `None` if it does not exist.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn instance(&self, service: &str, id: &str) -> Result<Option<Instance>, StoreError> {
         let row =
             keyspace::row(self.reader().as_ref(), Keyspace::Instances, &row_key(service, id))?;
@@ -102,9 +96,6 @@ impl View {
     }
 
     /// The probe of an instance with the values of its headers, which no client may see.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn probe_with_secrets(&self, service: &str, id: &str) -> Result<Option<Probe>, StoreError> {
         let row =
             keyspace::row(self.reader().as_ref(), Keyspace::Instances, &row_key(service, id))?;
@@ -115,9 +106,6 @@ impl View {
 
     /// The services whose names are `prefix` and then `name` in any ASCII case, in descending byte
     /// order: lower case comes first. Of a service with many spellings, only the first are found.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn spellings(&self, prefix: &str, name: &str) -> Result<Vec<String>, StoreError> {
         let wanted = row_key(&format!("{prefix}{name}"), "");
         let mut found = Vec::new();
@@ -144,9 +132,6 @@ impl View {
     }
 
     /// `discovery.v1.DiscoveryService/ListMaintenance`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn maintenance(
         &self,
         request: &ListMaintenanceRequest,
@@ -170,9 +155,6 @@ impl View {
     }
 
     /// All instances, by service and id, for a watch of all services.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn instances(&self) -> Result<Vec<Instance>, StoreError> {
         let all = KeyRange::prefix(b"");
         let rows = keyspace::rows(self.reader().as_ref(), Keyspace::Instances, &all);
@@ -180,9 +162,6 @@ impl View {
     }
 
     /// `discovery.v1.DiscoveryService/ListServices`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn services(&self) -> Result<ListServicesResponse, StoreError> {
         let mut services: Vec<Service> = Vec::new();
         let all = KeyRange::prefix(b"");

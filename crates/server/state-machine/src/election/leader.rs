@@ -100,9 +100,6 @@ pub fn leader_of(lock: Lock) -> Option<Leader> {
 
 impl View {
     /// `election.v1.ElectionService/Leader`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn leader(&self, election: &str) -> Result<LeaderResponse, StoreError> {
         let name = election_lock(election);
         let row = keyspace::row(self.reader().as_ref(), Keyspace::Locks, name.as_bytes())?;

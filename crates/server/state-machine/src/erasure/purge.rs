@@ -118,18 +118,12 @@ fn restrict(remainder: &mut Remainder, rights: &Rights) {
 impl View {
     /// The number of the purge that a member has to execute and report; `None` if there is none.
     /// The member's files must then contain nothing that this view lacks. Reads one row.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn purge_due(&self, node_id: u64) -> Result<Option<u64>, StoreError> {
         let all = Erasures::load(self.reader().as_ref())?;
         Ok((all.purge > all.purged.max(all.reported(node_id))).then_some(all.purge))
     }
 
     /// How many erasures are not done.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn running_erasures(&self) -> Result<u64, StoreError> {
         Ok(Erasures::load(self.reader().as_ref())?.running.len() as u64)
     }

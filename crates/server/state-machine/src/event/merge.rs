@@ -28,9 +28,6 @@ impl View {
     /// The kept events after the position `after` of the streams that have one of the `names` or
     /// begin with one of the `prefixes`. Stops once it has `bytes_max` bytes. `None` if the
     /// prefixes select more than 64 streams: then use [`View::event_page`] with filters.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn merged_page(
         &self,
         names: &[&str],

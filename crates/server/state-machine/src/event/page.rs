@@ -67,9 +67,6 @@ impl EventPage<StoredEvent> {
 
 impl View {
     /// Whether a stream retains an event with this id.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn has_event(&self, stream: &str, id: Uuid) -> Result<bool, StoreError> {
         let reader = self.reader().as_ref();
         Ok(find_id(reader, &load_stream(reader, stream)?, id)?.is_some())
@@ -77,9 +74,6 @@ impl View {
 
     /// Events of a stream from a version on, or of all streams (`stream` empty) from a position on,
     /// read like [`View::event_page`].
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn events(
         &self,
         stream: &str,
@@ -96,9 +90,6 @@ impl View {
     /// before one event, and after too many that do not match. Deleted events that are still stored
     /// are skipped but count too. So a page may be empty although more follows. An unknown stream
     /// has no events; [`View::stream_bounds`] returns the first version of a stream.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn event_page(
         &self,
         of: &Selection<'_>,
@@ -110,9 +101,6 @@ impl View {
     }
 
     /// Like [`View::event_page`], without decoding the events.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn stored_page(
         &self,
         of: &Selection<'_>,
@@ -124,9 +112,6 @@ impl View {
     }
 
     /// `event.v1.EventService/ListStreams`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn streams(&self, request: &ListStreamsRequest) -> Result<ListStreamsResponse, Error> {
         let range = stream_key(&request.prefix).prefix();
         let start = page_start(range.start, &stream_key(&request.page_token));

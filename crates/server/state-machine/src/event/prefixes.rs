@@ -180,9 +180,6 @@ pub(crate) fn is_next(buffer: &WriteBuffer<'_>, stream: &str) -> Result<bool, St
 
 impl View {
     /// `event.v1.EventService/ListPrefixLimits`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn prefix_limits(
         &self,
         request: &ListPrefixLimitsRequest,

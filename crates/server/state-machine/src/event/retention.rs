@@ -486,9 +486,6 @@ fn sweep_stream(
 
 impl View {
     /// The first and last version of a stream; one that never existed starts at 1.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn stream_bounds(&self, stream: &str) -> Result<StreamBounds, StoreError> {
         let row = write_buffer::load::<StreamRow>(self.reader().as_ref(), &stream_key(stream))?;
         let row = row.unwrap_or_default();
@@ -497,9 +494,6 @@ impl View {
     }
 
     /// `event.v1.EventService/DescribeStream`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn describe_stream(
         &self,
         request: &DescribeStreamRequest,

@@ -110,18 +110,12 @@ impl View {
     /// The version of `stream`, or the position if that is empty, at which a reader finds the
     /// retained events that were recorded at or after a time. If there are none, the result is that
     /// of the next event.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn first_since(&self, stream: &str, time: Timestamp) -> Result<u64, StoreError> {
         first_since(self.reader().as_ref(), stream, self.head()?.position, time)
     }
 
     /// Like [`View::first_since`], for a reader that goes backwards from a time; 0 if all retained
     /// events are newer.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn last_until(&self, stream: &str, time: Timestamp) -> Result<u64, StoreError> {
         let predicate = |recorded| order(recorded) <= order(time);
         let places =

@@ -65,9 +65,6 @@ impl SearchCursor {
 
 impl View {
     /// `group.v1.GroupService/List`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn groups(&self, request: &ListRequest) -> Result<ListResponse, StoreError> {
         let range = group_key(&request.prefix).prefix();
         let start = page_start(range.start, &group_key(&request.page_token));
@@ -152,9 +149,6 @@ impl View {
 
     /// The contents of events that were delivered to a consumer. One that was removed since is
     /// omitted.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn deliveries(&self, given: &Deliveries) -> Result<Vec<Delivery>, StoreError> {
         let mut deliveries = Vec::with_capacity(given.deliveries.len());
         let mut lookup = Lookup::default();

@@ -106,9 +106,6 @@ impl View {
     /// The topics whose names are a prefix and a legal name, ordered by name and without their
     /// settings. Also returns whether the list is truncated; created topics then come before other
     /// streams.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn all_topics(&self, prefix: &str) -> Result<(Vec<TopicInfo>, bool), StoreError> {
         let (mut found, mut partitions, mut is_cut) = (BTreeMap::new(), 0, false);
         for (is_created, key) in [(true, topic_key(prefix)), (false, stream_key(prefix))] {
@@ -143,9 +140,6 @@ impl View {
     }
 
     /// A partition that the viewer may read.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn partition(&self, topic: &str, index: u32) -> Result<Partition, Error> {
         let reader = self.reader().as_ref();
         check_topic(topic)?;
@@ -158,9 +152,6 @@ impl View {
     /// The offset and timestamp of the first retained record whose timestamp is not before `time_ms`.
     /// If a removed record was later than thousands of its successors, it may be an earlier record, so
     /// that a reader misses none.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn offset_since(
         &self,
         partition: &Partition,
@@ -195,9 +186,6 @@ impl View {
     }
 
     /// A group of Kafka's clients, with its revision.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn kafka_group(&self, name: &str) -> Result<Option<(Group, u64)>, StoreError> {
         let row = load::<GroupRow>(self.reader().as_ref(), &group_key(name))?;
         Ok(row.map(|row| (row.group, row.revision)))
@@ -222,9 +210,6 @@ impl View {
     }
 
     /// The names of the first `limit` groups that have members, whatever the viewer may read.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn occupied_kafka_groups(&self, limit: usize) -> Result<Vec<String>, StoreError> {
         let (range, mut found) = (group_key("").prefix(), Vec::new());
         for row in self.reader().scan(&range.start, range.end.as_deref()) {
@@ -239,9 +224,6 @@ impl View {
     }
 
     /// The offsets of a group in the partitions that the viewer may read, ordered by topic and partition.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn committed_offsets(&self, group: &str) -> Result<Vec<Offset>, StoreError> {
         let (reader, mut found) = (self.reader().as_ref(), Vec::new());
         for topic in offsets::topics_of(reader, group)? {

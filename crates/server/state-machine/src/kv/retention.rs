@@ -178,9 +178,6 @@ pub(crate) fn on_timer(
 
 impl View {
     /// `kv.v1.KvService/GetRetention`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn retention(&self) -> Result<GetRetentionResponse, StoreError> {
         let (head, counters) = head::load(self.reader().as_ref())?;
         let limit = match counters.retained {

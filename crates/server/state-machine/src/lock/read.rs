@@ -29,17 +29,11 @@ const WAITERS_LISTED_MAX: usize = 1_000;
 
 impl View {
     /// One lock with its queue; a free lock has no holder.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn lock(&self, name: &str) -> Result<DescribeResponse, StoreError> {
         self.describe_lock(&DescribeRequest { name: name.to_owned(), ..Default::default() })
     }
 
     /// `lock.v1.LockService/Describe`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn describe_lock(&self, request: &DescribeRequest) -> Result<DescribeResponse, StoreError> {
         let DescribeRequest { name, waiter_owner, .. } = request;
         let head = self.head()?;
@@ -74,9 +68,6 @@ impl View {
     }
 
     /// The calls of a node's process that wait for a lock, each with the session that will hold it.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn waiting_calls(
         &self,
         node: NodeId,
@@ -97,9 +88,6 @@ impl View {
     }
 
     /// `lock.v1.LockService/List`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn locks(&self, request: &ListRequest) -> Result<ListResponse, Error> {
         let after = |name: &str| holds::key(name.as_bytes()).u8(1).bytes();
         let range = holds::key(request.prefix.as_bytes()).prefix();
@@ -130,9 +118,6 @@ impl View {
     }
 
     /// The session that holds a lock with this token; `None` if no session does.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn lock_session(
         &self,
         name: &str,

@@ -173,9 +173,6 @@ impl Authorizer<'_> {
 
 impl View {
     /// Authorizes a request on this state, at a log time. `rights` should be of the same version.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn authorize(
         &self,
         rights: &Rights,

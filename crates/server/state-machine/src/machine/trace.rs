@@ -92,9 +92,6 @@ impl Reader for Recording<'_> {
 
 impl View {
     /// The objects that a valid command would use as the next entry, for any caller.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn trace(
         &self,
         config: &MachineConfig,

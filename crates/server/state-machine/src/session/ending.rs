@@ -340,9 +340,6 @@ fn release_lease(
 
 impl View {
     /// Sessions that have ended and still have something bound to them.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn ended_sessions(&self) -> Result<Vec<SessionId>, StoreError> {
         let mut ended = Vec::new();
         for table in [Table::Bound, Table::SessionDetail, Table::Sequence, Table::LowWater] {

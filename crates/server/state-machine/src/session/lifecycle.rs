@@ -354,9 +354,6 @@ pub(crate) fn exists(buffer: &WriteBuffer<'_>, session: SessionId) -> Result<boo
 
 impl View {
     /// All sessions, in the order of their ids.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn sessions(&self) -> Result<Vec<SessionInfo>, StoreError> {
         let range = Key::of(Table::Session).prefix();
         self.reader()
@@ -371,9 +368,6 @@ impl View {
 
     /// Whether the viewer may renew a session: it is no node's and no other user's, and keeps nothing
     /// alive that the viewer may no longer write. `None` if there is no such session.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn may_renew(&self, session: SessionId) -> Result<Option<bool>, StoreError> {
         let row: Option<SessionRow> = write_buffer::load(self.reader().as_ref(), &key(session))?;
         let Some(row) = row else { return Ok(None) };
@@ -392,9 +386,6 @@ impl View {
     }
 
     /// One session; `None` if it does not exist.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn session(&self, session: SessionId) -> Result<Option<SessionInfo>, StoreError> {
         let row = write_buffer::load(self.reader().as_ref(), &key(session))?;
         Ok(row.map(|row| info(session, &row)))

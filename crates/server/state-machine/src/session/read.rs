@@ -15,9 +15,6 @@ const LISTED_MAX: usize = 400_000;
 
 impl View {
     /// The session of the viewer's lease; `None` if it has no such lease.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn lease(&self, lease_id: i64) -> Result<Option<SessionInfo>, StoreError> {
         let session = lease::find(self.reader().as_ref(), self.viewer(), lease_id)?;
         session.map_or(Ok(None), |session| self.session(session))
@@ -62,9 +59,6 @@ impl View {
     }
 
     /// The keys of a lease that the viewer may read, ascending: at most 10,000 and 4 MiB.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn lease_keys(&self, session: SessionId) -> Result<Vec<Bytes>, StoreError> {
         let table = bound(session, Keyspace::User);
         let rows = self.scan_visible(Kind::Key, table.clone(), table.clone().prefix());

@@ -72,9 +72,6 @@ impl View {
     }
 
     /// `shard.v1.ShardService/List`.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn shard_sets(&self, request: &ListRequest) -> Result<ListResponse, StoreError> {
         let mut range = Control::key(&request.prefix).prefix();
         range.start = page_start(range.start, &Control::key(&request.page_token));
@@ -98,9 +95,6 @@ impl View {
     }
 
     /// The counts of the shard sets that the viewer may read.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn shard_counts(&self) -> Result<Vec<ShardCounts>, StoreError> {
         let rows = self.scan_visible(Kind::Shards, Control::key(""), Control::key("").prefix());
         rows.map(|row| {

@@ -34,17 +34,11 @@ pub struct Census {
 
 impl View {
     /// The numbers of keys, sessions and locks. Reads one row.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn counts(&self) -> Result<Counts, StoreError> {
         Ok(head::load(self.reader().as_ref())?.1.counts)
     }
 
     /// Counts the content of the state. Reads every row.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn census(&self) -> Result<Census, StoreError> {
         let current = |keyspace: Keyspace| Key::of(Table::Current).u8(keyspace.byte());
         let (mut streams, mut events) = (0, 0_u64);

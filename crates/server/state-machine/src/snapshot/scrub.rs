@@ -27,9 +27,6 @@ const FIRST: &[u8] = &[Table::Change as u8];
 impl View {
     /// Hashes about 512 KiB of rows from `start` on, which is empty or the `next` of a block, and
     /// lists the rows if `list` is set.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn scrub_block(&self, start: &[u8], list: bool) -> Result<ScrubStepResponse, StoreError> {
         let start = if start.is_empty() { FIRST } else { start };
         let end = (start < FIRST).then_some(FIRST);

@@ -474,9 +474,6 @@ impl Command for DropDefinition {
 
 impl View {
     /// The source, view or persistent query with this name.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn definition(&self, name: &str) -> Result<Option<Definition>, StoreError> {
         check_name(name)
             .map_or(Ok(None), |()| write_buffer::load(self.reader().as_ref(), &key(name)))

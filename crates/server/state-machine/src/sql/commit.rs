@@ -293,9 +293,6 @@ pub(crate) fn sweep(
 
 impl View {
     /// What a query has committed; `None` unless `epoch` is that of its current owner.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn owned_query(&self, id: u64, epoch: u64) -> Result<Option<QueryRow>, StoreError> {
         let roster = Roster::load(self.reader().as_ref())?;
         let owned = roster.queries.iter().any(|query| (query.id, query.epoch) == (id, epoch));
@@ -303,9 +300,6 @@ impl View {
     }
 
     /// A checkpoint of an existing query, and the `from` of the next one. The first has `from` 0.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn query_checkpoint(
         &self,
         id: u64,

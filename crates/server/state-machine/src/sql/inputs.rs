@@ -78,9 +78,6 @@ pub(crate) fn trimmed(
 impl View {
     /// The highest position that was removed from a query's input streams since it was created,
     /// or since a pause that came before its first commit.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn query_trimmed(&self, query: u64) -> Result<u64, StoreError> {
         load_trimmed(self.reader().as_ref(), query)
     }

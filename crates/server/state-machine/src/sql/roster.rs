@@ -206,9 +206,6 @@ pub struct QueryShare {
 impl View {
     /// The share of a node. `session` is from the outcome of the last `AssignQueries` of the node's
     /// current process; 0 before the first.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn query_share(&self, node: NodeId, session: SessionId) -> Result<QueryShare, StoreError> {
         let (node_id, session_id) = (node.value(), session.value());
         let mut roster = Roster::load(self.reader().as_ref())?;

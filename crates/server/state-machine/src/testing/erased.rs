@@ -12,9 +12,6 @@ use quorate_store::StoreError;
 impl View {
     /// A row that has a name although `erasure` has removed it. The name must be one that only a stream
     /// has had. It does not count as the start of a partition's name.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn row_with_erased_name(
         &self,
         name: &str,

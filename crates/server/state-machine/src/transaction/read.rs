@@ -216,9 +216,6 @@ impl View {
     }
 
     /// Counts decisions and what is in doubt. Reads each resource and each unfinished branch.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn transaction_counts(&self) -> Result<TransactionCounts, StoreError> {
         let (head, counters) = head::load(self.reader().as_ref())?;
         let (commits, aborts) = (counters.decisions.commits, counters.decisions.aborts);

@@ -49,6 +49,8 @@ pub struct SessionInfo {
 }
 
 /// A consistent view of the state. Cheap to clone.
+///
+/// Each read fails if the store cannot be read. A read that can also be refused documents that.
 #[derive(Clone)]
 pub struct View {
     reader: Arc<dyn Reader>,
@@ -88,17 +90,11 @@ impl View {
     }
 
     /// The version of the permissions. Cheaper than [`View::head`].
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn auth_version(&self) -> Result<u64, StoreError> {
         head::auth_version(self.reader.as_ref())
     }
 
     /// The version and the mode of the permissions.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn auth_head(&self) -> Result<AuthHead, StoreError> {
         Ok(self.head()?.auth)
     }
@@ -163,9 +159,6 @@ impl View {
     }
 
     /// The position of the state.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn head(&self) -> Result<Head, StoreError> {
         Ok(head::load(self.reader.as_ref())?.0)
     }
@@ -174,9 +167,6 @@ impl View {
     /// single change may be larger. A revision is split only if it does not fit by itself. Skipped
     /// history counts too, so the list may be empty although there is more. Rejected as compacted
     /// if the changes after `after` are not kept.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn changes(
         &self,
         filter: &ChangeFilter,
@@ -188,9 +178,6 @@ impl View {
 
     /// The rows that `filter` selects from the key `from` on, in order, up to about `bytes_max`; a
     /// single row may be larger. Rows written after `since` are omitted.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn rows(
         &self,
         filter: &ChangeFilter,
@@ -202,9 +189,6 @@ impl View {
     }
 
     /// The version of a row that a change replaced; `None` if it is no longer kept.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn replaced(&self, change: &Change) -> Result<Option<KeyValue>, StoreError> {
         keyspace::replaced(self.reader.as_ref(), change)
     }

@@ -69,25 +69,16 @@ fn home(
 
 impl View {
     /// The rights of the caller that a command names; the default is a caller without a credential.
-    ///
-    /// # Errors
-    /// If the store cannot be read; likewise the other lookups.
     pub fn rights_of(&self, actor: Actor) -> Result<Rights, StoreError> {
         rights_of(self.reader().as_ref(), &self.head()?, actor)
     }
 
     /// The rights of the token with this SHA-256 hash.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn rights_of_token(&self, sha256: &[u8]) -> Result<Rights, StoreError> {
         self.rights_or(load(self.reader().as_ref(), &token_key(sha256))?, AuthStatus::Unknown)
     }
 
     /// The rights of the first of a certificate's names that is bound to a user.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn rights_of_identities(&self, identities: &[String]) -> Result<Rights, StoreError> {
         let find = |name: &String| load(self.reader().as_ref(), &identity_key(name)).transpose();
         let actor = identities.iter().find_map(find).transpose()?;
@@ -96,9 +87,6 @@ impl View {
     }
 
     /// The rights of a user as which a node acts, without a credential.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn rights_of_user(&self, name: &str) -> Result<Rights, StoreError> {
         let user = UserRow::named(self.reader().as_ref(), name)?;
         self.rights_or(
@@ -108,9 +96,6 @@ impl View {
     }
 
     /// What is stored of the tokens of a user, even of expired ones. Only for a login; never show it.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn secrets_of(&self, user: &str) -> Result<Vec<Secret>, StoreError> {
         let user = UserRow::named(self.reader().as_ref(), user)?.unwrap_or_default();
         Ok(user.credentials.into_iter().filter_map(|credential| credential.secret).collect())
