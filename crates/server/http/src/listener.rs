@@ -43,7 +43,6 @@ static HTTP: Protocol = Protocol {
 /// The HTTP APIs of a node.
 #[derive(Debug)]
 pub struct Frontend {
-    api: Arc<Api>,
     requests: Arc<Requests>,
     health: Health,
 }
@@ -52,7 +51,7 @@ impl Frontend {
     /// All routes over a request layer. `health` answers `/readyz`.
     #[must_use]
     pub fn new(api: Arc<Api>, reporters: Arc<Reporters>, health: Health) -> Self {
-        Self { requests: Requests::new(&HTTP, &api, Services::default(), reporters), api, health }
+        Self { requests: Requests::new(&HTTP, &api, Services::default(), reporters), health }
     }
 
     /// For a load balancer in front of this port. It needs no credential.
