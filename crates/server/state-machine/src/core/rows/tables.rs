@@ -66,7 +66,7 @@ pub enum Quota {
     /// The history of its key's namespace, once the version is replaced.
     History,
     /// A limit of the cluster, of which one namespace can use only a part.
-    QueryShare,
+    Share,
     /// It adds nothing itself, because it serves rows of this table.
     With(Table),
     /// None: it is the cluster's own bookkeeping.
@@ -253,7 +253,7 @@ declare! {
     /// `kind, label, last position` of blocks with a type or tag (`event/index.rs`).
     EventLabel = 0x45: Internal, With(Table::Event), Payload, Kept, [];
     /// `prefix` -> the limits of the streams with it (`event/limits.rs`).
-    PrefixRule = 0x46: Listed(Stream), QueryShare, Name("prefix"), Kept, [];
+    PrefixRule = 0x46: Listed(Stream), Share, Name("prefix"), Kept, [];
     /// `prefix` -> the next stream to visit after its rule has changed (`event/prefixes.rs`).
     PrefixPass = 0x47: Listed(Stream), With(Table::PrefixRule), Name("prefix"), Kept, [];
     /// `stream id, hash of a key` -> the last version with it that compaction has processed
@@ -263,7 +263,7 @@ declare! {
     Superseded = 0x49: Internal, With(Table::Event), Free, Kept, [];
     /// `stream id, version` of a tombstone that compaction has processed -> its time.
     Tombstone = 0x4a: Internal, With(Table::Event), Free, Kept, [];
-    /// One row: the running erasures, and the purges of the members (`event/erase/rows.rs`).
+    /// One row: the running erasures, and the purges of the members (`erasure/rows.rs`).
     Erasures = 0x4d: Internal, Exempt, Free, Changed, [];
     /// `id` -> an erasure.
     Erasure = 0x4e: Internal, Uncounted, Name, Kept, [SharedLimit];
@@ -276,17 +276,17 @@ declare! {
     /// `deadline, kind, key` of timers.
     Timer = 0x50: Internal, Exempt, Name("prefix"), Changed, [RetentionAtRestore];
     /// `number` -> a request with a UUID and its outcome, in each window's eviction order.
-    Request = 0x60: Internal, QueryShare, Name("group"), Kept, [];
-    /// `window` -> the extent of a namespace's requests (`apply/dedup/windows.rs`).
+    Request = 0x60: Internal, Share, Name("group"), Kept, [];
+    /// `window` -> the extent of a namespace's requests (`dedup/windows.rs`).
     RequestWindow = 0x61: Internal, Exempt, Free, Kept, [];
     /// `session, sequence` -> the outcome of the request.
     Sequence = 0x62: Session, With(Table::Session), Name("group"), Released, [];
     /// `session` -> the low-water mark.
     LowWater = 0x63: Session, With(Table::Session), Free, Released, [];
     /// Put streams and the order in which they are forgotten (`put_stream.rs`).
-    PutStream = 0x64: Internal, QueryShare, Free, Kept, [];
+    PutStream = 0x64: Internal, Share, Free, Kept, [];
     /// Consumer groups (`group/`).
-    Group = 0x70: Listed(Group), QueryShare, Name("group"), Kept, [];
+    Group = 0x70: Listed(Group), Share, Name("group"), Kept, [];
     /// `group, list` of their events (`group/rows.rs`).
     GroupDetail = 0x71: Internal, Uncounted, Both, Kept, [GroupEvents];
     /// Deleted groups with rows that are left (`group/settings.rs`).
@@ -305,13 +305,13 @@ declare! {
     /// `name(document), version` -> the size of that version, for quotas.
     DocumentBytes = 0x83: Escaped(Document), Bytes(Size::Stated), Free, Kept, [];
     /// `id` -> a user with its credentials (`core/tenant/rows.rs`).
-    User = 0x90: Cluster, QueryShare, Free, Kept, [];
+    User = 0x90: Cluster, Share, Free, Kept, [];
     /// `name` -> the id of a user.
     UserName = 0x91: Cluster, With(Table::User), Free, Kept, [];
     /// `kind, hash or identity` -> the user and the id of a credential.
     Credential = 0x92: Cluster, With(Table::User), Free, Kept, [];
     /// `name` -> a role.
-    Role = 0x93: Cluster, QueryShare, Name("role"), Kept, [];
+    Role = 0x93: Cluster, Share, Name("role"), Kept, [];
     /// `name(role), user` of the users of a role.
     RoleMember = 0x94: Cluster, With(Table::User), Free, Kept, [];
     /// `name` -> a namespace with its usage.
@@ -319,7 +319,7 @@ declare! {
     /// `name` of the namespaces whose older data is being counted (`core/tenant/usage.rs`).
     NamespaceCount = 0x96: Cluster, Exempt, Free, Kept, [];
     /// `name` -> a source, view or persistent query (`sql/catalog.rs`).
-    Definition = 0xa0: Listed(Sql), QueryShare, Name("query", "source"), Kept, [];
+    Definition = 0xa0: Listed(Sql), Share, Name("query", "source"), Kept, [];
     /// One row: the persistent queries and their owners (`sql/roster.rs`).
     QueryRoster = 0xa1: Internal, With(Table::Definition), Name("query"), Changed, [];
     /// `query` -> the last position that was removed from its input (`sql/inputs.rs`).
@@ -341,13 +341,13 @@ declare! {
     /// `cluster, session` -> the numbers of its dropped decisions.
     DecisionHistory = 0xb2: Internal, With(Table::Decision), Free, Kept, [];
     /// `name` -> a database that takes part in transactions.
-    Resource = 0xb3: Listed(Resource), QueryShare, Free, Kept, [];
+    Resource = 0xb3: Listed(Resource), Share, Free, Kept, [];
     /// `name` -> the last report of its resolvers.
     ResourceReport = 0xb4: Raw(Resource), With(Table::Resource), Free, Kept, [];
     /// `name(resource), cluster, session, number, branch` -> when an unfinished branch was committed.
     UnfinishedBranch = 0xb5: Escaped(Resource), With(Table::Resource), Free, Kept, [];
     /// `name` -> the timers and counters of a shard set (`shard/rows.rs`).
-    ShardSet = 0xc0: Listed(Shards), QueryShare, Free, Changed, [];
+    ShardSet = 0xc0: Listed(Shards), Share, Free, Changed, [];
     /// `service` -> the names of its shard sets.
     ShardService = 0xc1: Internal, With(Table::ShardSet), Free, Kept, [];
     /// One row: the end of the last time slot that was assigned to a pass (`shard/schedule.rs`).
