@@ -84,10 +84,10 @@ impl Api {
     /// As [`Api::change_retried`].
     pub async fn execute_retried(
         &self,
-        op: Op,
+        mut op: Op,
         mut call: Call,
     ) -> Result<outcome::Result, Refusal> {
-        if !matches!(policy(&op).retry, Retry::ByNode(_)) {
+        if !matches!(policy(&op).retry, Retry::ByNode(_)) || op.request_id_mut().is_none() {
             return self.execute(op, call).await;
         }
         let limit = Instant::now() + RETRY_TIMEOUT;
@@ -98,7 +98,7 @@ impl Api {
         loop {
             // The clone shares keys and values.
             let mut attempt = op.clone();
-            *attempt.request_id_mut().expect("the policy names the field") = id.to_string();
+            *attempt.request_id_mut().expect("it was checked above") = id.to_string();
             let refused = match self.execute(attempt, call.clone()).await {
                 Ok(result) => return Ok(result),
                 Err(refused) => refused,

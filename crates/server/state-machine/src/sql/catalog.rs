@@ -166,7 +166,7 @@ impl Command for CreateDefinitions {
             rate: Rate::Counted,
             quota: QuotaCheck::Enforced,
             precheck: Precheck::None,
-            streams: &[],
+            streams: &[Mention::AuditObject("DropDefinition")],
         }
     }
 

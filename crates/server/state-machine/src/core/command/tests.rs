@@ -3,16 +3,17 @@
 use bytes::Bytes;
 
 use crate::{
-    QuotaCheck, Rate, Retry,
+    QuotaCheck, Rate, Requirement, Requires as _, Retry,
     core::{
         command::of,
         limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},
     },
-    policy,
+    limit_deletion, policy,
     testing::{Harness, delete, put, range},
     validate, validate_range,
 };
 use quorate_proto::{
+    auth::v1::Kind,
     command::v1::{Reason, command::Op},
     kv::v1::{
         DeleteRangeRequest, HeldLock, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -110,5 +111,17 @@ fn a_command_that_needs_space_is_limited_by_rates_and_quotas() {
     for op in Op::all().filter(|op| policy(op).needs_space()) {
         assert_ne!(policy(&op).rate, Rate::Free, "{op:?}");
         assert_eq!(policy(&op).quota, QuotaCheck::Enforced, "{op:?}");
+    }
+}
+
+#[test]
+fn a_command_that_changes_keys_on_a_full_disk_is_limited() {
+    for op in Op::all().filter(|op| !policy(op).needs_space()) {
+        let mut changes_keys = false;
+        op.requires(&mut |requirement| {
+            changes_keys |=
+                matches!(requirement, Requirement::Grant(grant) if grant.kind == Kind::Key);
+        });
+        assert!(!changes_keys || limit_deletion(op.clone(), 0).is_some(), "{op:?}");
     }
 }
