@@ -64,7 +64,7 @@ func (u *usage) testFlat(t *testing.T, length time.Duration) {
 	}
 	assert.Greater(t, growth(leaking, mean), tolerance, "the checker accepts a leak")
 	if length < shortestChecked {
-		fmt.Printf("NOT JUDGED: caches are still filling in less than %.0f minutes\n", shortestChecked.Minutes())
+		fmt.Printf("NOT CHECKED: caches are still filling in less than %.0f minutes\n", shortestChecked.Minutes())
 		return
 	}
 	assert.LessOrEqual(t, memory, tolerance, "the memory grows")

@@ -26,9 +26,7 @@ use crate::{
         outcome::{Cause, RetryDecision, decide, decides_both},
         raw,
     },
-    client::stack::{
-        BREAKER_TIME_MIN, Node, breaker_bypass_wait, failure_threshold, release_permit,
-    },
+    client::stack::{BREAKER_TIME_MIN, Node, breaker_bypass_wait, release_permit, silence_timeout},
 };
 use quorate_balance::Picked;
 use quorate_net::Fault;
@@ -238,7 +236,7 @@ impl Client {
             // An attempt that is abandoned after this time without any response from its node counts
             // as a failure.
             if left >= BREAKER_TIME_MIN {
-                let limit = failure_threshold(attempts.hedge_delay().unwrap_or(left));
+                let limit = silence_timeout(attempts.hedge_delay().unwrap_or(left));
                 message.extensions_mut().insert(TimeLimit { limit, is_deadline: true });
             }
             // Only a read may outlast its caller, to find out whether its node hangs.

@@ -50,7 +50,7 @@ use quorate_types::Duration;
 pub(crate) const BREAKER_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// After how long without a response a node counts as failing, if another one was asked too.
-pub(crate) fn failure_threshold(silence: Duration) -> Duration {
+pub(crate) fn silence_timeout(silence: Duration) -> Duration {
     silence.max(BREAKER_TIME_MIN)
 }
 

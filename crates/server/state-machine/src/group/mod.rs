@@ -1,7 +1,7 @@
 //! Consumer groups: which consumer has which event, and which events are settled.
 //!
 //! A group admits events from the log, in order, and delivers each to a consumer until it is
-//! settled or parked. An event that is neither has a row, so that none is lost: `core/rows.rs` has
+//! settled or parked. An event that is neither has a row, so that none is lost: `rows.rs` has
 //! the states and the only function that changes them. Time is log time, and a timer ensures that
 //! deliveries end although the cluster is idle. The contents of events stay where they are.
 //!

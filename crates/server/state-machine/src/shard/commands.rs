@@ -202,7 +202,7 @@ fn find_use(buffer: &WriteBuffer<'_>, set: &ShardSet) -> Result<Option<String>, 
     Ok(None)
 }
 
-/// Makes an instance a member. A full quota refuses only a new one ([`adds_member`]).
+/// Makes an instance a member. A full quota refuses only a new one.
 impl Command for JoinRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {

@@ -1,5 +1,5 @@
-//! What a request requires of its caller. A requirement depends only on the request; `judge.rs`
-//! looks up what some of them refer to.
+//! What a request requires of its caller. A requirement depends only on the request;
+//! `machine/authorize.rs` looks up what some of them refer to.
 
 use std::borrow::Cow;
 
