@@ -9,7 +9,9 @@ use time::OffsetDateTime;
 use x509_parser::{
     error::X509Error,
     extensions::{GeneralName, ParsedExtension},
-    oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME,
+    oid_registry::{
+        OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_KEY_USAGE, OID_X509_EXT_SUBJECT_ALT_NAME,
+    },
     parse_x509_certificate,
 };
 
@@ -49,6 +51,8 @@ impl Fields {
             is_ca: false,
             may_sign: true,
         };
+        let used =
+            [OID_X509_EXT_KEY_USAGE, OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_SUBJECT_ALT_NAME];
         for extension in certificate.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::KeyUsage(usage) => fields.may_sign = usage.digital_signature(),
@@ -57,7 +61,8 @@ impl Fields {
                     fields.names = alternative.general_names.iter().filter_map(host).collect();
                     fields.identities = identities(&alternative.general_names);
                 }
-                _ if extension.oid == OID_X509_EXT_SUBJECT_ALT_NAME => {
+                // The parser reports a malformed extension as another kind.
+                _ if used.contains(&extension.oid) => {
                     return Err(X509Error::InvalidExtensions);
                 }
                 _ => {}
