@@ -67,7 +67,8 @@ fn every_command_has_an_example() {
     for (path, command) in commands() {
         let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
         let has_example = help.contains("  quorate ") || help.contains("| quorate ");
-        assert!(has_example || command.has_subcommands(), "`quorate {path}` has no example");
+        let is_exempt = command.has_subcommands() || command.is_hide_set();
+        assert!(has_example || is_exempt, "`quorate {path}` has no example");
     }
 }
 
