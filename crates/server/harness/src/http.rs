@@ -29,7 +29,7 @@ pub struct Request<'a> {
     pub host: &'a str,
     /// More headers, each ending with `\r\n`.
     pub headers: &'a str,
-    /// Its length is sent as `Content-Length`, except for a `GET` without a body.
+    /// Its length is sent as `Content-Length`, unless `headers` has one or a `GET` has no body.
     pub body: &'a str,
     /// Whether the server may keep the connection open after its response.
     pub keep_alive: bool,
@@ -110,7 +110,8 @@ impl fmt::Display for Request<'_> {
         if !keep_alive {
             f.write_str("Connection: close\r\n")?;
         }
-        if !body.is_empty() || !route.starts_with("GET ") {
+        let needs_length = !body.is_empty() || !route.starts_with("GET ");
+        if needs_length && !headers.contains("Content-Length:") {
             write!(f, "Content-Length: {}\r\n", body.len())?;
         }
         write!(f, "{headers}\r\n{body}")
