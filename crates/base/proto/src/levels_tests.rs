@@ -103,6 +103,9 @@ fn facts() -> BTreeSet<String> {
         }
     }
     SOURCES.iter().for_each(|path| add_constants(&mut facts, path));
+    let timers = read("crates/server/state-machine/src/core/timers.rs");
+    let kinds = timers.lines().filter_map(|line| line.trim().split_once(", \""));
+    facts.extend(kinds.map(|(kind, _)| format!("timer {kind}")));
     facts
 }
 
@@ -112,19 +115,19 @@ fn lines(list: &str) -> impl Iterator<Item = (u32, &str)> {
     lines.filter_map(|(level, fact)| Some((level.parse().ok()?, fact)))
 }
 
-/// Whether a constant of release 0.1 is one no longer. The numbers of timers became an enum, which the
-/// recorded logs freeze like that of the tables, and the other line was never a value.
-fn is_former_constant(fact: &str) -> bool {
-    let is_timer = fact.contains("/apply/timers.rs ") && fact.ends_with(char::is_numeric);
-    is_timer || fact.contains("/auth/trace.rs _ ")
-}
-
-/// The facts up to a level. A constant's file and the names of the types in its value may change.
+/// The facts up to a level. A constant's file, the types in its value and a timer's name may change.
 fn released(list: &str, up_to: u32) -> Vec<String> {
-    let lines = lines(list);
+    // The list of release 0.1 took the pattern `_` in a macro for a constant.
     let lines =
-        lines.filter(|(level, fact)| (1..=up_to).contains(level) && !is_former_constant(fact));
+        lines(list).filter(|(level, fact)| (1..=up_to).contains(level) && !fact.contains(" _ = "));
     let place_free = |(level, fact): (u32, &str)| {
+        // Release 0.1 had a constant for each kind of timer.
+        let is_timer = fact.starts_with("timer ") || fact.contains("/apply/timers.rs ");
+        if let Some((_, byte)) =
+            fact.split_once(" = ").filter(|_| is_timer && fact.ends_with(char::is_numeric))
+        {
+            return format!("{level} timer {byte}");
+        }
         let is_type = |word: &&str| word.starts_with(char::is_uppercase) && word.ends_with(':');
         let words =
             fact.rsplit(".rs ").next().unwrap_or(fact).split_inclusive([' ', '(', '[', ':']);

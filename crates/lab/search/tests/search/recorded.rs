@@ -22,8 +22,7 @@ fn recording(release: &str) -> Recording {
 /// The names and numbers of the timers of level 1, from the list of all constants.
 fn timers() -> Vec<(&'static str, u8)> {
     let lines = include_str!("../../../../server/state-machine/levels.txt").lines();
-    let constants =
-        lines.filter_map(|line| line.strip_prefix("1 const state-machine/apply/timers.rs "));
+    let constants = lines.filter_map(|line| line.strip_prefix("1 timer "));
     let constants = constants.filter_map(|constant| constant.split_once(" = "));
     constants.filter_map(|(name, value)| Some((name, value.parse().ok()?))).collect()
 }
