@@ -21,7 +21,6 @@ use quorate_proto::{
     command::v1::{Actor, Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     group::v1::Settlement,
     kv::v1::request_op::Request,
-    refusal,
     status::reason_name,
     transaction::v1::{
         AbortRequest, AbortResponse, Branch, CommitRequest, CommitResponse, Resource,
@@ -124,7 +123,7 @@ impl Command for CommitRequest {
                 row => row?,
             };
             if !row.is_committed() {
-                plant!(FailedConditionRefused => return Err(refusal(Reason::WrongExpectedVersion, row.reason).into()));
+                plant!(FailedConditionRefused => return Err(quorate_proto::refusal(Reason::WrongExpectedVersion, row.reason).into()));
                 buffer.rollback();
             }
             id_state = store(buffer, id, DecisionRow { user, ..row });
