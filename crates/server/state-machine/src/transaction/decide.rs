@@ -123,7 +123,7 @@ impl Command for CommitRequest {
                 row => row?,
             };
             if !row.is_committed() {
-                plant!(FailedConditionRefused => return Err(quorate_proto::refusal(Reason::WrongExpectedVersion, row.reason).into()));
+                plant!(FailedConditionRefused => return Err(failed_condition(row.reason).into()));
                 buffer.rollback();
             }
             id_state = store(buffer, id, DecisionRow { user, ..row });
@@ -274,6 +274,12 @@ pub(crate) fn rename_stream_in_reason(
     row.reason = Settlement::fit_reason(&row.reason.replace(&old, &new));
     buffer.save(key, &row);
     Ok(())
+}
+
+quorate_types::planted_helper! {
+    fn failed_condition(reason: String) -> Refusal {
+        quorate_proto::refusal(Reason::WrongExpectedVersion, reason)
+    }
 }
 
 fn aborted(cause: &str, reason: &str) -> DecisionRow {
