@@ -162,6 +162,8 @@ def test_a_group_is_described_updated_and_moved(client: quorate.Client) -> None:
     assert client.groups.update("seek", max_attempts=3).max_attempts == 3
     client.groups.seek("seek", 2)
     eventually(lambda: client.groups.describe("seek").lag == 2)
+    client.call(pb.group.FetchRequest(group="seek", consumer="ada"))
+    assert [(one.name, one.delivery_count) for one in client.groups.consumers("seek")] == [("ada", 2)]
 
 
 def test_reads_subscriptions_and_groups_start_at_a_time(client: quorate.Client) -> None:

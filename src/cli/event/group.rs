@@ -10,12 +10,12 @@ use crate::cli::{
         FilterArgs,
         start::{Start, parse_from},
     },
-    output::{Shown, Table, duration, fields, plain::delivery_lines, printable, say},
+    output::{Shown, Table, duration, fields, plain::delivery_lines, printable, say, time},
 };
 use quorate_proto::group::v1::{
-    CreateRequest, DeleteRequest, DescribeRequest, Group, ListParkedRequest, ListParkedResponse,
-    ListRequest, ParkedAction, Progress, SeekRequest, SettleParkedRequest, SettleParkedResponse,
-    Strategy, UpdateRequest,
+    Consumer, CreateRequest, DeleteRequest, DescribeRequest, Group, ListParkedRequest,
+    ListParkedResponse, ListRequest, ParkedAction, Progress, SeekRequest, SettleParkedRequest,
+    SettleParkedResponse, Strategy, UpdateRequest,
 };
 use quorate_proto::{
     command::v1::Reason,
@@ -31,7 +31,7 @@ pub enum GroupsCommand {
     /// List the groups with their progress
     #[command(after_help = "Example:\n  quorate events groups list")]
     List(Prefix),
-    /// Show the settings and the progress of a group
+    /// Show the settings, the progress and the consumers of a group
     #[command(after_help = "Example:\n  quorate events groups describe billing")]
     Describe(NameArgs),
     /// Create a group; one that exists with the same settings keeps its position
@@ -271,7 +271,13 @@ async fn describe(context: &Context, NameArgs { group }: NameArgs) -> Result<(),
             stream => ("version", stream),
         };
         let filters: Vec<String> = group.filters.iter().map(filter_flags).collect();
-        fields([
+        let consumers = answer.consumers.iter().map(|consumer| {
+            let Consumer { name, in_flight_count, delivery_count, last_delivery_time } = consumer;
+            let (name, last) = (printable(name), time(last_delivery_time.as_ref()));
+            let counts = format!("{in_flight_count} in flight, {delivery_count} received");
+            ("consumer", format!("{name}: {counts}, last at {last}"))
+        });
+        let facts = [
             ("group", group.name.clone()),
             ("stream", stream.to_owned()),
             ("filter", filters.join(" or ")),
@@ -283,7 +289,8 @@ async fn describe(context: &Context, NameArgs { group }: NameArgs) -> Result<(),
             ("open", progress.open_count.to_string()),
             ("parked", progress.parked_count.to_string()),
             ("missed", progress.missed_count.to_string()),
-        ])
+        ];
+        fields(facts.into_iter().chain(consumers))
     })
 }
 

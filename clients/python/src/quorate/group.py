@@ -5,7 +5,7 @@ import contextlib
 import inspect
 import threading
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal, overload
@@ -317,6 +317,11 @@ class Groups(Handle[F]):
     async def describe(self, group: str) -> pb.group.Progress:
         """The group's settings, lag, and numbers of open and parked events."""
         return (await self._core.call(pb.group.DescribeRequest(group=group), pb.group.DescribeResponse)).progress
+
+    @operation
+    async def consumers(self, group: str) -> Sequence[pb.group.Consumer]:
+        """The consumers that have received events recently, with the numbers of events that they hold."""
+        return (await self._core.call(pb.group.DescribeRequest(group=group), pb.group.DescribeResponse)).consumers
 
     @operation
     async def update(

@@ -109,6 +109,11 @@ pub struct DescribeResponse {
     /// The group and its progress.
     #[prost(message, optional, tag = "1")]
     pub progress: ::core::option::Option<Progress>,
+    /// The consumers that hold events, or received one at most an hour before the group's last
+    /// delivery; ordered by name. A group remembers its last 1,000 consumers since its creation or its
+    /// last seek. Empty below feature level 2.
+    #[prost(message, repeated, tag = "2")]
+    pub consumers: ::prost::alloc::vec::Vec<Consumer>,
 }
 impl ::prost::Name for DescribeResponse {
     const NAME: &'static str = "DescribeResponse";
@@ -118,6 +123,32 @@ impl ::prost::Name for DescribeResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.group.v1.DescribeResponse".into()
+    }
+}
+/// A consumer that has received events of a group. It may have stopped since.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Consumer {
+    /// The `consumer` of its fetches.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// How many events it holds: they are neither settled nor timed out.
+    #[prost(uint64, tag = "2")]
+    pub in_flight_count: u64,
+    /// How many events it has received, repeated ones included.
+    #[prost(uint64, tag = "3")]
+    pub delivery_count: u64,
+    /// When it last received events.
+    #[prost(message, optional, tag = "4")]
+    pub last_delivery_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for Consumer {
+    const NAME: &'static str = "Consumer";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.Consumer".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.Consumer".into()
     }
 }
 /// Changes at least one setting of a group. Its stream, filters and strategy cannot change.

@@ -116,6 +116,12 @@ pub struct Header {
     /// The CREATE SOURCE of each stream that the query reads without a source.
     #[prost(string, repeated, tag = "4")]
     pub inferred: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Headings for people, by the names of the columns that the query left unnamed: `count(*)` for `EXPR$1`.
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub titles: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 impl ::prost::Name for Header {
     const NAME: &'static str = "Header";

@@ -24,6 +24,20 @@ pub(crate) fn today() -> FileDescriptorSet {
     FileDescriptorSet::decode(DESCRIPTORS).expect("they were encoded by the same library")
 }
 
+/// The module of the generated Go code. The project has no public address yet.
+const GO_MODULE: &str = "quorate.example/client";
+
+#[test]
+fn each_proto_names_its_packages_in_go_and_java() {
+    for file in today().file {
+        let Some(area) = file.package().strip_prefix("quorate.") else { continue };
+        let (area, options) =
+            (area.trim_end_matches(".v1"), file.options.clone().unwrap_or_default());
+        assert_eq!(options.go_package(), format!("{GO_MODULE}/pb/{area}/v1;{area}v1"));
+        assert_eq!((options.java_package(), options.java_multiple_files()), (file.package(), true));
+    }
+}
+
 /// The facts that a change must preserve.
 fn facts(protos: &FileDescriptorSet) -> BTreeSet<String> {
     let mut facts = BTreeSet::new();

@@ -114,6 +114,8 @@ pub enum Planted {
     TimedOutDeliveryLost,
     /// Events that timed out together are delivered together again.
     TimedOutBatchRepeated,
+    /// A group does not count a new consumer, so its list of consumers has no bound.
+    ConsumerNotCounted,
     /// A timeout parks all events of a batch.
     TimeoutParksBatch,
     /// A settlement after the timeout is refused, although no other consumer has the event.

@@ -260,19 +260,61 @@ class DescribeResponse(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     PROGRESS_FIELD_NUMBER: builtins.int
+    CONSUMERS_FIELD_NUMBER: builtins.int
     @property
     def progress(self) -> global___Progress:
         """The group and its progress."""
+
+    @property
+    def consumers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Consumer]:
+        """The consumers that hold events, or received one at most an hour before the group's last
+        delivery; ordered by name. A group remembers its last 1,000 consumers since its creation or its
+        last seek. Empty below feature level 2.
+        """
 
     def __init__(
         self,
         *,
         progress: global___Progress | None = ...,
+        consumers: collections.abc.Iterable[global___Consumer] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["progress", b"progress"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["progress", b"progress"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["consumers", b"consumers", "progress", b"progress"]) -> None: ...
 
 global___DescribeResponse = DescribeResponse
+
+@typing.final
+class Consumer(google.protobuf.message.Message):
+    """A consumer that has received events of a group. It may have stopped since."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    IN_FLIGHT_COUNT_FIELD_NUMBER: builtins.int
+    DELIVERY_COUNT_FIELD_NUMBER: builtins.int
+    LAST_DELIVERY_TIME_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """The `consumer` of its fetches."""
+    in_flight_count: builtins.int
+    """How many events it holds: they are neither settled nor timed out."""
+    delivery_count: builtins.int
+    """How many events it has received, repeated ones included."""
+    @property
+    def last_delivery_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """When it last received events."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        in_flight_count: builtins.int = ...,
+        delivery_count: builtins.int = ...,
+        last_delivery_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["last_delivery_time", b"last_delivery_time"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["delivery_count", b"delivery_count", "in_flight_count", b"in_flight_count", "last_delivery_time", b"last_delivery_time", "name", b"name"]) -> None: ...
+
+global___Consumer = Consumer
 
 @typing.final
 class UpdateRequest(google.protobuf.message.Message):

@@ -24,13 +24,14 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aquorate/saga/v1/saga.proto\x12\x0fquorate.saga.v1\"_\n\x0bStepRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0f\n\x07saga_id\x18\x02 \x01(\t\x12\x0c\n\x04step\x18\x03 \x01(\t\x12\x11\n\toperation\x18\x04 \x01(\t\x12\x0f\n\x07payload\x18\x05 \x01(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aquorate/saga/v1/saga.proto\x12\x0fquorate.saga.v1\"_\n\x0bStepRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0f\n\x07saga_id\x18\x02 \x01(\t\x12\x0c\n\x04step\x18\x03 \x01(\t\x12\x11\n\toperation\x18\x04 \x01(\t\x12\x0f\n\x07payload\x18\x05 \x01(\x0c\x42H\n\x0fquorate.saga.v1B\tSagaProtoP\x01Z(quorate.example/client/pb/saga/v1;sagav1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quorate.generated.saga_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
-  DESCRIPTOR._loaded_options = None
+  _globals['DESCRIPTOR']._loaded_options = None
+  _globals['DESCRIPTOR']._serialized_options = b'\n\017quorate.saga.v1B\tSagaProtoP\001Z(quorate.example/client/pb/saga/v1;sagav1'
   _globals['_STEPREQUEST']._serialized_start=47
   _globals['_STEPREQUEST']._serialized_end=142
 # @@protoc_insertion_point(module_scope)

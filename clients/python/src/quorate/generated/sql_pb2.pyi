@@ -245,10 +245,27 @@ class Header(google.protobuf.message.Message):
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
+    @typing.final
+    class TitlesEntry(google.protobuf.message.Message):
+        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: builtins.int
+        VALUE_FIELD_NUMBER: builtins.int
+        key: builtins.str
+        value: builtins.str
+        def __init__(
+            self,
+            *,
+            key: builtins.str = ...,
+            value: builtins.str = ...,
+        ) -> None: ...
+        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+
     COLUMNS_FIELD_NUMBER: builtins.int
     CONTINUOUS_FIELD_NUMBER: builtins.int
     UPDATING_FIELD_NUMBER: builtins.int
     INFERRED_FIELD_NUMBER: builtins.int
+    TITLES_FIELD_NUMBER: builtins.int
     continuous: builtins.bool
     """Whether the query follows new events until it is cancelled."""
     updating: builtins.bool
@@ -261,6 +278,10 @@ class Header(google.protobuf.message.Message):
     def inferred(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The CREATE SOURCE of each stream that the query reads without a source."""
 
+    @property
+    def titles(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+        """Headings for people, by the names of the columns that the query left unnamed: `count(*)` for `EXPR$1`."""
+
     def __init__(
         self,
         *,
@@ -268,8 +289,9 @@ class Header(google.protobuf.message.Message):
         continuous: builtins.bool = ...,
         updating: builtins.bool = ...,
         inferred: collections.abc.Iterable[builtins.str] | None = ...,
+        titles: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["columns", b"columns", "continuous", b"continuous", "inferred", b"inferred", "updating", b"updating"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["columns", b"columns", "continuous", b"continuous", "inferred", b"inferred", "titles", b"titles", "updating", b"updating"]) -> None: ...
 
 global___Header = Header
 

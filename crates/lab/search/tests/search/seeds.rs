@@ -84,6 +84,7 @@ fn each_invariant_finds_a_planted_bug() {
     for (bug, rule) in [
         (Planted::RequestsLostAtSnapshot, "snapshot-continues"),
         (Planted::ReplacedValueCounted, "counters-equal-rows"),
+        (Planted::ConsumerNotCounted, "counters-equal-rows"),
         (Planted::ErasureKeepsOutcomes, "erased-name-is-gone"),
     ] {
         let _planted = Planting::of(bug);

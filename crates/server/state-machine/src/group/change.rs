@@ -130,6 +130,7 @@ impl Command for SeekRequest {
             open_count: 0,
             parked_count: 0,
             swept_count: 0,
+            consumer_count: 0,
             ..old
         };
         plant!(SeekKeepsBacklog => let row = GroupRow { backlog: old.backlog, ..row });

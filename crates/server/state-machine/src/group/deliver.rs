@@ -21,7 +21,7 @@ use quorate_types::{LogTime, plant};
 
 use super::{
     backlog::{BacklogScan, row_work},
-    rows::{EntryRow, Group, List, State, not_found},
+    rows::{EntryRow, Fetch, Group, List, State, not_found},
     settings::NAME_BYTES_MAX,
 };
 
@@ -94,10 +94,12 @@ impl Command for FetchRequest {
             group.admit_from_log(buffer, (max - ready).max(TAKEN_MIN))?;
         }
         let chosen = group.choose(buffer, max)?;
+        let consumer_id = group.record_consumer(buffer, &self.consumer, chosen.len())?;
+        let fetch = Fetch { due, batched: chosen.len() > 1, consumer_id };
         let mut deliveries = Vec::with_capacity(chosen.len());
         for &(position, ref entry) in &chosen {
             let EntryRow { attempt, delivery_id, reason, .. } =
-                group.deliver_entry(buffer, position, entry, due, chosen.len() > 1);
+                group.deliver_entry(buffer, position, entry, fetch);
             deliveries.push(Delivery { position, attempt, delivery_id, reason });
         }
         group.save(buffer)?;

@@ -10,6 +10,7 @@
 
 mod backlog;
 mod change;
+mod consumers;
 mod deliver;
 mod erased;
 mod read;

@@ -99,10 +99,10 @@ impl View {
         let Some(row) = write_buffer::load::<GroupRow>(reader, &group_key(&request.group))? else {
             return Err(not_found(&request.group).into());
         };
-        let is_sweeping = first_unswept(reader)?.is_some();
+        let (is_sweeping, consumers) = (first_unswept(reader)?.is_some(), row.consumers(reader)?);
         let (progress, _) =
             row.progress(reader, self.head()?.position, is_sweeping, LIST_WORK_MAX)?;
-        Ok(DescribeResponse { progress: Some(progress) })
+        Ok(DescribeResponse { progress: Some(progress), consumers })
     }
 
     /// What a fetch of this consumer would find. `seen` keeps how far the callers have searched, so

@@ -24,6 +24,10 @@ pub(crate) fn recount(recount: &Recount<'_>, head: Position) -> Result<(), Store
         )?;
         recount.equal(&of("swept"), group.swept_count, count(|entry| entry.swept))?;
         recount.equal_rows(&of("parked"), group.parked_count, group.list(List::Parked))?;
+        for list in [List::Consumers, List::ConsumerOrder] {
+            let what = format!("the consumers of group {:?}", group.settings.name);
+            recount.equal_rows(&what, group.consumer_count, group.list(list))?;
+        }
         let scan = BacklogScan { after: group.through, count_max: u64::MAX, work_max: u64::MAX };
         let found = scan.over(recount.reader, &group.settings, head)?.found;
         let backlog = found.iter().filter(|(place, _)| *place <= group.counted).count();

@@ -64,6 +64,9 @@ pub(super) struct GroupRow {
     /// How many of the open events were swept while they were in flight.
     #[prost(uint64, tag = "13")]
     pub(super) swept_count: u64,
+    /// How many consumers it remembers.
+    #[prost(uint64, tag = "14")]
+    pub(super) consumer_count: u64,
 }
 
 /// The state of an event that is not settled.
@@ -124,6 +127,9 @@ pub(super) struct EntryRow {
     /// Once the event is swept, a hash of its stream's name, by which an erasure finds it.
     #[prost(fixed64, optional, tag = "13")]
     pub(super) swept_from: Option<u64>,
+    /// The consumer of the last delivery, from level 2 on.
+    #[prost(uint64, tag = "14")]
+    pub(super) consumer_id: u64,
 }
 
 /// The lists of a group.
@@ -142,6 +148,18 @@ pub(super) enum List {
     Parked = 5,
     /// `key` -> the position of the event that others with this key wait for.
     Busy = 6,
+    /// `name` -> a consumer that has received events (`consumers.rs`).
+    Consumers = 7,
+    /// `entry of its last delivery` -> the name of that consumer.
+    ConsumerOrder = 8,
+}
+
+/// What the deliveries of one fetch share.
+#[derive(Clone, Copy)]
+pub(super) struct Fetch {
+    pub(super) due: LogTime,
+    pub(super) batched: bool,
+    pub(super) consumer_id: u64,
 }
 
 /// A group that a command changes.
@@ -297,10 +315,10 @@ impl Group {
         buffer: &mut WriteBuffer<'_>,
         position: u64,
         from: &EntryRow,
-        due: LogTime,
-        batched: bool,
+        Fetch { due, batched, consumer_id }: Fetch,
     ) -> EntryRow {
         let to = EntryRow {
+            consumer_id,
             state: State::InFlight.into(),
             attempt: from.attempt + 1,
             delivery_id: buffer.entry_number(),

@@ -2,6 +2,7 @@
 //! once. `crates/lab/sim/src/tests/groups.rs` has the search with a model.
 
 mod change;
+mod consumers;
 
 use std::{cell::RefCell, collections::BTreeMap};
 

@@ -287,7 +287,7 @@ declare! {
     PutStream = 0x64: Internal, Share, Free, Kept, [];
     /// Consumer groups (`group/`).
     Group = 0x70: Listed(Group), Share, Name("group"), Kept, [];
-    /// `group, list` of their events (`group/rows.rs`).
+    /// `group, list` of their events and consumers (`group/rows.rs`).
     GroupDetail = 0x71: Internal, Uncounted, Both, Kept, [GroupEvents];
     /// Deleted groups with rows that are left (`group/settings.rs`).
     GroupSweep = 0x72: Internal, With(Table::GroupDetail), Free, Kept, [];
