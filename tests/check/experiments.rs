@@ -39,12 +39,41 @@ fn a_changed_experiment_runs_from_its_file_and_a_wrong_one_is_refused() {
     let dir = dir.path();
     let (file, _) = quorate(dir, "lab show figure-8", 0);
     fs::write(dir.join("mine.toml"), file.replace("planted =", "#")).unwrap();
+    let (text, error) = quorate(dir, "lab run mine.toml", 0);
+    assert!(text.contains("With the bug, the guarantee held.") && error.is_empty(), "{text}");
+    assert!(!text.contains("Answer"), "{text}");
+    let json: Value =
+        serde_json::from_str(&quorate(dir, "lab run mine.toml -o json", 0).0).unwrap();
+    assert!(json["variation_of"] == "figure-8" && json["answer"].is_null(), "{json}");
+
+    fs::write(dir.join("mine.toml"), format!("# Only a comment is new.\n{file}")).unwrap();
+    assert!(quorate(dir, "lab run mine.toml", 0).0.contains("Answer"));
+    // A file with a question of its own must show what it claims.
+    let own = file.replace("planted =", "#").replace("question = \"\"\"", "question = \"\"\"Mine:");
+    fs::write(dir.join("mine.toml"), own).unwrap();
     assert!(quorate(dir, "lab run mine.toml", 1).1.contains("held even with the bug"));
+
     fs::write(dir.join("mine.toml"), "title = ").unwrap();
     for name in ["mine.toml", "absent.toml", "absent", "0", "/dev/zero"] {
         let (out, error) = quorate(dir, &format!("lab run {name}"), 2);
         assert!(out.is_empty() && error.lines().count() == 1 && error.contains(name), "{error}");
     }
+}
+
+#[test]
+fn the_page_of_the_course_has_each_experiment_in_its_part() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = fs::read_to_string(root.join("docs/laboratory/README.md")).unwrap();
+    let mut on_page = Vec::new();
+    for (at, section) in page.split("\n## Part ").skip(1).enumerate() {
+        let heading = section.lines().next().unwrap().to_lowercase();
+        let title = heading.strip_prefix(&format!("{}: ", at + 1)).expect("parts count from 1");
+        let names = section.lines().filter_map(|row| row.strip_prefix('|')?.split('`').nth(1));
+        on_page.extend(names.map(|name| format!("{title}: {name}")));
+    }
+    let all: Vec<Value> = serde_json::from_str(&quorate(root, "lab list -o json", 0).0).unwrap();
+    let built_in = all.iter().map(|one| format!("{}: {}", one["part"], one["name"]));
+    assert_eq!(on_page, Vec::from_iter(built_in.map(|line| line.replace('"', "").to_lowercase())));
 }
 
 #[test]

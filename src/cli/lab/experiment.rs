@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _};
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::cli::{
     Error, OutputFormat,
@@ -27,7 +27,7 @@ pub enum ExperimentCommand {
     List,
     /// Run an experiment with its bug and without it
     #[command(
-        after_help = "Exits with 0 if the bug fails the check and the fix passes it; with --variant, if the guarantee held.\n\nExamples:\n  quorate lab run figure-8\n  quorate lab run figure-8 --variant bug --scene scene.jsonl\n  quorate lab run mine.toml"
+        after_help = "Examples:\n  quorate lab run figure-8\n  quorate lab run figure-8 --variant bug --scene scene.jsonl\n  quorate lab run mine.toml\n\nExits with 0 if the bug fails the check and the fix passes it; with --variant, if the guarantee\nheld. A copy of a built-in experiment with other parameters exits with 0 whatever its result."
     )]
     Run(RunArgs),
     /// Print the file of an experiment, to change it
@@ -106,11 +106,15 @@ impl RunArgs {
             }
             runs.push(Run::new(variant, &events));
         }
-        let mut value = texts(experiment);
-        value["runs"] = json!(runs);
-        let shown =
-            if show.is_json() { show.json(&value) } else { self.print(experiment, &runs, show) };
+        let original = catalogue().iter().find(|original| experiment.is_variation_of(original));
+        let shown = match show.is_json() {
+            true => show.json(&report(experiment, original, &runs)),
+            false => self.print(experiment, original, &runs, show),
+        };
         shown.or_else(Error::unless_closed)?;
+        if original.is_some() {
+            return Ok(());
+        }
         let held: Vec<_> = runs.iter().map(|run| run.verdict.held).collect();
         let problem = match held[..] {
             [Some(true)] | [Some(false), Some(true)] => return Ok(()),
@@ -122,7 +126,14 @@ impl RunArgs {
         Err(Error::failed(format!("the guarantee {:?} {problem}", experiment.rule)))
     }
 
-    fn print(&self, experiment: &Experiment, runs: &[Run], show: Show) -> Result<(), Error> {
+    /// A variation of an `original` gets its result in place of the question and the answer.
+    fn print(
+        &self,
+        experiment: &Experiment,
+        original: Option<&Experiment>,
+        runs: &[Run],
+        show: Show,
+    ) -> Result<(), Error> {
         let heading = |text: &str| show.line(&format!("\n{}", show.bold(text)));
         let item = |label: &str, text: &str| show.line(&wrapped(label, text));
         let choice = |at: usize| item(&format!("  {}) ", at + 1), &experiment.choices[at]);
@@ -139,9 +150,11 @@ impl RunArgs {
         experiment.scenario.split("\n\n").try_for_each(|paragraph| item("  ", paragraph))?;
         heading("Guarantee")?;
         item("  ", &format!("{}: {}", experiment.rule, experiment.guarantee))?;
-        heading("Question")?;
-        item("  ", &experiment.question)?;
-        (0..experiment.choices.len()).try_for_each(choice)?;
+        if original.is_none() {
+            heading("Question")?;
+            item("  ", &experiment.question)?;
+            (0..experiment.choices.len()).try_for_each(choice)?;
+        }
         wait();
         for run in runs {
             let (title, text) = match run.variant {
@@ -165,6 +178,16 @@ impl RunArgs {
                 let text = format!("operation {} of {}: {}", op.id, op.client, op.text);
                 item(&format!("{:>9.3}s  ", op.since / 1_000.0), &text)?;
             }
+        }
+        if let Some(Experiment { name, .. }) = original {
+            heading("Result")?;
+            runs.iter().try_for_each(|run| item("  ", &run.result()))?;
+            show.line("")?;
+            let note = format!(
+                "You changed the parameters, so the file's descriptions and its answer may not \
+                 apply. To compare with the original, run `quorate lab run {name}`."
+            );
+            return item("  ", &note);
         }
         heading("Answer")?;
         choice(experiment.answer)?;
@@ -198,19 +221,34 @@ impl Run {
         let operations = verdict.ops.iter().filter_map(latest).collect();
         Self { variant, steps, verdict, operations }
     }
+
+    fn result(&self) -> String {
+        let variant = if self.variant == Variant::Bug { "With the bug" } else { "With the fix" };
+        let verdict = match self.verdict.held {
+            Some(true) => "held",
+            Some(false) => "was violated",
+            None => "could not be checked",
+        };
+        format!("{variant}, the guarantee {verdict}.")
+    }
 }
 
 fn list(show: Show) -> Result<(), Error> {
     let mut all = catalogue().iter().map(texts);
     match show.format {
-        OutputFormat::Json => show.line(&format!("{:#}", all.collect::<serde_json::Value>())),
+        OutputFormat::Json => show.line(&format!("{:#}", all.collect::<Value>())),
         OutputFormat::Jsonl | OutputFormat::ProtoJson => {
             all.try_for_each(|one| show.line(&one.to_string()))
         }
         OutputFormat::Table | OutputFormat::Csv => {
-            let mut table = Table::new(&["#", "NAME", "TITLE"]);
-            for (at, Experiment { name, title, .. }) in catalogue().iter().enumerate() {
-                table.row([(at + 1).into(), name.into(), title.into()]);
+            let mut table = Table::new(&["#", "NAME", "TITLE", "PART"]);
+            for (at, Experiment { name, title, part, .. }) in catalogue().iter().enumerate() {
+                table.row([
+                    (at + 1).into(),
+                    name.into(),
+                    title.into(),
+                    part.unwrap_or_default().into(),
+                ]);
             }
             show.shown(&table.into())
         }
@@ -218,9 +256,21 @@ fn list(show: Show) -> Result<(), Error> {
 }
 
 /// An experiment as JSON, without the long plan that only the page uses.
-fn texts(experiment: &Experiment) -> serde_json::Value {
+fn texts(experiment: &Experiment) -> Value {
     let mut value = json!(experiment);
     value.as_object_mut().expect("it is a struct").remove("plan");
+    value
+}
+
+/// The runs of an experiment as JSON. A variation names its original, and has no answer.
+fn report(experiment: &Experiment, original: Option<&Experiment>, runs: &[Run]) -> Value {
+    let mut value = texts(experiment);
+    value["runs"] = json!(runs);
+    if let Some(original) = original {
+        value["variation_of"] = json!(original.name);
+        value["answer"] = Value::Null;
+        value["explanation"] = Value::Null;
+    }
     value
 }
 

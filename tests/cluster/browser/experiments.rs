@@ -27,6 +27,7 @@ fn the_keyboard_leads_through_an_experiment_from_the_prediction_to_both_verdicts
     let experiment = all.iter().find(|one| one["name"] == "isolated-leader").expect("it exists");
     page.tab_to("[data-experiment=isolated-leader]");
     assert_eq!(page.texts("[data-experiment]").len(), all.len());
+    assert_eq!(page.texts(".course-part h3").len(), 9);
     page.press(ENTER);
 
     page.tab_to("[name=prediction]");

@@ -34,6 +34,9 @@ pub struct Reference {
 pub struct Experiment {
     /// The name of its file, without number and extension.
     pub name: String,
+    /// The title of its part of the course, if it is built in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub part: Option<&'static str>,
     /// A heading.
     pub title: String,
     /// Asks for a prediction.
@@ -106,6 +109,8 @@ struct VariantTable {
 struct Setup {
     planted: Option<Planted>,
     scenario: Scenario,
+    /// What `scenario` was made from.
+    parameters: Table,
 }
 
 #[derive(Debug)]
@@ -119,10 +124,15 @@ impl Setup {
         let mut parameters = scenario.parameters.clone();
         parameters.extend(variant.parameters.clone());
         let scenario = match scenario.model.as_str() {
-            "raft" => Scenario::Raft(raft::Script::parse(parameters)?),
-            name => Scenario::Model(Model::parse(name, parameters)?),
+            "raft" => Scenario::Raft(raft::Script::parse(parameters.clone())?),
+            name => Scenario::Model(Model::parse(name, parameters.clone())?),
         };
-        Ok(Self { planted: variant.planted.as_deref().map(Planted::named).transpose()?, scenario })
+        let planted = variant.planted.as_deref().map(Planted::named).transpose()?;
+        Ok(Self { planted, scenario, parameters })
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        self.planted == other.planted && self.parameters == other.parameters
     }
 
     fn run(&self) -> Vec<Event> {
@@ -157,6 +167,7 @@ impl Experiment {
             with_bug: setup("bug", &file.bug)?,
             fixed: setup("fixed", &file.fixed)?,
             name: numbered.map_or(stem, |(_, name)| name).to_owned(),
+            part: None,
             title: file.title,
             question: paragraphs(&file.question),
             choices: file.choices,
@@ -171,6 +182,15 @@ impl Experiment {
             plan: file.bug.planted.as_deref().and_then(plan_with),
             source: text.to_owned(),
         })
+    }
+
+    /// Whether this still has the question and the answer of `original`, but other parameters. The
+    /// answer may then be wrong, and no verdict is unexpected.
+    #[must_use]
+    pub fn is_variation_of(&self, original: &Self) -> bool {
+        self.question == original.question
+            && self.choices.get(self.answer) == original.choices.get(original.answer)
+            && !(self.with_bug.is_same(&original.with_bug) && self.fixed.is_same(&original.fixed))
     }
 
     /// Runs a variant on this thread. The last event is the verdict, which is undecided if the code

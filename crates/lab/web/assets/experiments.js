@@ -52,16 +52,23 @@ function course(all, redraw) {
     finished.write([]);
     redraw();
   };
-  const tile = (experiment, at) =>
+  const tile = (experiment) =>
     h(
       'li',
       {},
       h(
         'a',
         { class: 'panel', href: address(experiment), 'data-experiment': experiment.name },
-        h('h3', { class: 'numbered' }, h('span', {}, at + 1), ' ', experiment.title, done.has(experiment.name) && badge('done', 'good')),
+        h('h4', { class: 'numbered' }, h('span', {}, all.indexOf(experiment) + 1), ' ', experiment.title, done.has(experiment.name) && badge('done', 'good')),
         h('p', { class: 'muted' }, inline(experiment.question)),
       ),
+    );
+  const part = (title, at) =>
+    h(
+      'section',
+      { class: 'course-part' },
+      h('h3', {}, h('span', { class: 'muted' }, `Part ${at + 1}`), ' ', title),
+      h('ol', { class: 'tiles' }, all.filter((experiment) => experiment.part === title).map(tile)),
     );
   return [
     h(
@@ -76,7 +83,7 @@ function course(all, redraw) {
       begun && [h('span', { class: 'muted' }, `${all.length - open.length} of ${all.length} done`), button('reset', 'Reset', reset)],
       open.length > 0 && h('a', { class: 'button primary', href: address(open[0]) }, begun ? 'Continue' : 'Begin'),
     ),
-    h('ol', { class: 'tiles' }, all.map(tile)),
+    [...new Set(all.map((experiment) => experiment.part))].map(part),
   ];
 }
 
@@ -129,7 +136,7 @@ class Lesson {
         h(
           'div',
           {},
-          h('p', { class: 'muted' }, h('a', { href: '#experiments' }, 'Experiments'), ` / ${at + 1} of ${all.length}`),
+          h('p', { class: 'muted' }, h('a', { href: '#experiments' }, 'Experiments'), ` / ${experiment.part} / ${at + 1} of ${all.length}`),
           h('h2', { tabindex: -1 }, experiment.title),
         ),
         neighbour(all[at - 1], 'Previous'),
