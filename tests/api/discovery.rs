@@ -227,6 +227,20 @@ async fn an_instance_that_stays_critical_is_removed_also_by_a_new_leader() {
 }
 
 #[tokio::test]
+async fn a_node_refuses_an_address_that_can_never_work() {
+    let cluster = Cluster::processes(PROGRAM, 1).await;
+    for address in ["10.0.0.1/24:80", "10.0.0.256:80", "me@db:80", "[db]:80"] {
+        let request = RegisterRequest {
+            service: "web".into(),
+            address: address.into(),
+            ..Default::default()
+        };
+        let error = cluster.client().discovery().register_instance(request).await.unwrap_err();
+        assert!(error.message().contains(&format!("`{address}` is not HOST:PORT")), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn a_probe_of_another_address_needs_the_operators_permission() {
     let web = Web::start().await;
     let register = "service register web --address 127.0.0.1:1 --probe";

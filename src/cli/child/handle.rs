@@ -76,6 +76,9 @@ pub(crate) struct Setup {
     /// process, and the command cannot read the terminal.
     pub(crate) own_group: bool,
     pub(crate) may_restart: bool,
+    /// The signal that makes it reload. It starts with that signal neither ignored nor blocked, since
+    /// a shell could not trap it otherwise.
+    pub(crate) reload: Option<Signal>,
     /// Stops the processes that outlive it, instead of waiting for them. Its own status counts.
     pub(crate) stops_leftovers: bool,
 }
@@ -99,6 +102,7 @@ pub(crate) struct Watchdog {
     /// The number of the watchdog's copy of this process's standard input.
     input: RawFd,
     blocked: SigSet,
+    reload: Option<Signal>,
     shares_group: bool,
     may_restart: bool,
     stops_leftovers: bool,
@@ -137,7 +141,10 @@ impl Watchdog {
     fn spawn(setup: Setup) -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
         let input = setup.input.map_or_else(|| rustix::io::dup(io::stdin()), rustix::io::dup)?;
-        let blocked = SigSet::thread_get_mask()?;
+        let mut blocked = SigSet::thread_get_mask()?;
+        if let Some(signal) = setup.reload {
+            blocked.remove(signal);
+        }
         let shares_group = !setup.own_group && has_terminal();
         let tree = Tree::new();
         let pid = Spawn {
@@ -147,6 +154,7 @@ impl Watchdog {
             input: theirs.as_raw_fd(),
             errors: setup.errors.as_ref().map(|errors| errors.as_raw_fd()),
             blocked: SigSet::all(),
+            restored: None,
             group: (!shares_group).then_some(Pid::from_raw(0)),
         }
         .start()?;
@@ -155,6 +163,7 @@ impl Watchdog {
             socket,
             input: input.as_raw_fd(),
             blocked,
+            reload: setup.reload,
             shares_group,
             may_restart: setup.may_restart,
             stops_leftovers: setup.stops_leftovers,
@@ -252,6 +261,7 @@ impl Watchdog {
             environment: variables.map(|(name, value)| (name.to_owned(), value)).collect(),
             input: self.input,
             blocked: self.blocked.iter().map(|signal| signal as i32).collect(),
+            reload: self.reload.map(|signal| signal as i32),
             shares_group: self.shares_group,
             may_restart: self.may_restart,
             stops_leftovers: self.stops_leftovers,

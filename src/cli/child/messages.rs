@@ -17,6 +17,8 @@ pub(super) struct Start {
     pub(super) input: RawFd,
     /// The signals that were blocked when `quorate` started.
     pub(super) blocked: Vec<i32>,
+    /// The signal that makes CMD reload.
+    pub(super) reload: Option<i32>,
     /// Whether CMD runs in the process group of `quorate`.
     pub(super) shares_group: bool,
     /// Whether [`Order::Restart`] may follow, so that `input` is needed again.

@@ -42,6 +42,8 @@ pub(super) struct Spawn<'a> {
     /// Becomes standard error.
     pub(super) errors: Option<RawFd>,
     pub(super) blocked: SigSet,
+    /// A signal that it must not inherit as ignored.
+    pub(super) restored: Option<Signal>,
     /// The process group to join; 0 creates one, and `None` keeps that of this process.
     pub(super) group: Option<Pid>,
 }
@@ -71,7 +73,8 @@ impl Spawn<'_> {
             PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF;
         attributes.set_sigmask(&self.blocked)?;
         // Rust ignores SIGPIPE in every program. With SIGCHLD ignored, exit codes are lost.
-        attributes.set_sigdefault(&(Signal::SIGPIPE | Signal::SIGCHLD))?;
+        let restored = [Signal::SIGPIPE, Signal::SIGCHLD].into_iter().chain(self.restored);
+        attributes.set_sigdefault(&restored.collect::<SigSet>())?;
         if let Some(group) = self.group {
             flags |= PosixSpawnFlags::POSIX_SPAWN_SETPGROUP;
             attributes.set_pgroup(group)?;

@@ -129,6 +129,7 @@ impl Watch {
             input: start.input,
             errors: None,
             blocked: start.blocked.iter().filter_map(|&raw| Signal::try_from(raw).ok()).collect(),
+            restored: start.reload.and_then(|raw| Signal::try_from(raw).ok()),
             group,
         }
         .start();
@@ -248,6 +249,11 @@ impl Watch {
 
     fn send(&mut self, signal: Signal, to: Receivers) {
         use Signal::{SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+        // Under `nohup`, a hang-up must not kill CMD's children, which no longer ignore it.
+        if self.start.reload == Some(signal as i32) && is_ignored(signal) {
+            self.tree.notify(signal);
+            return;
+        }
         self.tree.signal(signal, to);
         if matches!(signal, SIGHUP | SIGINT | SIGQUIT | SIGTERM) {
             // A stopped process would not act on it.

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::cli::{
     Error,
     cluster::start_command::start_command,
+    common::parse_peer_address,
     context::Context,
     output::{Cell, Paint, Shown, Table, id, optional, say},
 };
@@ -48,7 +49,7 @@ pub enum MembersCommand {
     )]
     Add {
         /// Address at which peers will reach the new member
-        #[arg(value_name = "HOST:PORT")]
+        #[arg(value_name = "HOST:PORT", value_parser = parse_peer_address)]
         peer_address: String,
         /// Its id [default: the smallest one that was never used]
         #[arg(long, default_value_t = 0, hide_default_value = true)]
@@ -77,7 +78,7 @@ pub enum MembersCommand {
         /// The member
         id: u64,
         /// Address at which peers will reach the successor [default: that of the member]
-        #[arg(long, value_name = "HOST:PORT")]
+        #[arg(long, value_name = "HOST:PORT", value_parser = parse_peer_address)]
         peer_address: Option<String>,
         /// Id of the successor [default: the smallest one that was never used]
         #[arg(long, value_name = "ID", default_value_t = 0, hide_default_value = true)]

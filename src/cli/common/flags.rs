@@ -9,6 +9,16 @@ use clap::Args;
 use crate::{cli::Error, server::parse_duration};
 use quorate_proto::kv::v1::HeldLock;
 
+/// Parses the address of an instance.
+pub(crate) fn parse_address(text: &str) -> Result<String, String> {
+    quorate_types::check_address(text).map(|()| text.to_owned())
+}
+
+/// Parses the address of a member, which the other members must be able to reach.
+pub(crate) fn parse_peer_address(text: &str) -> Result<String, String> {
+    quorate_types::check_advertised(text).map(|()| text.to_owned())
+}
+
 /// What a list shows. The prefix may also stand without its flag.
 #[derive(Debug, Args)]
 pub struct Prefix {

@@ -83,7 +83,9 @@ impl WriteArgs {
         if self.command.is_empty() {
             match following.await {}
         }
-        let watchdog = Watchdog::start(Setup { may_restart: self.restart, ..Setup::default() })?;
+        let reload = self.reload_signal();
+        let watchdog =
+            Watchdog::start(Setup { may_restart: self.restart, reload, ..Setup::default() })?;
         let mut signals = Signals::forwarded()?;
         let grace = self.kill_after.unwrap_or(KILL_AFTER);
         let job = Job { command: &self.command, environment: &[], grace, end: None, lock: None };
@@ -102,8 +104,7 @@ impl WriteArgs {
         tokio::select! {
             ending = watchdog.direct(job, director) => match ending? {
                 Ending::Ended(status) | Ending::NotStarted(status) => {
-                    let signal = self.signal.unwrap_or(Signal::SIGHUP);
-                    if status == Status::Killed(signal as u8) && !self.restart {
+                    if let Some(signal) = reload && status == Status::Killed(signal as u8) {
                         say(&format!("note: CMD died of {signal}; if it cannot reload, pass --restart"));
                     }
                     Ok(status.propagate())
@@ -114,14 +115,18 @@ impl WriteArgs {
         }
     }
 
+    /// The signal for CMD after a change; none if it is restarted.
+    fn reload_signal(&self) -> Option<Signal> {
+        (!self.restart).then(|| self.signal.unwrap_or(Signal::SIGHUP))
+    }
+
     async fn notify(&self, orders: &Orders, changed: &Notify) -> Infallible {
         loop {
             sleep_until(Instant::now() + NOTIFY_INTERVAL).await;
             changed.notified().await;
-            if self.restart {
-                orders.restart().await;
-            } else {
-                orders.notify(self.signal.unwrap_or(Signal::SIGHUP)).await;
+            match self.reload_signal() {
+                Some(signal) => orders.notify(signal).await,
+                None => orders.restart().await,
             }
         }
     }
@@ -276,5 +281,10 @@ impl Warning {
 fn parse_signal(text: &str) -> Result<Signal, &'static str> {
     let name = text.to_uppercase();
     let name = format!("SIG{}", name.strip_prefix("SIG").unwrap_or(&name));
-    name.parse().map_err(|_| "use the name of a signal, such as HUP or USR1")
+    match name.parse::<Signal>() {
+        Ok(Signal::SIGKILL | Signal::SIGSTOP) => {
+            Err("no program can catch this signal; use one such as HUP or USR1, or pass --restart")
+        }
+        parsed => parsed.map_err(|_| "use the name of a signal, such as HUP or USR1"),
+    }
 }

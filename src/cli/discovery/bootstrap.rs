@@ -95,9 +95,11 @@ pub(super) async fn bootstrap(context: &Context, args: BootstrapArgs) -> Result<
 
 /// Parses an address or a URI into a server URI.
 fn server(text: &str) -> Result<String, String> {
-    let parts = text.rsplit_once(':').filter(|(host, _)| !host.is_empty());
+    let address =
+        text.rsplit_once('/').filter(|_| text.contains("://")).map_or(text, |(_, end)| end);
+    // The scheme `ipv4` takes a list.
     if (text.starts_with("http") && text.contains("://"))
-        || parts.is_none_or(|(_, port)| port.parse::<u16>().is_err())
+        || address.split(',').any(|address| quorate_types::check_address(address).is_err())
     {
         return Err(format!("`{text}` is neither HOST:PORT nor a URI such as dns:///HOST:PORT"));
     }

@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::cli::{
     Error,
-    common::{Input, parse_duration},
+    common::{Input, parse_address, parse_duration},
     lock::to_proto,
 };
 use quorate_proto::discovery::v1::Probe;
@@ -22,7 +22,7 @@ pub(super) struct ProbeArgs {
     #[arg(long, value_parser = probe)]
     probe: Option<Probe>,
     /// Address to probe, if the nodes' --probe-targets permit it [default: --address]
-    #[arg(long, value_name = "HOST:PORT", requires = "probe")]
+    #[arg(long, value_name = "HOST:PORT", requires = "probe", value_parser = parse_address)]
     probe_address: Option<String>,
     /// Pause between two probes; 100ms to 1h [default: 5s]
     #[arg(long, value_name = "DURATION", requires = "probe", value_parser = parse_duration)]

@@ -22,7 +22,7 @@ use tonic::Code;
 use crate::cli::{
     Error,
     child::{Ending, Job, Orders, Setup, Signals, Watchdog, grace},
-    common::parse_duration,
+    common::{parse_address, parse_duration},
     context::Context,
     discovery::{
         probe::ProbeArgs,
@@ -47,7 +47,7 @@ pub struct RegisterArgs {
     /// The service's name
     name: String,
     /// Address of the instance
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     address: String,
     /// This instance's id, unique in the service [default: chosen by the cluster]
     #[arg(long = "as", value_name = "NAME", alias = "instance-id")]

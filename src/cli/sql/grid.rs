@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
 use crate::cli::output::printable;
-use quorate_proto::sql::v1::Column;
+use quorate_proto::sql::v1::{Column, Header};
 
 /// The space between two columns.
 const GAP: &str = "  ";
@@ -21,18 +21,22 @@ const WIDTH_MIN: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Grid {
     columns: Vec<Column>,
+    /// The heading of each column.
+    names: Vec<String>,
     widths: Vec<usize>,
 }
 
 impl Grid {
-    pub(super) fn new(columns: Vec<Column>) -> Self {
-        let mut grid = Self { widths: vec![0; columns.len()], columns };
+    pub(super) fn new(Header { columns, titles, .. }: &Header) -> Self {
+        let heading = |Column { name, .. }: &Column| printable(titles.get(name).unwrap_or(name));
+        let names = columns.iter().map(heading).collect();
+        let mut grid = Self { columns: columns.clone(), names, widths: vec![0; columns.len()] };
         grid.widen(&grid.names());
         grid
     }
 
     pub(super) fn names(&self) -> Vec<String> {
-        self.columns.iter().map(|column| printable(&column.name)).collect()
+        self.names.clone()
     }
 
     /// The text of each column of a row.

@@ -109,7 +109,7 @@ impl Printer {
                     let op = if header.updating { "op," } else { "" };
                     self.show.line(&format!("{op}{}", names.collect::<Vec<_>>().join(",")))?;
                 }
-                self.grid = Grid::new(header.columns.clone());
+                self.grid = Grid::new(&header);
                 self.live = (header.updating && self.show.terminal).then(LiveRows::default);
                 self.header = Some(header);
             }

@@ -119,7 +119,7 @@ exits 69 quorate config watch file --write link -- touch started
 publish file one
 echo 'trap "cat link >>seen" HUP; trap "exit 7" TERM; cat link >>seen
     while :; do sleep 0.05; done' >cmd
-quorate config watch file --write link -- env --default-signal sh cmd 2>log &
+env --block-signal=HUP nohup quorate config watch file --write link -- sh cmd 2>log &
 await 'grep -q one seen'
 publish file two
 await 'grep -q two seen'

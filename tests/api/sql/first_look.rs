@@ -40,6 +40,25 @@ async fn a_loaded_file_can_be_queried_at_once_and_its_printed_source_kept() {
 }
 
 #[tokio::test]
+async fn the_times_of_a_load_can_be_queried_and_unnamed_columns_show_their_expression() {
+    let cluster = one("").await;
+    let (client, cli) = (cluster.client(), Cli::of(&cluster));
+    let load = "events append w --type T --format csv --time-column d --time-format %b-%d-%Y";
+    let csv = "d,n\nJan-1-2000,1\nJan-1-2000,2\nFeb-1-2000,4\n";
+    assert_eq!(cli.run_with(&Vec::from_iter(load.split(' ')), csv).await.code, 0);
+    let last =
+        "SELECT * FROM w WHERE MONTH(event_time) = 2 AND record_time > NOW() - INTERVAL '1' DAY";
+    assert_eq!(select(&client, last).await.unwrap(), [json!({"d": "Feb-1-2000", "n": 4})]);
+    assert!(cli.ok(&["sql", "-e", "DESCRIBE w"]).await.contains("-- event_time TIMESTAMP(3)"));
+
+    let days = "SELECT count(*), SUM(n)  + 1 FROM TUMBLE(TABLE w, DESCRIPTOR(event_time), INTERVAL '1' DAY) \
+        GROUP BY window_start, window_end ORDER BY window_start LIMIT 1";
+    assert_eq!(select(&client, days).await.unwrap(), [json!({"EXPR$0": 2, "EXPR$1": 4})]);
+    let table = cli.run(&["sql", "-o", "table", "-e", days]).await.stdout;
+    assert!(table.starts_with("count(*)  SUM(n) + 1\n"), "{table}");
+}
+
+#[tokio::test]
 async fn what_the_sample_missed_is_reported_with_what_to_do() {
     let cluster = one("").await;
     let client = cluster.client();

@@ -103,6 +103,9 @@ fn streams(page: &Visit) {
     page.sees(&format!("{DETAIL}:first-child"), r#"26 Placed {"n":26}"#);
     page.click("[data-part=detail] [data-action=next]");
     page.sees(&format!("{DETAIL}:only-child"), r#"1 Placed {"n":1}"#);
+    page.cli("events append past", r#"{"type":"Born","event_time":"2000-06-15T12:00:00Z"}"#);
+    page.follow("data/streams/past");
+    assert!(page.sees(DETAIL, "2000-06-1").contains("recorded"));
 }
 
 fn sql(page: &mut Visit) {
@@ -116,6 +119,7 @@ fn sql(page: &mut Visit) {
         // A JavaScript number cannot hold this sum.
         ("SELECT SUM(n) + 10000000000000000 FROM orders", "td", "10000000000000351"),
         ("SELECT COUNT(*) FROM orders EMIT CHANGES", ".good", "Live"),
+        ("SELECT max(n) FROM orders", "th", "max(n)"),
         ("SELECT m FROM orders", ".bad", "unknown column"),
         ("DROP SOURCE orders", ".bad", "only reads"),
     ] {

@@ -3,6 +3,7 @@
 //! Identifiers are private newtypes, so that a term is never added to an index. Time is a number
 //! that the caller passes in, and random numbers come from a seed.
 
+mod address;
 mod ids;
 mod mutex;
 mod plant;
@@ -14,6 +15,7 @@ mod size;
 mod time;
 mod transaction;
 
+pub use address::{check_address, check_advertised};
 pub use ids::{
     ClusterId, FencingToken, Incarnation, LogIndex, NodeId, Position, Revision, SessionId, Term,
 };

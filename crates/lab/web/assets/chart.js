@@ -61,8 +61,8 @@ function path(points) {
   return d;
 }
 
-/** A chart with its controls. `draw(rows)` takes objects with a text or null for each column. */
-export function chart(columns) {
+/** A chart with its controls. `draw(rows)` takes objects with a text or null for each column, and `title(name)` gives a column's heading. */
+export function chart(columns, title) {
   const names = (test) => columns.filter(test).map(({ name }) => name);
   const [times, numbers, labels] = [isTime, isNumeric, isLabel].map(names);
   const select = (name, options) => {
@@ -73,7 +73,7 @@ export function chart(columns) {
     );
     return Object.assign(element, { chosen: () => options[element.selectedIndex][1] });
   };
-  const each = (all) => all.map((name) => [name, [name]]);
+  const each = (all) => all.map((name) => [title(name), [name]]);
   const time = select('time', each(times));
   const values = select('values', [...(numbers.length > 1 ? [['all numbers', numbers]] : []), ...each(numbers)]);
   const others = names((column) => !isTime(column) && !isLabel(column));
@@ -116,7 +116,7 @@ export function chart(columns) {
       if (Number.isNaN(t)) timeless++;
       else
         for (const measure of measures) {
-          const name = [...by.map((one) => row[one] ?? 'NULL'), ...(measures.length > 1 || !by.length ? [measure] : [])].join(' · ');
+          const name = [...by.map((one) => row[one] ?? 'NULL'), ...(measures.length > 1 || !by.length ? [title(measure)] : [])].join(' · ');
           if (!all.has(name)) all.set(name, []);
           all.get(name).push({ t, cell: row[measure], value: Number(row[measure] ?? NaN) });
         }

@@ -237,7 +237,8 @@ function eventRow({ version, position, type, data, key, tags = [], headers = [],
     headers.map((header) => `${header.name}: ${printable(atob(header.value ?? ''))}`),
   );
   const content = [h('div', {}, h('strong', { title: `id ${event.id}` }, type)), data != null && value(data, `event-${position}`), labels];
-  return { id: version, cells: [version, content, [time(event.recordTime), aside(`position ${position}`)]] };
+  const recorded = event.eventTime && h('div', {}, aside(`recorded ${time(event.recordTime).textContent}`));
+  return { id: version, cells: [version, content, [time(event.eventTime ?? event.recordTime), recorded, aside(`position ${position}`)]] };
 }
 
 const streams = {
@@ -255,7 +256,7 @@ const streams = {
     title: 'Events of',
     hint: 'Choose a stream to see its events.',
     empty: ['This stream retains no events.'],
-    columns: [numeric('Version'), 'Event', 'Recorded'],
+    columns: [numeric('Version'), 'Event', 'Time'],
     async read(call, name, from) {
       const request = { stream: decode(name), from, backwards: true, limit: PAGE + 1 };
       const { messages = [], truncated } = await call('event.v1.EventService/Read', request);

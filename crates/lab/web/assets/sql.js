@@ -87,16 +87,17 @@ class Rows {
 }
 
 /** The table of a result, below its chart if it can have one. */
-function resultView({ columns, continuous }) {
+function resultView({ columns, continuous, titles = {} }) {
   const rows = new Rows();
   const table = pagedTable('Result', RESULT_PAGE);
-  const plot = hasChart(columns) && chart(columns);
+  const title = (name) => (Object.hasOwn(titles, name) ? titles[name] : name);
+  const plot = hasChart(columns) && chart(columns, title);
   const totals = h('p', { class: 'muted', role: continuous ? null : 'status' });
-  const titles = columns.map((column) => ({ title: column.name, numeric: isNumeric(column) }));
+  const headings = columns.map((column) => ({ title: title(column.name), numeric: isNumeric(column) }));
   const draw = (progress) => {
     const all = rows.list();
     if (plot) plot.draw(all);
-    table.draw(titles, continuous ? all.toReversed() : all, (row) => columns.map(({ name }) => row[name] ?? h('span', { class: 'muted' }, 'NULL')));
+    table.draw(headings, continuous ? all.toReversed() : all, (row) => columns.map(({ name }) => row[name] ?? h('span', { class: 'muted' }, 'NULL')));
     const read = progress ? ` from ${count(progress.events, 'event')}, ${progress.late ?? 0} late, ${progress.skipped ?? 0} skipped` : '';
     const dropped = rows.dropped > 0 ? ` The page has dropped ${count(rows.dropped, 'older row')}.` : '';
     text(totals, `${count(all.length, 'row')}${read}${continuous ? '; the latest change first' : ''}.${dropped}`);

@@ -4,9 +4,6 @@ use std::sync::Arc;
 
 use crate::Error;
 
-/// The maximum length of a host with its port, in bytes.
-const ADDRESS_BYTES_MAX: usize = 512;
-
 /// An instance of a service: its address, and properties for choosing it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[must_use]
@@ -28,19 +25,8 @@ impl Endpoint {
     /// INVALID_ARGUMENT if it is not `host:port`.
     pub fn new(address: impl AsRef<str>) -> Result<Self, Error> {
         let address = address.as_ref();
-        let wrong = || Error::InvalidEndpoint(format!("endpoint {address:?} is not host:port"));
-        let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;
-        let odd =
-            |c: char| c.is_whitespace() || c.is_control() || matches!(c, '/' | '@' | '?' | '#');
-        let bare_v6 = host.contains(':') && !(host.starts_with('[') && host.ends_with(']'));
-        if host.is_empty()
-            || address.len() > ADDRESS_BYTES_MAX
-            || host.contains(odd)
-            || bare_v6
-            || port.parse::<u16>().is_err()
-        {
-            return Err(wrong());
-        }
+        quorate_types::check_address(address)
+            .map_err(|fault| Error::InvalidEndpoint(format!("endpoint {fault}")))?;
         let address: Arc<str> = address.into();
         let id = Arc::clone(&address);
         Ok(Self {

@@ -416,7 +416,7 @@ fn parse(text: &str, tls: bool) -> Result<Endpoint, Error> {
         }
         _ => return Err(wrong("is not host:port")),
     }
-    Endpoint::new(address.trim_end_matches('/')).map_err(|_| wrong("is not host:port"))
+    Ok(Endpoint::new(address.trim_end_matches('/'))?)
 }
 
 #[cfg(test)]

@@ -111,8 +111,7 @@ impl Client {
     /// # Errors
     /// INVALID_ARGUMENT if the address is malformed.
     pub fn at(&self, address: &str) -> Result<Self, Error> {
-        let endpoint = Endpoint::new(address)
-            .map_err(|_| Error::invalid(format!("endpoint {address:?} is not host:port")))?;
+        let endpoint = Endpoint::new(address)?;
         let settings =
             Settings { circuit_breaker: None, concurrency_limit: None, retry: None, hedge: false };
         Ok(Self {

@@ -15,6 +15,8 @@ pub struct Query {
     pub(crate) plan: Plan,
     /// The first columns of `plan`; the others only serve `order`.
     pub(crate) columns: Vec<Column>,
+    /// For each column that the query did not name, the text of its expression.
+    pub(crate) titles: Vec<Option<Arc<str>>>,
     /// Set for a query without EMIT CHANGES.
     pub(crate) table: Option<Table>,
     pub(crate) definitions: Vec<String>,
@@ -36,6 +38,13 @@ impl Query {
     /// The columns of the result.
     pub fn columns(&self) -> &[Column] {
         &self.columns
+    }
+
+    /// The name and the expression of each column that the query did not name, such as `EXPR$1` and
+    /// `count(*)`.
+    pub fn titles(&self) -> impl Iterator<Item = (&str, &str)> {
+        let columns = self.columns.iter().zip(&self.titles);
+        columns.filter_map(|(column, title)| Some((column.name.as_str(), title.as_deref()?)))
     }
 
     /// Whether the query follows new events. If not, it ends with the last recorded event and returns

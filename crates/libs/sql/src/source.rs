@@ -1,6 +1,27 @@
 //! A source: which events it selects, and how they become rows.
 
-use crate::value::Column;
+use std::sync::Arc;
+
+use crate::value::{Column, Type};
+
+/// What a METADATA column can read.
+pub(crate) const METADATA: [(&str, Origin); 11] = [
+    ("stream", Origin::Stream),
+    ("version", Origin::Version),
+    ("position", Origin::Position),
+    ("type", Origin::Type),
+    ("event_time", Origin::Time),
+    ("record_time", Origin::RecordTime),
+    ("tags", Origin::Tags),
+    ("key", Origin::Key(Binary::Utf8)),
+    ("key_hex", Origin::Key(Binary::Hex)),
+    ("headers", Origin::Headers(Binary::Utf8)),
+    ("headers_hex", Origin::Headers(Binary::Hex)),
+];
+
+/// What a query can read of a stream without a source, unless a field has that name. `*` omits it.
+pub(crate) const IMPLICIT: [(&str, Origin); 2] =
+    [("event_time", Origin::Time), ("record_time", Origin::RecordTime)];
 
 /// Selects events by stream and type.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +61,20 @@ pub(crate) enum Origin {
 }
 
 impl Origin {
+    /// The usual type of this metadata.
+    pub(crate) fn ty(self) -> Type {
+        match self {
+            Self::Version | Self::Position => Type::BigInt,
+            Self::Time | Self::RecordTime => Type::Timestamp,
+            Self::Tags => Type::Array(Arc::new(Type::String)),
+            Self::Headers(_) => {
+                let text = |name: &str| Column { name: name.into(), ty: Type::String };
+                Type::Array(Arc::new(Type::Row(["name", "value"].map(text).into())))
+            }
+            Self::Data | Self::Stream | Self::Type | Self::Key(_) => Type::String,
+        }
+    }
+
     /// Whether an event's metadata may not fit the column.
     pub(crate) const fn may_fail(self) -> bool {
         matches!(self, Self::Time | Self::Key(Binary::Utf8) | Self::Headers(Binary::Utf8))

@@ -3,13 +3,19 @@
 //! A command is internal. It contains a public request, and may have further fields: what this node
 //! has determined about the request, or options that only another protocol offers (decision 2).
 
-use crate::{auth::guard::required_accesses, call::Call, node::Api, operation::Kind};
+use crate::{
+    auth::guard::required_accesses,
+    call::Call,
+    node::{Api, invalid},
+    operation::Kind,
+};
 use quorate_proto::{
     Unary,
     command::v1::{Reason, Refusal, command::Op, outcome},
     refusal,
 };
 use quorate_state_machine::{Precheck, may_wait, only_reads, policy, validate};
+use quorate_types::{check_address, check_advertised};
 
 /// A public request that is executed by one command.
 pub trait Change: Unary {
@@ -44,6 +50,27 @@ pub(crate) fn response_to<C: Change>(result: outcome::Result) -> Result<C::Respo
     })
 }
 
+/// Refuses addresses that can never work. [`validate`] cannot: it also decides how old entries apply.
+fn check_addresses(op: &Op) -> Result<(), Refusal> {
+    // `validate` has refused an empty address where one is required.
+    let check = |field: &str, address: &str, rule: fn(&str) -> Result<(), String>| match address {
+        "" => Ok(()),
+        _ => rule(address).map_err(|fault| invalid(format!("`{field}`: {fault}"))),
+    };
+    match op {
+        Op::Register(request) => {
+            let probed = request.probe.as_ref().map_or("", |probe| &probe.address);
+            check("address", &request.address, check_address)?;
+            check("probe.address", probed, check_address)
+        }
+        Op::AddMember(request) => check("peer_address", &request.peer_address, check_advertised),
+        Op::ReplaceMember(request) => {
+            check("peer_address", &request.peer_address, check_advertised)
+        }
+        _ => Ok(()),
+    }
+}
+
 impl Api {
     /// Executes a public request.
     ///
@@ -63,6 +90,7 @@ impl Api {
         let precheck = policy(&op).precheck;
         self.check_instance(precheck)?;
         validate(&op)?;
+        check_addresses(&op)?;
         // The rare cases are boxed, so that the future of a put stays small.
         if matches!(&op, Op::Txn(txn) if only_reads(txn)) {
             return Box::pin(self.read_txn(op, &call)).await;

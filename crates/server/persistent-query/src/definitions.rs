@@ -75,6 +75,11 @@ impl Definitions {
         Ok(name)
     }
 
+    /// As [`Catalog::offer_times`].
+    pub fn offer_times(&mut self, sources: &[String]) -> bool {
+        self.catalog.offer_times(sources)
+    }
+
     /// The local definitions, with only their names, kinds and statements.
     #[must_use]
     pub fn locals(&self) -> &[Definition] {

@@ -119,6 +119,11 @@ impl Spec {
         if self.feature_level == Some(0) {
             return Err("featureLevel is 0; levels begin at 1".to_owned());
         }
+        if let Some(Backup { schedule, .. }) = &self.backup
+            && never_fires(schedule)
+        {
+            return Err(format!("backup.schedule is {schedule:?}; these months have no such day"));
+        }
         self.validity_seconds()?;
         self.template.flags().map(drop)
     }
@@ -130,6 +135,22 @@ impl Spec {
             .filter(|seconds| (10..=VALIDITY_MAX_SECONDS).contains(seconds))
             .ok_or_else(|| format!("tls.validity is {text:?}; use 10s to 8760h"))
     }
+}
+
+/// Whether a schedule has only days that its months lack, such as February 30. Kubernetes accepts it.
+fn never_fires(schedule: &str) -> bool {
+    let schedule = schedule.to_lowercase();
+    let [_, _, days, months, "*" | "?"] = Vec::from_iter(schedule.split_whitespace())[..] else {
+        return false;
+    };
+    let length = |month: &str| match month.trim_start_matches('0') {
+        "2" | "feb" => 29,
+        "4" | "apr" | "6" | "jun" | "9" | "sep" | "11" | "nov" => 30,
+        _ => 31,
+    };
+    let longest = months.split(',').map(length).max().unwrap_or(31);
+    let first = |days: &str| days.split(['-', '/']).next()?.parse::<u8>().ok();
+    days.split(',').all(|days| first(days).is_some_and(|day| day > longest))
 }
 
 impl Template {

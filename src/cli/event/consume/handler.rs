@@ -228,6 +228,7 @@ impl Handler {
             errors: Some(errors),
             own_group: true,
             may_restart: false,
+            reload: None,
             stops_leftovers: true,
         };
         let job = Job {

@@ -2,8 +2,16 @@
 
 use prost_types::Timestamp;
 
-/// The fields of a pattern.
-const FIELDS: &str = "YmdHIMSpz";
+/// The fields of a pattern, by the part of a time that they give.
+const FIELDS: [&str; 11] = ["Yy", "mbBh", "de", "aA", "HkIl", "M", "S", "f", "pP", "z", "Z"];
+
+/// Fields that stand for several.
+const SHORTHANDS: [(&str, &str); 5] =
+    [("%F", "%Y-%m-%d"), ("%D", "%m/%d/%y"), ("%T", "%H:%M:%S"), ("%R", "%H:%M"), ("%-", "%")];
+
+const MONTHS: &str =
+    "January February March April May June July August September October November December";
+const WEEKDAYS: &str = "Monday Tuesday Wednesday Thursday Friday Saturday Sunday";
 
 /// The years 1 to 9999, in seconds since 1970.
 const SECONDS: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
@@ -20,24 +28,13 @@ pub(super) enum TimeFormat {
 
 impl TimeFormat {
     pub(super) fn new(text: &str) -> Result<Self, String> {
-        let is_known = |rest: &str| rest.starts_with(|field: char| FIELDS.contains(field));
-        let is_pattern = text.split('%').skip(1).all(is_known)
-            && ["%Y", "%m", "%d"].iter().all(|field| text.contains(field))
-            && text.contains("%I") == text.contains("%p");
         Ok(match text {
             "iso" => Self::Iso,
             "unix" => Self::Unix(9),
             "unix-ms" => Self::Unix(6),
             "unix-us" => Self::Unix(3),
             "unix-ns" => Self::Unix(0),
-            _ if is_pattern => Self::Pattern(text.to_owned()),
-            _ => {
-                return Err(
-                    "use iso, unix, unix-ms, unix-us, unix-ns, or a pattern with %Y, %m and \
-                            %d, and perhaps %H or %I with %p, %M, %S and %z"
-                        .to_owned(),
-                );
-            }
+            _ => Self::Pattern(pattern(text)?),
         })
     }
 
@@ -48,6 +45,31 @@ impl TimeFormat {
             Self::Pattern(pattern) => iso(text, pattern)?.parse().ok(),
         };
         time.filter(|time| SECONDS.contains(&time.seconds))
+    }
+}
+
+/// Checks a pattern, and expands its shorthands.
+fn pattern(text: &str) -> Result<String, String> {
+    let expand = |text: String, (short, long): &(&str, &str)| text.replace(short, long);
+    let pattern = SHORTHANDS.iter().fold(text.to_owned(), expand);
+    let fields: String =
+        pattern.split('%').skip(1).map(|part| part.chars().next().unwrap_or(' ')).collect();
+    let count = |part: &str| fields.matches(|field: char| part.contains(field)).count();
+    let written =
+        |part: &str| Vec::from_iter(part.chars().map(|field| format!("%{field}"))).join(" ");
+    let known = FIELDS.concat();
+    if fields.is_empty() {
+        Err("use iso, unix, unix-ms, unix-us, unix-ns, or a pattern such as '%b %d %Y'".into())
+    } else if let Some(field) = fields.chars().find(|field| !known.contains(*field)) {
+        Err(format!("%{field} is not a field; use {} %F %D %T %R", written(&known)))
+    } else if let Some(part) = FIELDS.iter().find(|part| count(part) > 1) {
+        Err(format!("use only one field of {}; %m is the month and %M the minute", written(part)))
+    } else if count("Yy") == 0 || count("de") > count("mbBh") {
+        Err("a pattern needs the year (%Y or %y), and a day needs its month (%m or %b)".into())
+    } else if count("Il") != count("pP") {
+        Err("use %I together with %p, or %H without it".into())
+    } else {
+        Ok(pattern)
     }
 }
 
@@ -65,38 +87,63 @@ fn unix(text: &str, digits: u32) -> Option<Timestamp> {
 
 /// Rewrites a time that follows a pattern as RFC 3339.
 fn iso(mut text: &str, pattern: &str) -> Option<String> {
-    let [mut year, mut month, mut day, mut hour, mut minute, mut second] = [0_u32; 6];
-    let (mut fraction, mut zone) = ("", "");
+    let [mut year, mut hour, mut minute, mut second] = [0_u32; 4];
+    let (mut month, mut day) = (1, 1);
+    let (mut fraction, mut zone) = (String::new(), "");
     let mut parts = pattern.split('%');
-    text = text.strip_prefix(parts.next()?)?;
+    text = after(text, parts.next()?)?;
     for part in parts {
         let (field, literal) = part.split_at(1);
+        if matches!(field, "e" | "k" | "l") {
+            text = text.trim_start();
+        }
         let mut number =
             |digits| take(&mut text, digits, |c| c.is_ascii_digit()).parse::<u32>().ok();
         match field {
             "Y" => year = number(4).filter(|year| *year >= 1000)?,
+            // As in POSIX, these are the years 1969 to 2068.
+            "y" => year = 1969 + (number(2)? + 31) % 100,
             "m" => month = number(2)?,
-            "d" => day = number(2)?,
-            "H" => hour += number(2)?,
-            "I" => hour += number(2).filter(|hour| (1..=12).contains(hour))? % 12,
+            "b" | "B" | "h" => month = named(&mut text, MONTHS)?,
+            "d" | "e" => day = number(2)?,
+            "a" | "A" => _ = named(&mut text, WEEKDAYS)?,
+            "H" | "k" => hour += number(2)?,
+            "I" | "l" => hour += number(2).filter(|hour| (1..=12).contains(hour))? % 12,
             "M" => minute = number(2)?,
             "S" => {
                 second = number(2)?;
                 if text.starts_with('.') && !literal.starts_with('.') {
-                    fraction = take(&mut text, 10, |c| c == b'.' || c.is_ascii_digit());
+                    fraction = take(&mut text, 10, |c| c == b'.' || c.is_ascii_digit()).into();
                 }
             }
-            "p" => match take(&mut text, 2, |c| c.is_ascii_alphabetic()) {
-                "AM" | "am" => {}
-                "PM" | "pm" => hour += 12,
-                _ => return None,
-            },
+            "f" => fraction = format!(".{}", take(&mut text, 9, |c| c.is_ascii_digit())),
+            "p" | "P" => hour += 12 * (named(&mut text, "AM PM")? - 1),
+            // Other abbreviations are ambiguous.
+            "Z" => _ = named(&mut text, "UTC GMT Z")?,
             _ => zone = take(&mut text, 6, |c| c.is_ascii_digit() || b"Z+-:".contains(&c)),
         }
-        text = text.strip_prefix(literal)?;
+        text = after(text, literal)?;
     }
     text.is_empty().then(|| {
         format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}{zone}")
+    })
+}
+
+/// The text after a literal part of a pattern, in which a space also stands for several.
+fn after<'a>(text: &'a str, literal: &str) -> Option<&'a str> {
+    let text = text.strip_prefix(literal)?;
+    Some(if literal.ends_with(' ') { text.trim_start() } else { text })
+}
+
+/// Removes one of these names, or its first three letters, in any case. Returns its number, from 1.
+fn named(text: &mut &str, names: &str) -> Option<u32> {
+    (1..).zip(names.split(' ')).find_map(|(number, name)| {
+        let begins = |form: &&str| {
+            text.get(..form.len()).is_some_and(|head| head.eq_ignore_ascii_case(form))
+        };
+        let length = [name, name.get(..3).unwrap_or(name)].into_iter().find(begins)?.len();
+        *text = &text[length..];
+        Some(number)
     })
 }
 

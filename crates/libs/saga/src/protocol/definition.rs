@@ -134,6 +134,10 @@ impl Definition {
     /// If a name or URL is malformed, or a limit is exceeded.
     pub fn to_json(&self) -> Result<Vec<u8>, Invalid> {
         self.check()?;
+        // `check` also reads stored sagas, which must stay readable.
+        for url in self.steps.iter().flat_map(Step::urls) {
+            url.parse::<Target>()?.check_address()?;
+        }
         let json = serde_json::to_vec(self).expect("a definition has only text and numbers");
         if json.len() > BYTES_MAX {
             return Err(Invalid(format!(

@@ -80,6 +80,18 @@ impl Target {
         self.has_origin_of(other) && (is_below || self.path == other.path)
     }
 
+    /// Refuses a host or a port that no call can reach.
+    pub(crate) fn check_address(&self) -> Result<(), Invalid> {
+        let Self { scheme, host, port, .. } = self;
+        let address = match scheme {
+            Scheme::Local => return Ok(()),
+            _ if host.contains(':') => format!("[{host}]:{port}"),
+            _ => format!("{host}:{port}"),
+        };
+        quorate_types::check_address(&address)
+            .map_err(|fault| Invalid(format!("in the URL \"{self}\", {fault}")))
+    }
+
     pub(crate) fn authority(&self) -> &str {
         &self.authority
     }

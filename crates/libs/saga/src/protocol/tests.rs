@@ -232,3 +232,13 @@ fn in_any_order_of_calls_the_barrier_runs_each_once_and_no_action_after_a_compen
         assert_eq!(ran == [Action], mark == Mark::Done);
     }
 }
+
+#[test]
+fn a_saga_with_an_address_that_can_never_work_does_not_start() {
+    let json = String::from_utf8(three_steps().to_json().unwrap()).unwrap();
+    for host in ["10.0.0.256", "a..b", "bank:0"] {
+        let wrong = json.replacen("://", &format!("://{host}/"), 1);
+        let error = Definition::from_json(wrong.as_bytes()).unwrap_err();
+        assert!(error.to_string().contains("is not HOST:PORT"), "{error}");
+    }
+}

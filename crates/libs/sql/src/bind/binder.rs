@@ -29,6 +29,8 @@ const MAX_NOTED_HINTS: usize = 8;
 
 pub(super) struct Binder<'a> {
     definitions: &'a BTreeMap<String, String>,
+    /// The sources that have implicit times.
+    timed: &'a [String],
     /// The definitions that were used, each after those that it uses.
     used: Vec<(String, Relation)>,
     /// The visible names of WITH, the innermost last.
@@ -44,6 +46,7 @@ pub(super) struct Binder<'a> {
 impl<'a> Binder<'a> {
     pub(super) fn new(
         definitions: &'a BTreeMap<String, String>,
+        timed: &'a [String],
         pace: &Pace,
         now: Option<i64>,
     ) -> Self {
@@ -52,6 +55,7 @@ impl<'a> Binder<'a> {
         let budget = Budget::new(pace.clone(), held_bytes, now);
         Self {
             definitions,
+            timed,
             used: Vec::new(),
             with: Vec::new(),
             budget,
@@ -97,6 +101,7 @@ impl<'a> Binder<'a> {
             (selected.relation, Some(table))
         };
         let columns = relation.columns();
+        let titles = relation.names.into_iter().map(|name| name.title).collect();
         let plan = relation.plan.complete();
         self.budget.charge(&plan, query.span)?;
         let is_unlimited =
@@ -118,6 +123,7 @@ impl<'a> Binder<'a> {
         Ok(plan::Query {
             plan,
             columns,
+            titles,
             table,
             definitions,
             uses: self.uses(),
@@ -139,7 +145,8 @@ impl<'a> Binder<'a> {
     fn definition(&mut self, alias: &Alias, definition: &Definition) -> Result<Relation> {
         let mut relation = match definition {
             Definition::Source(schema, selection) => {
-                source::source(&alias.name, schema, selection, &mut self.budget)?
+                let has_times = self.timed.contains(&alias.name.value);
+                source::source(&alias.name, schema, selection, has_times, &mut self.budget)?
             }
             Definition::View(query) => self.query(query)?,
         };

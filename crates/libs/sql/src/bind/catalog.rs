@@ -97,6 +97,7 @@ pub enum Statement {
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     definitions: BTreeMap<String, String>,
+    timed: Vec<String>,
     pace: Pace,
     now: Option<i64>,
 }
@@ -112,8 +113,14 @@ impl Catalog {
         self.now = Some(millis);
     }
 
+    /// Gives these inferred sources the columns `event_time` and `record_time`, which `*` omits.
+    /// Returns whether that changes anything.
+    pub fn offer_times(&mut self, sources: &[String]) -> bool {
+        std::mem::replace(&mut self.timed, sources.to_vec()) != sources
+    }
+
     fn binder(&self) -> Binder<'_> {
-        Binder::new(&self.definitions, &self.pace, self.now)
+        Binder::new(&self.definitions, &self.timed, &self.pace, self.now)
     }
 
     /// Checks a CREATE SOURCE or CREATE VIEW and adds it. An existing name is an error, unless the
@@ -232,6 +239,7 @@ impl Catalog {
                 return fail(name.span, format!("the column `{}` is named twice", name.value));
             }
             query.columns[at].name.clone_from(&name.value);
+            query.titles[at] = None;
         }
         if query.selections().is_empty() {
             let note = "the query reads no source, but stays until DROP QUERY; to add events to a \

@@ -71,7 +71,7 @@ impl Scope<'_> {
         if let Some(number) = ordinal(key) {
             let mut before = items.iter().take(number);
             return match items.get(number.wrapping_sub(1)) {
-                Some(Item::Expr(expr, _)) if before.all(|item| matches!(item, Item::Expr(..))) => {
+                Some(Item::Expr(expr, ..)) if before.all(|item| matches!(item, Item::Expr(..))) => {
                     Ok(expr)
                 }
                 Some(_) => {
@@ -85,7 +85,7 @@ impl Scope<'_> {
         }
         let ast::Expr::Identifier(name) = key else { return Ok(key) };
         let mut named = items.iter().filter_map(|item| match item {
-            Item::Expr(expr, Some(alias)) if alias.value == name.value => Some(&**expr),
+            Item::Expr(expr, Some(alias), _) if alias.value == name.value => Some(&**expr),
             _ => None,
         });
         match (named.next(), named.next()) {

@@ -1,6 +1,7 @@
 //! A plan with the names under which a query sees its columns, and the limits of its size.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use sqlparser::ast::Ident;
 use sqlparser::tokenizer::Span;
@@ -11,6 +12,7 @@ use crate::pace::Pace;
 use crate::parse::query::Alias;
 use crate::plan::{Plan, Step};
 use crate::rewrite::scalar::call;
+use crate::source::METADATA;
 use crate::value::{Column, Type, Value};
 
 /// The columns of one table, and the keys and calls of one SELECT.
@@ -109,11 +111,15 @@ pub(super) struct Name {
     pub(super) column: String,
     /// USING has replaced the column, so that it needs the name of its table.
     pub(super) hidden: bool,
+    /// A hidden time of an inferred source. It is found if no other column has its name.
+    pub(super) implicit: bool,
+    /// The text of the expression, if the query did not name the column.
+    pub(super) title: Option<Arc<str>>,
 }
 
 impl Name {
     pub(super) fn new(column: impl Into<String>) -> Self {
-        Self { table: None, column: column.into(), hidden: false }
+        Self { table: None, column: column.into(), hidden: false, implicit: false, title: None }
     }
 
     pub(super) fn is_in(&self, table: Option<&Ident>) -> bool {
@@ -157,17 +163,20 @@ impl Relation {
             return fail(columns[0].span, message);
         }
         for (name, column) in visible.into_iter().zip(columns) {
-            name.column.clone_from(&column.value);
+            *name = Name::new(&column.value);
         }
         for name in &mut self.names {
-            name.table = (!name.hidden).then(|| table.value.clone());
+            name.table = (!name.hidden || name.implicit).then(|| table.value.clone());
         }
         Ok(())
     }
 
     pub(super) fn find(&self, table: Option<&Ident>, column: &Ident) -> Result<usize> {
         let name = &column.value;
-        let visible = || self.names.iter().enumerate().filter(|(_, known)| known.is_in(table));
+        let is_taken = self.names.iter().any(|known| known.is_in(table) && known.column == *name);
+        let is_visible =
+            |known: &Name| known.is_in(table) || known.implicit && table.is_none() && !is_taken;
+        let visible = || self.names.iter().enumerate().filter(|(_, known)| is_visible(known));
         let mut found = visible().filter(|(_, known)| known.column == *name);
         match (found.next(), found.next()) {
             (Some((index, _)), None) => Ok(index),
@@ -238,12 +247,24 @@ pub(super) fn unknown<'a, T>(
     let mut candidates: Vec<_> = candidates.into_iter().collect();
     candidates.dedup();
     let mut hint = suggest(&name.value, candidates.iter().copied());
+    let metadata = if hint.is_empty() && what == "column" { metadata_hint(name) } else { None };
     if hint.is_empty() && !candidates.is_empty() {
         let more = if candidates.len() > LISTED { ", ..." } else { "" };
         candidates.truncate(LISTED);
         hint = format!("; expected one of `{}`{more}", candidates.join("`, `"));
     }
+    hint.extend(metadata);
     fail(name.span, format!("unknown {what} `{}`{hint}", name.value))
+}
+
+/// How to declare the metadata of events that a name seems to mean.
+fn metadata_hint(name: &Ident) -> Option<String> {
+    let near = suggest(&name.value, METADATA.map(|(key, _)| key));
+    let (key, origin) = METADATA.iter().find(|(key, _)| near.contains(&format!("`{key}`")))?;
+    Some(format!(
+        "; for the event's own, declare `{key} {} METADATA` in CREATE SOURCE",
+        origin.ty()
+    ))
 }
 
 /// The plan with a watermark that applies to the column `time`, as `operator` needs it. In a query that

@@ -55,8 +55,11 @@ pub(super) fn select(
     scope.group_by(select)?;
     let (names, mut outputs) = items(&mut scope, &select.items)?;
     let filter = scope.condition(select.filter.as_deref(), Level::Clock)?;
-    scope.aliases =
-        names.iter().cloned().zip(outputs.iter().map(|output| output.expr.clone())).collect();
+    scope.aliases = names
+        .iter()
+        .map(|name| name.column.clone())
+        .zip(outputs.iter().map(|output| output.expr.clone()))
+        .collect();
     let mut having = scope.condition(select.having.as_deref(), Level::Aggregates)?;
     let mut qualify = scope.condition(select.qualify.as_deref(), Level::Over)?;
     let order = order.iter().map(|key| order_key(&mut scope, key, &mut outputs, select.distinct));
@@ -113,22 +116,27 @@ pub(super) fn select(
     let plan = plan.filter(qualify.map(|bound| placed(bound, &places))).project(outputs);
     let plan = if select.distinct { plan.distinct() } else { plan };
     link.inner = plan.identity().split_off(width);
-    let relation = Relation { plan, names: names.into_iter().map(Name::new).collect() };
+    let relation = Relation { plan, names };
     Ok(Selected { relation, order, link, is_single })
 }
 
-fn items(scope: &mut Scope<'_>, items: &[Item]) -> Result<(Vec<String>, Vec<Located>)> {
+fn items(scope: &mut Scope<'_>, items: &[Item]) -> Result<(Vec<Name>, Vec<Located>)> {
     let mut outputs = Vec::new();
     for item in items {
         match item {
-            Item::Expr(ast, alias) => {
+            Item::Expr(ast, alias, title) => {
                 let name = alias.as_ref().or(match &**ast {
                     ast::Expr::Identifier(name) => Some(name),
                     ast::Expr::CompoundIdentifier(path) => path.last(),
                     _ => None,
                 });
-                let name = name
-                    .map_or_else(|| format!("EXPR${}", outputs.len()), |name| name.value.clone());
+                let name = match name {
+                    Some(name) => Name::new(&name.value),
+                    None => Name {
+                        title: title.clone(),
+                        ..Name::new(format!("EXPR${}", outputs.len()))
+                    },
+                };
                 outputs.push((name, scope.located(ast, Level::Over)?));
             }
             Item::All(span, path) => {
@@ -144,15 +152,15 @@ fn items(scope: &mut Scope<'_>, items: &[Item]) -> Result<(Vec<String>, Vec<Loca
 }
 
 /// The columns of `*` or `table.*`, or the fields of `row.*`.
-fn expand(scope: &mut Scope<'_>, path: &[Ident], span: Span) -> Result<Vec<(String, Expr)>> {
+fn expand(scope: &mut Scope<'_>, path: &[Ident], span: Span) -> Result<Vec<(Name, Expr)>> {
     let input = scope.input;
     let names = input
         .names
         .iter()
         .enumerate()
-        .filter(|(_, name)| path.len() < 2 && name.is_in(path.first()));
-    let columns: Vec<_> =
-        names.map(|(n, name)| (name.column.clone(), input.plan.column(n))).collect();
+        .filter(|(_, name)| path.len() < 2 && name.is_in(path.first()) && !name.implicit);
+    let copy = |name: &Name| Name { title: name.title.clone(), ..Name::new(&name.column) };
+    let columns: Vec<_> = names.map(|(n, name)| (copy(name), input.plan.column(n))).collect();
     match path {
         _ if !columns.is_empty() => return Ok(columns),
         [] => return fail(span, "expected FROM after SELECT *"),
@@ -167,7 +175,7 @@ fn expand(scope: &mut Scope<'_>, path: &[Ident], span: Span) -> Result<Vec<(Stri
     Ok(fields
         .iter()
         .enumerate()
-        .map(|(n, field)| (field.name.clone(), row.clone().field(n)))
+        .map(|(n, field)| (Name::new(&field.name), row.clone().field(n)))
         .collect())
 }
 

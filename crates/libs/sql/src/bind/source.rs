@@ -13,27 +13,15 @@ use crate::expr::{Expr, position};
 use crate::parse::statement::{Content, Schema};
 use crate::plan::{Plan, Step};
 use crate::rewrite::scalar::{MAX_DURATION, column};
-use crate::source::{Binary, Field, Origin, Selection, Source, WatermarkRule};
+use crate::source::{Field, IMPLICIT, METADATA, Origin, Selection, Source, WatermarkRule};
 use crate::value::{Column, Type};
 
-const METADATA: [(&str, Origin); 11] = [
-    ("stream", Origin::Stream),
-    ("version", Origin::Version),
-    ("position", Origin::Position),
-    ("type", Origin::Type),
-    ("event_time", Origin::Time),
-    ("record_time", Origin::RecordTime),
-    ("tags", Origin::Tags),
-    ("key", Origin::Key(Binary::Utf8)),
-    ("key_hex", Origin::Key(Binary::Hex)),
-    ("headers", Origin::Headers(Binary::Utf8)),
-    ("headers_hex", Origin::Headers(Binary::Hex)),
-];
-
+/// `has_times` adds the [`IMPLICIT`] columns.
 pub(super) fn source(
     name: &Ident,
     schema: &Schema,
     selection: &Selection,
+    has_times: bool,
     budget: &mut Budget,
 ) -> Result<Relation> {
     check_width(schema.columns.len(), name.span)?;
@@ -67,6 +55,16 @@ pub(super) fn source(
     let mut row = Relation::unit();
     row.plan.columns.extend(fields.iter().map(|field| field.column.clone()));
     row.names.extend(fields.iter().map(|field| Name::new(&field.column.name)));
+    let first_implicit = fields.len();
+    for (name, origin) in IMPLICIT {
+        if has_times && schema.columns.iter().all(|(other, _)| other.value != name) {
+            let column = Column { name: name.into(), ty: origin.ty() };
+            row.plan.columns.push(column.clone());
+            row.names.push(Name { hidden: true, implicit: true, ..Name::new(name) });
+            fields.push(Field { column, origin, not_null: false });
+        }
+    }
+    let implicit = first_implicit..fields.len();
     let mut scope = Scope::new(&row, budget);
     scope.now = Some(column(fields.len(), &Type::Timestamp));
     let computed = formulas.iter().map(|(name, ast)| {
@@ -104,7 +102,7 @@ pub(super) fn source(
         set(&mut source, key, value)?;
     }
     let declared = schema.columns.iter().map(|(name, _)| row.find(None, name));
-    let declared = declared.collect::<Result<Vec<_>>>()?;
+    let declared = declared.chain(implicit.map(Ok)).collect::<Result<Vec<_>>>()?;
     let names = declared.iter().map(|index| row.names[*index].clone()).collect();
     row.plan.step = Step::Scan { source: Arc::new(source), used: vec![true; row.names.len()] };
     Ok(Relation { plan: row.plan.pick(declared), names })
@@ -115,17 +113,10 @@ fn origin(key: &Ident, declared: &Type) -> Result<Origin> {
         return unknown("metadata", key, METADATA.map(|(name, _)| name));
     };
     let ty = match origin {
-        Origin::Version | Origin::Position => Type::BigInt,
         Origin::Time | Origin::RecordTime if matches!(declared, Type::TimestampOf(_)) => {
             declared.clone()
         }
-        Origin::Time | Origin::RecordTime => Type::Timestamp,
-        Origin::Tags => Type::Array(Arc::new(Type::String)),
-        Origin::Headers(_) => {
-            let text = |name: &str| Column { name: name.into(), ty: Type::String };
-            Type::Array(Arc::new(Type::Row(["name", "value"].map(text).into())))
-        }
-        _ => Type::String,
+        _ => origin.ty(),
     };
     if ty != *declared {
         return fail(key.span, format!("expected the type {ty} for `{name}`, found {declared}"));

@@ -10,6 +10,7 @@ use serde_json::value::RawValue;
 use super::json::{Form, children, form, object};
 use crate::decimal::MAX_PRECISION;
 use crate::parse::{KEYWORDS, MAX_NAME_BYTES, RESERVED};
+use crate::source::IMPLICIT;
 
 /// The most columns, which leaves some for windows; and the most fields of a ROW.
 const MAX_COLUMNS: usize = 500;
@@ -26,6 +27,9 @@ const FIELD_BYTES: usize = 36;
 /// The columns of a stream whose events have no fields.
 const METADATA: [&str; 3] =
     ["position BIGINT METADATA", "type STRING METADATA", "event_time TIMESTAMP(3) METADATA"];
+
+const TIMES_COMMENT: &str =
+    "  -- A query of the stream can also name these times. For a source, remove their dashes.\n";
 
 /// What some events of one stream have in common. Its memory is bounded, and the work is linear in
 /// the size of the events.
@@ -77,15 +81,31 @@ impl Sample {
 
     /// The statement that declares a source with the name of its stream.
     pub fn source(&self, stream: &str) -> String {
-        self.free_source(stream, |_| false)
+        self.statement(stream, stream, "")
     }
 
-    /// The same with another name, such as `trips_source`, if that of the stream `is_taken`.
+    /// The same for people: with the implicit times as comments, and with another name, such as
+    /// `trips_source`, if that of the stream `is_taken`.
     pub fn free_source(&self, stream: &str, is_taken: impl Fn(&str) -> bool) -> String {
         let stem = &stream[..stream.floor_char_boundary(MAX_NAME_BYTES - 16)];
         let others = (2_u64..).map(|number| format!("{stem}_source{number}"));
         let mut names = [stream.to_owned(), format!("{stem}_source")].into_iter().chain(others);
         let name = names.find(|name| !is_taken(name)).expect("the names do not end");
+        let mut comments = String::new();
+        for (time, origin) in IMPLICIT {
+            let declaration = format!("{time} {} METADATA", origin.ty());
+            let is_listed = self.columns.all.is_empty() && METADATA.contains(&declaration.as_str());
+            if !is_listed && !self.columns.by_name.contains_key(time) {
+                comments.extend(["  -- ", &declaration, ",\n"]);
+            }
+        }
+        if !comments.is_empty() {
+            comments.insert_str(0, TIMES_COMMENT);
+        }
+        self.statement(&name, stream, &comments)
+    }
+
+    fn statement(&self, name: &str, stream: &str, comments: &str) -> String {
         let mut columns = self.columns.declarations();
         // A source that reads no data accepts all events.
         let skips = self.has_invalid && !columns.is_empty();
@@ -93,8 +113,8 @@ impl Sample {
             columns = METADATA.map(String::from).into();
         }
         format!(
-            "CREATE SOURCE {} (\n  {}\n) FROM STREAM '{}'{}",
-            quoted(&name),
+            "CREATE SOURCE {} (\n{comments}  {}\n) FROM STREAM '{}'{}",
+            quoted(name),
             columns.join(",\n  "),
             stream.replace('\'', "''"),
             if skips { " WITH ('on-error' = 'skip')" } else { "" }

@@ -225,3 +225,30 @@ fn a_source_gets_a_free_name() {
     let source = Sample::default().free_source("t", |name| ["t", "t_source"].contains(&name));
     assert!(source.starts_with("CREATE SOURCE t_source2 (") && source.ends_with("STREAM 't'"));
 }
+
+#[test]
+fn the_times_of_events_can_be_named_but_are_not_part_of_a_star() {
+    let mut catalog = Catalog::default();
+    catalog.define(&inferred(&[r#"{"n": 1}"#])).unwrap();
+    catalog.define("CREATE SOURCE own (n INT, event_time STRING) FROM STREAM 'own'").unwrap();
+    let sources = ["t".to_owned(), "own".to_owned()];
+    assert!(catalog.offer_times(&sources) && !catalog.offer_times(&sources));
+    for (sql, expected) in [
+        ("SELECT *, t.* FROM t WHERE record_time > event_time", "n BIGINT, n0 BIGINT"),
+        ("SELECT x.event_time FROM t AS x (m)", "event_time TIMESTAMP(3)"),
+        ("SELECT event_time FROM t JOIN own USING (n)", "event_time STRING"),
+        ("SELECT * FROM t NATURAL JOIN own", "n BIGINT, event_time STRING"),
+    ] {
+        let query = catalog.query(sql).expect(sql);
+        let columns = query.columns().iter().map(|column| format!("{} {}", column.name, column.ty));
+        assert_eq!(Vec::from_iter(columns).join(", "), expected, "{sql}");
+    }
+    for (sql, hint) in [
+        ("SELECT eventtime FROM t", "did you mean `event_time`?"),
+        ("SELECT positon FROM t", "declare `position BIGINT METADATA`"),
+        ("SELECT record_time FROM t, own", "write `t.record_time` or `own.record_time`"),
+    ] {
+        let error = catalog.query(sql).unwrap_err();
+        assert!(error.message.contains(hint), "{error}");
+    }
+}

@@ -1,5 +1,7 @@
 //! The clauses of a query. Every recursion here passes a parenthesis, whose nesting is bounded.
 
+use std::sync::Arc;
+
 use sqlparser::ast::{Expr, Ident, OrderByExpr, WindowSpec};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Span, Token};
@@ -66,7 +68,8 @@ pub(crate) struct NamedWindow {
 pub(crate) enum Item {
     /// `*`, or the name of a table or a ROW before `.*`.
     All(Span, Vec<Ident>),
-    Expr(Box<Expr>, Option<Ident>),
+    /// With its alias, or else with its text.
+    Expr(Box<Expr>, Option<Ident>, Option<Arc<str>>),
 }
 
 pub(crate) struct Alias {
@@ -280,7 +283,12 @@ impl Reader<'_> {
             }
             return self.expect("*").map(|()| Item::All(span, path));
         }
-        Ok(Item::Expr(self.expr()?, self.alias()?))
+        let start = self.parser.index();
+        let expr = self.expr()?;
+        let tokens = start..self.parser.index();
+        let alias = self.alias()?;
+        let title = alias.is_none().then(|| self.title(tokens).into());
+        Ok(Item::Expr(expr, alias, title))
     }
 
     fn alias(&mut self) -> Result<Option<Ident>> {

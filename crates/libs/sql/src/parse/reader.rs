@@ -1,5 +1,7 @@
 //! Reads the tokens of one statement, and remembers what was expected at the current one.
 
+use std::ops::Range;
+
 use sqlparser::ast::{Expr, Ident};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
@@ -16,6 +18,8 @@ pub(crate) const MAX_NAME_BYTES: usize = 128;
 const MAX_RECURSION: usize = 22;
 /// Parentheses inside each other.
 const MAX_PARENTHESES: usize = 24;
+/// The characters of a column's title.
+const MAX_TITLE_CHARS: usize = 40;
 
 pub(super) struct Reader<'a> {
     pub(super) parser: Parser<'a>,
@@ -158,6 +162,21 @@ impl<'a> Reader<'a> {
 
     pub(super) fn expr(&mut self) -> Result<Box<Expr>> {
         self.with(Parser::parse_expr).map(Box::new)
+    }
+
+    /// Some tokens as they were written, in one short line.
+    pub(super) fn title(&self, tokens: Range<usize>) -> String {
+        let (mut title, mut end) = (String::new(), None);
+        for TokenWithSpan { token, span } in tokens.map(|at| self.parser.token_at(at)) {
+            if end.replace(span.end).is_some_and(|end| end != span.start) {
+                title.push(' ');
+            }
+            title += &token.to_string();
+            if title.chars().nth(MAX_TITLE_CHARS).is_some() {
+                return title.chars().take(MAX_TITLE_CHARS - 1).chain(['…']).collect();
+            }
+        }
+        title
     }
 
     pub(super) fn sees_name(&self) -> bool {

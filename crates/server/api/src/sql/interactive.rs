@@ -117,6 +117,7 @@ impl Interactive {
             continuous: query.is_continuous(),
             updating: query.is_updating(),
             inferred,
+            titles: query.titles().map(|(name, title)| (name.into(), title.into())).collect(),
         };
         let work = QueryState {
             engine: Engine::new(query, Limits { state_bytes: memory_bytes, memory_bytes })

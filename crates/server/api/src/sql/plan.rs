@@ -154,6 +154,10 @@ impl Planner<'_> {
                 Err(error) => error,
             };
             let Some(name) = error.missing.clone() else {
+                // A statement that is valid without the implicit times keeps its meaning and plan.
+                if self.definitions.offer_times(&self.inferred) {
+                    continue;
+                }
                 let lacks_time = error.message.contains("time attribute");
                 if let Some(name) = self.inferred.first().filter(|_| lacks_time) {
                     error.message += &format!(

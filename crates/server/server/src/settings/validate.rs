@@ -378,8 +378,12 @@ fn check_collector(endpoint: &str, has_otel: bool) -> Result<(), ConfigError> {
                    `cargo build --release --features otel`";
         return refuse(setting, reason);
     }
-    let uri = endpoint.parse::<http::Uri>().ok();
-    if uri.is_none_or(|uri| uri.scheme_str() != Some("http") || uri.host().is_none()) {
+    let uri = endpoint.parse::<http::Uri>().ok().filter(|uri| uri.scheme_str() == Some("http"));
+    let address = uri.as_ref().and_then(http::Uri::authority).map(|authority| {
+        let address = authority.as_str().rsplit('@').next().unwrap_or_default();
+        if address == authority.host() { format!("{address}:80") } else { address.to_owned() }
+    });
+    if address.is_none_or(|address| quorate_types::check_address(&address).is_err()) {
         return refuse(setting, format!("`{endpoint}` is not http://HOST:PORT"));
     }
     Ok(())
@@ -390,16 +394,7 @@ fn advertised(setting: &'static str, text: &str) -> Result<Option<String>, Confi
     if text.is_empty() {
         return Ok(None);
     }
-    let parts = text.rsplit_once(':').filter(|(host, _)| !host.is_empty() && !host.contains('/'));
-    let Some(port) = parts.and_then(|(_, port)| port.parse::<u16>().ok()) else {
-        return refuse(setting, format!("`{text}` is not HOST:PORT"));
-    };
-    if port == 0 {
-        return refuse(setting, format!("`{text}` needs a port other than 0"));
-    }
-    if text.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
-        return refuse(setting, format!("`{text}` is not an address that others can connect to"));
-    }
+    quorate_types::check_advertised(text).or_else(|fault| refuse(setting, fault))?;
     Ok(Some(text.to_owned()))
 }
 

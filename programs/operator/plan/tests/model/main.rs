@@ -304,6 +304,7 @@ fn an_invalid_or_paused_specification_changes_nothing() {
     for (field, value, message) in [
         ("size", json!(0), "size is 0"),
         ("size", json!(4), "size is 4"),
+        ("backup", json!({ "schedule": "0 3 30 2 *", "keep": 1, "claimName": "b" }), "no such day"),
         ("version", json!("latest"), "version is \"latest\""),
         ("version", json!("0.4.0"), "skips a release"),
         ("version", json!("2.0.0"), "skips a release"),

@@ -30,7 +30,7 @@ fn a_good_configuration_passes() {
 #[test]
 fn what_is_missing_is_named() {
     assert!(refusal(|c| c.admin_listen.clone_from(&c.listen)).ends_with("address of --listen"));
-    assert!(refusal(|c| c.initial_cluster = "1=http://a:1".into()).ends_with("is not HOST:PORT"));
+    assert!(refusal(|c| c.initial_cluster = "1=http://a:1".into()).contains("is not HOST:PORT"));
     assert!(refusal(|c| c.data_dir = PathBuf::new()).starts_with("--data-dir"));
     assert!(refusal(|c| c.initial_cluster = String::new()).starts_with("--bootstrap"));
     let reason = refusal(|c| (c.initial_cluster, c.restore) = (String::new(), "backup".into()));
@@ -140,7 +140,9 @@ fn spans_go_to_a_collector_only_where_the_program_can_send_them() {
     let fit = Config { otlp_endpoint: "http://127.0.0.1:4317".into(), ..good() };
     assert_eq!(fit.validate().is_ok(), cfg!(feature = "otel"));
     let reason = |endpoint, has_otel| check_collector(endpoint, has_otel).unwrap_err().to_string();
-    assert!(reason("collector:4317", true).contains("is not http://HOST:PORT"));
+    for endpoint in ["collector:4317", "http://collector:70000", "http://10.0.0.256"] {
+        assert!(reason(endpoint, true).contains("is not http://HOST:PORT"));
+    }
     assert!(reason("https://h:4317", true).contains("http://"));
     assert!(reason("http://h:4317", false).contains("--features otel"));
     assert!(check_collector("http://h:4317", true).is_ok());
