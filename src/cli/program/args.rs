@@ -1,4 +1,4 @@
-//! The commands. Each command's own flags are defined in its file.
+//! The commands. Each command's own flags are defined in its file, and its heading in `help.rs`.
 
 use clap::{Parser, Subcommand};
 

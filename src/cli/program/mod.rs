@@ -2,5 +2,10 @@
 
 pub(crate) mod args;
 pub(crate) mod completions;
+mod help;
+mod hints;
 pub(crate) mod manual;
 pub(crate) mod run;
+mod spellings;
+#[cfg(test)]
+mod tests;

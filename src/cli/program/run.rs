@@ -11,9 +11,9 @@ use crate::{
     cli::{
         Cli, Command, Error, OutputFormat,
         child::watchdog,
-        common::file,
         context::Context,
         output::{Show, say},
+        program::{help, hints, spellings},
     },
     server::{ConfigError, LogFormat, telemetry},
 };
@@ -22,26 +22,24 @@ use crate::{
 /// their errors themselves; a runner of sagas logs what it continues after.
 const LOG_LEVEL_DEFAULT: &str = "error,quorate_saga=warn";
 
-/// Words that people try as commands, and what does their work.
-const ELSEWHERE: [(&[&str], &str); 4] = [
-    (
-        &["restore"],
-        "start new nodes with `quorate node --restore FILE` or `quorate up --restore FILE`",
-    ),
-    (&["group", "groups"], "consumer groups are in `quorate events groups`"),
-    (&["campaign"], "campaign with `quorate elect NAME -- CMD`"),
-    (&["cron"], "let cron run `quorate lock acquire NAME --once-per PERIOD -- CMD` on each host"),
-];
-
 /// The whole program: parses the command line, sets up logging, and runs the command.
 ///
 /// The runtime is built here and not in the binary, so that the commands are compiled with the
 /// library, once.
 #[must_use]
 pub fn main() -> ExitCode {
-    let cli = match parse(std::env::args_os()) {
+    let cli = match parse(&Vec::from_iter(std::env::args_os())) {
         Ok(cli) => cli,
-        Err(code) => return code,
+        Err(Stop::Help(help)) => {
+            let _ = help.print();
+            return ExitCode::from(if help.use_stderr() { 2 } else { 0 });
+        }
+        Err(Stop::Mistake(lines)) => {
+            for line in lines {
+                say(&line);
+            }
+            return ExitCode::from(2);
+        }
     };
     if matches!(cli.command, Command::Watchdog) {
         return watchdog::run().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
@@ -74,31 +72,45 @@ fn runtime(command: &Command) -> Builder {
     runtime
 }
 
-/// Parses the command line. Prints help, version, or a one-line error.
-///
-/// # Errors
-/// The exit code to end with.
-pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> {
-    read(arguments).map_err(|error| match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            let _ = error.print();
-            ExitCode::SUCCESS
-        }
-        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            let _ = error.print();
-            ExitCode::from(2)
-        }
-        _ => {
-            for line in summary(&error.to_string()) {
-                say(&line);
+/// Why a command line runs no command.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// The help or the version, which clap returns as an error.
+    Help(clap::Error),
+    /// One line that names the mistake, and one with the next step.
+    Mistake(Vec<String>),
+}
+
+/// Parses the command line.
+pub(super) fn parse(arguments: &[OsString]) -> Result<Cli, Stop> {
+    let mut command = spellings::program();
+    read(&mut command, arguments).map_err(|error| {
+        // Only the help needs the layout, so other runs do not pay for it.
+        let error = match error.kind() {
+            ErrorKind::DisplayHelp
+            | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+            | ErrorKind::MissingSubcommand => {
+                let laid_out = help::lay_out(spellings::program());
+                laid_out.try_get_matches_from(arguments).err().unwrap_or(error)
             }
-            ExitCode::from(2)
+            _ => error,
+        };
+        match error.kind() {
+            ErrorKind::DisplayHelp
+            | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+            | ErrorKind::DisplayVersion => Stop::Help(error),
+            _ => Stop::Mistake(hints::summary(&command, &error)),
         }
     })
 }
 
-fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
-    let matches = file::refuse_dashes(Cli::command()).try_get_matches_from(arguments)?;
+fn read(command: &mut clap::Command, arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    let matches = command
+        .try_get_matches_from_mut(arguments)
+        .or_else(|error| spellings::prefix_as_switch(arguments, &error).ok_or(error))?;
+    if spellings::prefix(&matches).is_some_and(|word| word == "list") {
+        say("note: `list` is taken as a prefix here; omit it to see all names");
+    }
     refuse_client_tls(&matches)?;
     refuse_lab_flags(&matches)?;
     let mut cli =
@@ -230,101 +242,4 @@ fn refuse_lab_flags(matches: &ArgMatches) -> Result<(), clap::Error> {
         }
     }
     Ok(())
-}
-
-/// The error of an invalid command line in one line, and a second line with the next step if known.
-fn summary(rendered: &str) -> Vec<String> {
-    let mut what = Vec::new();
-    let mut hint = own_hint(rendered).map(|hint| format!("hint: {hint}"));
-    let lines = rendered.lines().map(str::trim).filter(|line| !line.is_empty());
-    // An unknown flag is a mistake, and hardly ever meant as a value.
-    for line in lines.filter(|line| !line.starts_with("tip: to pass '--")) {
-        if let Some(tip) = line.strip_prefix("tip: ") {
-            hint.get_or_insert_with(|| format!("hint: {tip}"));
-        } else if line.starts_with("Usage:") || line.starts_with("For more information") {
-            hint.get_or_insert_with(|| format!("hint: {line}"));
-        } else {
-            what.push(line);
-        }
-    }
-    std::iter::once(what.join(" ")).chain(hint).collect()
-}
-
-/// The next step after the mistakes for which clap has no tip, or a misleading one.
-fn own_hint(rendered: &str) -> Option<String> {
-    if let Some(rest) = rendered.strip_prefix("error: unrecognized subcommand '") {
-        let word = rest.split_once('\'')?.0;
-        let hint = ELSEWHERE.iter().find(|(words, _)| words.contains(&word))?.1;
-        return Some(hint.to_owned());
-    }
-    if rendered.contains("required arguments") && rendered.contains("--leader|--observe") {
-        return Some("campaign with `-- CMD`; `quorate election` has the other verbs".to_owned());
-    }
-    let (word, _) = rendered.strip_prefix("error: unexpected argument '")?.split_once('\'')?;
-    (!word.starts_with('-') && rendered.contains("-- <CMD>"))
-        .then(|| format!("put `--` before the command to run: -- {word}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn refused(line: &str) -> Vec<String> {
-        let error = read(line.split(' ').map(OsString::from)).expect_err(line);
-        summary(&error.to_string())
-    }
-
-    #[test]
-    fn a_node_takes_no_flag_of_a_client() {
-        for (line, instead) in [
-            ("quorate node --tls-ca a.pem", "--tls-client-ca"),
-            ("quorate --tls-ca a.pem node", "--tls-client-ca"),
-            ("quorate node --tls-client-cert a.pem", "--tls-cert"),
-            ("quorate --tls-client-key a.pem node", "--tls-key"),
-        ] {
-            let lines = refused(line);
-            assert!(lines.len() == 1 && lines[0].starts_with("error: --tls-"), "{lines:?}");
-            assert!(lines[0].contains(instead), "{lines:?}");
-        }
-        for line in ["quorate --tls-ca a.pem status", "quorate node --tls-cert a.pem"] {
-            read(line.split(' ').map(OsString::from)).expect(line);
-        }
-    }
-
-    #[test]
-    fn only_global_flags_stand_before_a_command_of_lab() {
-        assert!(refused("quorate lab --base-port 8000 heal")[0].contains("--base-port cannot"));
-        read("quorate lab --timeout 1s heal".split(' ').map(OsString::from)).expect("global");
-    }
-
-    #[test]
-    fn a_wrong_value_is_one_line_that_names_it() {
-        let lines = refused("quorate lock acquire demo --ttl 5parsecs");
-        assert!(lines[0].starts_with("error: invalid value '5parsecs' for '--ttl"), "{lines:?}");
-        assert!(lines.len() <= 2, "{lines:?}");
-    }
-
-    #[test]
-    fn a_hint_names_the_step_that_helps() {
-        for (line, hint) in [
-            ("quorate lock acquire x echo hi", "put `--` before the command to run: -- echo"),
-            ("quorate kv get a --colour", "Usage: quorate kv get"),
-            ("quorate kv put a b --tll 5s", "'--ttl'"),
-            ("quorate backup restore file", "quorate node --restore"),
-            ("quorate groups list", "quorate events groups"),
-            ("quorate election campaign e", "quorate elect NAME"),
-            ("quorate elect list", "`quorate election`"),
-        ] {
-            assert!(refused(line)[1].contains(hint), "{line}: {:?}", refused(line));
-        }
-    }
-
-    #[test]
-    fn what_is_missing_is_named_in_one_line() {
-        let lines = refused("quorate kv put a");
-        assert!(lines[0].contains("<VALUE>"), "{lines:?}");
-        assert!(lines[1].starts_with("hint: Usage: quorate kv put"), "{lines:?}");
-        let lines = refused("quorate kv gett a");
-        assert!(lines[0].contains("gett") && lines[1].contains("'get'"), "{lines:?}");
-    }
 }

@@ -179,7 +179,7 @@ async fn services() {
     assert!(cli.ok(&["service", "deregister", "web", id]).await.starts_with("deregistered "));
     let gone = cli.fails(&["service", "deregister", "web", id], 69).await;
     assert!(gone.contains(id), "{gone}");
-    let address = cli.fails(&["service", "register", "web", "--address", "9000"], 67).await;
+    let address = cli.fails(&["service", "register", "web", "--address", "9000"], 2).await;
     assert!(address.contains("9000"), "{address}");
 
     let script = "printf '%s %s' \"$QUORATE_SERVICE_NAME\" \"$QUORATE_INSTANCE_ID\"; exit 3";
@@ -291,8 +291,10 @@ async fn every_command_explains_itself() {
         let mut args: Vec<&str> = command.iter().map(String::as_str).collect();
         args.push("--help");
         let help = cli.ok(&args).await;
-        let inner = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-        let inner = inner.take_while(|line| line.starts_with("  "));
+        // The first level has its commands under several headings.
+        let first = if command.is_empty() { "Run:" } else { "Commands:" };
+        let inner = help.lines().skip_while(|line| *line != first);
+        let inner = inner.take_while(|line| !line.ends_with("ptions:"));
         let names = inner.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
         // The second line of a long description has no name.
         let names: Vec<_> = names.filter(|name| !["help", ""].contains(name)).collect();

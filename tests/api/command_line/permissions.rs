@@ -124,6 +124,6 @@ async fn an_open_cluster_gets_users_and_each_object_can_be_changed_and_deleted()
     ] {
         shell.expect(&format!("quorate --token-file admin.token {command}"), code, text).await;
     }
-    let help = shell.ok("QUORATE_TOKEN=$(cat admin.token) quorate kv get --help").await;
+    let help = shell.ok("QUORATE_TOKEN=$(cat admin.token) quorate --help").await;
     assert!(help.contains("--token-file") && !help.contains("qt_"), "{help}");
 }
