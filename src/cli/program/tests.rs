@@ -35,7 +35,7 @@ fn help_of(line: &str) -> String {
     }
 }
 
-/// The commands below `parent` that the help shows, each with its words after `quorate`.
+/// The commands below `parent` that the help shows, each with its path after `quorate`.
 fn commands<'a>(path: &str, parent: &'a Command) -> Vec<(String, &'a Command)> {
     let mut all = Vec::new();
     for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
@@ -224,8 +224,8 @@ fn a_hint_names_only_commands_and_flags_that_exist() {
     for (_, _, hint) in hints::SPECIAL {
         for line in hint.split('`').filter_map(|code| code.strip_prefix("quorate ")) {
             let mut command = &program;
-            let words = line.split(' ').filter(|word| *word != "--");
-            for word in words {
+            let names = line.split(' ').filter(|word| *word != "--");
+            for word in names {
                 if let Some(flag) = word.strip_prefix("--") {
                     assert!(
                         command.get_arguments().any(|arg| arg.get_long() == Some(flag)),
