@@ -1,40 +1,97 @@
-"""Runs the examples of the guide."""
+"""Runs the Python examples of the README and the documentation.
+
+The blocks marked `python` of one page are one script, which gets a new cluster. A comment after `print(...)` is the
+line that it must print. A block that defines a test runs under pytest instead. A block marked `py` is not run.
+"""
 
 import re
+import textwrap
+from collections.abc import Iterator
 from pathlib import Path
 
+import databases
+import pytest
 from conftest import Python
 from databases import Database
 from typing_extensions import assert_type
 
 import quorate
+from quorate.testing import Cluster
 
 ROOT = Path(__file__).parents[3]
-BLOCKS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/python.md").read_text(), re.S)
-WITH_DATABASES = [block for block in BLOCKS if "(orders" in block]
 
 
-def run(python: Python, blocks: list[str]) -> None:
-    script = "\n".join(blocks)
+def find_examples() -> tuple[dict[str, str], dict[str, str]]:
+    """The script of each page that has one, and its tests."""
+    scripts: dict[str, str] = {}
+    tests: dict[str, str] = {}
+    for path in [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]:
+        # The tutorial has a test of its own.
+        if path.is_relative_to(ROOT / "docs/tutorial"):
+            continue
+        page = path.relative_to(ROOT).as_posix()
+        for block in re.findall(r"```python\n(.*?)```", path.read_text(encoding="utf-8"), re.S):
+            found = tests if "def test_" in block else scripts
+            found[page] = found.get(page, "") + textwrap.dedent(block) + "\n"
+    return scripts, tests
+
+
+SCRIPTS, TESTS = find_examples()
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    """Replaces the shared cluster, so that no page depends on another."""
+    with Cluster(nodes=1) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def postgres() -> Iterator[Database]:
+    with databases.postgres() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def mariadb() -> Iterator[Database]:
+    with databases.mariadb() as server:
+        yield server
+
+
+def recreate(server: Database, name: str) -> Database:
+    server.run(f"DROP DATABASE IF EXISTS {name}")
+    return server.create(name)
+
+
+def test_the_examples_are_found() -> None:
+    assert "docs/guides/lock.md" in SCRIPTS
+    assert "docs/guides/python.md" in TESTS
+
+
+@pytest.mark.parametrize("page", SCRIPTS)
+def test_the_examples_of_a_page_print_what_their_comments_show(
+    page: str, python: Python, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    script = SCRIPTS[page]
+    variables: dict[str, str] = {}
+    if re.search(r"(import|from) psycopg", script):
+        orders = recreate(request.getfixturevalue("postgres"), "orders")
+        variables |= {"PGHOST": orders.folder, "PGUSER": "postgres"}
+    if re.search(r"(import|from) pymysql", script):
+        stock = recreate(request.getfixturevalue("mariadb"), "stock")
+        (tmp_path / ".my.cnf").write_text(f"[client]\nuser = root\nsocket = {stock.folder}/socket\n")
+        variables |= {"HOME": str(tmp_path)}
+
+    process = python("-c", f"import os; os.environ.update({variables})\n{script}")
     expected = re.findall(r"print\(.*\)  # (.*)", script)
-    assert len(expected) > 1
-    process = python("-c", script)
     assert (process.communicate(timeout=150)[0].splitlines(), process.returncode) == (expected, 0)
 
 
-def test_the_examples_of_the_guide_print_what_their_comments_show(python: Python, tmp_path: Path) -> None:
-    [tests] = [block for block in BLOCKS if "def test_" in block]
-    run(python, [block for block in BLOCKS if block != tests and block not in WITH_DATABASES])
-
-    (tmp_path / "test_it.py").write_text(tests)
+@pytest.mark.parametrize("page", TESTS)
+def test_the_tests_of_a_page_pass(page: str, python: Python, tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(TESTS[page])
     process = python("-m", "pytest", "-q", "test_it.py")
-    assert "1 passed" in process.communicate(timeout=150)[0]
-
-
-def test_so_do_the_examples_with_databases(python: Python, tmp_path: Path, orders: Database, stock: Database) -> None:
-    (tmp_path / ".my.cnf").write_text(f"[client]\nuser = root\nsocket = {stock.folder}/socket\n")
-    variables = {"PGHOST": orders.folder, "PGUSER": "postgres", "HOME": str(tmp_path)}
-    run(python, [f"import os, quorate; os.environ.update({variables}); client = quorate.Client()", *WITH_DATABASES])
+    assert f"{TESTS[page].count('def test_')} passed" in process.communicate(timeout=150)[0]
 
 
 # Only mypy checks this.
