@@ -69,10 +69,10 @@ func TestQuorateAnswersAsEtcdDoes(t *testing.T) {
 	}
 }
 
-func TestEachRuleIsInTheGuide(t *testing.T) {
-	guide, err := os.ReadFile("../../../docs/guides/etcd.md")
+func TestEachRuleIsInTheReference(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/reference/etcd.md")
 	require.NoError(t, err)
-	_, section, _ := strings.Cut(string(guide), "\n## Differences\n")
+	_, section, _ := strings.Cut(string(page), "\n## Differences\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	for _, r := range rules {
 		if !strings.Contains(section, "\n| "+r.name+" |") {
@@ -240,7 +240,7 @@ func (r *tally) report(t *testing.T) {
 	}
 	for _, rule := range rules {
 		if r.tolerated[rule.name] == 0 {
-			t.Errorf("%q no longer differs: remove the rule and its row in the guide", rule.name)
+			t.Errorf("%q no longer differs: remove the rule and its row in docs/reference/etcd.md", rule.name)
 		}
 	}
 }

@@ -1,6 +1,6 @@
 package differential
 
-// The differences that the test tolerates. Each name is the first cell of a row in the guide's section "Differences".
+// The differences that the test tolerates. Each name is the first cell of a row in "Differences" of docs/reference/etcd.md.
 
 import (
 	"cmp"

@@ -33,7 +33,7 @@ impl Schema {
     ///
     /// # Errors
     /// If it is no schema, refers to anything but its own parts by JSON Pointer, or exceeds the limits
-    /// in `docs/guides/config.md`. The path points into the schema.
+    /// in `docs/reference/config.md`. The path points into the schema.
     pub fn parse(text: &str) -> Result<Self, Fault> {
         let mut root = Format::Json.parse_exact(text)?;
         numbers::normalize(&mut root)?;

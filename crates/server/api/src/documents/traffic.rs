@@ -22,7 +22,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(5);
 static SCHEMA: LazyLock<Schema> =
     LazyLock::new(|| Schema::parse(include_str!("traffic.schema.json")).expect("a test parses it"));
 
-/// A valid policy; `docs/guides/xds.md` explains it. The default is that of an empty document.
+/// A valid policy; `docs/reference/xds.md` explains it. The default is that of an empty document.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Policy {
     /// The header whose hash chooses the instance; `None` is round robin.

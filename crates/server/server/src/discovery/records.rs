@@ -1,4 +1,4 @@
-//! The response to a DNS query, as a function of the state. `docs/guides/discovery.md` lists the
+//! The response to a DNS query, as a function of the state. `docs/reference/discovery.md` lists the
 //! names.
 //!
 //! The node is authoritative for one domain, and never forwards a query.
