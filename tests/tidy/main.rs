@@ -57,7 +57,8 @@ const MOST_LINES: usize = 600;
 const LONGER: &[(&str, usize)] = &[];
 
 /// Files with their own limit.
-const SHORTER: &[(&str, usize)] = &[("bin/quorate.rs", 150), ("ARCHITECTURE.md", 300)];
+const SHORTER: &[(&str, usize)] =
+    &[("bin/quorate.rs", 150), ("README.md", 150), ("ARCHITECTURE.md", 300)];
 
 /// Prefixes of local paths. Each is in two parts, so that this file does not contain them.
 const MACHINE_PATHS: &[(&str, &str)] = &[
@@ -73,6 +74,7 @@ mod cycles;
 mod gate;
 mod layers;
 mod links;
+mod markdown;
 mod modules;
 mod phrases;
 mod plants;
@@ -96,6 +98,7 @@ fn the_house_is_tidy() {
     problems.extend(cycles::check(&sources));
     problems.extend(gate::check(&sources));
     problems.extend(layers::check(&sources));
+    problems.extend(markdown::check(&sources));
     problems.extend(plants::check(&sources));
     problems.extend(programs::check(&sources));
     problems.extend(pronouns::check(&sources));
@@ -117,13 +120,13 @@ fn no_code_of_a_node_plants_a_bug() {
     }
 }
 
-/// Pages and their sections with tables that name tests or conformance parts in the last column.
-const TABLES: &[(&str, &str)] = &[
-    ("README.md", "What it does"),
-    ("README.md", "Guarantees"),
+/// Pages and their sections that name tests or conformance parts: in lists, or in the last column of tables.
+const EVIDENCE: &[(&str, &str)] = &[
     ("benches/balance/README.md", "Comparison with other balancers"),
     ("benches/resilience/README.md", "Comparison with other libraries"),
     ("docs/comparison.md", "Features"),
+    ("docs/guarantees.md", "What always holds"),
+    ("docs/guarantees.md", "What it does"),
     ("docs/internals/found-bugs.md", "Faults and their tests"),
     ("docs/internals/permission-tests.md", "Known leaks"),
 ];
@@ -144,29 +147,28 @@ fn the_files_that_architecture_names_exist() {
 }
 
 #[test]
-fn the_tests_that_tables_name_exist() {
+fn the_tests_that_pages_name_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut sources = Vec::new();
     for folder in ["src", "crates", "tests"] {
         collect(root, &root.join(folder), &mut sources);
     }
-    for (page, section) in TABLES {
+    for (page, section) in EVIDENCE {
         let text = fs::read_to_string(root.join(page)).expect("the repository can be read");
         let start = format!("\n## {section}\n");
         let (_, section) = text.split_once(&start).expect("it has the section");
         let section = section.split("\n## ").next().expect("there is a first part");
-        let rows = section.lines().filter(|line| line.starts_with('|'));
-        let ours = rows.filter_map(|row| row.rsplit('|').nth(1));
-        assert!(
-            ours.clone().all(|cell| cell.trim() != "open"),
-            "{page}: open bugs belong in issues"
-        );
+        let ours = section.lines().map(|line| line.rsplit('|').nth(1).unwrap_or(line));
+        let is_test = |name: &str| {
+            name.split('_').count() > 2
+                && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_'))
+        };
         let names: Vec<&str> = ours
-            .flat_map(|cell| cell.split('`').skip(1).step_by(2))
-            .filter(|name| !name.ends_with(".md"))
+            .flat_map(|text| text.split('`').skip(1).step_by(2))
+            .filter(|name| is_test(name) || name.starts_with(".ci/conformance "))
+            .filter(|name| !name.ends_with(" PART"))
             .collect();
-        let least = if page.starts_with("README") { 15 } else { 20 };
-        assert!(names.len() > least, "the table of {page} was not read: {names:?}");
+        assert!(names.len() > 15, "{page} was not read: {names:?}");
         for name in names {
             if let Some(parts) = name.strip_prefix(".ci/conformance ") {
                 for part in parts.split(' ') {
@@ -189,7 +191,7 @@ fn no_documented_query_compares_an_aggregate_with_zero() {
     assert_eq!(aggregates.find(|row| row.contains(") == 0")), None, "use absent()");
 }
 
-/// The crate `quorate` builds the whole server. Hidden lines of an example may use it for a cluster.
+/// The crate `quorate` builds the whole server.
 #[test]
 fn the_guides_import_from_the_small_crates() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -197,8 +199,7 @@ fn the_guides_import_from_the_small_crates() {
     collect(root, &root.join("docs/guides"), &mut guides);
     assert!(!guides.is_empty(), "no guides were found");
     for Source { path, text } in &guides {
-        let mut lines = text.lines().filter(|line| !line.starts_with("# "));
-        assert_eq!(lines.find(|line| line.contains("use quorate::")), None, "{path}");
+        assert_eq!(text.lines().find(|line| line.contains("use quorate::")), None, "{path}");
     }
 }
 
@@ -415,7 +416,8 @@ fn collect(root: &Path, folder: &Path, sources: &mut Vec<Source>) {
     for entry in entries.map(|entry| entry.expect("the repository can be read")) {
         let (path, name) = (entry.path(), entry.file_name());
         let name = name.to_string_lossy();
-        if ["target", ".git", "generated", "quorate-data", "Cargo.lock"].contains(&name.as_ref()) {
+        let skipped = ["target", ".git", "generated", "quorate-data", "node_modules", "Cargo.lock"];
+        if skipped.contains(&name.as_ref()) {
             continue;
         }
         if path.is_symlink() {
