@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, path::Path};
 
 use super::{Source, collect};
 
-/// The page that links to every page in `docs/`, or to its folder.
-const INDEX: &str = "docs/README.md";
+/// The page that links to every page in `docs/`, or to its folder. It is the site's navigation too.
+const INDEX: &str = "docs/SUMMARY.md";
 
 /// A word that begins with one of these is a path.
 const FOLDERS: &[&str] = &["crates/", "docs/", "tests/"];
@@ -35,11 +35,11 @@ fn broken_references_are_found() {
     .map(|(path, text)| Source { path: path.into(), text: text.into() });
     let exists = |path: &str| sources.iter().any(|source| source.path == path);
     let expected = [
-        "docs/README.md:1: docs/a.md has no heading #code",
-        "docs/README.md:2: c.md does not exist",
+        "docs/SUMMARY.md:1: docs/a.md has no heading #code",
+        "docs/SUMMARY.md:2: c.md does not exist",
         "docs/a.md:5: tests/gone.rs does not exist",
         "src/lib.rs:1: docs/gone.md does not exist",
-        "docs/b.md: add it to docs/README.md",
+        "docs/b.md: add it to docs/SUMMARY.md",
     ];
     assert_eq!(check(&sources, &exists), expected);
 }
