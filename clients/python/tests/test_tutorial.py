@@ -102,7 +102,7 @@ class Terminal:
         try:
             eventually(lambda: condition(self.output), TIMEOUT_SECONDS)
         except AssertionError:
-            pytest.fail(f"expected:\n{expected}\nbut the terminal shows:\n{self.output[-3000:]}")
+            pytest.fail(f"expected:\n{expected}\nbut the terminal shows:\n{self.output[:3000]}")
 
     def finish(self) -> tuple[str, int]:
         """Waits for the prompt, and returns the command's output and exit code."""
@@ -284,7 +284,9 @@ def reader(tmp_path: Path) -> Iterator[Reader]:
     (checkout / "clients").symlink_to(ROOT / "clients")
     with contextlib.ExitStack() as stack:
         base = eventually(lambda: _reserve_for_cluster(stack))
-        ports = {"7400": base, "8001": _reserve(stack), "8002": _reserve(stack)}
+        # Instances are resolved in the order of their ids, which contain the ports.
+        first, second = sorted([_reserve(stack), _reserve(stack)], key=str)
+        ports = {"7400": base, "8001": first, "8002": second}
         variables = {name: value for name, value in os.environ.items() if name.startswith(("PATH", "PYTHON"))} | {
             "HOME": str(tmp_path),
             "TERM": "xterm",
