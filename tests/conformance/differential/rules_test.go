@@ -1,6 +1,7 @@
 package differential
 
-// The differences that the test tolerates. Each name is the first cell of a row in "Differences" of docs/reference/etcd.md.
+// The differences that the test tolerates. Each name is the first cell of a row in the section "Differences"
+// of docs/reference/etcd.md.
 
 import (
 	"cmp"
