@@ -23,69 +23,42 @@ pub use quorate_shard as shard;
 pub use quorate_sql as sql;
 pub use quorate_transaction as transaction;
 
-/// Runs the examples of the README as tests.
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-pub struct Readme;
+/// Runs the blocks of Rust in these pages as doc tests. `tests/tidy` finds a page that is missing.
+macro_rules! pages {
+    ($($(#[$condition:meta])* $name:ident: $path:literal,)*) => {$(
+        #[cfg(doctest)]
+        $(#[$condition])*
+        #[doc = include_str!($path)]
+        pub struct $name;
+    )*};
+}
 
-/// Runs the examples of the documentation as tests.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/balance.md")]
-pub struct Balancing;
-
-/// Runs the examples of the documentation as tests.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/discovery.md")]
-pub struct Discovery;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/auth.md")]
-pub struct Auth;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/config.md")]
-pub struct Config;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/eventsourcing.md")]
-pub struct EventSourcing;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/kv.md")]
-pub struct Kv;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/election.md")]
-pub struct Election;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/lock.md")]
-pub struct Locks;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/saga.md")]
-pub struct Saga;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/shard.md")]
-pub struct Shards;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/sql.md")]
-pub struct Sql;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/transaction.md")]
-pub struct Transactions;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/health.md")]
-pub struct Health;
-
-#[cfg(all(doctest, feature = "all-layers"))]
-#[doc = include_str!("../docs/guides/resilience.md")]
-pub struct Resilience;
-
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/dataflow.md")]
-pub struct StreamProcessing;
+pages! {
+    AuthGuide: "../docs/guides/auth.md",
+    BalanceGuide: "../docs/guides/balance.md",
+    ConfigGuide: "../docs/guides/config.md",
+    DataflowGuide: "../docs/guides/dataflow.md",
+    DiscoveryGuide: "../docs/guides/discovery.md",
+    ElectionGuide: "../docs/guides/election.md",
+    EventGuide: "../docs/guides/event.md",
+    EventsourcingGuide: "../docs/guides/eventsourcing.md",
+    GroupGuide: "../docs/guides/group.md",
+    HealthGuide: "../docs/guides/health.md",
+    KvGuide: "../docs/guides/kv.md",
+    LockGuide: "../docs/guides/lock.md",
+    #[cfg(feature = "all-layers")]
+    ResilienceGuide: "../docs/guides/resilience.md",
+    RustGuide: "../docs/guides/rust.md",
+    SagaGuide: "../docs/guides/saga.md",
+    SessionGuide: "../docs/guides/session.md",
+    ShardGuide: "../docs/guides/shard.md",
+    SqlGuide: "../docs/guides/sql.md",
+    TransactionGuide: "../docs/guides/transaction.md",
+    Testing: "../docs/internals/testing.md",
+    BalanceReference: "../docs/reference/balance.md",
+    ConfigReference: "../docs/reference/config.md",
+    DataflowReference: "../docs/reference/dataflow.md",
+    #[cfg(feature = "all-layers")]
+    ResilienceReference: "../docs/reference/resilience.md",
+    ShardReference: "../docs/reference/shard.md",
+}

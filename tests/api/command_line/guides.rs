@@ -19,6 +19,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The pages that are typed, in this order.
 const PAGES: &[&str] = &[
     "README.md",
+    "docs/guides/grpcurl.md",
     "docs/operations/backup.md",
     "docs/guides/kv.md",
     "docs/guides/event.md",
@@ -42,10 +43,13 @@ const PAGES: &[&str] = &[
     "docs/guides/cloudevents.md",
     "docs/guides/spring.md",
     "docs/guides/kafka.md",
+    "docs/reference/event.md",
+    "docs/reference/eventsourcing.md",
 ];
 
 /// The other pages for users that have commands, with the reason.
 const NOT_TYPED: &[(&str, &str)] = &[
+    ("docs/concepts/numbers.md", "needs a new cluster; a test below types it"),
     ("docs/reference/settings.md", "starts a node"),
     ("docs/operations/deploy.md", "needs three machines"),
     ("docs/operations/install.md", "needs the artifacts; tests/conformance/release installs them"),
@@ -61,6 +65,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/guides/outbox.md", "needs a database; tests/databases/ runs these commands"),
     ("docs/guides/etcd.md", "needs etcd, Kubernetes and Patroni"),
     ("docs/guides/flink.md", "needs Flink; tests/conformance/flink runs its query"),
+    ("docs/guides/other-languages.md", "needs compilers; tests/conformance/languages types it"),
     ("docs/guides/python.md", "installs packages; `.ci/python` runs its examples"),
     (
         "docs/operations/kubernetes.md",
@@ -150,9 +155,17 @@ async fn the_readme_and_the_guides_work_one_after_the_other_on_one_cluster() {
     }
 }
 
+#[tokio::test]
+async fn a_new_cluster_counts_as_the_page_of_numbers_shows() {
+    let (shell, base_port) = (Shell::new(&[]), free_base_port());
+    let up = shell.start(&format!("quorate up --nodes 1 --base-port {base_port}"));
+    eventually("the cluster", async || up.output().contains("leader").then_some(())).await;
+    type_page(shell, base_port, "docs/concepts/numbers.md").await;
+}
+
 #[test]
 fn each_guide_with_commands_is_typed_or_has_a_reason() {
-    for folder in ["docs/guides", "docs/operations", "docs/reference"] {
+    for folder in ["docs/concepts", "docs/guides", "docs/operations", "docs/reference"] {
         for entry in fs::read_dir(Path::new(ROOT).join(folder)).unwrap() {
             let page = format!("{folder}/{}", entry.unwrap().file_name().into_string().unwrap());
             if !PAGES.contains(&&*page) {

@@ -192,7 +192,7 @@ test_the_wheel_runs_the_example_of_the_readme() {
     up quorate
     block README.md python 'import quorate' >example.py
     "$WORK/python/bin/python" -I example.py
-    [[ $(quorate kv get report) == 'done' ]]
+    [[ $(quorate kv get invoices/7) == 'sent' ]]
     cmp "$ROOT/LICENSE-MIT" "$WORK"/python/lib/*/site-packages/quorate_client-*/licenses/LICENSE-MIT
 }
 
