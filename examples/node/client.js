@@ -6,7 +6,6 @@ import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import { v7 as uuidv7 } from 'uuid';
 
-const ATTEMPT_MS = 2000;
 // These attempts had no effect, and a later one may succeed.
 const TRANSIENT = ['NOT_LEADER', 'NO_QUORUM', 'DRAINING', 'OVERLOADED', 'RATE_LIMITED'];
 // These attempts may have taken effect. An error without a reason comes from gRPC, as after a broken connection.
@@ -47,11 +46,13 @@ export async function call(method, fields, { waitMs = 0, timeoutMs = waitMs + 10
   // All attempts have the same id, so at most one takes effect. A request without this field ignores it.
   const request = { requestId: uuidv7(), ...fields };
   const deadline = performance.now() + timeoutMs;
+  // A frozen node must leave time for another one.
+  const attemptMs = waitMs + Math.min(timeoutMs / 2, 2000);
   let isInDoubt = false;
   for (let failures = 0; ; failures++) {
     const node = current;
     try {
-      return await attempt(nodes[node], method, request, Math.min(waitMs + ATTEMPT_MS, deadline - performance.now()));
+      return await attempt(nodes[node], method, request, Math.min(attemptMs, deadline - performance.now()));
     } catch (error) {
       const reason = detail(error, 'ErrorInfo')?.reason ?? '';
       const mayRetry = TRANSIENT.includes(reason) || IN_DOUBT.includes(reason);

@@ -90,6 +90,7 @@ async function startCluster(context) {
   const children = [];
   context.after(async () => {
     await Promise.all(children.map((child) => child.kill('SIGKILL') && once(child, 'exit')));
+    for (const child of children.filter(({ lines }) => lines.length)) context.diagnostic(`pid ${child.pid} ended with: ${child.lines.slice(-3).join('; ')}`);
     rmSync(cwd, { recursive: true });
   });
 

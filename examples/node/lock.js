@@ -10,11 +10,11 @@ export async function withLock(name, ttlSeconds, work) {
   let { lock, validUntil } = await acquire(name, ttlSeconds);
   // This reads the clock, so it is right even if no timer has run since a pause of the process.
   const isHeld = () => performance.now() < validUntil;
-  const thirdMs = (ttlSeconds * 1000) / 3;
 
   async function keepRenewing() {
     while (isHeld()) {
-      await sleep(thirdMs, null, { ref: false });
+      // Renew when two thirds of the TTL are left, so that there is time for a failover.
+      await sleep(Math.max(validUntil - (ttlSeconds * 2000) / 3 - performance.now(), 0), null, { ref: false });
       if (!isHeld()) return;
       const renewedUntil = await renew(lock, validUntil - performance.now()).catch(() => 0);
       // A lost lock stays lost, because the work may have seen the loss.
