@@ -1,6 +1,6 @@
 """Builds the site with mdBook, and checks the links, anchors and images in its HTML. Run it through .ci/docs.
 
-Usage: python3 .ci/book.py WORK_FOLDER SITE_FOLDER
+Usage: python3 .ci/docs.py WORK_FOLDER SITE_FOLDER
 
 The pages are written for GitHub, where a link may lead to any file or folder of the repository. So this copies each page
 to the work folder under its path in the repository, and makes a page of each source file and folder that a page links to.
@@ -18,7 +18,8 @@ from urllib.parse import unquote
 SUMMARY = Path("docs/SUMMARY.md")
 IMAGES = (".png", ".svg")
 NOT_SOURCES = {"target", "node_modules", "__pycache__"}
-LANGUAGES = {".proto": "protobuf", ".rs": "rust", ".py": "python", ".yml": "yaml"}
+# mdBook cannot highlight protos, but their comments and strings are those of Java.
+LANGUAGES = {".proto": "java", ".rs": "rust", ".py": "python", ".yml": "yaml"}
 # A link's target is the only group. Code comes first, so that what looks like a link in it is left alone.
 LINK = re.compile(r"^ *```.*?^ *```$|`[^`\n]*`|(?<=\]\()([^)#:\s]+)(?=[)#\s])", re.MULTILINE | re.DOTALL)
 
@@ -107,8 +108,8 @@ def main(work, site):
     source = work / "src"
     # Some pictures are only named in HTML.
     shutil.copytree("docs/figures", source / "docs/figures")
-    for file in ("book.toml", "book.css"):
-        shutil.copy(Path("docs", file), work)
+    shutil.copy("docs/site.toml", work / "book.toml")
+    shutil.copy("docs/site.css", work)
 
     lines, paths = navigation()
     listed = {page_of(path) for path in paths}
