@@ -15,27 +15,24 @@ const PAGE: &str = include_str!("../../../docs/reference/settings.md");
 const NODE: &str = "Settings of a node";
 const CLIENT: &str = "Settings of client commands";
 
-/// The first two cells of each setting's row in a section: its names, and its default.
-fn rows(section: &str) -> Vec<(&'static str, &'static str)> {
-    let heading = format!("\n## {section}\n");
-    let start = PAGE.find(&heading).expect("the page has the section") + heading.len();
-    let text = &PAGE[start..];
-    let text = text.find("\n## ").map_or(text, |end| &text[..end]);
-    let rows = text.lines().filter(|line| line.starts_with("| `--"));
-    rows.map(|row| {
-        let mut cells = row.split('|').skip(1).map(str::trim);
-        let names = cells.next().expect("a row begins with the names");
-        (names, cells.next().expect("the default follows the names"))
-    })
-    .collect()
+/// The settings of a section: the flag and the line with the other names, and the default.
+fn entries(section: &str) -> Vec<(String, &'static str)> {
+    let (_, text) = PAGE.split_once(&format!("\n## {section}\n")).expect("it has the section");
+    let text = text.split_once("\n## ").map_or(text, |(text, _)| text);
+    let entry = |text: &'static str| {
+        let after = |start| text.lines().find_map(|line| line.strip_prefix(start)).expect(text);
+        let flag = text.split('`').next().expect("a split has a part");
+        (format!("--{flag}: {}", after("* Variable ")), after("* Default: "))
+    };
+    text.split("### `--").skip(1).map(entry).collect()
 }
 
-/// What the first cell of a setting's row must be: flag, environment variable and key.
+/// What the names of a setting's entry must be: flag, environment variable and key.
 fn names(setting: &Arg) -> String {
     let flag = setting.get_long().expect("a setting has a flag");
     let variable = setting.get_env().expect("a setting has an environment variable");
     let key = setting.get_id().as_str();
-    format!("`--{flag}`<br>`{}`<br>`{key}`", variable.to_string_lossy())
+    format!("--{flag}: `{}`, key `{key}`", variable.to_string_lossy())
 }
 
 /// The settings among a command's own flags. `--config` names the file and cannot be in it, and `--check`
@@ -49,8 +46,7 @@ fn settings(command: &Command) -> impl Iterator<Item = &Arg> {
 
 /// Compares a section with the command whose settings it lists.
 fn compare(section: &str, command: &Command) {
-    let listed: BTreeSet<String> =
-        rows(section).into_iter().map(|(names, _)| names.to_owned()).collect();
+    let listed: BTreeSet<String> = entries(section).into_iter().map(|(names, _)| names).collect();
     let defined: BTreeSet<String> = settings(command).map(names).collect();
     let missing: Vec<_> = defined.difference(&listed).collect();
     assert!(missing.is_empty(), "docs/reference/settings.md does not list {missing:#?}");
@@ -59,8 +55,8 @@ fn compare(section: &str, command: &Command) {
 
     for setting in settings(command) {
         let names = names(setting);
-        let row = rows(section).into_iter().find(|(listed, _)| *listed == names);
-        let (_, default) = row.expect("it was just found");
+        let entry = entries(section).into_iter().find(|(listed, _)| *listed == names);
+        let (_, default) = entry.expect("it was just found");
         let help = setting.get_help().map(ToString::to_string).unwrap_or_default();
         // Only values are written as code. A switch is off by default, which no help mentions.
         if default.starts_with('`') && default != "`false`" {
@@ -81,13 +77,13 @@ fn the_page_lists_the_settings_of_nodes_and_clients_and_no_others() {
 fn the_page_has_the_defaults_of_nodes() {
     let mut file = String::new();
     let mut required = Vec::new();
-    for (names, default) in rows(NODE) {
-        let key = names.rsplit("<br>").next().expect("a split has a part").trim_matches('`');
+    for (names, default) in entries(NODE) {
+        let key = names.rsplit(' ').next().expect("a split has a part").trim_matches('`');
         let value = default.trim_matches('`');
         let bare = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();
         match value {
-            "required" => required.push(key),
-            "–" => file.push_str(&format!("{key} = \"\"\n")),
+            "required" => required.push(key.to_owned()),
+            "not set" => file.push_str(&format!("{key} = \"\"\n")),
             _ if bare => file.push_str(&format!("{key} = {value}\n")),
             _ => file.push_str(&format!("{key} = \"{value}\"\n")),
         }

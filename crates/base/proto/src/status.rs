@@ -257,19 +257,21 @@ mod tests {
     #[test]
     fn the_page_lists_every_reason_with_its_code() {
         for reason in reasons() {
-            let start = format!("| `{}` |", reason_name(reason));
+            let name = reason_name(reason);
+            assert!(PAGE.contains(&format!("\n### `{name}`\n")), "{name} has no section");
+            let start = format!("| [`{name}`](");
             let row = PAGE.lines().find(|line| line.starts_with(&start));
             let row =
                 row.unwrap_or_else(|| panic!("docs/reference/errors.md has no row for {reason:?}"));
             let columns: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
-            assert_eq!(columns.len(), 6, "{row}");
+            assert_eq!(columns.len(), 3, "{row}");
             assert_eq!(columns[1], format!("`{}`", code_name(code(reason))), "{row}");
             match retry_delay(reason) {
-                Some(delay) => assert_eq!(columns[5], format!("{} ms", delay.as_millis()), "{row}"),
-                None => assert!(!columns[5].ends_with("ms"), "{row}"),
+                Some(delay) => assert_eq!(columns[2], format!("{} ms", delay.as_millis()), "{row}"),
+                None => assert!(!columns[2].ends_with("ms"), "{row}"),
             }
         }
-        let rows = PAGE.lines().filter(|line| line.starts_with("| `")).count();
+        let rows = PAGE.lines().filter(|line| line.starts_with("| [`")).count();
         assert_eq!(rows, reasons().count(), "the page lists a reason that does not exist");
     }
 
