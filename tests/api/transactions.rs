@@ -92,6 +92,7 @@ async fn the_command_writes_both_or_neither(shell: &Shell) {
         ("s --keys keys < /dev/null", 2, "has no events"),
         ("s <(cat events; echo oops) --keys keys", 2, "line 2: "),
         ("s events --keys events", 2, "events: "),
+        ("s events --keys keys --require-lock l --fencing-token 1", 73, "lock \"l\""),
         ("s --keys keys < events", 0, "\ns: version 1, position "),
         ("s events --keys keys", 73, "nothing was written"),
         ("s events --keys keys -o jsonl", 73, r#"{"succeeded":false"#),

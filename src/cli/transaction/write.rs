@@ -6,13 +6,17 @@ use tonic::Code;
 
 use crate::cli::{
     Error,
-    common::Input,
+    common::{Fence, Input},
     context::Context,
     event::{Expect, batches::content, parse_expect, range},
     output::{Shown, json, lines, plain, printable},
 };
 use quorate_client::Write;
-use quorate_proto::{event::v1::AppendRequest, kv::v1::TxnRequest, transaction::v1::WriteResponse};
+use quorate_proto::{
+    event::v1::AppendRequest,
+    kv::v1::{HeldLock, TxnRequest},
+    transaction::v1::WriteResponse,
+};
 
 /// The most bytes that are read of a file; more than any request has, even as JSON.
 const INPUT_BYTES_MAX: u64 = 16 << 20;
@@ -43,12 +47,14 @@ pub struct WriteArgs {
     #[arg(long, default_value = "any", value_name = "any|exists|no-stream|N")]
     #[arg(value_parser = parse_expect)]
     expect: Expect,
+    #[command(flatten)]
+    fence: Fence,
 }
 
 impl WriteArgs {
     /// The request, or what is wrong with the files.
-    fn request(self) -> Result<Write, String> {
-        let Self { stream, file, keys, format, expect: Expect(expected) } = self;
+    fn request(self, require_lock: Option<HeldLock>) -> Result<Write, String> {
+        let Self { stream, file, keys, format, expect: Expect(expected), fence: _ } = self;
         let read =
             |file: &Input| file.text(INPUT_BYTES_MAX).map_err(|why| format!("{file}: {why}"));
         let text = read(&keys)?;
@@ -65,12 +71,13 @@ impl WriteArgs {
         if events.is_empty() {
             return Err(format!("{file} has no events; to write only keys, use `quorate kv txn`"));
         }
-        let append = AppendRequest { stream, events, expected, ..Default::default() };
+        let append = AppendRequest { stream, events, expected, require_lock, ..Default::default() };
         Ok(Write::new().keys(txn).events(append))
     }
 
     pub(super) async fn run(self, context: &Context) -> Result<(), Error> {
-        let request = self.request().map_err(Error::Usage)?;
+        let lock = self.fence.lock()?;
+        let request = self.request(lock).map_err(Error::Usage)?;
         let answer = context.client.transactions().write(request).await?;
         context.show.answer(&answer, written).or_else(Error::unless_closed)?;
         if answer.succeeded {
