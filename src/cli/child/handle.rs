@@ -38,7 +38,7 @@ use super::{
     signals::Signals,
     spawn::{NOT_FOUND, NOT_RUN, Spawn, own_program},
     tree::Tree,
-    watchdog::NAME,
+    watchdog::{NAME, is_ignored},
 };
 use crate::cli::{Error, output::say};
 use quorate_client::LockGuard;
@@ -145,7 +145,9 @@ impl Watchdog {
         if let Some(signal) = setup.reload {
             blocked.remove(signal);
         }
-        let shares_group = !setup.own_group && has_terminal();
+        // A shell sends its hang-up to the whole job, and `nohup` cannot protect a CMD that reloads on it.
+        let is_exposed = setup.reload == Some(Signal::SIGHUP) && is_ignored(Signal::SIGHUP);
+        let shares_group = !setup.own_group && !is_exposed && has_terminal();
         let tree = Tree::new();
         let pid = Spawn {
             program: own_program()?.as_os_str(),

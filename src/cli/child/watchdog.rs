@@ -249,9 +249,8 @@ impl Watch {
 
     fn send(&mut self, signal: Signal, to: Receivers) {
         use Signal::{SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
-        // Under `nohup`, a hang-up must not kill CMD's children, which no longer ignore it.
-        if self.start.reload == Some(signal as i32) && is_ignored(signal) {
-            self.tree.notify(signal);
+        // Under `nohup`, a hang-up must not reach a CMD that no longer ignores it.
+        if signal == SIGHUP && self.start.reload == Some(SIGHUP as i32) && is_ignored(SIGHUP) {
             return;
         }
         self.tree.signal(signal, to);
@@ -284,7 +283,7 @@ fn pending() -> Vec<Signal> {
 }
 
 /// Whether the caller of `quorate` ignored a signal, as `nohup` does. Known only on Linux.
-fn is_ignored(signal: Signal) -> bool {
+pub(super) fn is_ignored(signal: Signal) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use super::{LOOP, Trial, Wrapper, search, state};
+use crate::PROGRAM;
 
 #[derive(Clone, Copy, Debug)]
 enum Session {
@@ -16,6 +17,7 @@ enum Session {
     SuspendTooLong,
     HangUp,
     Nohup,
+    NohupWithReload,
 }
 
 #[tokio::test]
@@ -32,6 +34,7 @@ async fn a_terminal_controls_the_command_as_it_does_without_quorate() {
         Suspend,
         HangUp,
         Nohup,
+        NohupWithReload,
     ];
     search(sessions, async |mut trial, session| {
         let is_short = matches!(session, SuspendTooLong) && trial.wrapper != Wrapper::Register;
@@ -102,6 +105,20 @@ async fn a_terminal_controls_the_command_as_it_does_without_quorate() {
                 trial.finish();
                 trial.shows("got", "survived").await;
                 trial.is_released().await;
+            }
+            NohupWithReload => {
+                let Trial { endpoint, name, .. } = &trial;
+                let config = format!("'{PROGRAM}' --endpoints {endpoint} config");
+                trial.write("loop", &format!("echo $$ >pid; {LOOP}; echo survived >got"));
+                trial.press(&format!("{config} publish {name} rc --format text\n"));
+                shell.prompt().await;
+                trial.press(&format!("nohup {config} watch {name} --write file -- sh loop &\n"));
+                let pid = trial.pid_in("pid").await;
+                trial.keys = None;
+                trial.status().await;
+                assert!(state(pid).is_some(), "{}", trial.what);
+                trial.finish();
+                trial.shows("got", "survived").await;
             }
         }
         assert!(!trial.is_held().await, "{}", trial.what);
