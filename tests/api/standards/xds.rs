@@ -162,8 +162,9 @@ async fn a_client_gets_each_change_once_and_nothing_for_an_acknowledgement_or_a_
     assert!(lines.await < 30);
 
     // Neither a second id at an address nor a name without one changes the assignment.
+    // The resolver refuses this name without a query.
     register(&client, "web", "10.0.0.1:1", "b", "").await;
-    register(&client, "web", "no..name:1", "a", "").await;
+    register(&client, "web", "nö.invalid:1", "a", "").await;
     shows_metric(&cluster, "quorate_xds_omitted_instances 1").await;
     register(&client, "web", "localhost:2", "a", "").await;
     assert_eq!(xds.endpoints().await, "web@* 0/127.0.0.1:2 1/10.0.0.1:1");

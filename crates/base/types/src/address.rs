@@ -3,10 +3,15 @@
 //! Only what can never work is refused; no name is looked up. The state machine must not use these
 //! checks: it applies old entries by the looser rules with which they were written.
 
-use core::net::{Ipv6Addr, SocketAddr};
+use core::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// The longest address, in bytes.
 const BYTES_MAX: usize = 512;
+
+/// The longest part of a name in DNS.
+const LABEL_MAX: usize = 63;
+
+const NOT_UNICAST: &str = "no connection can go to a multicast or broadcast address";
 
 /// Checks `HOST:PORT`. The host is a name, an IPv4 address, or an IPv6 address in brackets.
 ///
@@ -47,23 +52,39 @@ fn fault(text: &str) -> Option<&'static str> {
     }
     if let Some(inner) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         let (ip, interface) = inner.split_once('%').unwrap_or((inner, "0"));
-        let is_ip = ip.parse::<Ipv6Addr>().is_ok() && interface.split('.').all(is_label);
-        return (!is_ip).then_some("the brackets must hold an IPv6 address");
+        return match ip.parse::<Ipv6Addr>() {
+            Ok(ip) if interface.split('.').all(is_label) => {
+                ip.is_multicast().then_some(NOT_UNICAST)
+            }
+            _ => Some("the brackets must hold an IPv6 address"),
+        };
     }
     let labels = Vec::from_iter(host.strip_suffix('.').unwrap_or(host).split('.'));
-    // Resolvers also take short forms such as 127.1.
-    let is_ip = labels.len() >= 4 && labels.iter().all(|label| is_number(label));
     if host.is_empty() {
         Some("the host is missing")
     } else if host.parse::<Ipv6Addr>().is_ok() {
         Some("an IPv6 address needs brackets")
     } else if !labels.iter().all(|label| is_label(label)) {
         Some("a host's name has only letters, digits, `-` and `_`, with single dots between them")
-    } else if is_ip && (labels.len() > 4 || labels.iter().any(|part| part.parse::<u8>().is_err())) {
-        Some("an IPv4 address has four numbers from 0 to 255")
+    } else if labels.iter().any(|label| label.chars().count() > LABEL_MAX) {
+        Some("a part of a host's name has at most 63 characters")
+    } else if labels.iter().all(|label| is_number(label)) {
+        ipv4(&labels).map_or(Some("an IPv4 address has four numbers from 0 to 255"), |ip| {
+            (ip.is_multicast() || ip.is_broadcast()).then_some(NOT_UNICAST)
+        })
     } else {
         None
     }
+}
+
+/// As `inet_aton`: in a short form such as 127.1, the last number fills the remaining bytes.
+fn ipv4(numbers: &[&str]) -> Option<Ipv4Addr> {
+    let (last, first) = numbers.split_last().filter(|_| numbers.len() <= 4)?;
+    let mut bits = last.parse().ok().filter(|last| *last <= u32::MAX >> (8 * first.len()))?;
+    for (number, shift) in first.iter().zip([24, 16, 8]) {
+        bits |= u32::from(number.parse::<u8>().ok()?) << shift;
+    }
+    Some(Ipv4Addr::from_bits(bits))
 }
 
 fn is_number(text: &str) -> bool {
@@ -72,8 +93,8 @@ fn is_number(text: &str) -> bool {
 
 /// DNS and containers allow `_`, and some clients translate international names.
 fn is_label(text: &str) -> bool {
-    let is_foreign = |c: char| !c.is_ascii() && !c.is_whitespace() && !c.is_control();
-    !text.is_empty()
+    let is_foreign = |c: char| !c.is_ascii() && !c.is_whitespace() && !c.is_control() && c != '：';
+    !text.trim_matches('-').is_empty()
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c) || is_foreign(c))
 }
 
@@ -101,8 +122,13 @@ mod tests {
             ("host is missing", &[":80"]),
             ("needs brackets", &["::1:80"]),
             ("must hold", &["[db]:80", "[10.0.0.1]:80", "[]:80", "[::1%]:80"]),
-            ("only letters", &["a b:1", "a..b:1", ".:1", "*:1", "me@db:1", "$HOST:1", "a:1,b:2"]),
-            ("four numbers", &["10.0.0.256:80", "10.0.0.1.5:80"]),
+            (
+                "only letters",
+                &["a b:1", "a..b:1", "-:1", ".:1", "*:1", "me@db:1", "$HOST:1", "a:1,b:2"],
+            ),
+            ("four numbers", &["10.0.0.256:80", "10.0.0.1.5:80", "999.1:80", "10.0.65536:80"]),
+            ("multicast", &["224.0.0.1:80", "255.255.255.255:80", "[ff02::1]:80"]),
+            ("at most 63", &[&format!("{}:80", "a".repeat(64))]),
         ] {
             for text in texts {
                 let message = check_address(text).unwrap_err();
