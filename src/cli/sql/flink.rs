@@ -43,13 +43,17 @@ impl FlinkArgs {
         if options.iter().all(|(key, _)| *key != servers) {
             options.push((servers, addresses(context).await?));
         }
-        let pieces = split(script);
+        let (pieces, mut streams) = (split(script), Vec::new());
         for (number, piece) in (1..).zip(&pieces) {
             let mut statement = catalog.statement(piece.text);
             while let Err(SqlError { missing: Some(name), .. }) = &statement
                 && let Some(source) = inferred(context, name).await
             {
                 catalog.insert(name, &source);
+                streams.push(name.to_string());
+                statement = catalog.statement(piece.text);
+            }
+            if statement.is_err() && catalog.offer_times(&streams) {
                 statement = catalog.statement(piece.text);
             }
             let translated = match statement

@@ -208,10 +208,12 @@ pub(super) fn join(
     let mut merged = Vec::new();
     for name in &using {
         let pair = [left.find(None, name)?, left.names.len() + right.find(None, name)?];
-        if both.names[pair[0]].hidden {
+        if both.names[pair[0]].hidden && !both.names[pair[0]].implicit {
             return fail(name.span, format!("USING names `{}` twice", name.value));
         }
-        pair.iter().for_each(|index| both.names[*index].hidden = true);
+        for index in pair {
+            (both.names[index].hidden, both.names[index].implicit) = (true, false);
+        }
         let pair = pair.map(|index| both.plan.column(index));
         let call =
             |function| Expr::call(function, pair.to_vec()).or_else(|error| fail(name.span, error));

@@ -237,6 +237,7 @@ fn the_times_of_events_can_be_named_but_are_not_part_of_a_star() {
         ("SELECT *, t.* FROM t WHERE record_time > event_time", "n BIGINT, n0 BIGINT"),
         ("SELECT x.event_time FROM t AS x (m)", "event_time TIMESTAMP(3)"),
         ("SELECT event_time FROM t JOIN own USING (n)", "event_time STRING"),
+        ("SELECT record_time FROM t JOIN own USING (record_time)", "record_time TIMESTAMP(3)"),
         ("SELECT * FROM t NATURAL JOIN own", "n BIGINT, event_time STRING"),
     ] {
         let query = catalog.query(sql).expect(sql);

@@ -171,7 +171,10 @@ impl<'a> Reader<'a> {
             if end.replace(span.end).is_some_and(|end| end != span.start) {
                 title.push(' ');
             }
-            title += &token.to_string();
+            title += &match token {
+                Token::SingleQuotedString(text) => format!("'{}'", text.replace('\'', "''")),
+                token => token.to_string(),
+            };
             if title.chars().nth(MAX_TITLE_CHARS).is_some() {
                 return title.chars().take(MAX_TITLE_CHARS - 1).chain(['…']).collect();
             }
