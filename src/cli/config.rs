@@ -225,7 +225,8 @@ async fn publish(context: &Context, args: PublishArgs) -> Result<(), Error> {
     // The node reads such a text by the name of its document.
     let is_properties = args.name.ends_with(".properties");
     let Some(format) = args.format.or(guessed).or(is_properties.then_some(Format::Text)) else {
-        return Err(bad_file(&args.file, "unknown format; pass --format toml, yaml, json or text"));
+        let why = "unknown format; name a .toml, .yaml or .json file, or pass --format toml, yaml, json or text";
+        return Err(bad_file(&args.file, why));
     };
     let content = read(&args.file, format)?;
     let schema = match &args.schema {

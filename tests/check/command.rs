@@ -108,13 +108,10 @@ fn what_cannot_be_read_is_2_and_one_line_names_file_and_line() {
 fn a_closed_pipe_does_not_change_the_verdict() {
     let folder = tempfile::tempdir().expect("a directory");
     let illegal = copied(folder.path(), "jepsen-illegal.log");
-    let experiment = folder.path().join("without-bug.toml").display().to_string();
     let quorate = || Command::new(env!("CARGO_BIN_EXE_quorate"));
-    let shown = quorate().args(["lab", "show", "figure-8"]).output().expect("it runs");
-    fs::write(&experiment, text(&shown.stdout).replace("planted =", "#")).expect("it is written");
     let cases: [(&[&str], i32); 4] = [
         (&["check", &illegal], 1),
-        (&["lab", "run", &experiment], 1),
+        (&["lab", "run", "figure-8", "--variant", "bug"], 1),
         (&["sim", "--seed", "0"], 0),
         (&["sim", "--seed", "0", "--bug", "vote-not-persisted", "--trace"], 1),
     ];

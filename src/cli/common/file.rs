@@ -75,7 +75,13 @@ impl Input {
     /// Opens it. Fails for a second `-`, which would find standard input empty.
     pub(crate) fn open(&self) -> io::Result<File> {
         if !self.is_stdin() {
-            return File::open(&self.0);
+            // People often pass the content where a file is expected.
+            return File::open(&self.0).map_err(|error| match error.kind() {
+                kind @ io::ErrorKind::NotFound => {
+                    io::Error::new(kind, format!("{error}; name a file, or - for standard input"))
+                }
+                _ => error,
+            });
         }
         if IS_STDIN_TAKEN.swap(true, Relaxed) {
             return Err(io::Error::other("it can be read only once; pass - for one file only"));

@@ -97,9 +97,12 @@ pub(super) async fn bootstrap(context: &Context, args: BootstrapArgs) -> Result<
 fn server(text: &str) -> Result<String, String> {
     let address =
         text.rsplit_once('/').filter(|_| text.contains("://")).map_or(text, |(_, end)| end);
-    // The scheme `ipv4` takes a list.
+    // gRPC also takes schemes without slashes, and lists.
+    let lists = ["", "dns:", "ipv4:", "ipv6:"].map(|scheme| address.strip_prefix(scheme));
+    let is_valid =
+        |list: &str| list.split(',').all(|one| quorate_types::check_address(one).is_ok());
     if (text.starts_with("http") && text.contains("://"))
-        || address.split(',').any(|address| quorate_types::check_address(address).is_err())
+        || !lists.into_iter().flatten().any(is_valid)
     {
         return Err(format!("`{text}` is neither HOST:PORT nor a URI such as dns:///HOST:PORT"));
     }

@@ -27,7 +27,7 @@ pub enum ExperimentCommand {
     List,
     /// Run an experiment with its bug and without it
     #[command(
-        after_help = "Examples:\n  quorate lab run figure-8\n  quorate lab run figure-8 --variant bug --scene scene.jsonl\n  quorate lab run mine.toml\n\nExits with 0 if the bug fails the check and the fix passes it; with --variant, if the guarantee\nheld. A copy of a built-in experiment with other parameters exits with 0 whatever its result."
+        after_help = "Examples:\n  quorate lab run figure-8\n  quorate lab run figure-8 --variant bug --scene scene.jsonl\n  quorate lab show fencing > mine.toml   # then change its parameters\n  quorate lab run mine.toml\n\nExits with 0 if the bug fails the check and the fix passes it; with --variant, if the guarantee\nheld. A copy of a built-in experiment with other parameters exits with 0 whatever its result, unless\nyou pass --variant."
     )]
     Run(RunArgs),
     /// Print the file of an experiment, to change it
@@ -112,7 +112,7 @@ impl RunArgs {
             false => self.print(experiment, original, &runs, show),
         };
         shown.or_else(Error::unless_closed)?;
-        if original.is_some() {
+        if original.is_some() && self.variant.is_none() {
             return Ok(());
         }
         let held: Vec<_> = runs.iter().map(|run| run.verdict.held).collect();
@@ -194,6 +194,12 @@ impl RunArgs {
         for paragraph in experiment.explanation.split("\n\n") {
             show.line("")?;
             item("  ", paragraph)?;
+        }
+        if find(&experiment.name).is_some() {
+            heading("Change it")?;
+            let name = &experiment.name;
+            show.line(&format!("  quorate lab show {name} > mine.toml   # edit this file"))?;
+            show.line("  quorate lab run mine.toml")?;
         }
         heading("References")?;
         experiment.references.iter().try_for_each(|reference| {

@@ -132,6 +132,7 @@ fn times_follow_their_format() {
         ("%a %b %e %T %Z %Y", "Sat Feb  7 09:05:01 UTC 2026", "2026-02-07T09:05:01Z"),
         ("%d%b%y", "07SEP68", "2068-09-07T00:00:00Z"),
         ("%F %T,%f", "2026-01-31 09:05:01,25", "2026-01-31T09:05:01.250Z"),
+        ("%Y/%F %H", "2026/2026-02-03 04", "2026-02-03T04:00:00Z"),
         ("%Y-%m", "2026-02", "2026-02-01T00:00:00Z"),
         ("%F %R %Z", "2026-01-31 09:05 CST", ""),
         ("%b %Y", "Jän 2026", ""),
@@ -142,7 +143,7 @@ fn times_follow_their_format() {
         assert_eq!(time.map(|time| time.to_string()).unwrap_or_default(), expected, "{text}");
     }
     assert!(
-        ["%m-%d", "%Y-%M-%d", "%F %H:%m", "%F %q", "%F %", "%F %é", "%F %I", "yyyy"]
+        ["%m-%d", "%Y-%M", "%Y-%M-%d", "%F %H:%m", "%F %q", "%F %", "%F %é", "%F %I", "yyyy"]
             .iter()
             .all(|format| TimeFormat::new(format).is_err())
     );

@@ -2,8 +2,8 @@
 
 use prost_types::Timestamp;
 
-/// The fields of a pattern, by the part of a time that they give.
-const FIELDS: [&str; 11] = ["Yy", "mbBh", "de", "aA", "HkIl", "M", "S", "f", "pP", "z", "Z"];
+/// The fields of a pattern.
+const FIELDS: &str = "YymbBhdeaAHkIlMSfpPzZ";
 
 /// Fields that stand for several.
 const SHORTHANDS: [(&str, &str); 5] =
@@ -54,19 +54,19 @@ fn pattern(text: &str) -> Result<String, String> {
     let pattern = SHORTHANDS.iter().fold(text.to_owned(), expand);
     let fields: String =
         pattern.split('%').skip(1).map(|part| part.chars().next().unwrap_or(' ')).collect();
-    let count = |part: &str| fields.matches(|field: char| part.contains(field)).count();
-    let written =
-        |part: &str| Vec::from_iter(part.chars().map(|field| format!("%{field}"))).join(" ");
-    let known = FIELDS.concat();
+    let has = |part: &str| fields.contains(|field: char| part.contains(field));
     if fields.is_empty() {
         Err("use iso, unix, unix-ms, unix-us, unix-ns, or a pattern such as '%b %d %Y'".into())
-    } else if let Some(field) = fields.chars().find(|field| !known.contains(*field)) {
-        Err(format!("%{field} is not a field; use {} %F %D %T %R", written(&known)))
-    } else if let Some(part) = FIELDS.iter().find(|part| count(part) > 1) {
-        Err(format!("use only one field of {}; %m is the month and %M the minute", written(part)))
-    } else if count("Yy") == 0 || count("de") > count("mbBh") {
-        Err("a pattern needs the year (%Y or %y), and a day needs its month (%m or %b)".into())
-    } else if count("Il") != count("pP") {
+    } else if let Some(field) = fields.chars().find(|field| !FIELDS.contains(*field)) {
+        let known = Vec::from_iter(FIELDS.chars().map(|field| format!("%{field}"))).join(" ");
+        Err(format!("%{field} is not a field; use {known} %F %D %T %R"))
+    } else if !has("Yy") || (has("de") && !has("mbBh")) || (has("HkIlMSf") && !has("de")) {
+        Err("a pattern needs the year (%Y), a day needs its month (%m or %b), and a time its day (%d); \
+             %M is the minute"
+            .into())
+    } else if pattern.contains(":%m") {
+        Err("%m is the month; the minute is %M".into())
+    } else if has("Il") != has("pP") {
         Err("use %I together with %p, or %H without it".into())
     } else {
         Ok(pattern)
@@ -87,7 +87,7 @@ fn unix(text: &str, digits: u32) -> Option<Timestamp> {
 
 /// Rewrites a time that follows a pattern as RFC 3339.
 fn iso(mut text: &str, pattern: &str) -> Option<String> {
-    let [mut year, mut hour, mut minute, mut second] = [0_u32; 4];
+    let [mut year, mut hour, mut minute, mut second, mut noon] = [0_u32; 5];
     let (mut month, mut day) = (1, 1);
     let (mut fraction, mut zone) = (String::new(), "");
     let mut parts = pattern.split('%');
@@ -107,8 +107,8 @@ fn iso(mut text: &str, pattern: &str) -> Option<String> {
             "b" | "B" | "h" => month = named(&mut text, MONTHS)?,
             "d" | "e" => day = number(2)?,
             "a" | "A" => _ = named(&mut text, WEEKDAYS)?,
-            "H" | "k" => hour += number(2)?,
-            "I" | "l" => hour += number(2).filter(|hour| (1..=12).contains(hour))? % 12,
+            "H" | "k" => hour = number(2)?,
+            "I" | "l" => hour = number(2).filter(|hour| (1..=12).contains(hour))? % 12,
             "M" => minute = number(2)?,
             "S" => {
                 second = number(2)?;
@@ -117,13 +117,14 @@ fn iso(mut text: &str, pattern: &str) -> Option<String> {
                 }
             }
             "f" => fraction = format!(".{}", take(&mut text, 9, |c| c.is_ascii_digit())),
-            "p" | "P" => hour += 12 * (named(&mut text, "AM PM")? - 1),
+            "p" | "P" => noon = 12 * (named(&mut text, "AM PM")? - 1),
             // Other abbreviations are ambiguous.
             "Z" => _ = named(&mut text, "UTC GMT Z")?,
             _ => zone = take(&mut text, 6, |c| c.is_ascii_digit() || b"Z+-:".contains(&c)),
         }
         text = after(text, literal)?;
     }
+    hour += noon;
     text.is_empty().then(|| {
         format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}{zone}")
     })
