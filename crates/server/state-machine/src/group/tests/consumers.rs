@@ -1,7 +1,17 @@
 //! A description names the consumers of a group, and the list is bounded.
 
 use super::{super::consumers::CONSUMERS_MAX, *};
-use quorate_proto::group::v1::{DescribeRequest, SeekRequest};
+use quorate_proto::{
+    command::v1::RaiseStateFormat,
+    group::v1::{DescribeRequest, SeekRequest},
+};
+
+fn with_a_group() -> Harness {
+    let mut h = Harness::new();
+    h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
+    create(&mut h, group(How::RoundRobin));
+    h
+}
 
 /// The name of each consumer, the events that it holds, and those that it has received.
 fn consumers(h: &Harness) -> Vec<String> {
@@ -14,8 +24,7 @@ fn consumers(h: &Harness) -> Vec<String> {
 
 #[test]
 fn a_description_names_who_holds_events_and_omits_who_stopped_long_ago() {
-    let mut h = Harness::new();
-    create(&mut h, group(How::RoundRobin));
+    let mut h = with_a_group();
     append_many(&mut h, "s", 3);
     let (first, second) = (fetch(&mut h, "b", 2), fetch(&mut h, "a", 2));
     assert!(fetch(&mut h, "idle", 2).is_empty());
@@ -36,8 +45,7 @@ fn a_description_names_who_holds_events_and_omits_who_stopped_long_ago() {
 
 #[test]
 fn a_new_consumer_replaces_the_least_recent_one_in_a_full_list() {
-    let mut h = Harness::new();
-    create(&mut h, group(How::RoundRobin));
+    let mut h = with_a_group();
     let names = (0..CONSUMERS_MAX).chain([0, CONSUMERS_MAX]).map(|number| format!("{number:04}"));
     for name in names {
         append(&mut h, "s", "");
