@@ -416,7 +416,8 @@ fn collect(root: &Path, folder: &Path, sources: &mut Vec<Source>) {
     for entry in entries.map(|entry| entry.expect("the repository can be read")) {
         let (path, name) = (entry.path(), entry.file_name());
         let name = name.to_string_lossy();
-        let skipped = ["target", ".git", "generated", "quorate-data", "node_modules", "Cargo.lock"];
+        let skipped =
+            ["target", ".git", "generated", "quorate-data", ".venv", "node_modules", "Cargo.lock"];
         if skipped.contains(&name.as_ref()) {
             continue;
         }
