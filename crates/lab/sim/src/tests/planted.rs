@@ -142,7 +142,7 @@ fn a_command_above_the_level() {
 }
 
 #[test]
-#[ignore = "a long sweep: .ci/run runs it"]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn mixed_versions_hold_if_nothing_is_planted() {
     let found = sweep((UPGRADES_FROM..UPGRADES_FROM + SWEEP).filter(|&seed| has_upgrades(seed)));
     assert!(found.is_none(), "{found:?}");
@@ -174,7 +174,7 @@ fn a_new_disk_under_an_old_id() {
 }
 
 #[test]
-#[ignore = "a long sweep: .ci/run runs it"]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn a_replaced_entry_that_is_read_from_disk() {
     finds(Planted::ReplacedEntryRead, STORED_LOG_FROM, 30, &["log-is-readable"]);
 }
@@ -270,7 +270,7 @@ fn an_instance_that_overrides_its_probe() {
 }
 
 #[test]
-#[ignore = "a long sweep: .ci/run runs it"]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn probes_hold_if_nothing_is_planted() {
     for plan in (PROBES_FROM..).map(draw).filter(|plan| plan.settings.probes).take(8) {
         assert_eq!(run(&plan, false).broken, None, "seed {}", plan.settings.seed);
@@ -340,14 +340,14 @@ fn a_source_that_is_dropped_while_a_query_reads_it() {
 }
 
 #[test]
-#[ignore = "a long sweep: .ci/run runs it"]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn every_query_holds_if_nothing_is_planted() {
     let found = sweep((QUERIES_FROM..QUERIES_FROM + 50).filter(|&seed| has_queries(seed)));
     assert!(found.is_none(), "{found:?}");
 }
 
 #[test]
-#[ignore = "a long sweep: .ci/run runs it"]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn a_query_survives_ten_kills_of_its_owner_with_each_result_once() {
     let plans = (QUERIES_FROM..).map(draw);
     for mut plan in plans.filter(|plan| plan.settings.queries && plan.settings.nodes >= 3).take(2) {
@@ -395,7 +395,7 @@ planted_in_groups! {
 }
 
 #[test]
-#[ignore = "a long sweep: .ci/run runs it"]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn groups_hold_if_nothing_is_planted() {
     let found = sweep((GROUPS_FROM..GROUPS_FROM + 40).filter(|&seed| has_groups(seed)));
     assert!(found.is_none(), "{found:?}");
@@ -455,28 +455,28 @@ fn a_session_that_ends_by_half() {
 }
 
 #[test]
-#[ignore = "a long sweep: .ci/run runs it"]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn small_limits_hold_if_nothing_is_planted() {
     let found = sweep(SMALL_LIMITS_FROM..SMALL_LIMITS_FROM + 30);
     assert!(found.is_none(), "{found:?}");
 }
 
 #[test]
-#[ignore = "a long sweep: .ci/run runs it"]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn the_same_seeds_hold_if_nothing_is_planted() {
     let found = sweep(SHORT_SWEEP..SWEEP);
     assert!(found.is_none(), "{found:?}");
 }
 
 #[test]
-#[ignore = "a long sweep: .ci/run runs it"]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn all_workloads_hold_if_nothing_is_planted() {
     let found = sweep(CONTENDERS_FROM..CONTENDERS_FROM + 30);
     assert!(found.is_none(), "{found:?}");
 }
 
 #[test]
-#[ignore = "a long sweep: .ci/run runs it"]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn reads_from_disk_hold_if_nothing_is_planted() {
     let mut read = 0;
     for seed in STORED_LOG_FROM..STORED_LOG_FROM + 12 {
@@ -492,7 +492,7 @@ fn is_short(seed: u64) -> bool {
 }
 
 #[test]
-#[ignore = "a long sweep: .ci/run runs it"]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn a_deletion_beyond_its_limit() {
     let rules = ["deletions-within-limit"];
     finds_among(Planted::DeletionLimitIgnored, DELETION_LIMITS_FROM, 80, &rules, is_short);
@@ -501,7 +501,7 @@ fn a_deletion_beyond_its_limit() {
 }
 
 #[test]
-#[ignore = "a long sweep: .ci/run runs it"]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn limited_deletions_hold_if_nothing_is_planted() {
     let found = sweep((DELETION_LIMITS_FROM..).filter(|&seed| is_short(seed)).take(8));
     assert!(found.is_none(), "{found:?}");
