@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::cli::{
     Error,
     child::{Ending, Job, Setup, Watchdog, check_program, grace},
-    common::{NameOrPrefix, Prefix, parse_duration},
+    common::{NameOrPrefix, Prefix, parse_duration, whoami},
     context::Context,
     output::{
         self, Markers, Shown, Table, duration, optional, printable, say, stderr_is_terminal, time,
@@ -491,14 +491,6 @@ fn change(event: &LockEvent) -> String {
         }
         _ => format!("{}  FREED    {name}", event.revision),
     }
-}
-
-/// The default label of the holder.
-fn whoami() -> String {
-    let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
-    let user = user.map(|user| user + "@").unwrap_or_default();
-    let system = rustix::system::uname();
-    format!("{user}{}, pid {}", system.nodename().to_string_lossy(), std::process::id())
 }
 
 fn parse_wait(text: &str) -> Result<Wait, String> {

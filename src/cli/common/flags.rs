@@ -9,6 +9,14 @@ use clap::Args;
 use crate::{cli::Error, server::parse_duration};
 use quorate_proto::kv::v1::HeldLock;
 
+/// The default label of a holder or a consumer: the user, the host and the process.
+pub(crate) fn whoami() -> String {
+    let user = env::var("USER").or_else(|_| env::var("LOGNAME"));
+    let user = user.map(|user| user + "@").unwrap_or_default();
+    let system = rustix::system::uname();
+    format!("{user}{}, pid {}", system.nodename().to_string_lossy(), std::process::id())
+}
+
 /// Parses the address of an instance.
 pub(crate) fn parse_address(text: &str) -> Result<String, String> {
     quorate_types::check_address(text).map(|()| text.to_owned())

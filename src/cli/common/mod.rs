@@ -9,7 +9,7 @@ pub use error::Error;
 pub(crate) use error::refused;
 pub(crate) use file::{BYTE_ORDER_MARK, Input, Output, Stored, blocking};
 pub(crate) use flags::{
-    Fence, NameOrPrefix, Prefix, parse_address, parse_peer_address, parse_proto_duration,
+    Fence, NameOrPrefix, Prefix, parse_address, parse_peer_address, parse_proto_duration, whoami,
 };
 pub(crate) use globals::parse_limit;
 pub use globals::{Globals, OutputFormat};

@@ -20,7 +20,7 @@ use self::{
 };
 use crate::cli::{
     Error,
-    common::blocking,
+    common::{blocking, whoami},
     context::Context,
     output::{Shown, lines, say},
 };
@@ -37,8 +37,8 @@ const PIPE_PAUSE_MAX_MS: u8 = 50;
 pub struct ConsumeArgs {
     /// The group's name
     group: String,
-    /// This consumer's name, unique in the group
-    #[arg(long = "as", value_name = "NAME", default_value_t = format!("cli-{}", Uuid::new_v4()))]
+    /// This consumer's name, unique in the group [default: the host, the process and a random part]
+    #[arg(long = "as", value_name = "NAME", default_value_t = default_name())]
     #[arg(hide_default_value = true)]
     name: String,
     /// Stop after this number of deliveries; 0 to continue indefinitely
@@ -52,6 +52,11 @@ pub struct ConsumeArgs {
     /// Command to run for each event
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
+}
+
+/// The random part distinguishes containers that share a host's name and a process id.
+fn default_name() -> String {
+    format!("{}, {:08x}", whoami(), Uuid::new_v4().as_fields().0)
 }
 
 pub(super) async fn consume(context: &Context, args: ConsumeArgs) -> Result<(), Error> {
