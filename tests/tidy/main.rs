@@ -158,17 +158,25 @@ fn the_tests_that_pages_name_exist() {
         let start = format!("\n## {section}\n");
         let (_, section) = text.split_once(&start).expect("it has the section");
         let section = section.split("\n## ").next().expect("there is a first part");
-        let ours = section.lines().map(|line| line.rsplit('|').nth(1).unwrap_or(line));
+        // A list's item also has prose, in which only words joined by underscores name a test.
         let is_test = |name: &str| {
             name.split('_').count() > 2
                 && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_'))
         };
-        let names: Vec<&str> = ours
-            .flat_map(|text| text.split('`').skip(1).step_by(2))
-            .filter(|name| is_test(name) || name.starts_with(".ci/conformance "))
-            .filter(|name| !name.ends_with(" PART"))
-            .collect();
-        assert!(names.len() > 15, "{page} was not read: {names:?}");
+        let mut names = Vec::new();
+        for line in section.lines() {
+            let cell = line.rsplit('|').nth(1).filter(|_| line.starts_with('|'));
+            let is_open =
+                cell.is_some_and(|cell| cell.trim() == "open") || line.ends_with(": open.");
+            assert!(!is_open, "{page}: open bugs belong in issues");
+            let spans = cell.unwrap_or(line).split('`').skip(1).step_by(2);
+            names.extend(spans.filter(|name| match cell {
+                Some(_) => !name.ends_with(".md"),
+                None => is_test(name) || name.starts_with(".ci/conformance "),
+            }));
+        }
+        let least = if *page == "docs/guarantees.md" { 15 } else { 20 };
+        assert!(names.len() > least, "{page} was not read: {names:?}");
         for name in names {
             if let Some(parts) = name.strip_prefix(".ci/conformance ") {
                 for part in parts.split(' ') {
