@@ -92,7 +92,7 @@ async fn a_forwarded_read_keeps_its_user(tenants: &mut Tenants) {
 }
 
 /// Opens each of the calls, and waits for the first response of the streams.
-async fn open_all(caller: &Caller) -> Vec<Call> {
+pub(super) async fn open_all(caller: &Caller) -> Vec<Call> {
     let mut calls = Vec::from(OPEN.map(|(rpc, request)| caller.open(rpc, parse(rpc, request))));
     for call in &mut calls[..STREAMS] {
         call.until(|answer| !answer.messages.is_empty()).await;
@@ -101,7 +101,7 @@ async fn open_all(caller: &Caller) -> Vec<Call> {
 }
 
 /// Checks that the calls end for this reason, and without the marker.
-async fn all_end(calls: Vec<Call>, reason: &str) {
+pub(super) async fn all_end(calls: Vec<Call>, reason: &str) {
     for mut call in calls {
         call.until(|_| false).await;
         let Call { rpc, answer, .. } = call;

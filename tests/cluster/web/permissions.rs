@@ -2,9 +2,11 @@
 //! to no viewer.
 
 use quorate::pb::auth::v1::{
-    Access, CreateRoleRequest, CreateTokenRequest, CreateUserRequest, DeleteUserRequest, Grant,
-    Kind, auth_service_client::AuthServiceClient,
+    Access, Binding, CreateIssuerRequest, CreateRoleRequest, CreateTokenRequest, CreateUserRequest,
+    DeleteUserRequest, Grant, Kind, Match, SetBindingRequest,
+    auth_service_client::AuthServiceClient,
 };
+use quorate_jwt::testing::{AUDIENCE, TestIssuer};
 use quorate_net::Token;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -38,6 +40,20 @@ fn signed<T>(token: &Token, message: T) -> Request<T> {
     request
 }
 
+/// A JWT that is bound to a user.
+async fn jwt(auth: &mut AuthServiceClient<Channel>, admin: &Token, user: &str) -> Token {
+    let issuer = TestIssuer::start();
+    let (name, url, audiences) = ("idp".to_owned(), issuer.url().into(), vec![AUDIENCE.into()]);
+    let new =
+        CreateIssuerRequest { name, url, audiences, jwks: issuer.jwks(), ..Default::default() };
+    auth.create_issuer(signed(admin, new)).await.expect("an issuer");
+    let (issuer_name, kind, user) = ("idp".into(), Match::SubjectPrefix.into(), user.into());
+    let binding = Binding { issuer: issuer_name, r#match: kind, user, ..Default::default() };
+    let request = SetBindingRequest { binding: Some(binding), ..Default::default() };
+    auth.set_binding(signed(admin, request)).await.expect("a binding");
+    issuer.token("ada", std::time::Duration::from_secs(3_600)).parse().expect("a JWT")
+}
+
 /// Creates a user with one grant.
 async fn user(
     auth: &mut AuthServiceClient<Channel>,
@@ -58,6 +74,33 @@ async fn user(
     };
     auth.create_token(signed(admin, new)).await.expect("a token");
     token
+}
+
+/// Asks for each route in the server's source, with each method.
+async fn only_the_version_is_served_without_a_token(page: Page) {
+    let source = include_str!("../../../crates/lab/web/src/routes.rs");
+    let paths = source.split(".route(").skip(1).map(|rest| rest.split('"').nth(1).expect("a path"));
+    let paths = Vec::from_iter(paths.filter(|path| *path != "/api/info"));
+    assert!(paths.len() > 10, "{paths:?}");
+    for path in paths {
+        // A request must be valid to reach the check.
+        let (path, body) = match path {
+            "/api/rpc/{*method}" => (RANGE.trim_start_matches("POST "), json!({"key": "YQ=="})),
+            "/api/changes/{*method}" => {
+                ("/api/changes/quorate.group.v1.GroupService/Replay", json!({}))
+            }
+            "/api/sql" => (path, json!({"sql": "SELECT 1"})),
+            "/api/faults" => (path, json!({"kind": "kill", "node": 1, "for_ms": 1_000})),
+            "/api/faults/{id}" => ("/api/faults/1", json!({})),
+            "/api/experiments/{name}" => ("/api/experiments/any", json!({})),
+            "/api/load" => (path, json!({"rate": 1})),
+            _ => (path, json!({})),
+        };
+        for (method, body) in [("GET", &Value::Null), ("POST", &body), ("DELETE", &Value::Null)] {
+            let (status, answer) = call(page, None, &format!("{method} {path}"), body).await;
+            assert!(status == 405 || answer["needs_token"] == true, "{method} {path}: {answer}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -100,7 +143,13 @@ async fn a_viewer_has_the_rights_of_its_own_token_only() {
         );
     }
     assert_eq!(call(page, Some(&reader), RANGE, &json!({"key": "YQ=="})).await.0, 200);
+    let subject = jwt(&mut auth, &admin, "reader").await;
+    assert_eq!(call(page, Some(&subject), RANGE, &json!({"key": "YQ=="})).await.0, 200);
+    assert_eq!(call(page, Some(&subject), RANGE, &foreign_key).await.0, 403);
     assert_eq!(call(page, Some(&watcher), "POST /api/faults", &kill).await.0, 403);
+    only_the_version_is_served_without_a_token(page).await;
+    let seed = json!({"seed": 1});
+    assert_eq!(call(page, Some(&reader), "POST /api/sim/plan", &seed).await.0, 200);
 
     assert_eq!(call(page, Some(&admin), "POST /api/load", &load).await.0, 200);
     ask(page, Some(&admin), EVENTS, &Value::Null).await.until(WORKLOAD).await;
@@ -114,6 +163,8 @@ async fn a_viewer_has_the_rights_of_its_own_token_only() {
     // Without any node, only the administrator keeps its rights.
     assert_eq!(call(page, Some(&admin), "POST /api/faults", &kill).await.0, 200);
     assert_eq!(call(page, None, "DELETE /api/faults", &Value::Null).await.0, 503);
+    assert_eq!(call(page, None, "POST /api/sim/plan", &seed).await.0, 503);
+    assert_eq!(call(page, Some(&admin), "POST /api/sim/plan", &seed).await.0, 200);
     assert_eq!(call(page, Some(&admin), "DELETE /api/faults", &Value::Null).await.0, 200);
     up.end(Signal::INT).await;
 }

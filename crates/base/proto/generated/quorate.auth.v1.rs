@@ -152,7 +152,7 @@ impl ::prost::Name for ScramVerifier {
 /// The limits of a namespace; 0 is unlimited. They never refuse a deletion or a renewal.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Quotas {
-    /// The bytes of its keys and values, events, documents, locks and instances. Default: 1 GiB.
+    /// The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 GiB.
     #[prost(uint64, optional, tag = "1")]
     pub bytes: ::core::option::Option<u64>,
     /// The number of its keys. Default: 100,000.
@@ -187,6 +187,10 @@ pub struct Usage {
     /// Sessions.
     #[prost(uint64, tag = "3")]
     pub sessions: u64,
+    /// The part of `bytes` that is not the data of keys, events, documents, locks and instances: indexes,
+    /// consumer groups, checkpoints, the names of deleted streams and more. 0 below feature level 2.
+    #[prost(uint64, tag = "4")]
+    pub overhead_bytes: u64,
 }
 impl ::prost::Name for Usage {
     const NAME: &'static str = "Usage";
@@ -210,7 +214,7 @@ pub struct Namespace {
     /// Its usage.
     #[prost(message, optional, tag = "3")]
     pub usage: ::core::option::Option<Usage>,
-    /// Whether data from before its creation is still being counted, so that `usage` is too low.
+    /// Whether data from before its creation or an upgrade is still being counted, so that `usage` is too low.
     #[prost(bool, tag = "4")]
     pub counting: bool,
 }
@@ -333,6 +337,10 @@ pub struct StatusResponse {
     /// The namespace whose quotas the caller's sessions count against; empty if there is none.
     #[prost(string, tag = "4")]
     pub namespace: ::prost::alloc::string::String,
+    /// Set if the caller has a JWT. `user` then has the roles of all its bindings, and the name of the
+    /// bound user, or else `ISSUER:SUBJECT`.
+    #[prost(message, optional, tag = "5")]
+    pub subject: ::core::option::Option<Subject>,
 }
 impl ::prost::Name for StatusResponse {
     const NAME: &'static str = "StatusResponse";
@@ -964,6 +972,454 @@ impl ::prost::Name for ListNamespacesResponse {
         "/quorate.auth.v1.ListNamespacesResponse".into()
     }
 }
+/// A service that signs JWTs, such as Kubernetes or an OpenID provider. A cluster has at most 32.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Issuer {
+    /// Its name in this cluster: 1 to 63 lower-case letters, digits and `-`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The claim `iss` of its tokens, exactly. Without `jwks_url` and given keys, the keys are found
+    /// through `URL/.well-known/openid-configuration`.
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    /// The claim `aud` must have one of these: 1 to 8.
+    #[prost(string, repeated, tag = "3")]
+    pub audiences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The address of its keys, if discovery is not used: `https`, or `http` on loopback.
+    #[prost(string, tag = "4")]
+    pub jwks_url: ::prost::alloc::string::String,
+    /// The CAs of its addresses in PEM, at most 32 KiB; empty for those of each node's system.
+    #[prost(string, tag = "5")]
+    pub ca: ::prost::alloc::string::String,
+    /// The claim that identifies a caller. Dots lead into objects.
+    #[prost(string, tag = "6")]
+    pub subject_claim: ::prost::alloc::string::String,
+    /// The claim with a caller's groups, such as `realm_access.roles`: a text, or a list of texts.
+    #[prost(string, tag = "7")]
+    pub groups_claim: ::prost::alloc::string::String,
+    /// How often the leader fetches the keys.
+    #[prost(message, optional, tag = "8")]
+    pub refresh_interval: ::core::option::Option<::prost_types::Duration>,
+    /// Whether an administrator has given the keys, so that they are never fetched.
+    #[prost(bool, tag = "9")]
+    pub keys_given: bool,
+    /// Its keys, at most 64.
+    #[prost(message, repeated, tag = "10")]
+    pub keys: ::prost::alloc::vec::Vec<PublicKey>,
+    /// When the keys last changed; absent without keys.
+    #[prost(message, optional, tag = "11")]
+    pub keys_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether the first fetch since its creation or last change has yet to finish.
+    #[prost(bool, tag = "12")]
+    pub refreshing: bool,
+    /// Why the last fetch has failed; empty if it has not. The earlier keys stay valid.
+    #[prost(string, tag = "13")]
+    pub refresh_error: ::prost::alloc::string::String,
+}
+impl ::prost::Name for Issuer {
+    const NAME: &'static str = "Issuer";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.Issuer".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.Issuer".into()
+    }
+}
+/// A key that verifies the signatures of an issuer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PublicKey {
+    /// Its `kid`; may be empty.
+    #[prost(string, tag = "1")]
+    pub key_id: ::prost::alloc::string::String,
+    /// `RSA`, `P-256`, `P-384` or `Ed25519`.
+    #[prost(string, tag = "2")]
+    pub key_type: ::prost::alloc::string::String,
+    /// The only algorithm that it is used with, such as `RS256`; empty for all that fit its type.
+    #[prost(string, tag = "3")]
+    pub algorithm: ::prost::alloc::string::String,
+    /// The modulus of an RSA key, or else the point on the curve.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub material: ::prost::bytes::Bytes,
+    /// The exponent of an RSA key.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub exponent: ::prost::bytes::Bytes,
+    /// A hash of the other fields.
+    #[prost(fixed64, tag = "6")]
+    pub fingerprint: u64,
+}
+impl ::prost::Name for PublicKey {
+    const NAME: &'static str = "PublicKey";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.PublicKey".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.PublicKey".into()
+    }
+}
+/// Gives tokens of an issuer the roles of a user, or roles. A token has those of all its bindings.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Binding {
+    /// The issuer's name.
+    #[prost(string, tag = "1")]
+    pub issuer: ::prost::alloc::string::String,
+    /// What `name` is. Required.
+    #[prost(enumeration = "Match", tag = "2")]
+    pub r#match: i32,
+    /// The subject, prefix or group, at most 512 bytes.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// The user; empty if there are `roles`. Deleting the user deletes the binding.
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    /// The roles, at most 32; empty if there is a `user`.
+    #[prost(string, repeated, tag = "5")]
+    pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for Binding {
+    const NAME: &'static str = "Binding";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.Binding".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.Binding".into()
+    }
+}
+/// What identifies a caller with a JWT.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Subject {
+    /// The issuer's name.
+    #[prost(string, tag = "1")]
+    pub issuer: ::prost::alloc::string::String,
+    /// The value of the issuer's `subject_claim`.
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// When the token expires.
+    #[prost(message, optional, tag = "3")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for Subject {
+    const NAME: &'static str = "Subject";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.Subject".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.Subject".into()
+    }
+}
+/// The request of CreateIssuer. `Issuer` describes the fields.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateIssuerRequest {
+    /// Its name. Required.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The claim `iss` of its tokens. Required.
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    /// The audiences. Required.
+    #[prost(string, repeated, tag = "3")]
+    pub audiences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The address of its keys.
+    #[prost(string, tag = "4")]
+    pub jwks_url: ::prost::alloc::string::String,
+    /// Its public keys as a JSON Web Key Set, for an issuer that nodes cannot reach. Excludes `jwks_url`.
+    #[prost(string, tag = "5")]
+    pub jwks: ::prost::alloc::string::String,
+    /// The CAs of its addresses.
+    #[prost(string, tag = "6")]
+    pub ca: ::prost::alloc::string::String,
+    /// Default: `sub`.
+    #[prost(string, tag = "7")]
+    pub subject_claim: ::prost::alloc::string::String,
+    /// Default: `groups`.
+    #[prost(string, tag = "8")]
+    pub groups_claim: ::prost::alloc::string::String,
+    /// From 1 second to 1 day. Default: 5 minutes.
+    #[prost(message, optional, tag = "9")]
+    pub refresh_interval: ::core::option::Option<::prost_types::Duration>,
+    /// Makes a retry safe.
+    #[prost(string, tag = "10")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CreateIssuerRequest {
+    const NAME: &'static str = "CreateIssuerRequest";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.CreateIssuerRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.CreateIssuerRequest".into()
+    }
+}
+/// The response of CreateIssuer.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateIssuerResponse {}
+impl ::prost::Name for CreateIssuerResponse {
+    const NAME: &'static str = "CreateIssuerResponse";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.CreateIssuerResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.CreateIssuerResponse".into()
+    }
+}
+/// The request of UpdateIssuer. Absent fields stay. The URL and the subject's claim cannot change,
+/// because they decide who owns a session.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateIssuerRequest {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Replaces the audiences, unless it is empty.
+    #[prost(string, repeated, tag = "2")]
+    pub audiences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Fetches the keys from this address from now on; if it is empty, through discovery.
+    #[prost(string, optional, tag = "3")]
+    pub jwks_url: ::core::option::Option<::prost::alloc::string::String>,
+    /// Replaces the keys, which are no longer fetched. Excludes `jwks_url`.
+    #[prost(string, tag = "4")]
+    pub jwks: ::prost::alloc::string::String,
+    /// The CAs; empty for those of the system.
+    #[prost(string, optional, tag = "5")]
+    pub ca: ::core::option::Option<::prost::alloc::string::String>,
+    /// The claim with the groups, unless it is empty.
+    #[prost(string, tag = "6")]
+    pub groups_claim: ::prost::alloc::string::String,
+    /// How often the keys are fetched.
+    #[prost(message, optional, tag = "7")]
+    pub refresh_interval: ::core::option::Option<::prost_types::Duration>,
+    /// Makes a retry safe.
+    #[prost(string, tag = "8")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for UpdateIssuerRequest {
+    const NAME: &'static str = "UpdateIssuerRequest";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.UpdateIssuerRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.UpdateIssuerRequest".into()
+    }
+}
+/// The response of UpdateIssuer.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateIssuerResponse {}
+impl ::prost::Name for UpdateIssuerResponse {
+    const NAME: &'static str = "UpdateIssuerResponse";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.UpdateIssuerResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.UpdateIssuerResponse".into()
+    }
+}
+/// The request of DeleteIssuer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteIssuerRequest {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Makes a retry safe.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for DeleteIssuerRequest {
+    const NAME: &'static str = "DeleteIssuerRequest";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.DeleteIssuerRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.DeleteIssuerRequest".into()
+    }
+}
+/// The response of DeleteIssuer.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteIssuerResponse {}
+impl ::prost::Name for DeleteIssuerResponse {
+    const NAME: &'static str = "DeleteIssuerResponse";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.DeleteIssuerResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.DeleteIssuerResponse".into()
+    }
+}
+/// The request of ListIssuers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListIssuersRequest {
+    /// Only names with this prefix.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The most issuers in the page; by default all. A page also ends after 1 MiB.
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// `next_page_token` of the previous page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Accepts this node's state without a check that it is current.
+    #[prost(bool, tag = "4")]
+    pub stale: bool,
+}
+impl ::prost::Name for ListIssuersRequest {
+    const NAME: &'static str = "ListIssuersRequest";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.ListIssuersRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.ListIssuersRequest".into()
+    }
+}
+/// The response of ListIssuers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListIssuersResponse {
+    /// The issuers.
+    #[prost(message, repeated, tag = "1")]
+    pub issuers: ::prost::alloc::vec::Vec<Issuer>,
+    /// Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListIssuersResponse {
+    const NAME: &'static str = "ListIssuersResponse";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.ListIssuersResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.ListIssuersResponse".into()
+    }
+}
+/// The request of SetBinding.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetBindingRequest {
+    /// The binding. Its issuer, and its user or roles, must exist.
+    #[prost(message, optional, tag = "1")]
+    pub binding: ::core::option::Option<Binding>,
+    /// Makes a retry safe.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SetBindingRequest {
+    const NAME: &'static str = "SetBindingRequest";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.SetBindingRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.SetBindingRequest".into()
+    }
+}
+/// The response of SetBinding.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetBindingResponse {
+    /// The binding.
+    #[prost(message, optional, tag = "1")]
+    pub binding: ::core::option::Option<Binding>,
+}
+impl ::prost::Name for SetBindingResponse {
+    const NAME: &'static str = "SetBindingResponse";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.SetBindingResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.SetBindingResponse".into()
+    }
+}
+/// The request of DeleteBinding.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteBindingRequest {
+    /// The issuer's name.
+    #[prost(string, tag = "1")]
+    pub issuer: ::prost::alloc::string::String,
+    /// What `name` is.
+    #[prost(enumeration = "Match", tag = "2")]
+    pub r#match: i32,
+    /// The subject, prefix or group.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// Makes a retry safe.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for DeleteBindingRequest {
+    const NAME: &'static str = "DeleteBindingRequest";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.DeleteBindingRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.DeleteBindingRequest".into()
+    }
+}
+/// The response of DeleteBinding.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteBindingResponse {}
+impl ::prost::Name for DeleteBindingResponse {
+    const NAME: &'static str = "DeleteBindingResponse";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.DeleteBindingResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.DeleteBindingResponse".into()
+    }
+}
+/// The request of ListBindings.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListBindingsRequest {
+    /// The issuer's name. Required.
+    #[prost(string, tag = "1")]
+    pub issuer: ::prost::alloc::string::String,
+    /// The most bindings in the page; the default and the limit are 1,000. A page also ends after 1 MiB.
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// `next_page_token` of the previous page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Accepts this node's state without a check that it is current.
+    #[prost(bool, tag = "4")]
+    pub stale: bool,
+}
+impl ::prost::Name for ListBindingsRequest {
+    const NAME: &'static str = "ListBindingsRequest";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.ListBindingsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.ListBindingsRequest".into()
+    }
+}
+/// The response of ListBindings.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListBindingsResponse {
+    /// The bindings.
+    #[prost(message, repeated, tag = "1")]
+    pub bindings: ::prost::alloc::vec::Vec<Binding>,
+    /// Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListBindingsResponse {
+    const NAME: &'static str = "ListBindingsResponse";
+    const PACKAGE: &'static str = "quorate.auth.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.auth.v1.ListBindingsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.auth.v1.ListBindingsResponse".into()
+    }
+}
 /// Whether grants are enforced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1104,6 +1560,43 @@ impl Access {
         }
     }
 }
+/// Which tokens of an issuer a binding applies to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Match {
+    /// Not set.
+    Unspecified = 0,
+    /// Those with this subject.
+    Subject = 1,
+    /// Those whose subject starts with this text. It is empty, or ends with a separator such as `:` or `/`.
+    SubjectPrefix = 2,
+    /// Those with this group.
+    Group = 3,
+}
+impl Match {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MATCH_UNSPECIFIED",
+            Self::Subject => "MATCH_SUBJECT",
+            Self::SubjectPrefix => "MATCH_SUBJECT_PREFIX",
+            Self::Group => "MATCH_GROUP",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MATCH_UNSPECIFIED" => Some(Self::Unspecified),
+            "MATCH_SUBJECT" => Some(Self::Subject),
+            "MATCH_SUBJECT_PREFIX" => Some(Self::SubjectPrefix),
+            "MATCH_GROUP" => Some(Self::Group),
+            _ => None,
+        }
+    }
+}
 /// Generated client implementations.
 pub mod auth_service_client {
     #![allow(
@@ -1118,7 +1611,7 @@ pub mod auth_service_client {
     /// Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     /// There are no deny rules.
     ///
-    /// A client sends its token as `authorization: Bearer TOKEN`, or presents a certificate. Except for
+    /// A client sends its token or JWT as `authorization: Bearer TOKEN`, or presents a certificate. Except for
     /// Init and Status, these calls need a credential in every mode, and fail with FAILED_PRECONDITION
     /// (AUTH_NOT_INITIALIZED) before Init. Each change is an event in the stream `$audit`.
     ///
@@ -1348,7 +1841,7 @@ pub mod auth_service_client {
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "UpdateUser"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes a user with its credentials. A new user of that name inherits nothing.
+        /// Deletes a user with its credentials and bindings. A new user of that name inherits nothing.
         pub async fn delete_user(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteUserRequest>,
@@ -1498,7 +1991,7 @@ pub mod auth_service_client {
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "UpdateRole"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user has it.
+        /// Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user or a binding has it.
         pub async fn delete_role(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRoleRequest>,
@@ -1659,6 +2152,184 @@ pub mod auth_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Registers an issuer of JSON Web Tokens (JWTs). It does not wait for the issuer's keys: see
+        /// `Issuer.refreshing`. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name or the URL is in use. Needs an
+        /// administrator, like all calls on issuers and bindings.
+        pub async fn create_issuer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateIssuerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/CreateIssuer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "CreateIssuer"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes an issuer. Its keys are then fetched again, also if nothing has changed.
+        pub async fn update_issuer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateIssuerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/UpdateIssuer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "UpdateIssuer"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes an issuer with its bindings. The open streams and waiting calls of its tokens end.
+        pub async fn delete_issuer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteIssuerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/DeleteIssuer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "DeleteIssuer"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists issuers with their keys, ordered by name.
+        pub async fn list_issuers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListIssuersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListIssuersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/ListIssuers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "ListIssuers"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Binds subjects or a group of an issuer to a user or to roles. It replaces an earlier binding with
+        /// the same `match` and `name`.
+        pub async fn set_binding(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetBindingRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetBindingResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/SetBinding",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "SetBinding"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a binding. The open streams and waiting calls that needed it end.
+        pub async fn delete_binding(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteBindingRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteBindingResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/DeleteBinding",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "DeleteBinding"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the bindings of an issuer, ordered by `match` and `name`.
+        pub async fn list_bindings(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListBindingsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBindingsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/ListBindings",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "ListBindings"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1712,7 +2383,7 @@ pub mod auth_service_server {
             tonic::Response<super::UpdateUserResponse>,
             tonic::Status,
         >;
-        /// Deletes a user with its credentials. A new user of that name inherits nothing.
+        /// Deletes a user with its credentials and bindings. A new user of that name inherits nothing.
         async fn delete_user(
             &self,
             request: tonic::Request<super::DeleteUserRequest>,
@@ -1760,7 +2431,7 @@ pub mod auth_service_server {
             tonic::Response<super::UpdateRoleResponse>,
             tonic::Status,
         >;
-        /// Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user has it.
+        /// Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user or a binding has it.
         async fn delete_role(
             &self,
             request: tonic::Request<super::DeleteRoleRequest>,
@@ -1811,11 +2482,70 @@ pub mod auth_service_server {
             tonic::Response<super::ListNamespacesResponse>,
             tonic::Status,
         >;
+        /// Registers an issuer of JSON Web Tokens (JWTs). It does not wait for the issuer's keys: see
+        /// `Issuer.refreshing`. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name or the URL is in use. Needs an
+        /// administrator, like all calls on issuers and bindings.
+        async fn create_issuer(
+            &self,
+            request: tonic::Request<super::CreateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateIssuerResponse>,
+            tonic::Status,
+        >;
+        /// Changes an issuer. Its keys are then fetched again, also if nothing has changed.
+        async fn update_issuer(
+            &self,
+            request: tonic::Request<super::UpdateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateIssuerResponse>,
+            tonic::Status,
+        >;
+        /// Deletes an issuer with its bindings. The open streams and waiting calls of its tokens end.
+        async fn delete_issuer(
+            &self,
+            request: tonic::Request<super::DeleteIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteIssuerResponse>,
+            tonic::Status,
+        >;
+        /// Lists issuers with their keys, ordered by name.
+        async fn list_issuers(
+            &self,
+            request: tonic::Request<super::ListIssuersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListIssuersResponse>,
+            tonic::Status,
+        >;
+        /// Binds subjects or a group of an issuer to a user or to roles. It replaces an earlier binding with
+        /// the same `match` and `name`.
+        async fn set_binding(
+            &self,
+            request: tonic::Request<super::SetBindingRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetBindingResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a binding. The open streams and waiting calls that needed it end.
+        async fn delete_binding(
+            &self,
+            request: tonic::Request<super::DeleteBindingRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteBindingResponse>,
+            tonic::Status,
+        >;
+        /// Lists the bindings of an issuer, ordered by `match` and `name`.
+        async fn list_bindings(
+            &self,
+            request: tonic::Request<super::ListBindingsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBindingsResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     /// There are no deny rules.
     ///
-    /// A client sends its token as `authorization: Bearer TOKEN`, or presents a certificate. Except for
+    /// A client sends its token or JWT as `authorization: Bearer TOKEN`, or presents a certificate. Except for
     /// Init and Status, these calls need a credential in every mode, and fail with FAILED_PRECONDITION
     /// (AUTH_NOT_INITIALIZED) before Init. Each change is an event in the stream `$audit`.
     ///
@@ -2689,6 +3419,321 @@ pub mod auth_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListNamespacesSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.auth.v1.AuthService/CreateIssuer" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateIssuerSvc<T: AuthService>(pub Arc<T>);
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::CreateIssuerRequest>
+                    for CreateIssuerSvc<T> {
+                        type Response = super::CreateIssuerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateIssuerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuthService>::create_issuer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateIssuerSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.auth.v1.AuthService/UpdateIssuer" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateIssuerSvc<T: AuthService>(pub Arc<T>);
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::UpdateIssuerRequest>
+                    for UpdateIssuerSvc<T> {
+                        type Response = super::UpdateIssuerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateIssuerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuthService>::update_issuer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateIssuerSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.auth.v1.AuthService/DeleteIssuer" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteIssuerSvc<T: AuthService>(pub Arc<T>);
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::DeleteIssuerRequest>
+                    for DeleteIssuerSvc<T> {
+                        type Response = super::DeleteIssuerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteIssuerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuthService>::delete_issuer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteIssuerSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.auth.v1.AuthService/ListIssuers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListIssuersSvc<T: AuthService>(pub Arc<T>);
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::ListIssuersRequest>
+                    for ListIssuersSvc<T> {
+                        type Response = super::ListIssuersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListIssuersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuthService>::list_issuers(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListIssuersSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.auth.v1.AuthService/SetBinding" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetBindingSvc<T: AuthService>(pub Arc<T>);
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::SetBindingRequest>
+                    for SetBindingSvc<T> {
+                        type Response = super::SetBindingResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetBindingRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuthService>::set_binding(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetBindingSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.auth.v1.AuthService/DeleteBinding" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteBindingSvc<T: AuthService>(pub Arc<T>);
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::DeleteBindingRequest>
+                    for DeleteBindingSvc<T> {
+                        type Response = super::DeleteBindingResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteBindingRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuthService>::delete_binding(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteBindingSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.auth.v1.AuthService/ListBindings" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListBindingsSvc<T: AuthService>(pub Arc<T>);
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::ListBindingsRequest>
+                    for ListBindingsSvc<T> {
+                        type Response = super::ListBindingsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListBindingsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuthService>::list_bindings(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListBindingsSvc(inner);
                         let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -12,10 +12,17 @@ pub struct Command {
     /// On whose behalf it is proposed; absent for a node's own command, which needs no grant.
     #[prost(message, optional, tag = "3")]
     pub actor: ::core::option::Option<Actor>,
+    /// The IP address of its caller for the audit log, as 4 or 16 bytes. Empty for a node's own command,
+    /// and for ordinary work that never has an audit event.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub caller_address: ::prost::bytes::Bytes,
+    /// Its caller's JWT, as the receiving node has verified it.
+    #[prost(message, optional, tag = "5")]
+    pub jwt: ::core::option::Option<JwtIdentity>,
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 145, 146, 147, 148, 149, 150, 151"
+        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 108, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 145, 146, 147, 148, 149, 150, 151"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -237,6 +244,24 @@ pub mod command {
         /// Deletes a namespace.
         #[prost(message, tag = "102")]
         DeleteNamespace(super::super::super::auth::v1::DeleteNamespaceRequest),
+        /// Registers an issuer of JWTs.
+        #[prost(message, tag = "103")]
+        CreateIssuer(super::CreateIssuer),
+        /// Changes an issuer.
+        #[prost(message, tag = "104")]
+        UpdateIssuer(super::UpdateIssuer),
+        /// Deletes an issuer.
+        #[prost(message, tag = "105")]
+        DeleteIssuer(super::super::super::auth::v1::DeleteIssuerRequest),
+        /// Binds subjects or a group.
+        #[prost(message, tag = "106")]
+        SetBinding(super::super::super::auth::v1::SetBindingRequest),
+        /// Deletes a binding.
+        #[prost(message, tag = "107")]
+        DeleteBinding(super::super::super::auth::v1::DeleteBindingRequest),
+        /// Stores the result of fetching an issuer's keys.
+        #[prost(message, tag = "108")]
+        ReportIssuerKeys(super::ReportIssuerKeys),
         /// Gives the user `admin` a new token, from a file on a node's disk.
         #[prost(message, tag = "110")]
         RecoverAdmin(super::RecoverAdmin),
@@ -345,6 +370,116 @@ impl ::prost::Name for Actor {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.command.v1.Actor".into()
+    }
+}
+/// What a node has verified of a JWT. It contains nothing with which one could log in.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JwtIdentity {
+    /// Owns the subject's sessions and request ids: a hash of issuer and subject, with the highest bit set.
+    #[prost(fixed64, tag = "1")]
+    pub user_id: u64,
+    /// The issuer's name.
+    #[prost(string, tag = "2")]
+    pub issuer: ::prost::alloc::string::String,
+    /// The issuer's epoch when the token was verified.
+    #[prost(uint64, tag = "3")]
+    pub issuer_epoch: u64,
+    /// The key that has signed it.
+    #[prost(fixed64, tag = "4")]
+    pub key_fingerprint: u64,
+    /// When it expires, as a time of day in milliseconds.
+    #[prost(uint64, tag = "5")]
+    pub expires_ms: u64,
+    /// Its subject.
+    #[prost(string, tag = "6")]
+    pub subject: ::prost::alloc::string::String,
+    /// Its groups; in the log only those that give it a role or a user.
+    #[prost(string, repeated, tag = "7")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Its SHA-256 hash, for the caches of nodes; empty in the log.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub token_sha256: ::prost::bytes::Bytes,
+    /// Set for the creator of a persistent query: key and expiry no longer count, but bindings do.
+    #[prost(bool, tag = "9")]
+    pub outlives_token: bool,
+}
+impl ::prost::Name for JwtIdentity {
+    const NAME: &'static str = "JwtIdentity";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.JwtIdentity".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.JwtIdentity".into()
+    }
+}
+/// Registers an issuer.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateIssuer {
+    /// The client's request, without `jwks`.
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<super::super::auth::v1::CreateIssuerRequest>,
+    /// The keys that the receiving node has read from `jwks`.
+    #[prost(message, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<super::super::auth::v1::PublicKey>,
+    /// A random number for the user ids of its subjects.
+    #[prost(fixed64, tag = "3")]
+    pub salt: u64,
+}
+impl ::prost::Name for CreateIssuer {
+    const NAME: &'static str = "CreateIssuer";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.CreateIssuer".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.CreateIssuer".into()
+    }
+}
+/// Changes an issuer.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateIssuer {
+    /// The client's request, without `jwks`.
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<super::super::auth::v1::UpdateIssuerRequest>,
+    /// The keys that the receiving node has read from `jwks`.
+    #[prost(message, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<super::super::auth::v1::PublicKey>,
+}
+impl ::prost::Name for UpdateIssuer {
+    const NAME: &'static str = "UpdateIssuer";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.UpdateIssuer".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.UpdateIssuer".into()
+    }
+}
+/// The result of fetching an issuer's keys. Only a node proposes it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportIssuerKeys {
+    /// The issuer's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The issuer's revision before the fetch began; if it has changed, the command has no effect.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// The keys; without any, the earlier ones stay.
+    #[prost(message, repeated, tag = "3")]
+    pub keys: ::prost::alloc::vec::Vec<super::super::auth::v1::PublicKey>,
+    /// Why the fetch has failed.
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ReportIssuerKeys {
+    const NAME: &'static str = "ReportIssuerKeys";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.ReportIssuerKeys".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.ReportIssuerKeys".into()
     }
 }
 /// Creates the user `admin` if it is missing, and gives it the role `admin` and a token for one day.
@@ -652,6 +787,10 @@ pub struct PauseQuery {
     /// The client's request id.
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
+    /// From an owner that lacks memory: how many bytes the query needs. It then keeps an owner, which
+    /// resumes it.
+    #[prost(uint64, tag = "5")]
+    pub memory_bytes: u64,
 }
 impl ::prost::Name for PauseQuery {
     const NAME: &'static str = "PauseQuery";
@@ -675,6 +814,10 @@ pub struct ResumeQuery {
     /// The client's request id.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
+    /// From an owner that has the memory that the query waits for, its epoch: in any other the command
+    /// has no effect. 0 from a client.
+    #[prost(uint64, tag = "4")]
+    pub epoch: u64,
 }
 impl ::prost::Name for ResumeQuery {
     const NAME: &'static str = "ResumeQuery";
@@ -1167,7 +1310,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 146, 147, 148, 149, 151"
+        tags = "1, 10, 11, 12, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 146, 147, 148, 149, 151"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -1341,6 +1484,21 @@ pub mod outcome {
         /// Of DeleteNamespace.
         #[prost(message, tag = "102")]
         DeleteNamespace(super::super::super::auth::v1::DeleteNamespaceResponse),
+        /// Of a new issuer.
+        #[prost(message, tag = "103")]
+        CreateIssuer(super::super::super::auth::v1::CreateIssuerResponse),
+        /// Of a changed issuer.
+        #[prost(message, tag = "104")]
+        UpdateIssuer(super::super::super::auth::v1::UpdateIssuerResponse),
+        /// Of a deleted issuer.
+        #[prost(message, tag = "105")]
+        DeleteIssuer(super::super::super::auth::v1::DeleteIssuerResponse),
+        /// Of a binding.
+        #[prost(message, tag = "106")]
+        SetBinding(super::super::super::auth::v1::SetBindingResponse),
+        /// Of a deleted binding.
+        #[prost(message, tag = "107")]
+        DeleteBinding(super::super::super::auth::v1::DeleteBindingResponse),
         /// Of keys and events that were written together.
         #[prost(message, tag = "120")]
         Write(super::super::super::transaction::v1::WriteResponse),
@@ -1557,6 +1715,8 @@ pub enum Reason {
     AuthObjectInUse = 97,
     /// No administrator with a valid credential would remain.
     LastAdministrator = 98,
+    /// The node is fetching the key of the JWT, or has checked too many wrong signatures.
+    TokenNotChecked = 99,
     /// The transaction does not exist for this caller.
     TransactionNotFound = 120,
     /// No database is registered under this name.
@@ -1670,6 +1830,7 @@ impl Reason {
             Self::AuthObjectExists => "REASON_AUTH_OBJECT_EXISTS",
             Self::AuthObjectInUse => "REASON_AUTH_OBJECT_IN_USE",
             Self::LastAdministrator => "REASON_LAST_ADMINISTRATOR",
+            Self::TokenNotChecked => "REASON_TOKEN_NOT_CHECKED",
             Self::TransactionNotFound => "REASON_TRANSACTION_NOT_FOUND",
             Self::ResourceNotFound => "REASON_RESOURCE_NOT_FOUND",
             Self::WrongResource => "REASON_WRONG_RESOURCE",
@@ -1760,6 +1921,7 @@ impl Reason {
             "REASON_AUTH_OBJECT_EXISTS" => Some(Self::AuthObjectExists),
             "REASON_AUTH_OBJECT_IN_USE" => Some(Self::AuthObjectInUse),
             "REASON_LAST_ADMINISTRATOR" => Some(Self::LastAdministrator),
+            "REASON_TOKEN_NOT_CHECKED" => Some(Self::TokenNotChecked),
             "REASON_TRANSACTION_NOT_FOUND" => Some(Self::TransactionNotFound),
             "REASON_RESOURCE_NOT_FOUND" => Some(Self::ResourceNotFound),
             "REASON_WRONG_RESOURCE" => Some(Self::WrongResource),

@@ -175,6 +175,10 @@ pub struct Instance {
     /// maintenance.
     #[prost(message, optional, tag = "19")]
     pub removal_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether `address` has a host name that nodes do not look up for xDS, because the user that
+    /// registered it lacked the grant `write cluster probes`.
+    #[prost(bool, tag = "20")]
+    pub lookup_denied: bool,
 }
 impl ::prost::Name for Instance {
     const NAME: &'static str = "Instance";

@@ -398,7 +398,8 @@ pub struct SubscribeRequest {
     #[prost(message, optional, tag = "6")]
     pub from_time: ::core::option::Option<::prost_types::Timestamp>,
     /// Also delivers a notice when a selected stream is deleted or one of its events is redacted; types
-    /// and tags of filters do not apply. The last 100,000 notices are kept: OUT_OF_RANGE with
+    /// and tags of filters do not apply. The last 100,000 notices are kept, and 10,000 older ones of
+    /// each namespace: OUT_OF_RANGE with
     /// `first_deletion` if the subscriber may have missed an earlier one.
     #[prost(bool, tag = "7")]
     pub deletions: bool,
@@ -441,7 +442,7 @@ pub struct Deletion {
     #[prost(uint64, tag = "5")]
     pub position: u64,
     /// Once the name is erased, its hash as in Erasure. A subscriber of prefixes gets all notices of
-    /// erased names, but without the hash and the version.
+    /// erased names, except those of other namespaces, but without the hash and the version.
     #[prost(string, tag = "6")]
     pub stream_hash: ::prost::alloc::string::String,
 }
@@ -510,6 +511,9 @@ pub struct ListStreamsRequest {
     /// Reads the local state of the node that answers; as in kv.v1.RangeRequest.
     #[prost(bool, tag = "4")]
     pub stale: bool,
+    /// Lists the deleted streams instead. Their names count against a quota until they are erased.
+    #[prost(bool, tag = "5")]
+    pub deleted: bool,
 }
 impl ::prost::Name for ListStreamsRequest {
     const NAME: &'static str = "ListStreamsRequest";
@@ -1105,7 +1109,8 @@ impl ::prost::Name for Erasure {
 /// An object that an erasure leaves alone.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Remainder {
-    /// Its kind: `query`, `source`, `group`, `role` or `prefix`; or `more` if the list is cut.
+    /// Its kind: `query`, `source`, `group`, `role` or `prefix`; `record` for audit events and erasures that a
+    /// tenant may not change; or `more` if the list is cut.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// Its name, in which the hash replaces an erased name.
@@ -1616,7 +1621,8 @@ pub mod event_service_client {
                 .insert(GrpcMethod::new("quorate.event.v1.EventService", "EraseStream"));
             self.inner.unary(req, path, codec).await
         }
-        /// Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000.
+        /// Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000 of
+        /// its namespace.
         pub async fn describe_erasure(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeErasureRequest>,
@@ -1779,7 +1785,8 @@ pub mod event_service_server {
             tonic::Response<super::EraseStreamResponse>,
             tonic::Status,
         >;
-        /// Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000.
+        /// Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000 of
+        /// its namespace.
         async fn describe_erasure(
             &self,
             request: tonic::Request<super::DescribeErasureRequest>,

@@ -1061,6 +1061,9 @@ pub struct ServeReadRequest {
     /// Otherwise the names in the client's certificate.
     #[prost(string, repeated, tag = "6")]
     pub identities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Otherwise what the sender has verified of the client's JWT: an encoded `command.v1.JwtIdentity`.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub jwt: ::prost::bytes::Bytes,
 }
 impl ::prost::Name for ServeReadRequest {
     const NAME: &'static str = "ServeReadRequest";

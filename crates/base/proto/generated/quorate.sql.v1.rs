@@ -539,7 +539,7 @@ pub enum QueryState {
     Starting = 1,
     /// A node runs it.
     Running = 2,
-    /// It waits for RESUME QUERY.
+    /// It waits for RESUME QUERY, or for memory; `reason` says which.
     Paused = 3,
 }
 impl QueryState {

@@ -93,7 +93,7 @@ impl ::prost::Name for Branch {
     }
 }
 /// A transaction and its decision. Once all its branches are finished, a decision is kept for an
-/// hour, or until 500,000 later ones are finished.
+/// hour, or until later ones are finished: 100,000 of its namespace, or 500,000 of callers without one.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Transaction {
     /// Its id.
@@ -193,7 +193,8 @@ pub struct AbortRequest {
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
     /// To abort another user's transaction: a resource on which the caller has `admin`, and that user `write`.
-    /// An administrator needs none.
+    /// It must be registered. If it is in a namespace, that user must be of the namespace, unless the caller
+    /// has `admin` on all resources. An administrator needs none.
     #[prost(string, tag = "3")]
     pub resource: ::prost::alloc::string::String,
 }
@@ -409,7 +410,7 @@ pub struct BranchInDoubt {
     /// The branch.
     #[prost(message, optional, tag = "2")]
     pub branch: ::core::option::Option<BranchId>,
-    /// The state of its transaction.
+    /// The state of its transaction; of another user's only as far as the branch's Verdict shows it.
     #[prost(enumeration = "State", tag = "3")]
     pub state: i32,
     /// When it was committed, or else first reported.
@@ -701,7 +702,7 @@ pub enum Verdict {
     Unspecified = 0,
     /// Commit it.
     Commit = 1,
-    /// Roll it back: its transaction is aborted, or committed without it.
+    /// Roll it back: its transaction is aborted, committed without it, or can never commit in this resource.
     Rollback = 2,
     /// Its transaction is undecided: ask again later, or call Abort.
     Wait = 3,

@@ -65,6 +65,7 @@ reasons! {
     AuthObjectExists => AlreadyExists, Reversible, 0;
     AuthObjectInUse => FailedPrecondition, Reversible, 0;
     LastAdministrator => FailedPrecondition, Reversible, 0;
+    TokenNotChecked => Unavailable, Transient, 500;
     TransactionNotFound => NotFound, Reversible, 0;
     ResourceNotFound => NotFound, Reversible, 0;
     WrongResource => FailedPrecondition, Reversible, 0;

@@ -89,6 +89,41 @@ impl Unary for crate::auth::v1::ListNamespacesRequest {
     const METHOD: Method = Method { service: "quorate.auth.v1.AuthService", name: "ListNamespaces", path: "/quorate.auth.v1.AuthService/ListNamespaces", effect: Effect::Read };
     fn request_id_mut(&mut self) -> Option<&mut String> { None }
 }
+impl Unary for crate::auth::v1::CreateIssuerRequest {
+    type Response = crate::auth::v1::CreateIssuerResponse;
+    const METHOD: Method = Method { service: "quorate.auth.v1.AuthService", name: "CreateIssuer", path: "/quorate.auth.v1.AuthService/CreateIssuer", effect: Effect::Write };
+    fn request_id_mut(&mut self) -> Option<&mut String> { Some(&mut self.request_id) }
+}
+impl Unary for crate::auth::v1::UpdateIssuerRequest {
+    type Response = crate::auth::v1::UpdateIssuerResponse;
+    const METHOD: Method = Method { service: "quorate.auth.v1.AuthService", name: "UpdateIssuer", path: "/quorate.auth.v1.AuthService/UpdateIssuer", effect: Effect::Write };
+    fn request_id_mut(&mut self) -> Option<&mut String> { Some(&mut self.request_id) }
+}
+impl Unary for crate::auth::v1::DeleteIssuerRequest {
+    type Response = crate::auth::v1::DeleteIssuerResponse;
+    const METHOD: Method = Method { service: "quorate.auth.v1.AuthService", name: "DeleteIssuer", path: "/quorate.auth.v1.AuthService/DeleteIssuer", effect: Effect::Write };
+    fn request_id_mut(&mut self) -> Option<&mut String> { Some(&mut self.request_id) }
+}
+impl Unary for crate::auth::v1::ListIssuersRequest {
+    type Response = crate::auth::v1::ListIssuersResponse;
+    const METHOD: Method = Method { service: "quorate.auth.v1.AuthService", name: "ListIssuers", path: "/quorate.auth.v1.AuthService/ListIssuers", effect: Effect::Read };
+    fn request_id_mut(&mut self) -> Option<&mut String> { None }
+}
+impl Unary for crate::auth::v1::SetBindingRequest {
+    type Response = crate::auth::v1::SetBindingResponse;
+    const METHOD: Method = Method { service: "quorate.auth.v1.AuthService", name: "SetBinding", path: "/quorate.auth.v1.AuthService/SetBinding", effect: Effect::Write };
+    fn request_id_mut(&mut self) -> Option<&mut String> { Some(&mut self.request_id) }
+}
+impl Unary for crate::auth::v1::DeleteBindingRequest {
+    type Response = crate::auth::v1::DeleteBindingResponse;
+    const METHOD: Method = Method { service: "quorate.auth.v1.AuthService", name: "DeleteBinding", path: "/quorate.auth.v1.AuthService/DeleteBinding", effect: Effect::Write };
+    fn request_id_mut(&mut self) -> Option<&mut String> { Some(&mut self.request_id) }
+}
+impl Unary for crate::auth::v1::ListBindingsRequest {
+    type Response = crate::auth::v1::ListBindingsResponse;
+    const METHOD: Method = Method { service: "quorate.auth.v1.AuthService", name: "ListBindings", path: "/quorate.auth.v1.AuthService/ListBindings", effect: Effect::Read };
+    fn request_id_mut(&mut self) -> Option<&mut String> { None }
+}
 impl Unary for crate::cluster::v1::StatusRequest {
     type Response = crate::cluster::v1::StatusResponse;
     const METHOD: Method = Method { service: "quorate.cluster.v1.ClusterService", name: "Status", path: "/quorate.cluster.v1.ClusterService/Status", effect: Effect::Read };

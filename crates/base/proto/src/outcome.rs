@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    command::v1::{Outcome, PublishConfig, Reason, Refusal, RollbackConfig, command::Op, outcome},
+    auth::v1::{CreateIssuerRequest, UpdateIssuerRequest},
+    command::v1::{
+        CreateIssuer, Outcome, PublishConfig, Reason, Refusal, RollbackConfig, UpdateIssuer,
+        command::Op, outcome,
+    },
     config::v1 as config,
     group::v1::{CreateRequest, Group, Settlement},
 };
@@ -70,6 +74,20 @@ impl From<config::PublishRequest> for PublishConfig {
 impl From<config::RollbackRequest> for RollbackConfig {
     fn from(request: config::RollbackRequest) -> Self {
         Self { request: Some(request), check: None }
+    }
+}
+
+/// The command before its node has read the keys.
+impl From<CreateIssuerRequest> for CreateIssuer {
+    fn from(request: CreateIssuerRequest) -> Self {
+        Self { request: Some(request), ..Self::default() }
+    }
+}
+
+/// The command before its node has read the keys.
+impl From<UpdateIssuerRequest> for UpdateIssuer {
+    fn from(request: UpdateIssuerRequest) -> Self {
+        Self { request: Some(request), keys: Vec::new() }
     }
 }
 

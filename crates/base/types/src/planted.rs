@@ -68,6 +68,14 @@ pub enum Planted {
     ForgottenRequestRunsAgain,
     /// A transaction commits although its session has ended (rule T1).
     CommitWithoutSession,
+    /// A tenant aborts the transaction of any user that could write a name of its namespace.
+    ForeignTransactionAborted,
+    /// The finished decisions of all namespaces share one order of dropping.
+    DecisionsWithoutShare,
+    /// The erasures of all namespaces count against one limit.
+    ErasuresWithoutShare,
+    /// A tenant's erasure changes the audit events of other users.
+    ForeignAuditEventEdited,
     /// A resolver finishes a branch for which the database answers "unknown XID" (rule T4).
     UnknownXidFinishes,
     /// A commit whose comparison fails is refused, and no abort is stored; the client rolls back (rule T2).
@@ -267,10 +275,16 @@ pub enum Planted {
     ForeignSessionUsable,
     /// The value that a put replaces stays in the usage of its namespace.
     ReplacedValueCounted,
+    /// A deleted row stays in the overhead of its namespace.
+    DeletedRowStaysCounted,
     /// A deletion of a range inside a transaction has no audit event.
     DeletionNotAudited,
     /// The last administrator can be removed.
     LastAdministratorRemoved,
+    /// A JWT stays valid after its issuer has lost the key that signed it.
+    RemovedKeyAccepted,
+    /// The deletion of a user leaves its bindings, which a later user of that name inherits.
+    BindingOutlivesUser,
     /// An incremental snapshot keeps the old users and credentials.
     DeltaKeepsCredentials,
     /// The keys of a lease are deleted a few at a time, like those of other sessions.

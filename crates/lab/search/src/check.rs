@@ -5,9 +5,12 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::{
+    freeing::{self, Freed},
+    isolation::oracle,
     log::{Log, Step},
-    member::{Error, Member},
+    member::{Error, Failure, Member},
     requests::PERSONAL_STREAM,
+    subjects,
     tables::{Coverage, check_entry},
 };
 use quorate_proto::{
@@ -17,22 +20,14 @@ use quorate_proto::{
 use quorate_raft::Entry;
 use quorate_state_machine::{Applied, ApplyError};
 
-/// A violated invariant.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    /// The name of the invariant.
-    pub rule: &'static str,
-    /// What was found.
-    pub detail: String,
-    /// The index of the entry after which it was found.
-    pub index: usize,
-}
-
 /// Applies a whole log.
 ///
 /// # Errors
 /// The first violated invariant.
 pub fn check(log: &Log) -> Result<(), Failure> {
+    if let Some(attack) = log.attack {
+        return oracle::check(log, attack);
+    }
     let mut checker = Checker::new(log);
     for step in &log.steps {
         checker.follow(step)?;
@@ -54,6 +49,7 @@ pub(crate) struct Checker {
     /// After how many erasures the state was searched for the name.
     pub(crate) erasures_checked: u64,
     pub(crate) tables: Coverage,
+    pub(crate) freed: Freed,
 }
 
 impl Checker {
@@ -68,6 +64,7 @@ impl Checker {
             last_erasure: 0,
             erasures_checked: 0,
             tables: Coverage::default(),
+            freed: Freed::new(),
         }
     }
 
@@ -79,6 +76,9 @@ impl Checker {
         if step.sends_snapshot {
             self.follower = self.require("snapshot-continues", |checker| checker.leader.copy())?;
         }
+        self.require("freeing-is-not-refused", |checker| {
+            freeing::check(&checker.leader, step, &mut checker.freed)
+        })?;
         let (entry, applied) =
             self.require("entry-applies", |checker| checker.leader.follow(step))?;
         if step.restores {
@@ -131,6 +131,9 @@ impl Checker {
     /// Checks the invariants that read the whole state.
     pub(crate) fn finish(&mut self) -> Result<(), Failure> {
         self.require("snapshot-continues", Self::catch_up)?;
+        self.require("bindings-name-what-exists", |checker| {
+            subjects::check(&checker.leader.view())
+        })?;
         self.require("counters-equal-rows", |checker| Ok(checker.leader.view().recount()?))?;
         self.require("tables-as-declared", |checker| {
             checker.tables.check_restore(&checker.leader.restored()?)

@@ -9,13 +9,16 @@ use prost::Message as _;
 use uuid::Uuid;
 
 use crate::{
-    check::{Checker, Failure},
-    log::{Log, Step},
+    check::Checker,
+    freeing::Freed,
+    log::{Log, START_MS, Step},
+    member::Failure,
     observe::{observe, observe_queries},
     requests::{
         CLUSTER_ID, COMMAND, Generator, NAMES, OPERATIONS, Operation, PERSONAL_STREAM, Schema,
         TENANTS, chance, operation_of, pick, token_hash,
     },
+    subjects,
     tables::Coverage,
 };
 use quorate_proto::{
@@ -34,8 +37,6 @@ use quorate_proto::{
 use quorate_state_machine::{Applied, COMMAND_VERSION, FEATURE_LEVEL, Requirement, Requires as _};
 use quorate_types::Rng;
 
-/// The log time of the first entry: a day in 2026, in milliseconds.
-const START_MS: u64 = 1_790_000_000_000;
 /// The pauses of a jump of time, in milliseconds: beyond each kind of timer.
 const JUMPS_MS: &[u64] = &[200, 1_000, 3_000, 61_000, 700_000, 4_000_000, 90_000_000, 700_000_000];
 
@@ -82,6 +83,8 @@ pub struct Exploration {
     pub erasures_checked: u64,
     /// The tables that restores of its states have changed.
     pub tables: Coverage,
+    /// The commands that free something, and how often they have done so above all quotas.
+    pub freed: Freed,
     /// The first violated invariant.
     pub result: Result<(), Failure>,
 }
@@ -106,7 +109,7 @@ impl Default for Options {
 #[must_use]
 pub fn explore(seed: u64, Options { level, has_old_bug }: Options) -> Exploration {
     let mut rng = Rng::new(seed);
-    let log = Log { scale: pick(&mut rng, &[0, 0, 1, 2, 8]), steps: Vec::new(), has_old_bug };
+    let log = Log { scale: pick(&mut rng, &[0, 0, 1, 2, 8]), has_old_bug, ..Log::default() };
     let operations = || OPERATIONS.iter().filter(|operation| operation.level <= level);
     let mut weights = Vec::from_iter(operations().map(|_| pick(&mut rng, &[0, 1, 1, 1, 2, 4])));
     // The commands of a feature are neighbours in the proto, so this makes a few features meet often.
@@ -142,6 +145,7 @@ pub fn explore(seed: u64, Options { level, has_old_bug }: Options) -> Exploratio
         counts,
         erasures_checked: checker.erasures_checked,
         tables: checker.tables,
+        freed: checker.freed,
         result,
     }
 }
@@ -258,6 +262,9 @@ impl Explorer {
             let token = CreateTokenRequest { user, secret: secret(number), ..Default::default() };
             self.propose_own(Op::CreateToken(token))?;
         }
+        if self.checker.leader.machine.feature_level() >= 2 {
+            subjects::setup().into_iter().try_for_each(|op| self.propose_own(op))?;
+        }
         self.actors = self.checker.require("state-is-readable", |checker| {
             let view = checker.leader.view();
             (0..3).map(|number| Ok(view.rights_of_token(&token_hash(number))?.actor())).collect()
@@ -362,7 +369,12 @@ impl Explorer {
                 _ => 0,
             };
             if needed <= level && new_level <= self.level {
-                return Command { actor: self.actor(&op), op: Some(op), ..Command::default() };
+                let actor = self.actor(&op);
+                let tenant = self.actors.iter().skip(1).position(|tenant| Some(*tenant) == actor);
+                let tenant = tenant.filter(|_| level >= 2 && chance(&mut self.rng, 15));
+                let jwt = tenant
+                    .and_then(|tenant| subjects::identity(&self.checker.leader.view(), tenant));
+                return Command { actor, jwt, op: Some(op), ..Command::default() };
             }
         }
     }

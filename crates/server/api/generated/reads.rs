@@ -5,6 +5,8 @@ reads! {
     quorate_proto::auth::v1::ListUsersRequest,
     quorate_proto::auth::v1::ListRolesRequest,
     quorate_proto::auth::v1::ListNamespacesRequest,
+    quorate_proto::auth::v1::ListIssuersRequest,
+    quorate_proto::auth::v1::ListBindingsRequest,
     quorate_proto::cluster::v1::ListMembersRequest,
     quorate_proto::config::v1::GetRequest,
     quorate_proto::config::v1::HistoryRequest,

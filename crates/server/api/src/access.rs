@@ -5,7 +5,10 @@
 //! applied or on the view of the read. A request that it denies is authorized again here, after
 //! catching up, so that a new token or grant works at once on every node.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    net::IpAddr,
+    sync::{Arc, Mutex},
+};
 
 use tokio::time::Instant;
 
@@ -15,7 +18,7 @@ use crate::{
     node::Api,
     operation::Permission,
 };
-use quorate_net::{scram::Proof, token_sha256};
+use quorate_net::{Caller, scram::Proof};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -27,13 +30,26 @@ use quorate_types::Duration;
 /// How long a node tries to catch up before it denies a call.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
+/// A successful login.
+#[derive(Clone, Debug)]
+pub struct Login {
+    /// The principal of the client's later calls.
+    pub principal: Principal,
+    /// The name of its user.
+    pub user: String,
+    /// Equal for the tokens of one user, and for the JWTs of one issuer and subject.
+    pub user_id: u64,
+    /// How long the token is still valid.
+    pub valid_for: Option<Duration>,
+}
+
 impl Api {
     /// Checks the credential of an admitted call, and the permission of its operation. Call it before
     /// the request is read.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`; `NO_QUORUM` if this node cannot confirm that;
-    /// `OVERLOADED` if the caller's namespace has used its share of open calls.
+    /// `OVERLOADED` if the caller's namespace has used its share of connections or open calls.
     pub async fn authenticate(&self, admitted: AdmittedCall) -> Result<Call, Refusal> {
         let AdmittedCall(mut call) = admitted;
         let permission = &call.operation.permission;
@@ -52,10 +68,7 @@ impl Api {
         if !token.is_empty()
             && matches!(call.principal, Principal::Anonymous | Principal::Certificate(_))
         {
-            call.principal = match call.is_confidential() {
-                true => Principal::Token(token_sha256(token.trim().as_bytes())),
-                false => Principal::ExposedToken,
-            };
+            call.principal = Principal::of_token(token.trim().as_bytes(), call.connection.as_ref());
         }
         self.check_credential(&mut call, &Permission::OfRequest).await?;
         Ok(call)
@@ -72,8 +85,7 @@ impl Api {
         let mut rights = rights.map_err(|refusal| self.auth.refused("", what, refusal))?;
         let mut authorization = self.auth.authorize(&view, &rights, permission)?;
         drop(view);
-        let is_unknown =
-            !rights.is_known() && matches!(call.principal.client(), Principal::Token(_));
+        let is_unknown = !rights.is_known() && call.principal.has_token();
         let is_early = |rights: &Rights| self.requires_auth && rights.head().version == 0;
         if is_unknown || is_early(&rights) || matches!(authorization, Authorization::Denied(_)) {
             (rights, authorization) = Box::pin(self.authorize_current(call, permission)).await?;
@@ -83,28 +95,36 @@ impl Api {
                 "this node serves no client until the cluster has its first administrator";
             return Err(refusal(Reason::NoQuorum, message));
         }
+        if let Some(connection) = &call.connection {
+            self.note_rights(connection, &call.principal, &rights, call.operation.class)?;
+        }
         // The authorization of the request will report the same result.
         if *permission != Permission::OfRequest
             || !matches!(authorization, Authorization::Observed(_))
         {
             self.auth.enforce(&rights, authorization, what)?;
         }
-        if let Some(home) = rights.home().filter(|_| call.operation.kind.is_open_ended()) {
-            call.share = Some(call.quotas.admit_namespace(call.operation, home)?);
-        }
+        call.admit_proven(self.tenants.of(&rights)?)?;
+        call.principal.keep_verified(&rights);
         call.rights = Some(rights);
         Ok(())
     }
 
-    /// Checks that `token` is a valid token of `user`, whatever the mode is. This method serves
-    /// protocols in which a client sends a name and a password.
+    /// Checks that `token` is valid, whatever the mode is, for protocols in which a client logs in. If the
+    /// client has named a `user`, the token must be that user's; a JWT names its subject itself.
     ///
     /// # Errors
     /// `AUTH_NOT_INITIALIZED` while the cluster has no users; `UNAUTHENTICATED`; `NO_QUORUM` if
     /// this node cannot confirm either.
-    pub async fn log_in(&self, user: &str, token: &str, mut call: Call) -> Result<(), Refusal> {
+    pub async fn log_in(
+        &self,
+        user: Option<&str>,
+        token: &str,
+        mut call: Call,
+    ) -> Result<Login, Refusal> {
+        call.login = Some(user.unwrap_or_default().into());
         call.principal = if call.is_confidential() {
-            Principal::Token(token_sha256(token.as_bytes()))
+            Principal::of_token(token.as_bytes(), call.connection.as_ref())
         } else if self.anonymous_rights()?.head().version == 0 {
             Principal::Anonymous
         } else {
@@ -113,8 +133,14 @@ impl Api {
         let rights = self.auth.rights(&self.node.view(), &call.principal, None);
         call.rights = Some(rights.map_err(|refusal| self.auth.refused("", call.label(), refusal))?);
         let rights = self.authorize(&call, &Requirement::AnyMode).await?;
-        if rights.user() == user {
-            return Ok(());
+        if rights.verified_jwt().is_some() || user.is_none_or(|user| user == rights.user()) {
+            call.principal.keep_verified(&rights);
+            return Ok(Login {
+                principal: call.principal,
+                user: rights.user().to_owned(),
+                user_id: rights.actor().user_id,
+                valid_for: rights.expires().map(|expires| expires.since(self.auth.now(&rights))),
+            });
         }
         let message = "the password is a token of another user";
         let denial = refusal(Reason::Unauthenticated, message);
@@ -132,6 +158,7 @@ impl Api {
         proof: Proof<'_>,
         mut call: Call,
     ) -> Result<(Principal, Vec<u8>), Refusal> {
+        call.login = Some(user.into());
         if !call.is_confidential() {
             let message = "without TLS, others could take over this connection: use TLS";
             let denial = refusal(Reason::Unauthenticated, message);
@@ -169,7 +196,7 @@ impl Api {
     }
 
     /// Authorizes a request of a call that nothing else serves, such as for metrics, on this node's
-    /// state. `what` names the call in the log.
+    /// state. `what` names the call in the log, and `from` is its caller's address.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
@@ -177,14 +204,14 @@ impl Api {
         &self,
         principal: &Principal,
         request: &dyn Requires,
-        what: &'static str,
+        (what, from): (&'static str, Option<IpAddr>),
     ) -> Result<Arc<Rights>, Refusal> {
-        self.auth.check(
-            &self.node.view(),
-            (principal, None),
-            request,
-            Label { call: what, from: None },
-        )
+        self.auth.check(&self.node.view(), (principal, None), request, Label::new(what, from))
+    }
+
+    /// Counts and logs a denial that a front end has decided itself, and returns it.
+    pub fn deny(&self, what: &'static str, caller: &Caller, denial: Refusal) -> Refusal {
+        self.auth.refused("", Label::new(what, caller.address()), denial)
     }
 
     /// The same for a call that asks only whether it would be allowed.
@@ -192,7 +219,7 @@ impl Api {
     /// # Errors
     /// As [`Api::check`].
     pub fn check_call(&self, call: &Call, request: &dyn Requires) -> Result<(), Refusal> {
-        self.check(&call.principal, request, call.operation.name).map(drop)
+        self.check(&call.principal, request, (call.operation.name, call.address())).map(drop)
     }
 
     /// Like [`Api::check`], for a part of this node that acts as a user.
@@ -203,7 +230,7 @@ impl Api {
         &self,
         user: &str,
         request: &dyn Requires,
-        what: &'static str,
+        what: (&'static str, Option<IpAddr>),
     ) -> Result<Arc<Rights>, Refusal> {
         self.check(&Principal::User(user.into()), request, what)
     }
@@ -238,6 +265,10 @@ impl Api {
             (rights, authorization) = Box::pin(self.authorize_current(call, request)).await?;
         }
         self.auth.enforce(&rights, authorization, call.label())?;
+        // A login is a public call until here.
+        if let Some(connection) = &call.connection {
+            self.note_rights(connection, &call.principal, &rights, call.operation.class)?;
+        }
         Ok(rights)
     }
 
@@ -278,7 +309,6 @@ impl Api {
             what: call.label(),
             request: Box::new(request),
             allowed: Mutex::new(rights),
-            _share: call.share.clone(),
         }
     }
 

@@ -98,6 +98,7 @@ impl Api {
         let rights = self.authorize(&call, &op).await?;
         match precheck {
             Precheck::Document => return Box::pin(self.propose_document(op, &rights, &call)).await,
+            Precheck::Issuer => return Box::pin(self.propose_issuer(op, &rights, &call)).await,
             Precheck::Majority { without, successor } => {
                 Box::pin(self.check_majority_without(without, successor, &call)).await?;
             }

@@ -31,6 +31,7 @@ pub mod sql;
 mod sql_pool;
 mod watch;
 
+pub use access::Login;
 pub use activity::Activity;
 pub use admission::{Admission, Arrival, Drain, Memory, Rejection, Ticket, deadline_exceeded};
 pub use areas::{
@@ -42,7 +43,10 @@ pub use areas::{
     stored::WithEvents,
     subscriber::{ServiceReader, ServiceState, Subscriber},
 };
-pub use auth::principal::Principal;
+pub use auth::{
+    jwt::refresh::KeySource,
+    principal::{Bearer, Principal, Verified},
+};
 pub use call::{AdmittedCall, Call};
 pub use change::Change;
 pub use documents::traffic;
@@ -50,6 +54,7 @@ pub use forward::{FORWARDED_BYTES_MAX, PeerReads, PeerResponse};
 pub use limits::{
     overload::{OverloadCause, OverloadControl},
     quotas::Limits,
+    tenants::Tenants,
 };
 pub use node::{Api, ApiOptions, ProbePolicy};
 pub use operation::{Class, Kind, Operation, Permission};

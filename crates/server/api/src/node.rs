@@ -17,11 +17,12 @@ use crate::{
     fetch_locks::FetchLocks,
     forward::PeerReads,
     joining,
-    limits::quotas::Limits,
+    limits::{quotas::Limits, tenants::Tenants},
     peers::Peers,
     sql_pool::Pool,
 };
 use quorate_metrics::{Metrics, Subject};
+use quorate_net::FairSemaphore;
 use quorate_proto::{
     command::v1::{Reason, Refusal, command, outcome},
     config::v1::EffectiveResponse,
@@ -78,6 +79,7 @@ pub struct Api {
     admission: Admission,
     pub(crate) auth: Arc<Authorizer>,
     pub(crate) rates: Rates,
+    pub(crate) tenants: Tenants,
     pub(crate) requires_auth: bool,
     pub(crate) peers: Arc<dyn Peers>,
     pub(crate) peer_reads: Arc<dyn PeerReads>,
@@ -87,6 +89,8 @@ pub struct Api {
     /// Runs reads that may take long.
     pub(crate) reads: Reads,
     pub(crate) fetches: FetchLocks,
+    /// The renewals that all streams have in flight.
+    pub(crate) renewals: Arc<FairSemaphore>,
     pub(crate) backups: Arc<Semaphore>,
     pub(crate) settings: ArcSwap<EffectiveResponse>,
 }
@@ -101,6 +105,7 @@ impl Api {
             admission: Admission::new(&limits, drain, node.outages(), node.metrics()),
             auth: Arc::new(Authorizer::new(node.clone())),
             rates: Rates::default(),
+            tenants: Tenants::new(node.clone()),
             requires_auth,
             node,
             peers,
@@ -110,6 +115,7 @@ impl Api {
             activity,
             reads: Reads::default(),
             fetches: FetchLocks::default(),
+            renewals: FairSemaphore::new(limits.calls_max),
             backups: Arc::new(Semaphore::new(BACKUPS_MAX)),
             settings: ArcSwap::default(),
         })
@@ -119,6 +125,12 @@ impl Api {
     #[must_use]
     pub const fn admission(&self) -> &Admission {
         &self.admission
+    }
+
+    /// Determines whose share of the node's limits the work for a name uses.
+    #[must_use]
+    pub const fn tenants(&self) -> &Tenants {
+        &self.tenants
     }
 
     /// The node's metrics.
@@ -153,7 +165,7 @@ impl Api {
     pub(crate) async fn propose_allowed(
         &self,
         op: command::Op,
-        rights: &Rights,
+        rights: &Arc<Rights>,
         call: &Call,
     ) -> Result<outcome::Result, Refusal> {
         let denied = |refusal| self.auth.refused(rights.user(), call.label(), refusal);
@@ -164,16 +176,50 @@ impl Api {
         {
             self.node.admit_reserve()?;
         }
-        if let Some(limited) = self.rates.admit(&self.node, rights, &op, rate)? {
+        if let Some(limited) = self.rates.admit(&self.node, rights, &op, rate)?
+            && !(rate.spares_freeing() && Box::pin(self.frees(&op, rights, call)).await?)
+        {
             return Err(denied(limited.refusal));
         }
         set_trace_subject(subject);
-        let outcome = self.node.propose_as(Some(rights.actor()), op, call.deadline).await;
+        let caller = Some((&**rights, call.address()));
+        let outcome = self.node.propose_as(caller, op, call.deadline).await;
         match outcome.map_err(|refusal| self.refused(refusal))?.result {
             Some(outcome::Result::Refusal(refusal)) => Err(denied(refusal)),
             Some(result) => Ok(result),
             None => Err(refusal(Reason::Internal, "the state machine returned no result")),
         }
+    }
+
+    /// Whether a command would free something. Only a current state can show that it would not.
+    async fn frees(
+        &self,
+        op: &command::Op,
+        rights: &Arc<Rights>,
+        call: &Call,
+    ) -> Result<bool, Refusal> {
+        for stale in [true, false] {
+            let view = self.view(stale, call).await?;
+            let (op, rights) = (op.clone(), Arc::clone(rights));
+            let now = rights.log_time(self.node.wall());
+            let trial = move |view: &View| view.frees(&op, rights, now).map_err(to_refusal);
+            if self.reads.run(call.tenant, view, trial).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Waits until the rate of a namespace allows a command that this node proposes for it. The first of
+    /// these names that is in a namespace decides.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn pace(&self, names: &[&str]) -> Result<(), Refusal> {
+        if let Some(until) = self.rates.reserve(&self.node, names)? {
+            tokio::time::sleep_until(until).await;
+        }
+        Ok(())
     }
 
     /// A view of the state: the local one, or one that includes everything acknowledged before the
@@ -278,6 +324,7 @@ impl Api {
             needs: call.operation.needs,
             deadline: call.deadline,
             memory: Some(call.queued_bytes()),
+            tenant: call.tenant,
             permit: call.permit,
             guard: call.guard.map(|guard| guard as _),
             metrics: self.node.metrics().clone(),

@@ -95,7 +95,11 @@ pub(crate) fn status(refusal: Refusal) -> Status {
         Reason::SessionNotFound => LEASE_NOT_FOUND,
         Reason::LeaseExists => LEASE_EXISTS,
         Reason::NotLeader | Reason::NoQuorum => NO_LEADER,
-        Reason::Draining => NOT_SENT,
+        Reason::Draining | Reason::TokenNotChecked => NOT_SENT,
+        // Clients resume a stream only after this code.
+        Reason::Overloaded if fact("stream").is_some() => {
+            return Status::unavailable(refusal.message);
+        }
         Reason::Overloaded | Reason::RateLimited => TOO_MANY_REQUESTS,
         Reason::NoSpace | Reason::QuotaExceeded => NO_SPACE,
         Reason::Unauthenticated if fact("token") == Some("absent") => NO_USER,
@@ -159,6 +163,13 @@ pub(crate) fn unsupported(path: &str) -> Option<Status> {
 mod tests {
     use super::*;
     use quorate_proto::{refusal, status::is_outcome_unknown};
+
+    #[test]
+    fn clients_resume_a_stream_that_has_ended_for_lack_of_memory() {
+        let full = || refusal(Reason::Overloaded, "a sentence");
+        assert_eq!(status(full()).code(), Code::ResourceExhausted);
+        assert_eq!(status(full().with("stream", "ended")).code(), Code::Unavailable);
+    }
 
     #[test]
     fn the_go_client_repeats_no_write_that_may_have_taken_effect() {

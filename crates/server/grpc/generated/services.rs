@@ -20,6 +20,13 @@ macro_rules! service {
             r#update_namespace(quorate_proto::auth::v1::UpdateNamespaceRequest) => change,
             r#delete_namespace(quorate_proto::auth::v1::DeleteNamespaceRequest) => change,
             r#list_namespaces(quorate_proto::auth::v1::ListNamespacesRequest) => read,
+            r#create_issuer(quorate_proto::auth::v1::CreateIssuerRequest) => change,
+            r#update_issuer(quorate_proto::auth::v1::UpdateIssuerRequest) => change,
+            r#delete_issuer(quorate_proto::auth::v1::DeleteIssuerRequest) => change,
+            r#list_issuers(quorate_proto::auth::v1::ListIssuersRequest) => read,
+            r#set_binding(quorate_proto::auth::v1::SetBindingRequest) => change,
+            r#delete_binding(quorate_proto::auth::v1::DeleteBindingRequest) => change,
+            r#list_bindings(quorate_proto::auth::v1::ListBindingsRequest) => read,
         $($own)* } $($rest)* }
     };
     (ClusterService unary { $($own:tt)* } $($rest:tt)*) => {

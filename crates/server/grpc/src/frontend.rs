@@ -38,7 +38,8 @@ use quorate_proto::{
 static NATIVE: Protocol = Protocol {
     operations: METHODS,
     protos: &NATIVE_PROTOS,
-    credential: |headers| headers.get(AUTHORIZATION),
+    // The crate h2 never indexes `authorization`, so a JWT there is compressed again for each call.
+    credential: |headers| headers.get(AUTHORIZATION).or_else(|| headers.get("token")),
     status: from_refusal,
     unknown: |path| match path.starts_with("/etcdserverpb.") {
         true => Status::unimplemented(

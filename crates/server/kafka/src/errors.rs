@@ -65,7 +65,9 @@ impl Code {
     pub(crate) fn of_topic(refusal: &Refusal) -> Self {
         match refusal.reason() {
             reason if is_outcome_unknown(reason) => Self::REQUEST_TIMED_OUT,
-            reason if is_transient(reason) => Self::NOT_LEADER_OR_FOLLOWER,
+            reason if is_transient(reason) || needs_new_login(refusal) => {
+                Self::NOT_LEADER_OR_FOLLOWER
+            }
             Reason::TopicNotFound | Reason::StreamNotFound => Self::UNKNOWN_TOPIC_OR_PARTITION,
             Reason::TopicExists => Self::TOPIC_ALREADY_EXISTS,
             Reason::Trimmed | Reason::FutureRevision => Self::OFFSET_OUT_OF_RANGE,
@@ -122,7 +124,9 @@ impl Code {
             // The client repeats these at the same node, and after the others finds its coordinator.
             Reason::Overloaded | Reason::RateLimited => Self::COORDINATOR_LOAD_IN_PROGRESS,
             Reason::NoSpace => Self::COORDINATOR_NOT_AVAILABLE,
-            reason if is_transient(reason) => Self::COORDINATOR_NOT_AVAILABLE,
+            reason if is_transient(reason) || needs_new_login(refusal) => {
+                Self::COORDINATOR_NOT_AVAILABLE
+            }
             Reason::Unauthenticated | Reason::PermissionDenied => Self::GROUP_AUTHORIZATION_FAILED,
             Reason::GroupNotFound => Self::GROUP_ID_NOT_FOUND,
             Reason::GroupNotEmpty => Self::NON_EMPTY_GROUP,
@@ -144,7 +148,14 @@ pub(crate) const fn is_transient(reason: Reason) -> bool {
             | Reason::Overloaded
             | Reason::RateLimited
             | Reason::RequestForgotten
+            | Reason::TokenNotChecked
     )
+}
+
+/// Whether a JWT has expired, or its key was removed, during a request. Clients give up at a code for
+/// a denial. After another code they repeat the request, and log in again if that closes the connection.
+fn needs_new_login(refusal: &Refusal) -> bool {
+    refusal.reason() == Reason::Unauthenticated && refusal.metadata.contains_key("token")
 }
 
 /// An error with its text, which some responses have a field for.

@@ -1,8 +1,10 @@
-//! SASL: the exchanges of PLAIN (RFC 4616) and SCRAM (RFC 5802), with a token as the password.
+//! SASL: PLAIN (RFC 4616) and SCRAM (RFC 5802) with a token as the password, and OAUTHBEARER (RFC 7628).
 //!
 //! A login only finds the connection's credential. Each later request is authorized with that
 //! credential, so a revoked token ends the connection's rights. Without a login, the credential is
-//! the certificate.
+//! the certificate. Before its JWT expires, a client logs in again on the same connection (KIP-368).
+
+use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -15,18 +17,30 @@ use crate::{
 };
 use quorate_api::{Principal, Refusal};
 use quorate_net::{
-    Caller,
+    Caller, Token,
     scram::{Hash, ITERATIONS, Proof, SALT},
-    token_sha256,
 };
 use quorate_proto::{command::v1::Reason, refusal, status::is_outcome_unknown};
 
-/// The mechanisms, with the hash function of those that are SCRAM.
-const MECHANISMS: [(&str, Option<Hash>); 3] =
-    [("PLAIN", None), ("SCRAM-SHA-256", Some(Hash::Sha256)), ("SCRAM-SHA-512", Some(Hash::Sha512))];
+#[derive(Clone, Copy, Debug)]
+enum Mechanism {
+    Plain,
+    Scram(Hash),
+    Bearer,
+}
+
+const MECHANISMS: [(&str, Mechanism); 4] = [
+    ("PLAIN", Mechanism::Plain),
+    ("SCRAM-SHA-256", Mechanism::Scram(Hash::Sha256)),
+    ("SCRAM-SHA-512", Mechanism::Scram(Hash::Sha512)),
+    ("OAUTHBEARER", Mechanism::Bearer),
+];
 
 /// The size of the longest message of an exchange, in bytes.
-const MESSAGE_BYTES_MAX: usize = 4 << 10;
+const MESSAGE_BYTES_MAX: usize = Token::BYTES_MAX + (4 << 10);
+
+/// The answer to a bearer token that is refused (RFC 7628 §3.2.2).
+const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 
 /// What a connection expects next.
 #[derive(Debug)]
@@ -34,9 +48,12 @@ enum SaslState {
     /// A handshake, or any request with the credential of its certificate.
     Start,
     /// The first message of a mechanism.
-    First(Option<Hash>),
+    First(Mechanism),
     /// The proof of SCRAM.
     Final(Hash, Challenge),
+    /// Any reply to [`INVALID_TOKEN`]. Only then does the login fail (RFC 7628 §3.2.3).
+    Refused(Box<Refusal>),
+    /// Any request; also a handshake, unless the login was with SCRAM.
     Done,
     Failed,
 }
@@ -48,11 +65,21 @@ pub(crate) struct Login {
     state: SaslState,
     /// After a handshake of version 0, the messages are frames without a header.
     is_bare: bool,
+    /// Who has logged in with PLAIN or OAUTHBEARER. Each later login must be theirs.
+    user_id: Option<u64>,
+    /// How long the JWT of the last login was still valid.
+    lifetime: Option<Duration>,
 }
 
 impl Login {
     pub(crate) fn new(caller: &Caller) -> Self {
-        Self { principal: Principal::of(None, caller), state: SaslState::Start, is_bare: false }
+        Self {
+            principal: Principal::of(None, caller),
+            state: SaslState::Start,
+            is_bare: false,
+            user_id: None,
+            lifetime: None,
+        }
     }
 
     pub(crate) const fn principal(&self) -> &Principal {
@@ -60,7 +87,7 @@ impl Login {
     }
 
     pub(crate) const fn is_unfinished(&self) -> bool {
-        matches!(self.state, SaslState::First(_) | SaslState::Final(..))
+        matches!(self.state, SaslState::First(_) | SaslState::Final(..) | SaslState::Refused(_))
     }
 
     pub(crate) const fn expects_bare_token(&self) -> bool {
@@ -80,9 +107,14 @@ impl Login {
         response: &mut Writer,
     ) -> Decoded<()> {
         let name = request.string()?;
-        let mechanism = MECHANISMS.iter().find(|(known, _)| *known == name);
+        let mechanism = MECHANISMS.iter().find(|(known, _)| *known == name).map(|row| row.1);
         let (code, state) = match (&self.state, mechanism) {
-            (SaslState::Start, Some((_, hash))) => (Code::NONE, SaslState::First(*hash)),
+            (SaslState::Start, Some(mechanism)) => (Code::NONE, SaslState::First(mechanism)),
+            (SaslState::Done, Some(mechanism @ (Mechanism::Plain | Mechanism::Bearer)))
+                if self.user_id.is_some() && context.version >= 1 =>
+            {
+                (Code::NONE, SaslState::First(mechanism))
+            }
             // Some clients try their next mechanism on the same connection.
             (SaslState::Start, None) => (Code::UNSUPPORTED_SASL_MECHANISM, SaslState::Start),
             _ => (Code::ILLEGAL_SASL_STATE, SaslState::Failed),
@@ -116,8 +148,10 @@ impl Login {
         response.nullable_string(reply.as_ref().err().map(|refusal| &*refusal.message));
         response.bytes(reply.as_deref().unwrap_or_default().as_bytes());
         if context.version >= 1 {
-            // The client never has to log in again.
-            response.i64(0);
+            // With 0, the client never logs in again.
+            let lifetime = self.lifetime.filter(|_| matches!(self.state, SaslState::Done));
+            let millis = lifetime.map_or(0, |span| span.as_millis().max(1));
+            response.i64(millis.try_into().unwrap_or(0));
         }
         response.tags();
         Ok(())
@@ -126,16 +160,30 @@ impl Login {
     /// Takes a message of the client, and returns that of the server.
     async fn advance(&mut self, context: &Context, message: &[u8]) -> Result<String, Refusal> {
         let state = std::mem::replace(&mut self.state, SaslState::Failed);
-        let malformed = || refusal(Reason::Unauthenticated, "the SASL message is malformed");
+        let malformed = || {
+            let denial = refusal(Reason::Unauthenticated, "the SASL message is malformed");
+            context.api.deny("/kafka", &context.caller, denial)
+        };
         let message = str::from_utf8(message).ok().filter(|text| text.len() <= MESSAGE_BYTES_MAX);
         let message = message.ok_or_else(malformed)?;
         let (principal, reply) = match state {
-            SaslState::First(None) => {
+            SaslState::First(Mechanism::Plain) => {
                 let (user, token) = plain(message).ok_or_else(malformed)?;
-                context.api.log_in(user, token, context.call()?).await?;
-                (Principal::Token(token_sha256(token.as_bytes())), String::new())
+                (self.log_in(context, Some(user), token).await?, String::new())
             }
-            SaslState::First(Some(hash)) => {
+            SaslState::First(Mechanism::Bearer) => {
+                let (user, token) = bearer(message).ok_or_else(malformed)?;
+                match self.log_in(context, user, token).await {
+                    Ok(principal) => (principal, String::new()),
+                    Err(refusal) if refusal.reason() == Reason::Unauthenticated => {
+                        self.state = SaslState::Refused(Box::new(refusal));
+                        return Ok(INVALID_TOKEN.to_owned());
+                    }
+                    Err(refusal) => return Err(refusal),
+                }
+            }
+            SaslState::Refused(refusal) => return Err(*refusal),
+            SaslState::First(Mechanism::Scram(hash)) => {
                 let nonce = quorate_runtime::random().simple().to_string();
                 let challenge = Challenge::new(message, &nonce).ok_or_else(malformed)?;
                 let reply = challenge.server_first.clone();
@@ -155,6 +203,24 @@ impl Login {
         };
         (self.principal, self.state) = (principal, SaslState::Done);
         Ok(reply)
+    }
+
+    /// Checks the token of the first login, or of one that renews it.
+    async fn log_in(
+        &mut self,
+        context: &Context,
+        user: Option<&str>,
+        token: &str,
+    ) -> Result<Principal, Refusal> {
+        let login = context.api.log_in(user, token, context.call()?).await?;
+        if *self.user_id.get_or_insert(login.user_id) != login.user_id {
+            let message = "the new token is of another user or subject: open another connection";
+            let denial = refusal(Reason::Unauthenticated, message);
+            return Err(context.api.deny("/kafka", &context.caller, denial));
+        }
+        // A client has no successor for a token of the cluster itself.
+        self.lifetime = login.valid_for.filter(|_| !matches!(login.principal, Principal::Token(_)));
+        Ok(login.principal)
     }
 }
 
@@ -181,6 +247,19 @@ pub(crate) fn bare(response: Vec<u8>) -> Decoded<Vec<u8>> {
 pub(crate) fn plain(message: &str) -> Option<(&str, &str)> {
     let (acts_as, rest) = message.split_once('\0')?;
     rest.split_once('\0').filter(|(user, _)| acts_as.is_empty() || acts_as == *user)
+}
+
+/// The user, if there is one, and the token of OAUTHBEARER (RFC 7628 §3.1). Extensions are ignored.
+pub(crate) fn bearer(message: &str) -> Option<(Option<&str>, &str)> {
+    let (header, pairs) = message.strip_suffix("\x01\x01")?.split_once(",\x01")?;
+    let user = match header.split_once(',')? {
+        ("n" | "y", "") => None,
+        ("n" | "y", user) => Some(user.strip_prefix("a=")?).filter(|user| !user.is_empty()),
+        _ => return None,
+    };
+    let auth = pairs.split('\x01').find_map(|pair| pair.strip_prefix("auth="))?;
+    let (scheme, token) = auth.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| (user, token.trim()))
 }
 
 /// The first two messages of SCRAM.
@@ -238,6 +317,17 @@ mod tests {
         for replayed in ["c=biws,r=clientother,p=AQI=", "c=eSws,r=clientserver,p=AQI="] {
             assert_eq!(challenge.proof(replayed), None);
         }
+    }
+
+    #[test]
+    fn a_bearer_token_is_found_among_extensions() {
+        let message = "n,a=ada,\x01host=h\x01auth=bearer  t\x01x=y\x01\x01";
+        assert_eq!(bearer(message), Some((Some("ada"), "t")));
+        assert_eq!(bearer("n,,\x01auth=Bearer t\x01\x01"), Some((None, "t")));
+        for rest in ["auth=Basic t\x01\x01", "auth=Bearer t\x01", "x=y\x01\x01"] {
+            assert_eq!(bearer(&format!("n,,\x01{rest}")), None, "{rest:?}");
+        }
+        assert_eq!(bearer("p=tls-unique,,\x01auth=Bearer t\x01\x01"), None);
     }
 
     #[test]

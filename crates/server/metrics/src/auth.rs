@@ -10,7 +10,7 @@ use prometheus_client::{
 };
 
 /// Why calls are denied.
-const REASONS: [&str; 4] = ["unauthenticated", "permission", "quota", "rate"];
+const REASONS: [&str; 5] = ["unauthenticated", "unchecked", "permission", "quota", "rate"];
 
 #[derive(Debug, Default)]
 pub(super) struct Denials(Family<[(&'static str, &'static str); 2], Counter>);
@@ -29,6 +29,39 @@ impl Denials {
     pub(super) fn add(&self, reason: &'static str, is_enforced: bool, calls: u64) {
         let enforced = if is_enforced { "true" } else { "false" };
         self.0.get_or_create(&[("reason", reason), ("enforced", enforced)]).inc_by(calls);
+    }
+}
+
+/// The metrics of JWTs. They name no issuer, because any scraper sees them.
+#[derive(Debug, Default)]
+pub(super) struct Jwts {
+    pub(super) checks: Outcomes,
+    pub(super) refreshes: Outcomes,
+    pub(super) failing: Gauge,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Outcomes(Family<[(&'static str, &'static str); 1], Counter>);
+
+impl Outcomes {
+    pub(super) fn add(&self, is_ok: bool, count: u64) {
+        self.0.get_or_create(&[("outcome", if is_ok { "ok" } else { "failed" })]).inc_by(count);
+    }
+}
+
+impl Jwts {
+    /// Registers the metrics, with all rows at zero.
+    pub(super) fn register(&self, registry: &mut Registry) {
+        for (name, help, outcomes) in [
+            ("jwt_signature_checks", "Signatures of JWTs that this node has checked", &self.checks),
+            ("issuer_refreshes", "Fetches of the keys of issuers by this node", &self.refreshes),
+        ] {
+            outcomes.add(true, 0);
+            outcomes.add(false, 0);
+            registry.register(name, help, outcomes.0.clone());
+        }
+        let help = "Issuers whose keys could not be fetched the last time";
+        registry.register("issuers_failing", help, self.failing.clone());
     }
 }
 

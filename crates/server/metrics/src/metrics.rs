@@ -93,6 +93,7 @@ pub(super) struct Inner {
     pub(super) overload: Overload,
     pub(super) sql: Sql,
     pub(super) denials: Denials,
+    pub(super) jwts: crate::auth::Jwts,
 }
 
 /// The durations of stages, and the sizes of batches.
@@ -239,6 +240,7 @@ impl Metrics {
         inner.overload.register(&mut inner.registry);
         inner.sql.register(&mut inner.registry);
         inner.denials.register(&mut inner.registry);
+        inner.jwts.register(&mut inner.registry);
         let metrics = Self { inner: Arc::new(inner) };
         metrics.set_role(RoleKind::Follower);
         metrics.measure_readers(Revision::ZERO, Revision::ZERO, Position::ZERO);

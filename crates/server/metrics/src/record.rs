@@ -332,18 +332,18 @@ impl Metrics {
         let _ = self.inner.overload.read.set(Box::new(read));
     }
 
-    /// Sets the source of the number of bytes that are buffered for clients. Only the first call
-    /// has an effect.
-    pub fn read_buffered_bytes(&self, read: impl Fn() -> usize + Send + Sync + 'static) {
-        let _ = self.inner.overload.read_buffered.set(Box::new(read));
+    /// Sets the source of the gauges for the memory of connections. Only the first call has an effect.
+    pub fn read_connection_memory(&self, memory: std::sync::Arc<quorate_net::ConnectionMemory>) {
+        let _ = self.inner.overload.memory.set(memory);
     }
 
     /// Updates the gauges.
     pub fn measure_overload(&self) {
         let overload = &self.inner.overload;
         let count = |count: usize| clamp(count as u64);
-        if let Some(read) = overload.read_buffered.get() {
-            overload.buffered.set(count(read()));
+        if let Some(memory) = overload.memory.get() {
+            overload.buffered.set(count(memory.buffered_bytes()));
+            overload.connection_state.set(count(memory.state_bytes()));
         }
         let Some(read) = overload.read.get() else { return };
         let OverloadReading { limit, in_flight, pressure } = read();
@@ -384,9 +384,24 @@ impl Metrics {
     }
 
     /// Counts a call that was denied or, unless `is_enforced`, only logged. `reason` is
-    /// `unauthenticated`, `permission`, `quota` or `rate`.
+    /// `unauthenticated`, `unchecked`, `permission`, `quota` or `rate`.
     pub fn record_denial(&self, reason: &'static str, is_enforced: bool) {
         self.inner.denials.add(reason, is_enforced, 1);
+    }
+
+    /// Counts the check of a JWT's signature with one key.
+    pub fn record_signature_check(&self, is_valid: bool) {
+        self.inner.jwts.checks.add(is_valid, 1);
+    }
+
+    /// Counts a fetch of an issuer's keys.
+    pub fn record_key_refresh(&self, has_succeeded: bool) {
+        self.inner.jwts.refreshes.add(has_succeeded, 1);
+    }
+
+    /// Sets the number of issuers whose last fetch has failed.
+    pub fn set_failing_issuers(&self, count: usize) {
+        self.inner.jwts.failing.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
     /// Counts a rejected call; `class` and `reason` are constants.
@@ -406,6 +421,15 @@ impl Meter for Metrics {
 
     fn refused(&self, listener: &'static str) {
         self.inner.connections.refused.get_or_create(&ListenerLabel { listener }).inc();
+    }
+
+    fn budgeted(&self, listener: &'static str, has_entered: bool) {
+        let gauges = &self.inner.connections.unauthenticated;
+        gauges.get_or_create(&ListenerLabel { listener }).inc_by(if has_entered { 1 } else { -1 });
+    }
+
+    fn ended(&self, listener: &'static str, reason: &'static str) {
+        self.inner.connections.closed.get_or_create(&FailureLabel { listener, reason }).inc();
     }
 
     fn handshake_failed(&self, listener: &'static str, reason: &'static str) {

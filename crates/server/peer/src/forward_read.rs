@@ -202,6 +202,9 @@ impl PeerReads for Reads {
             ServeReadRequest { method: method.to_owned(), message, ..Default::default() };
         match client {
             Principal::Token(sha256) => request.token_sha256 = Bytes::copy_from_slice(&sha256),
+            Principal::Subject(jwt) => {
+                request.jwt = prost::Message::encode_to_vec(jwt.identity()).into()
+            }
             Principal::Certificate(names) => request.identities = names.to_vec(),
             _ => {}
         }

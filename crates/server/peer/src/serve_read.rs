@@ -6,7 +6,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use crate::{channel::MESSAGE_BYTES_MAX, shared::TransportShared};
-use quorate_api::Principal;
+use quorate_api::{Principal, Verified};
 use quorate_proto::raft::v1::{
     ServeReadRequest,
     serve_read_response::{Answer, Refused},
@@ -26,6 +26,11 @@ pub(crate) async fn answer(
     let limit = Duration::from_millis(request.timeout_ms.max(1).into());
     let client = match <[u8; 32]>::try_from(&*request.token_sha256) {
         Ok(sha256) => Principal::Token(sha256),
+        Err(_) if !request.jwt.is_empty() => {
+            let malformed = |_| Status::internal("the identity of the JWT is malformed");
+            let identity = prost::Message::decode(request.jwt).map_err(malformed)?;
+            Principal::Subject(Verified::new(identity))
+        }
         Err(_) if request.identities.is_empty() => Principal::Anonymous,
         Err(_) => Principal::Certificate(request.identities.into()),
     };

@@ -3,9 +3,12 @@
 mod confirm_grant;
 pub(crate) mod proposal;
 
-use std::sync::{
-    Arc, Weak,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use prost::Message as _;
@@ -25,10 +28,12 @@ use crate::{
 use quorate_metrics::{Metrics, ReadStage};
 use quorate_proto::{
     cluster::v1::{MemberState, NodeStatus},
-    command::v1::{Actor, Command, Origin, Outcome, Reason, Refusal, command},
+    command::v1::{Command, Origin, Outcome, Reason, Refusal, command},
     refusal,
 };
-use quorate_state_machine::{ApplyFailure, View, cancellation, may_wait, policy};
+use quorate_state_machine::{
+    ApplyFailure, Rights, View, cancellation, encode_caller_address, may_wait, policy,
+};
 use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, SessionId, Term};
 
 /// The timeout of one shared read.
@@ -66,7 +71,7 @@ impl Handle {
     /// is unknown.
     pub async fn propose_as(
         &self,
-        actor: Option<Actor>,
+        caller: Option<(&Rights, Option<IpAddr>)>,
         op: command::Op,
         deadline: Option<Deadline>,
     ) -> Result<Outcome, Refusal> {
@@ -85,7 +90,7 @@ impl Handle {
             command::Op::Register(request) => request.service.clone(),
             _ => String::new(),
         };
-        let command = self.encode(sequence, actor, op);
+        let command = self.encode(sequence, caller, op);
         let kind = CallKind::Propose { command, cancellation: cancellation.clone() };
         let began = Deadline::now();
         let outcome = match open.call(kind, deadline).await? {
@@ -397,11 +402,18 @@ impl Handle {
     pub(super) fn encode(
         &self,
         sequence: u64,
-        actor: Option<Actor>,
+        caller: Option<(&Rights, Option<IpAddr>)>,
         op: command::Op,
     ) -> bytes::Bytes {
         let origin = Some(self.origin(sequence));
-        Command { version: 1, actor, origin, op: Some(op) }.encode_to_vec().into()
+        let (rights, address) = caller.unzip();
+        let (actor, jwt) =
+            (rights.map(Rights::actor), rights.and_then(Rights::carried_jwt).cloned());
+        let level = self.shared.feature_level.load(Ordering::Relaxed);
+        let caller_address = encode_caller_address(&op, address.flatten(), level);
+        Command { version: 1, actor, jwt, origin, caller_address, op: Some(op) }
+            .encode_to_vec()
+            .into()
     }
 
     /// Sets the feature level above which the cluster is not raised; 0 is no limit. The transport

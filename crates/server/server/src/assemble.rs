@@ -201,6 +201,8 @@ impl Server {
                 .clone()
                 .scrub_periodically(Arc::clone(&server.transport), config.given.scrub_interval),
         );
+        let keys = Arc::clone(&server.api).refresh_keys(Arc::new(config.key_fetcher));
+        server.leaving.spawn("keys of issuers", keys);
         server.leaving.spawn("recovery", auth::serve_recoveries(handle, config.given.data_dir));
         Ok(server)
     }
@@ -249,8 +251,10 @@ impl Server {
         let reporters = Reporters::new(&api, slow_request, spans.clone());
         let grpc =
             Frontend::new(Arc::clone(&api), Arc::clone(&reporters), health.registry.clone(), lab);
-        let [client_options, peer_options, admin_options] =
-            certificates.options(limits.connections, &metrics);
+        tasks.spawn("mode of permissions", api.follow_mode());
+        let tls = [&certificates.client, &certificates.peer, &certificates.admin];
+        let [client_options, peer_options, admin_options, dns_options] =
+            listeners::options(&limits.connections, &api, tls);
         let listener = |incoming, gate| Listener {
             incoming,
             limits: limits.connections,
@@ -264,7 +268,7 @@ impl Server {
             let info = adapter.info();
             let options = ListenOptions { listener: info.name, ..client_options.clone() };
             let gate = info.has_sticky_clients.then(|| health.gate());
-            let listener = listener(native.sibling(socket, options), gate);
+            let listener = listener(quorate_net::incoming(socket, options), gate);
             let (api, health) = (Arc::clone(&api), health.registry.clone());
             let reporters = Arc::clone(&reporters);
             clients.push(match adapter {
@@ -300,7 +304,7 @@ impl Server {
             .spawn("registration", once_caught_up(&handle, registration.clone().keep_registered()));
         let share = probe_share(handle.clone(), registration.instance_id(), limits.probe_targets);
         leaving.spawn("probes", share);
-        let queries = PersistentQueries::new(handle.clone(), limits.pool);
+        let queries = PersistentQueries::new(handle.clone(), limits.pool, Arc::clone(&api));
         leaving.spawn("queries", once_caught_up(&handle, Arc::clone(&queries).run()));
         let guard = auth::secure(
             health.clone(),
@@ -310,7 +314,7 @@ impl Server {
         );
         leaving.spawn("permissions", once_caught_up(&handle, guard));
         if let Some(dns) = bound.dns {
-            dns.serve(handle.clone(), Arc::clone(&api), &tasks);
+            dns.serve(dns_options, handle.clone(), Arc::clone(&api), &tasks);
         }
         let pages = admin::serve(bound.admin, admin_options, health.clone(), Arc::clone(&api));
         tasks.spawn("admin pages", pages);
@@ -398,22 +402,6 @@ impl Certificates {
     fn all(&self) -> impl Iterator<Item = Arc<Tls>> {
         [self.client.clone(), self.peer.clone(), self.admin.clone()].into_iter().flatten()
     }
-
-    /// The options of the listeners for clients, peers and administration.
-    fn options(&self, limits: ConnectionLimits, metrics: &Metrics) -> [ListenOptions; 3] {
-        let options = |listener, connections_max, tls: &Option<Arc<Tls>>| ListenOptions {
-            listener,
-            connections_max,
-            handshake_timeout: limits.handshake_timeout,
-            tls: tls.clone(),
-            meter: Arc::new(metrics.clone()),
-        };
-        [
-            options("client", limits.connections_max, &self.client),
-            options("peer", limits.peer_connections_max, &self.peer),
-            options("admin", admin::CONNECTIONS_MAX, &self.admin),
-        ]
-    }
 }
 
 async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<BoundSockets, Error> {
@@ -470,7 +458,7 @@ fn open(
             min_free_disk: config.given.min_free_disk,
             index_memory: config.given.index_memory,
             feature_level_max: config.given.feature_level_max,
-            calls_max: config.limits.calls_max,
+            calls_max: config.limits.replica_calls_max(),
             waiters_max: config.limits.waits_max,
             ..Tuning::default()
         },

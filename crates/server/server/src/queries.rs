@@ -2,30 +2,32 @@
 //!
 //! The decisions are those of `quorate_persistent_query::Owner`; this file gives each owner its
 //! threads, its input and its proposals. The node has one commit in flight, and waits after it, so that
-//! the writes of clients come first.
+//! the writes of clients come first; tenants take turns. A query that lacks memory is paused, and its
+//! next owner resumes it when it has reserved that memory.
 
 use std::{
     collections::BTreeMap,
     mem,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
-use tokio::{
-    sync::Mutex,
-    time::{Duration, Instant, sleep_until, timeout_at},
-};
+use tokio::time::{Duration, Instant, sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use quorate_api::sql::{Input, Lease, Pool};
+use quorate_api::{
+    Api,
+    sql::{Input, Lease, Pool},
+};
 use quorate_metrics::QueryKind;
+use quorate_net::{FairSemaphore, Tenant};
 use quorate_persistent_query::{EntrySize, Owner, OwnerStep};
-use quorate_proto::command::v1::{AssignQueries, Refusal, command::Op, outcome};
-use quorate_replica::{Handle, to_refusal};
+use quorate_proto::command::v1::{AssignQueries, Refusal, ResumeQuery, command::Op, outcome};
+use quorate_replica::{Handle, streaming::for_tenant, to_refusal};
 use quorate_state_machine::{Assignment, OFFER_TTL};
-use quorate_types::SessionId;
+use quorate_types::{SessionId, lock};
 
 /// How often the share is read, and the input of a query that has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,21 +46,40 @@ const BUSY_DELAY_FACTOR: u32 = 9;
 const LARGE_BYTES: usize = 16 << 10;
 /// The log is busy if it grows by more entries than this during a commit and the delay before it.
 const BUSY_ENTRIES: u64 = 8;
+/// How often a paused query asks for its memory, and the first delay before it does.
+const MEMORY_INTERVAL: Duration = Duration::from_secs(1);
+/// That delay doubles with each pause of a query, up to this.
+const MEMORY_DELAY_MAX: Duration = Duration::from_secs(60);
+/// A query that was not paused for this long starts with the first delay again.
+const MEMORY_DELAY_RESET: Duration = Duration::from_secs(600);
 
 /// The persistent queries of a node.
 #[derive(Debug)]
 pub(crate) struct PersistentQueries {
     node: Handle,
     pool: Pool,
+    api: Arc<Api>,
     /// The session with which this process has offered itself; 0 if it has not.
     session: AtomicU64,
-    /// Held while a commit is in flight; has the time at which the next one may start.
-    turn: Mutex<Instant>,
+    /// Held while a commit is in flight.
+    turn: Arc<FairSemaphore>,
+    /// When the next commit may start.
+    next_commit: Mutex<Instant>,
+    /// The last delay of each query that has recently waited for memory, and when it began.
+    memory_delays: Mutex<BTreeMap<u64, (Duration, Instant)>>,
 }
 
 impl PersistentQueries {
-    pub(crate) fn new(node: Handle, pool: Pool) -> Arc<Self> {
-        Arc::new(Self { node, pool, session: AtomicU64::new(0), turn: Mutex::new(Instant::now()) })
+    pub(crate) fn new(node: Handle, pool: Pool, api: Arc<Api>) -> Arc<Self> {
+        Arc::new(Self {
+            node,
+            pool,
+            api,
+            session: AtomicU64::new(0),
+            turn: FairSemaphore::new(1),
+            next_commit: Mutex::new(Instant::now()),
+            memory_delays: Mutex::default(),
+        })
     }
 
     /// Runs the node's share as long as it is polled.
@@ -135,30 +156,95 @@ impl PersistentQueries {
 
     /// Runs a query for one epoch. Pauses it if this node cannot continue.
     async fn run_query(self: Arc<Self>, query: Assignment) {
-        tracing::info!(query = query.name, epoch = query.epoch, "running a query");
-        let Err(refusal) = self.drive(&query).await else { return };
-        let node = self.node.directory().node_id;
-        let reason = format!("node {node}: {}; then run RESUME QUERY", refusal.message);
-        while matches!(self.propose(Owner::pause(&query, &reason)).await, Ok(false)) {}
+        if query.awaited_bytes == 0 {
+            tracing::info!(query = query.name, epoch = query.epoch, "running a query");
+        }
+        // If the state cannot be read, the first step reports that.
+        let tenant = self.api.tenants().of_query(&query).unwrap_or_default();
+        let lease = self.pool.persistent(tenant);
+        let running = lease.unless_evicted(self.drive(&query, tenant, &lease));
+        let Err(refusal) = for_tenant(tenant, running).await else { return };
+        let can_wait = self.node.view().has_level(2).unwrap_or(false);
+        let needed = lease.shortage().filter(|_| can_wait);
+        drop(lease);
+        let next = match needed {
+            Some(bytes) => format!("the query resumes by itself when it can have {bytes} bytes"),
+            None => "then run RESUME QUERY".to_owned(),
+        };
+        let reason = format!("node {}: {}; {next}", self.node.directory().node_id, refusal.message);
+        let pause = Owner::pause(&query, &reason, needed.unwrap_or(0) as u64);
+        while matches!(self.propose(tenant, pause.clone()).await, Ok(false)) {}
     }
 
-    async fn drive(&self, query: &Assignment) -> Result<(), Refusal> {
-        let (started, lease) = (Instant::now(), self.pool.persistent());
+    /// Waits until the lease has the memory that a query lacked, and resumes the query. Returns how much
+    /// it has reserved: a quarter more, so that the query is not paused again at once.
+    async fn resume(
+        &self,
+        query: &Assignment,
+        tenant: Tenant,
+        lease: &Lease,
+    ) -> Result<usize, Refusal> {
+        let needed = usize::try_from(query.awaited_bytes).unwrap_or(usize::MAX);
+        let reserved = needed.saturating_add(needed / 4).min(lease.memory_max());
+        sleep_until(Instant::now() + self.memory_delay(query.id)).await;
+        while needed > reserved || !lease.try_memory(reserved) {
+            sleep_until(Instant::now() + MEMORY_INTERVAL).await;
+        }
+        let (name, epoch) = (query.name.clone(), query.epoch);
+        let resume = Op::ResumeQuery(ResumeQuery { name, epoch, ..ResumeQuery::default() });
+        while !self.propose(tenant, resume.clone()).await? {}
+        tracing::info!(query = query.name, epoch, "resuming a query that waited for memory");
+        Ok(reserved)
+    }
+
+    fn has_pending_output(&self, query: &Assignment) -> Result<bool, Refusal> {
+        let row = self.node.view().owned_query(query.id, query.epoch).map_err(to_refusal)?;
+        Ok(row.is_some_and(|row| row.has_pending_output()))
+    }
+
+    fn memory_delay(&self, id: u64) -> Duration {
+        let mut delays = lock(&self.memory_delays);
+        delays.retain(|_, (_, since)| since.elapsed() < MEMORY_DELAY_RESET);
+        let delay =
+            delays.get(&id).map_or(MEMORY_INTERVAL, |(last, _)| MEMORY_DELAY_MAX.min(*last * 2));
+        delays.insert(id, (delay, Instant::now()));
+        delay
+    }
+
+    async fn drive(
+        &self,
+        query: &Assignment,
+        tenant: Tenant,
+        lease: &Lease,
+    ) -> Result<(), Refusal> {
+        let (started, mut is_waiting, mut reserved) = (Instant::now(), query.awaited_bytes > 0, 0);
         let owner = Box::new(Owner::new(query.clone(), EntrySize::default()).paced(lease.pace()));
         let mut held = OwnerGuard { owner: Some(owner), pool: &self.pool };
         let mut input = None;
         let mut next_read = started;
         loop {
+            // A waiting query first appends the output that it has committed.
+            if is_waiting && !self.has_pending_output(query)? {
+                (reserved, is_waiting) = (self.resume(query, tenant, lease).await?, false);
+            }
             let owner = held.owner.take().expect("each step returns it");
-            let (owner, step) = self.step(&lease, owner, started.elapsed()).await?;
+            let (owner, step) = self.step(lease, owner, started.elapsed()).await?;
             let owner = held.owner.insert(owner);
             lease.check()?;
-            lease.set_memory(owner.memory_bytes())?;
+            lease.set_memory(owner.memory_bytes().max(reserved))?;
             match step {
                 OwnerStep::Continue => {}
                 OwnerStep::Stop => return Ok(()),
-                OwnerStep::Propose(op) => drop(self.propose(op).await?),
+                OwnerStep::Propose(op) => {
+                    self.api.pace(&[&query.name, &query.streams.output]).await?;
+                    self.propose(tenant, op).await?;
+                }
                 OwnerStep::Read { after, until, from_feed } => {
+                    // The owner has processed all events, so it holds what it needs.
+                    if reserved > 0 && next_read > started {
+                        lease.set_memory(owner.memory_bytes())?;
+                        reserved = 0;
+                    }
                     input.take_if(|input: &mut Input| input.position() != after);
                     let input = input.get_or_insert_with(|| {
                         let (of, timed) = (owner.selections(), owner.follows_log_time());
@@ -205,11 +291,12 @@ impl PersistentQueries {
 
     /// Proposes a command once no other commit is in flight. Returns whether it is known to be
     /// applied, and fails if the state machine refuses it.
-    async fn propose(&self, op: Op) -> Result<bool, Refusal> {
-        let mut turn = self.turn.lock().await;
+    async fn propose(&self, tenant: Tenant, op: Op) -> Result<bool, Refusal> {
+        let _turn = self.turn.acquire(tenant).await;
+        let (start, is_commit) = (*lock(&self.next_commit), matches!(op, Op::CommitQuery(_)));
         let index = || self.node.feed().head().index.value();
         let before = index();
-        sleep_until(*turn).await;
+        sleep_until(start).await;
         let (began, bytes) = (Instant::now(), op.encoded_len());
         let pause = if let Op::PauseQuery(pause) = &op { Some(pause.clone()) } else { None };
         // A command without progress is a part of a larger commit, or appends its output.
@@ -218,14 +305,14 @@ impl PersistentQueries {
         let yields = (is_part || bytes >= LARGE_BYTES) && index() > before + BUSY_ENTRIES;
         let delay = began.elapsed() * if yields { BUSY_DELAY_FACTOR } else { 1 };
         let delay = if outcome.is_ok() { delay.min(COMMIT_DELAY_MAX) } else { RETRY_INTERVAL };
-        *turn = Instant::now() + delay;
+        *lock(&self.next_commit) = Instant::now() + delay;
         match (outcome.map(|outcome| outcome.result), pause) {
             (Ok(Some(outcome::Result::Refusal(refusal))), _) => return Err(refusal),
             (Ok(Some(outcome::Result::CatalogChanged(done))), Some(of)) if done.changed => {
                 tracing::warn!(query = of.name, reason = of.reason, "query paused")
             }
-            (Ok(_), Some(_)) => {}
-            (Ok(_), None) => self.node.metrics().record_sql_commit(bytes),
+            (Ok(_), _) if is_commit => self.node.metrics().record_sql_commit(bytes),
+            (Ok(_), _) => {}
             (Err(refusal), _) => {
                 tracing::debug!(error = refusal.message, "a query cannot commit yet");
                 self.node.metrics().record_sql_commit_failure();

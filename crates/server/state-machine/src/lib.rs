@@ -33,7 +33,9 @@ pub use crate::core::access::requirement::{
     Require, RequiredAccess, Requirement, Requires, cluster as cluster_names,
 };
 pub use crate::core::access::rights::{AuthHead, HomeNamespace, Rights};
-pub use crate::core::command::{COMMAND_VERSION, cancellation, may_wait, policy, validate};
+pub use crate::core::command::{
+    COMMAND_VERSION, cancellation, encode_caller_address, may_wait, policy, validate,
+};
 pub use crate::core::error::{Error, catch_refusal, session_not_found};
 pub use crate::core::level::{
     FEATURE_LEVEL, FIRST_LEVEL, LEVEL_DRAFT, RequiredLevel, TEST_LEVEL, draft_of, required_level,
@@ -49,11 +51,12 @@ pub use crate::core::rows::history::{
     ChangeCollector, ChangeFilter, ChangeList, ChangePosition, RowList,
 };
 pub use crate::core::rows::read::validate_range;
-pub use crate::core::rows::tables::{
-    Declaration, Hole, Owner, Quota, Restore, Size, Streams, Table,
-};
+pub use crate::core::rows::sizes::Size;
+pub use crate::core::rows::tables::{Declaration, Hole, Owner, Quota, Restore, Streams, Table};
 pub use crate::core::rows::view::{SessionInfo, View};
-pub use crate::core::settings::{Limits, MachineConfig, PlantedPanic};
+pub use crate::core::settings::{Limits, MachineConfig, PlantedPanic, Shares};
+pub use crate::core::tenant::subject::IssuerRow;
+pub use auth::issuers::REFRESH_ERROR_BYTES_MAX;
 pub use cluster::clock::repair;
 pub use cluster::roster::Roster;
 pub use config::documents::check_document_name;

@@ -6,6 +6,7 @@
 mod facts;
 mod generator;
 mod operations;
+mod rewrite;
 mod schema;
 mod values;
 
@@ -14,5 +15,5 @@ pub use generator::Generator;
 pub use operations::is_valid_request;
 pub(crate) use operations::{COMMAND, OPERATIONS, Operation, operation_of};
 pub use schema::Schema;
-pub(crate) use values::PAYLOAD_MARK;
 pub use values::{CLUSTER_ID, NAMES, PERSONAL_STREAM, TENANTS, chance, pick, token_hash};
+pub(crate) use values::{ISSUER, PAYLOAD_MARK};

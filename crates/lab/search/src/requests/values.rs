@@ -20,6 +20,9 @@ pub const PERSONAL_STREAM: &str = "shop/ada";
 /// Only the data and the keys of events contain this text.
 pub(crate) const PAYLOAD_MARK: &str = "~ev~";
 
+/// The issuer of the JWTs of tenants.
+pub(crate) const ISSUER: &str = "a";
+
 /// The id of the cluster.
 pub const CLUSTER_ID: Uuid = Uuid::from_u128(0x5ea7c4);
 
@@ -115,6 +118,11 @@ impl Setting {
         let text = match &*field.role {
             "sha256" => return token_hash(rng.below(12) as u8),
             "stream_id" => return vec![rng.below(3) as u8; 16],
+            "name" if is_in("Issuer") => pick(rng, &[ISSUER, ISSUER, "b"]).to_owned(),
+            "issuer" => ISSUER.to_owned(),
+            "name" if is_in("Binding") && field.name == "name" => {
+                pick(rng, &[tenant, "a:"]).to_owned()
+            }
             // Only an empty namespace can be deleted.
             "name" if is_in("Namespace") => pick(rng, &[tenant, tenant, "empty"]).to_owned(),
             "name" if is_in(".lock.") || is_in("Lock") => match rng.below(12) {

@@ -5,13 +5,15 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_search::{Counts, Coverage, Exploration, Failure, Log, Options, explore, shrink};
+use quorate_search::{
+    Counts, Coverage, Exploration, Failure, Freed, Log, Options, explore, shrink,
+};
 use quorate_types::{Planted, Planting};
 
 /// Enough for each command to be accepted.
 const FIXED_SEEDS: u64 = 40;
 
-fn number_from(variable: &str) -> Option<u64> {
+pub(crate) fn number_from(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text}: not a number")))
 }
@@ -39,11 +41,14 @@ fn no_sequence_of_commands_violates_an_invariant_and_each_command_is_accepted() 
     let first = uuid::Uuid::new_v4().as_u64_pair().1 % (1 << 48);
     let fresh = (first..).take_while(|_| start.elapsed() < duration);
     let (mut counts, mut seeds, mut erasures) = (Counts::default(), 0, 0);
-    let mut tables = Coverage::default();
+    let (mut tables, mut freed) = (Coverage::default(), Freed::new());
     for seed in (0..FIXED_SEEDS).chain(fresh) {
         let found = search(seed);
         counts.add(&found.counts);
         tables.add(&found.tables);
+        for (name, count) in found.freed {
+            *freed.entry(name).or_default() += count;
+        }
         erasures += found.erasures_checked;
         seeds += 1;
     }
@@ -55,6 +60,8 @@ fn no_sequence_of_commands_violates_an_invariant_and_each_command_is_accepted() 
     println!("{seeds} seeds, new ones from {first}: {applied} commands, {share} % accepted");
     println!("{erasures} erasures were followed by a search for the name");
     assert!(erasures > 0);
+    freed.retain(|_, count| *count == 0);
+    assert_eq!(freed, Freed::new(), "a rate would refuse these, because they never free anything");
     assert_eq!(tables.missing(), [""; 0], "correct the declaration, or extend `explore.rs`");
     assert_eq!(
         counts.never_accepted(),
@@ -84,7 +91,9 @@ fn each_invariant_finds_a_planted_bug() {
     for (bug, rule) in [
         (Planted::RequestsLostAtSnapshot, "snapshot-continues"),
         (Planted::ReplacedValueCounted, "counters-equal-rows"),
+        (Planted::DeletedRowStaysCounted, "counters-equal-rows"),
         (Planted::ConsumerNotCounted, "counters-equal-rows"),
+        (Planted::BindingOutlivesUser, "bindings-name-what-exists"),
         (Planted::ErasureKeepsOutcomes, "erased-name-is-gone"),
     ] {
         let _planted = Planting::of(bug);

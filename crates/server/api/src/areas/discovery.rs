@@ -41,6 +41,7 @@ impl Api {
             Precheck::None
             | Precheck::NewKeys(_)
             | Precheck::Document
+            | Precheck::Issuer
             | Precheck::Majority { .. } => Ok(()),
         }
     }

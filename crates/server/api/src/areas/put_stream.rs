@@ -29,7 +29,7 @@ use crate::{
     operation::Permission,
 };
 use quorate_proto::{
-    command::v1::{Actor, Outcome, PutBatch, PutBatchDone, Reason, Refusal, command::Op, outcome},
+    command::v1::{Outcome, PutBatch, PutBatchDone, Reason, Refusal, command::Op, outcome},
     kv::v1::{PutStreamRequest, PutStreamResponse, StreamedPut},
     refusal,
     status::is_outcome_unknown,
@@ -122,8 +122,8 @@ impl Api {
         };
         let api = Arc::clone(self);
         updates(scope, async move |queue| {
-            let actor = api.rights(&call)?.actor();
-            PutStream::new(api, (call, actor), requests, queue).run().await
+            let rights = api.rights(&call)?;
+            PutStream::new(api, (call, rights), requests, queue).run().await
         })
     }
 }
@@ -133,7 +133,7 @@ struct PutStream<S> {
     api: Arc<Api>,
     call: Call,
     /// The stream's id belongs to this user.
-    actor: Actor,
+    rights: Arc<quorate_state_machine::Rights>,
     /// A message that is delayed until this instant, because its namespace has exceeded its rate of
     /// writes.
     throttled: Option<(Instant, PutStreamRequest)>,
@@ -167,14 +167,14 @@ where
 {
     fn new(
         api: Arc<Api>,
-        (call, actor): (Call, Actor),
+        (call, rights): (Call, Arc<quorate_state_machine::Rights>),
         requests: S,
         responses: Queue<PutStreamResponse>,
     ) -> Self {
         Self {
             api,
             call,
-            actor,
+            rights,
             throttled: None,
             requests: Some(requests),
             responses,
@@ -270,7 +270,7 @@ where
             call.rights =
                 Some(api.auth.rights(&api.node.view(), &call.principal, call.rights.as_ref())?);
             let rights = api.authorize(call, &request.puts).await?;
-            api.rates.take(&api.node, &rights, &request.puts, false)
+            api.rates.admit_batch(&api.node, &rights, &request.puts)
         };
         match limited.await {
             Err(refusal) => self.finish(Err(refusal)),
@@ -374,7 +374,7 @@ where
                 return;
             }
             let batch = self.take_batch(count, bytes);
-            let proposal = self.api.node.begin(self.actor, Op::PutBatch(batch.clone()), reserved);
+            let proposal = self.api.node.begin(&self.rights, Op::PutBatch(batch.clone()), reserved);
             self.window_bytes += bytes;
             self.window.push_back(InFlight {
                 batch,
@@ -448,7 +448,7 @@ where
         // A retried entry already counts in the stream's window, and has priority.
         let reserved = self.api.node.reserve(entry.bytes);
         entry.proposal =
-            self.api.node.begin(self.actor, Op::PutBatch(entry.batch.clone()), reserved);
+            self.api.node.begin(&self.rights, Op::PutBatch(entry.batch.clone()), reserved);
         Ok(())
     }
 

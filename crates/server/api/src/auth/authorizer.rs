@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::auth::{
     denials::{Denials, Label},
+    jwt::verifier::Verifier,
     principal::Principal,
 };
 use quorate_proto::{
@@ -21,11 +22,17 @@ pub(crate) struct Authorizer {
     pub(crate) node: Handle,
     cache: RwLock<RightsCache<Principal>>,
     denials: Denials,
+    pub(crate) jwts: Verifier,
 }
 
 impl Authorizer {
     pub(crate) fn new(node: Handle) -> Self {
-        Self { node, cache: RwLock::default(), denials: Denials::default() }
+        Self {
+            node,
+            cache: RwLock::default(),
+            denials: Denials::default(),
+            jwts: Verifier::default(),
+        }
     }
 
     /// The rights of a principal on a view. `known` are the principal's previous rights.
@@ -40,13 +47,20 @@ impl Authorizer {
             return Ok(Arc::clone(known));
         }
         let principal = principal.client();
+        if let Principal::Jwt(bearer) = principal {
+            let resolve = |verified| self.rights(view, &Principal::Subject(verified), None);
+            return self.jwts.rights((&self.node, view), bearer, resolve);
+        }
         let cached =
             self.cache.read().unwrap_or_else(PoisonError::into_inner).get(principal, version);
         if let Some(rights) = cached {
             return Ok(rights);
         }
         let rights = match principal {
-            Principal::Anonymous | Principal::Forwarded(..) => view.rights_of(Actor::default()),
+            Principal::Anonymous | Principal::Forwarded(..) | Principal::Jwt(_) => {
+                view.rights_of(Actor::default())
+            }
+            Principal::Subject(verified) => view.rights_of_jwt(Arc::clone(&verified.0)),
             Principal::Token(sha256) => view.rights_of_token(sha256),
             Principal::Certificate(names) => view.rights_of_identities(names),
             Principal::User(name) => view.rights_of_user(name),
@@ -59,7 +73,7 @@ impl Authorizer {
         let rights = Arc::new(rights.map_err(to_refusal)?);
         // Unknown tokens are not cached: anyone can invent them, and they would evict the tokens of
         // users.
-        if rights.is_known() || !matches!(principal, Principal::Token(_)) {
+        if rights.is_known() || !principal.has_token() {
             let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
             cache.insert(principal.clone(), &rights);
         }

@@ -1,4 +1,5 @@
-//! `etcdserverpb.Auth`: a user of Quorate logs in with one of its tokens as the password.
+//! `etcdserverpb.Auth`: a user of Quorate logs in with one of its tokens as the password, or a subject
+//! with a JWT.
 //!
 //! The client gets that same token back. So no node keeps a login, and each node accepts it until it
 //! expires or is revoked. Only the `quorate` command lists or changes users and roles.
@@ -30,8 +31,8 @@ impl Auth for Translator {
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
         let (call, request) = parts(request);
         let (token, is_confidential) = (request.password.trim_ascii(), call.is_confidential());
-        match self.api.log_in(&request.name, token, call).await {
-            Ok(()) => Ok(Response::new(pb::AuthenticateResponse {
+        match self.api.log_in(Some(&request.name), token, call).await {
+            Ok(_) => Ok(Response::new(pb::AuthenticateResponse {
                 header: self.current_header(),
                 token: token.to_owned(),
             })),

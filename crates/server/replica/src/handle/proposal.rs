@@ -25,8 +25,11 @@ use crate::{
     replica::Event,
     threads::shared::NodeShared,
 };
-use quorate_proto::command::v1::{Actor, Outcome, Refusal, command};
+use quorate_proto::command::v1::{Outcome, Refusal, command};
 use quorate_types::Instant;
+
+/// What an entry of a put stream reserves at least, so that the capacity also bounds their number.
+const ENTRY_BYTES_MIN: usize = 4 << 10;
 
 /// A proposed command. Dropping it stops waiting, but the command may still take effect.
 #[derive(Debug)]
@@ -41,7 +44,7 @@ pub struct Proposal {
 impl Handle {
     /// Reserves bytes from the common limit of put streams; `None` if the limit is reached.
     pub fn reserve(&self, bytes: usize) -> Option<Reserved> {
-        self.shared.streamed.reserve(bytes)
+        self.shared.streamed.reserve(bytes.max(ENTRY_BYTES_MIN))
     }
 
     /// Waits until put streams may have more bytes in flight.
@@ -50,23 +53,19 @@ impl Handle {
     }
 
     /// Proposes a command and returns at once. The outcome is the same as for [`Handle::propose`]
-    /// without a deadline. The reserved capacity is released when the command is applied.
+    /// without a deadline. The reserved capacity is released when the command is applied. It is no open
+    /// call, because a client that reads no acknowledgements would keep those from others.
     ///
     /// # Errors
-    /// If this node has too many open calls, or no memory for new keys: the command was not proposed.
+    /// If this node has a full queue, or no memory for new keys: the command was not proposed.
     pub fn begin(
         &self,
-        actor: Actor,
+        rights: &quorate_state_machine::Rights,
         op: command::Op,
         reserved: Option<Reserved>,
     ) -> Result<Proposal, Refusal> {
         let shared = &self.shared;
         shared.admit_keys(&op)?;
-        let max = shared.tuning.calls_max;
-        if shared.open_calls.fetch_add(1, Ordering::Relaxed) >= max {
-            shared.open_calls.fetch_sub(1, Ordering::Relaxed);
-            return Err(overloaded(max));
-        }
         let sequence = shared.sequence.fetch_add(1, Ordering::Relaxed) + 1;
         let response = shared.pending.open(sequence, reserved);
         let slot = shared.stamps.claim(sequence, shared.clock.now());
@@ -78,13 +77,13 @@ impl Handle {
             settled: false,
         };
         let kind = CallKind::Propose {
-            command: self.encode(sequence, Some(actor), op),
+            command: self.encode(sequence, Some((rights, None)), op),
             cancellation: None,
         };
         if !shared.try_call(Call { sequence, deadline: Instant::FAR, slot, kind }) {
             proposal.settled = true;
             shared.pending.forget(sequence);
-            return Err(overloaded(max));
+            return Err(overloaded(shared.tuning.calls_max));
         }
         Ok(proposal)
     }
@@ -110,7 +109,6 @@ impl Future for Proposal {
 
 impl Drop for Proposal {
     fn drop(&mut self) {
-        self.shared.open_calls.fetch_sub(1, Ordering::Relaxed);
         self.shared.stamps.release(self.slot);
         if !self.settled {
             self.shared.pending.forget(self.sequence);

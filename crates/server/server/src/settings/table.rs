@@ -123,6 +123,11 @@ settings! {
     ///
     /// The node serves no client before the cluster has users. Later the token has no effect.
     admin_token_file: PathBuf, value("FILE");
+    /// Bearer tokens for fetching the keys of JWT issuers: each file is sent only to its origin.
+    ///
+    /// For Kubernetes, the origin is that of the API server, and the file the pod's token.
+    #[serde(deserialize_with = "list_text")]
+    issuer_credentials: String, value("ORIGIN=FILE,...");
     /// Server certificate for clients (PEM, with intermediates).
     tls_cert: PathBuf, value("FILE").heading(TLS).if_empty("plaintext");
     /// Private key of --tls-cert (PEM).
@@ -229,6 +234,11 @@ settings! {
     ///
     /// At least 1.
     connections_max: usize = "4096", value("N");
+    /// Memory for client connections that have not authenticated; the oldest make way.
+    ///
+    /// At least 4 MiB.
+    #[serde(deserialize_with = "bytes_text")]
+    unauthenticated_memory: u64 = "24MiB", bytes();
     /// Maximum number of peer connections; more are closed.
     ///
     /// At least 1.
@@ -244,7 +254,7 @@ settings! {
     /// Maximum size of a call's headers, in bytes.
     ///
     /// 4 KiB to 1 MiB.
-    header_bytes_max: u32 = "16384", value("BYTES");
+    header_bytes_max: u32 = "24576", value("BYTES");
     /// Time limit for a TLS handshake, and for the first bytes of a connection.
     ///
     /// 100 ms to 1 min.

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use super::{Config, ConfigError, error::refuse, secure::PeerTls};
-use crate::{Adapter, discovery::DiscoverySettings};
+use crate::{Adapter, auth::KeyFetcher, discovery::DiscoverySettings};
 use quorate_api::{Limits, sql::SqlLimits};
 use quorate_net::ConnectionLimits;
 use quorate_net::TlsFiles;
@@ -26,6 +26,7 @@ pub struct ValidConfig {
     /// The enabled adapters.
     pub(crate) adapters: Vec<AdapterSettings>,
     pub(crate) discovery: DiscoverySettings,
+    pub(crate) key_fetcher: KeyFetcher,
     pub(crate) initial_cluster: BTreeMap<NodeId, String>,
     /// Whether the node founds the cluster if its directory is empty and no member objects.
     pub(crate) founds: bool,
@@ -89,6 +90,8 @@ impl Config {
         let admin_listen =
             self.listener("--admin-listen", &self.admin_listen, "--admin-tls", self.admin_tls)?;
         let discovery = self.discovery()?;
+        let key_fetcher = KeyFetcher::new(&self.issuer_credentials)
+            .or_else(|fault| refuse("--issuer-credentials", fault))?;
         let advertise = advertised("--advertise", &self.advertise)?;
         let adapters = Adapter::ALL.map(|adapter| self.adapter(adapter, tls.is_some()).transpose());
         let adapters = adapters.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
@@ -127,6 +130,7 @@ impl Config {
             peer_advertise,
             adapters,
             discovery,
+            key_fetcher,
             initial_cluster,
             founds,
             join,

@@ -24,18 +24,30 @@ pub(super) fn changed(
     buffer: &mut WriteBuffer<'_>,
     response: impl Into<Outcome>,
 ) -> Result<Option<Outcome>, Error> {
-    buffer.head.auth.version = buffer.entry_number();
+    // Each new version makes all nodes read the rights of all their callers again.
+    if !buffer.has_level(2) || buffer.has_changed()? {
+        buffer.head.auth.version = buffer.entry_number();
+    }
     Ok(Some(response.into()))
 }
 
-pub(super) fn check_namespace(name: &str) -> Result<(), Refusal> {
+pub(super) fn check_issuer(name: &str) -> Result<(), Refusal> {
+    check_label("issuer", name)
+}
+
+fn check_label(what: &str, name: &str) -> Result<(), Refusal> {
     let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
     if !(1..=NAMESPACE_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
         let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
         return Err(invalid(format!(
-            "namespace {name:?} must have 1 to 63 lower-case letters, digits and `-`"
+            "{what} {name:?} must have 1 to 63 lower-case letters, digits and `-`"
         )));
     }
+    Ok(())
+}
+
+pub(super) fn check_namespace(name: &str) -> Result<(), Refusal> {
+    check_label("namespace", name)?;
     // Locks with these prefixes are authorized by the rest of their names.
     if ["election", "shard"].contains(&name) {
         return Err(invalid(format!("namespace {name:?} is reserved: choose another name")));

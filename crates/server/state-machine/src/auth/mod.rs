@@ -1,8 +1,11 @@
 //! The commands and reads of users, roles and namespaces (decision 37).
 
 mod admin;
+mod bindings;
 pub(crate) mod counting;
+pub(crate) mod issuers;
 pub(crate) mod namespaces;
+pub(crate) mod overhead;
 mod read;
 mod requests;
 pub(crate) mod roles;

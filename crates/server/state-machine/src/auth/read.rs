@@ -1,4 +1,4 @@
-//! Reads of users, roles and namespaces. None of them returns a secret.
+//! Reads of users, roles, namespaces and issuers. None of them returns a secret.
 
 use prost::Message;
 
@@ -8,16 +8,21 @@ use crate::{
         Error, Fields, Key, Names, RequiredAccess, Rights, Table, View, decode, invalid,
         miscounted,
         rows::page::{page_size, page_start},
-        tenant::rows::{NamespaceRow, UserRow, load_role},
+        tenant::{
+            rows::{NamespaceRow, UserRow, load_role},
+            subject::{IssuerRow, bindings_key, issuer_key},
+        },
         text,
     },
 };
 use quorate_proto::auth::v1::{
-    Access, CanRequest, CanResponse, Grant, Kind, ListNamespacesRequest, ListNamespacesResponse,
+    Access, CanRequest, CanResponse, Grant, Kind, ListBindingsRequest, ListBindingsResponse,
+    ListIssuersRequest, ListIssuersResponse, ListNamespacesRequest, ListNamespacesResponse,
     ListRolesRequest, ListRolesResponse, ListUsersRequest, ListUsersResponse, Mode, Namespace,
-    StatusResponse,
+    StatusResponse, Subject, User,
 };
 use quorate_store::{Row, StoreError};
+use quorate_types::LogTime;
 
 /// A page ends after this many bytes.
 const PAGE_BYTES_MAX: usize = 1 << 20;
@@ -27,15 +32,29 @@ impl View {
     pub fn auth_status(&self) -> Result<StatusResponse, StoreError> {
         let head = self.head()?;
         let known = self.viewer().filter(|rights| rights.authenticate(head.time).is_ok());
-        let id = known.map_or(0, |rights| rights.actor().user_id);
+        let subject = known.and_then(Rights::verified_jwt).map(|jwt| Subject {
+            issuer: jwt.issuer.clone(),
+            subject: jwt.subject.clone(),
+            expire_time: Some(LogTime::from_millis(jwt.expires_ms).to_timestamp()),
+        });
         let home = known.and_then(|rights| rights.home());
         Ok(StatusResponse {
             initialized: head.auth.version != 0,
             mode: head.auth.mode.max(Mode::Off).into(),
-            user: UserRow::load(self.reader().as_ref(), id)?
-                .map(|user| user.describe(head.time_offset)),
+            user: known.map(|rights| self.user_of(rights)).transpose()?.flatten(),
+            subject,
             namespace: home.map(|home| home.name.clone()).unwrap_or_default(),
         })
+    }
+
+    /// The user of some rights. A JWT does not see the credentials of the user that it is bound to.
+    fn user_of(&self, rights: &Rights) -> Result<Option<User>, StoreError> {
+        if let Some(subject) = &rights.subject {
+            let (name, roles) = (rights.user().to_owned(), subject.roles.clone());
+            return Ok(Some(User { name, roles, ..User::default() }));
+        }
+        let user = UserRow::load(self.reader().as_ref(), rights.actor().user_id)?;
+        Ok(user.map(|user| user.describe(rights.time_offset)))
     }
 
     /// `auth.v1.AuthService/Can`.
@@ -48,13 +67,14 @@ impl View {
             return Err(invalid("`wanted` is missing").into());
         };
         check_wanted(grant)?;
-        let own = self.viewer().filter(|_| request.user.is_empty());
-        let name = own.map_or(&*request.user, |rights| rights.user());
-        let Some(user) = UserRow::named(self.reader().as_ref(), name)? else {
-            return Err(not_found("user", name).into());
+        let name = &request.user;
+        let rights = match self.viewer().filter(|own| name.is_empty() || own.user() == name) {
+            Some(own) => own.clone(),
+            None => self.rights_of_user(name)?,
         };
+        let user = self.user_of(&rights)?.ok_or_else(|| not_found("user", name))?;
         let wanted = RequiredAccess::of(grant);
-        let allowed = self.rights_of_user(name)?.allows(&wanted);
+        let allowed = rights.allows(&wanted);
         let gives = |grant: &Grant| {
             let mut rights = Rights::default();
             rights.grant(core::slice::from_ref(grant));
@@ -110,6 +130,32 @@ impl View {
         };
         let (namespaces, next_page_token) = page(rows, request.page_size, describe)?;
         Ok(ListNamespacesResponse { namespaces, next_page_token })
+    }
+
+    /// `auth.v1.AuthService/ListIssuers`.
+    pub fn issuers(&self, request: &ListIssuersRequest) -> Result<ListIssuersResponse, StoreError> {
+        let (offset, range) = (self.head()?.time_offset, issuer_key(&request.prefix).prefix());
+        let start = page_start(range.start, &issuer_key(&request.page_token));
+        let rows = self.reader().scan(&start, range.end.as_deref());
+        let describe = |(_, row): Row| Ok(decode::<IssuerRow>(row)?.describe(offset));
+        let (issuers, next_page_token) = page(rows, request.page_size, describe)?;
+        Ok(ListIssuersResponse { issuers, next_page_token })
+    }
+
+    /// `auth.v1.AuthService/ListBindings`.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the refusal of an unknown issuer.
+    pub fn bindings(&self, request: &ListBindingsRequest) -> Result<ListBindingsResponse, Error> {
+        let issuer = &request.issuer;
+        super::admin::check_issuer(issuer)?;
+        IssuerRow::load(self.reader().as_ref(), issuer)?
+            .ok_or_else(|| not_found("issuer", issuer))?;
+        let range = bindings_key(issuer).prefix();
+        let last = Key::of(Table::Binding).raw(request.page_token.as_bytes());
+        let rows = self.reader().scan(&page_start(range.start, &last), range.end.as_deref());
+        let (bindings, next_page_token) = page(rows, request.page_size, |(_, row)| decode(row))?;
+        Ok(ListBindingsResponse { bindings, next_page_token })
     }
 
     /// The rows of the users or roles that the viewer manages, in any mode.

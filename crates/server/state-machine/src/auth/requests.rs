@@ -57,6 +57,8 @@ macro_rules! requirements {
 // Reads, watches and renewals.
 requirements! {
     auth::CanRequest => |request, require| require_in_any_mode(Requirement::SelfOrManager(&request.user), require);
+    auth::ListBindingsRequest => |_, require| require_in_any_mode(Requirement::ADMINISTRATOR, require);
+    auth::ListIssuersRequest => |_, require| require_in_any_mode(Requirement::ADMINISTRATOR, require);
     cluster::SaveSnapshotRequest => |_, require| require(Requirement::ADMINISTRATOR);
     config::GetRequest => |request, require| require(Requirement::read(Kind::Document, &request.name));
     config::HistoryRequest => |request, require| require(Requirement::read(Kind::Document, &request.name));
@@ -123,5 +125,5 @@ requirements! {
     transaction::DescribeRequest => |_, _| {};
     transaction::ListResourcesRequest => |_, _| {};
     // The statement has further requirements, once it is parsed.
-    sql::ExecuteRequest => |_, _| {};
+    sql::ExecuteRequest => |_, require| require(Requirement::AnySql);
 }

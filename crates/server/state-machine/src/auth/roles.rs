@@ -132,6 +132,7 @@ pub(super) fn delete(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), Err
         let message = format!("{user} has role {name:?}: remove it from all users first");
         return Err(refusal(Reason::AuthObjectInUse, message).with("role", name).into());
     }
+    super::bindings::check_unbound(buffer, name)?;
     buffer.delete(role_key(name));
     buffer.counters.roles -= 1;
     Ok(())
@@ -185,8 +186,8 @@ impl Command for UpdateRoleRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::UsesReserve,
-            rate: if only_removes { Rate::Free } else { Rate::Counted },
-            quota: QuotaCheck::Exempt,
+            rate: if only_removes { Rate::Freeing } else { Rate::Counted },
+            quota: QuotaCheck::Enforced,
             precheck: Precheck::None,
             streams: &[Mention::AuditGrants("UpdateRole"), Mention::Outcome(names_stream)],
         }
@@ -231,7 +232,7 @@ impl Command for DeleteRoleRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],

@@ -1,5 +1,16 @@
 //! Permissions, quotas and the audit log in the state machine. The simulator searches further.
 
+mod features;
+mod quotas;
+mod recount;
+
+mod records;
+mod repeated;
+mod shares;
+mod subjects;
+mod tenants;
+mod transactions;
+
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -94,7 +105,10 @@ fn a_namespace_counts_older_data_while_that_changes() {
     h.now_ms += 1_000;
     h.ok(Op::AdvanceTime(AdvanceTime {}));
     let Namespace { usage, counting, .. } = h.namespace();
-    assert_eq!((usage, counting), (Some(Usage { bytes: 29_985, keys: 2_998, sessions: 0 }), false));
+    assert_eq!(
+        (usage, counting),
+        (Some(Usage { bytes: 29_985, keys: 2_998, ..Usage::default() }), false)
+    );
 }
 
 #[test]

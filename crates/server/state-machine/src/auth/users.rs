@@ -20,6 +20,7 @@ use crate::{
         tenant::rows::{
             ADMIN, CredentialRow, UserRow, load_role, members_key, user_key, user_name_key,
         },
+        tenant::usage,
     },
     event::audit::NODE,
 };
@@ -35,9 +36,12 @@ use quorate_proto::{
 use quorate_store::StoreError;
 use quorate_types::{Duration, plant};
 
-/// The maximum number of users of a cluster, of a namespace, and with the role `admin`.
+/// The maximum number of users of a cluster, and of a namespace.
 const USERS_MAX: usize = 1_000_000;
 const NAMESPACE_USERS_MAX: usize = 10_000;
+/// The limit of a namespace once the cluster has half of its users, so that each can have as many.
+const NAMESPACE_USERS_GUARANTEED: usize = 500;
+/// The maximum number of users with the role `admin`.
 const ADMINISTRATORS_MAX: usize = 256;
 /// The maximum number of roles, identities and tokens of a user.
 const USER_ROLES_MAX: usize = 32;
@@ -258,7 +262,9 @@ impl Command for CreateUserRequest {
         if UserRow::named(buffer, &self.name)?.is_some() {
             return Err(exists("user", &self.name).into());
         }
-        let limit = ("users", NAMESPACE_USERS_MAX);
+        let is_scarce = buffer.has_level(2) && buffer.counters.users as usize >= USERS_MAX / 2;
+        let limit =
+            ("users", if is_scarce { NAMESPACE_USERS_GUARANTEED } else { NAMESPACE_USERS_MAX });
         admit_to_namespace(buffer, &self.name, limit, user_name_key)?;
         let mut user = new_user(buffer, &self.name);
         add_parts(buffer, &mut user, &self.roles, &self.identities);
@@ -272,13 +278,13 @@ impl Command for CreateUserRequest {
 
 impl Command for UpdateUserRequest {
     fn policy(&self) -> Policy<'_> {
-        let removes = !self.remove_roles.is_empty() || !self.remove_identities.is_empty();
+        let adds = !self.add_roles.is_empty() || !self.add_identities.is_empty();
         Policy {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::UsesReserve,
-            rate: if removes && self.add_roles.is_empty() { Rate::Free } else { Rate::Counted },
-            quota: QuotaCheck::Exempt,
+            rate: if adds { Rate::Counted } else { Rate::Freeing },
+            quota: QuotaCheck::Enforced,
             precheck: Precheck::None,
             streams: &[],
         }
@@ -336,7 +342,7 @@ impl Command for DeleteUserRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -358,6 +364,7 @@ impl Command for DeleteUserRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let user = find(buffer, &self.name)?;
         store(buffer, Some(&user), None)?;
+        super::bindings::delete_of_user(buffer, &self.name)?;
         changed(buffer, DeleteUserResponse {})
     }
 }
@@ -370,7 +377,7 @@ impl Command for CreateTokenRequest {
             // An administrator must be able to replace a token while it frees a disk.
             disk: Disk::UsesReserve,
             rate: Rate::Counted,
-            quota: QuotaCheck::Exempt,
+            quota: QuotaCheck::ChecksItself,
             precheck: Precheck::None,
             streams: &[],
         }
@@ -396,6 +403,10 @@ impl Command for CreateTokenRequest {
         let (mut user, ttl) = (old.clone(), read_ttl(self.ttl.as_ref()).expect(CHECKED));
         let token = add_token(buffer, &mut user, self.secret.as_ref(), (ttl, &self.label));
         store(buffer, Some(&old), Some(&user))?;
+        // A user can always replace its only token, which is a renewal.
+        if user.credentials.iter().filter(|credential| credential.secret.is_some()).count() > 2 {
+            usage::enforce(buffer)?;
+        }
         changed(buffer, CreateTokenResponse { token })
     }
 }
@@ -406,7 +417,7 @@ impl Command for RevokeTokenRequest {
             subject: self.user.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],

@@ -37,7 +37,7 @@ impl<'a> Policy<'a> {
             subject: &[],
             retry: Retry::WithoutId,
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Control,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -85,17 +85,37 @@ pub enum Disk {
     Unrestricted,
 }
 
-/// What a command counts against the writes per second of namespaces.
+/// Which rate of a namespace a command counts against. No command of a caller is free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rate {
     /// One write for each name that its grants let it write. A lock only fences it, and is free.
     Counted,
     /// The same, but its lock counts too.
     CountedWithLocks,
-    /// Nothing more: the front end has counted it before it decompressed the request.
+    /// Nothing more: its proposer has waited for the rate before it made the command.
     CountedEarlier,
-    /// Nothing, as for deletions, renewals and deliveries.
-    Free,
+    /// As `Counted`, but it ends a prepared transaction, so other writes cannot use up its part.
+    Commit,
+    /// One write with a part of its own, like a commit. Beyond that it is treated as `Freeing`.
+    Abort {
+        /// Resolvers have a separate part, because they end what clients have left behind.
+        by_resolver: bool,
+    },
+    /// The rate of calls that deliver events, or change the state of an existing object.
+    Control,
+    /// The rate of erasures, which make every member purge its files.
+    Erasure,
+    /// The rate of deletions, releases, renewals and acknowledgements. Beyond it, the command is
+    /// refused only if it would change nothing ([`View::frees`](crate::View::frees)).
+    Freeing,
+}
+
+impl Rate {
+    /// Whether the command passes beyond its rate if it frees something.
+    #[must_use]
+    pub const fn spares_freeing(self) -> bool {
+        matches!(self, Self::Freeing | Self::Abort { .. })
+    }
 }
 
 /// Whether a command is refused if it takes a namespace above a quota. Its rows count in any case.
@@ -125,6 +145,8 @@ pub enum Precheck<'a> {
     Registration(&'a RegisterRequest),
     /// The document must parse and match its schema.
     Document,
+    /// The key set of an issuer must parse, and its addresses must have TLS.
+    Issuer,
     /// A majority of the remaining voters must be reachable.
     Majority {
         /// The member that leaves.
@@ -163,6 +185,8 @@ impl PutKeys<'_> {
 pub enum Mention {
     /// The object of its audit events with this action.
     AuditObject(&'static str),
+    /// The same, where that object is a prefix.
+    AuditPrefix(&'static str),
     /// The grants in the detail of its audit events with this action.
     AuditGrants(&'static str),
     /// Its remembered outcome, if this function finds the name there.

@@ -12,7 +12,7 @@ use prost::Message as _;
 use crate::{
     auth::counting,
     core::{
-        Command, Error, QuotaCheck, WriteBuffer, catch_refusal,
+        Command, Error, QuotaCheck, Rate, Record, WriteBuffer, catch_refusal,
         command::{self, COMMAND_VERSION, validate},
         invalid,
         level::{self, FIRST_LEVEL},
@@ -24,7 +24,7 @@ use crate::{
             write_buffer::{Finished, timers::first_timer},
         },
         settings::{MachineConfig, PlantedPanic},
-        tenant::usage,
+        tenant::{self, audit::Use, usage},
     },
     dedup, event, group,
     kv::{self, compaction},
@@ -253,10 +253,14 @@ fn apply_entry(
     usage::settle(buffer)?;
     buffer.begin();
     Work::Payload.begin();
+    let had_level_2 = buffer.has_level(2);
     match &entry.payload {
         Payload::Noop => {}
         Payload::Membership(membership) => buffer.head.membership = membership.clone(),
         Payload::Command(data) => apply_command(buffer, callers, data)?,
+    }
+    if !had_level_2 && buffer.has_level(2) {
+        counting::start_recounts(buffer)?;
     }
     let is_planted = buffer.config.planted_panic == Some(PlantedPanic::Entry(entry.index));
     assert!(!is_planted, "{}", PlantedPanic::MESSAGE);
@@ -314,9 +318,13 @@ fn apply_command(
         }
         None => Err(invalid("unknown command")),
         Some(op) => {
-            buffer.rights = command.actor.map(|actor| callers.rights(buffer, actor)).transpose()?;
+            // A cluster has no issuers before level 2.
+            let jwt = command.jwt.as_ref().filter(|_| buffer.has_level(2));
+            let rights = command.actor.map(|actor| callers.rights(buffer, (actor, jwt)));
+            buffer.rights = rights.transpose()?;
+            buffer.caller_address = command::decode_caller_address(&command.caller_address);
             let decision = catch_refusal(decide(buffer, callers, &origin, &op))?;
-            buffer.rights = None;
+            (buffer.rights, buffer.caller_address) = (None, None);
             decision
         }
     };
@@ -383,6 +391,7 @@ fn decide(
     }
     let outcome = execute(buffer, call, op)?;
     if let Some(outcome) = &outcome {
+        dedup::quota::check_sequence(buffer, request_id)?;
         dedup::remember(buffer, (buffer.requester(), request_id), fingerprint, outcome)?;
     }
     Ok(outcome)
@@ -410,11 +419,27 @@ fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Optio
     if buffer.head.auth.version != 0
         && let Some(Outcome { result: Some(response) }) = &outcome
     {
-        for record in command.audit(buffer, response) {
-            event::audit::append(buffer, record)?;
-        }
+        audit(buffer, op, command.audit(buffer, response))?;
     }
     Ok(outcome)
+}
+
+/// Appends the events of a command, unless it has changed nothing, or refuses it for their share.
+fn audit(buffer: &mut WriteBuffer<'_>, op: &Op, records: Vec<Record>) -> Result<(), Error> {
+    let Some(first) = records.first() else { return Ok(()) };
+    let command = command::of(op);
+    #[cfg(any(test, feature = "simulated"))]
+    assert!(command.may_audit(), "{} has an event without an address", first.action);
+    // Such a call has its effect outside the state.
+    if buffer.has_level(2) && !matches!(op, Op::RecordCall(_)) && !buffer.has_changed()? {
+        return Ok(());
+    }
+    match command.policy().rate {
+        Rate::Freeing | Rate::Abort { .. } | Rate::Erasure => {}
+        Rate::Commit => tenant::audit::check(buffer, &first.object, Use::Overdrawn)?,
+        _ => tenant::audit::check(buffer, &first.object, Use::Full)?,
+    }
+    Ok(records.into_iter().try_for_each(|record| event::audit::append(buffer, record))?)
 }
 
 /// Responds to a retry with the first attempt's outcome, unless its grant has ended since. A

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use crate::{
     core::{
         Error, Requires, Rights, WriteBuffer, access::cache::RightsCache,
-        tenant::resolve::rights_of,
+        tenant::subject::rights_of_caller,
     },
     machine::authorize::{self, Authorization},
     sql::roster,
 };
 use quorate_proto::{
     auth::v1::Mode,
-    command::v1::{Actor, CommitQuery, Reason, command::Op},
+    command::v1::{Actor, CommitQuery, JwtIdentity, Reason, command::Op},
     refusal,
 };
 use quorate_store::StoreError;
@@ -26,14 +26,20 @@ impl Callers {
     pub(super) fn rights(
         &mut self,
         buffer: &WriteBuffer<'_>,
-        actor: Actor,
+        caller @ (actor, jwt): (Actor, Option<&JwtIdentity>),
     ) -> Result<Arc<Rights>, StoreError> {
-        let key = (actor.user_id, actor.credential_id);
-        if let Some(rights) = self.0.get(&key, buffer.head.auth.version) {
+        // Tokens of one subject and expiry share a key, and may still differ in their groups or keys.
+        let key =
+            jwt.map_or((actor.user_id, actor.credential_id), |jwt| (jwt.user_id, jwt.expires_ms));
+        let cached = self.0.get(&key, buffer.head.auth.version);
+        if let Some(rights) = cached.filter(|rights| rights.verified_jwt().map(|jwt| &**jwt) == jwt)
+        {
             return Ok(rights);
         }
-        let rights = Arc::new(rights_of(buffer, &buffer.head, actor)?);
-        self.0.insert(key, &rights);
+        let rights = Arc::new(rights_of_caller(buffer, &buffer.head, caller)?);
+        if jwt.is_none() || rights.is_known() {
+            self.0.insert(key, &rights);
+        }
         Ok(rights)
     }
 }
@@ -58,7 +64,7 @@ pub(super) fn authorize_query(
     let Some(query) = roster::find(buffer, |query| query.id == commit.query_id)? else {
         return Ok(());
     };
-    let rights = callers.rights(buffer, Actor { user_id: query.user, credential_id: 0 })?;
+    let rights = callers.rights(buffer, query.caller())?;
     if !rights.is_known() {
         let message = "the query has no user: resume it as the user that is to run it";
         return Err(refusal(Reason::PermissionDenied, message).into());

@@ -148,7 +148,10 @@ fn describe_command(command: &Command, state: &dyn Reader) -> String {
             None => "a node".to_owned(),
             Some((0, _)) => format!("user {ANONYMOUS:?}"),
             Some((_, Ok(Some(user)))) => format!("user {:?}", user.name),
-            Some((id, _)) => format!("the user with id {id}"),
+            Some((id, _)) => command.jwt.as_ref().map_or_else(
+                || format!("the user with id {id}"),
+                |jwt| format!("subject {:?} of issuer {:?}", jwt.subject, jwt.issuer),
+            ),
         };
     format!("the command {} of {caller}", name.escape_ascii())
 }

@@ -23,6 +23,7 @@ use crate::{
             view::SessionInfo,
             write_buffer,
         },
+        tenant::payers,
         tenant::rows::UserRow,
     },
     session::lease,
@@ -82,6 +83,13 @@ pub(crate) struct SessionRow {
     /// The session's lease id; 0 unless it is a lease.
     #[prost(int64, tag = "8")]
     pub(crate) lease_id: i64,
+    /// Whether its transactions can never commit in a resource of another namespace, because its user
+    /// could write none when it was opened (`transaction/access.rs`).
+    #[prost(bool, tag = "30")]
+    pub(crate) is_confined: bool,
+    /// `ISSUER:SUBJECT` if its user had a JWT, because a subject has no row.
+    #[prost(string, tag = "20")]
+    pub(crate) subject: String,
 }
 
 /// The purpose of a session.
@@ -230,6 +238,7 @@ fn start_with(
     let session = SessionId::new(buffer.entry_number());
     let ttl_ms = duration::millis(ttl);
     let home = buffer.rights.as_ref().and_then(|rights| rights.home());
+    let subject = buffer.rights.as_ref().and_then(|rights| rights.subject.as_ref());
     let row = SessionRow {
         ttl_ms,
         remaining_ms: ttl_ms,
@@ -237,7 +246,13 @@ fn start_with(
         owner: owner.to_owned(),
         kind: kind.into(),
         user: buffer.requester().user,
+        subject: subject.map(|subject| subject.name.clone()).unwrap_or_default(),
         namespace: home.map(|home| home.name.clone()).unwrap_or_default(),
+        is_confined: buffer.rights.as_ref().is_some_and(|rights| {
+            buffer.has_level(2)
+                && rights.is_restricted()
+                && rights.writes_resources_only_in(buffer.share_owner())
+        }),
         lease_id,
     };
     if lease_id != 0 {
@@ -263,6 +278,7 @@ pub(crate) fn remove(buffer: &mut WriteBuffer<'_>, session: SessionId) -> Result
         buffer.delete(user_sessions(row.user).u64(session.value()));
     }
     buffer.account_session(&row.namespace, -1);
+    payers::record_namespace(buffer, Table::Sequence, session.value(), row.namespace.as_bytes());
     Ok(true)
 }
 
@@ -490,7 +506,8 @@ impl View {
             owner: row.owner.clone(),
             purpose: purpose.into(),
             lease_id: row.lease_id,
-            user: UserRow::load(self.reader().as_ref(), row.user)?.unwrap_or_default().name,
+            user: UserRow::load(self.reader().as_ref(), row.user)?
+                .map_or_else(|| row.subject.clone(), |user| user.name),
             lock_count: self.count_below(bound(session, Keyspace::Locks))?,
             instance_count: self.count_below(bound(session, Keyspace::Instances))?,
             key_count: self.count_below(bound(session, Keyspace::User))?,

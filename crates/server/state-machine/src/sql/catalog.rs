@@ -20,7 +20,8 @@ use crate::{
             page::{page_size, page_start},
             write_buffer,
         },
-        tenant::usage::check_share,
+        tenant::payers,
+        tenant::share::check_share,
     },
     event::stream::check_writable,
 };
@@ -263,13 +264,15 @@ fn create(
         };
         if let Some(streams) = member.streams.clone() {
             let mut queries = roster.map_or_else(|| Roster::load(buffer), Ok)?;
-            let (name, user) = (new.name.clone(), buffer.requester().user);
-            let query = Assignment { id: new.id, name, streams, user, ..Assignment::default() };
+            let name = new.name.clone();
+            let mut query = Assignment { id: new.id, name, streams, ..Assignment::default() };
+            query.adopt(buffer);
             admit_query(buffer, &queries.queries, &query)?;
             let at = queries.queries.partition_point(|other| other.name < query.name);
             queries.queries.insert(at, query);
             inputs::index(buffer, &queries, &queries.queries[at])?;
             roster = Some(queries);
+            payers::record(buffer, Table::QueryState, new.id, &new.name);
             let position = buffer.head.position.value();
             buffer.save(
                 query_key(new.id),
@@ -417,7 +420,7 @@ impl Command for DropDefinition {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[Mention::AuditObject("DropDefinition")],

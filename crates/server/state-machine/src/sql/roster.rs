@@ -17,7 +17,8 @@ use quorate_proto::{
     NODE_SERVICE,
     auth::v1::{Access, Kind as GrantKind},
     command::v1::{
-        AssignQueries, Origin, Outcome, QueryStreams, Refusal, outcome::Result as Answer,
+        Actor, AssignQueries, JwtIdentity, Origin, Outcome, QueryStreams, Refusal,
+        outcome::Result as Answer,
     },
     session::v1::OpenSessionResponse,
 };
@@ -52,12 +53,35 @@ pub struct Assignment {
     pub(super) draining: bool,
     /// The user as which the query runs; 0 without one.
     #[prost(uint64, tag = "8")]
-    pub(crate) user: u64,
+    pub user: u64,
+    /// The subject and groups of that user, if it had a JWT.
+    #[prost(message, optional, tag = "20")]
+    pub(crate) jwt: Option<JwtIdentity>,
+    /// The bytes of memory for which the query waits; otherwise 0. It keeps an owner meanwhile.
+    #[prost(uint64, tag = "9")]
+    pub awaited_bytes: u64,
 }
 
 impl Assignment {
+    /// The caller as which the query runs.
+    #[must_use]
+    pub const fn caller(&self) -> (Actor, Option<&JwtIdentity>) {
+        (Actor { user_id: self.user, credential_id: 0 }, self.jwt.as_ref())
+    }
+
+    /// Lets the query run as the caller of the current command.
+    pub(super) fn adopt(&mut self, buffer: &WriteBuffer<'_>) {
+        let jwt = buffer.rights.as_ref().and_then(|rights| rights.carried_jwt().cloned());
+        self.jwt = jwt.map(|jwt| JwtIdentity { outlives_token: true, expires_ms: 0, ..jwt });
+        self.user = buffer.requester().user;
+    }
+
     const fn needs_owner(&self) -> bool {
         !self.paused || self.draining
+    }
+
+    pub(super) const fn is_stopped(&self) -> bool {
+        self.paused || self.awaited_bytes > 0
     }
 
     pub(super) const fn disown(&mut self) {
@@ -209,7 +233,7 @@ impl View {
     pub fn query_share(&self, node: NodeId, session: SessionId) -> Result<QueryShare, StoreError> {
         let (node_id, session_id) = (node.value(), session.value());
         let mut roster = Roster::load(self.reader().as_ref())?;
-        let paused = roster.queries.iter().filter(|query| query.paused).count();
+        let paused = roster.queries.iter().filter(|query| query.is_stopped()).count();
         if !roster.queries.iter().any(Assignment::needs_owner) {
             return Ok(QueryShare { paused, ..QueryShare::default() });
         }

@@ -1,9 +1,13 @@
 //! Pauses and resumes persistent queries, and reports their status.
+//!
+//! A query that lacks memory on its node only waits: it gets a new owner, which resumes it when it has the
+//! memory. A client's pause ends that wait, so only a client resumes the query afterwards.
 
 use super::{
     catalog::{check_name, not_found},
     commit::{QueryRow, query_key},
     inputs::trimmed_key,
+    quota,
     roster::{self, Assignment, Roster},
 };
 use crate::core::{
@@ -11,7 +15,7 @@ use crate::core::{
     RequiredAccess, Requirement, Retry, View, WriteBuffer, done,
     limits::{STREAM_BYTES_MAX, check_size, check_text},
     rows::page::page_size,
-    tenant::rows::UserRow,
+    tenant::subject::rights_of_caller,
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},
@@ -35,7 +39,7 @@ impl Command for PauseQuery {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::UsesReserve,
-            rate: Rate::Free,
+            rate: Rate::Control,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -61,18 +65,31 @@ impl Command for PauseQuery {
         };
         let changed = !query.paused && (self.epoch == 0 || self.epoch == query.epoch);
         if changed {
-            pause(buffer, query.id, &self.reason, true)?;
+            let waits = self.memory_bytes > 0 && self.epoch != 0 && buffer.has_level(2);
+            let how = if waits { Pause::ForMemory(self.memory_bytes) } else { Pause::Draining };
+            pause(buffer, query.id, &self.reason, how)?;
         }
+        let changed = changed || self.epoch == 0 && quota::stop_waiting(buffer, query.id)?;
         done(CatalogChanged { changed, replaced: false })
     }
 }
 
-/// Pauses a query. If it `drains`, it keeps an owner until its committed output is appended.
+/// How a query is paused.
+#[derive(Clone, Copy)]
+enum Pause {
+    /// It loses its owner.
+    AtOnce,
+    /// It keeps an owner until its committed output is appended.
+    Draining,
+    /// It keeps an owner, which waits for this many bytes of memory.
+    ForMemory(u64),
+}
+
 fn pause(
     buffer: &mut WriteBuffer<'_>,
     id: u64,
     reason: &str,
-    drains: bool,
+    how: Pause,
 ) -> Result<(), StoreError> {
     let (mut roster, mut row) = (Roster::load(buffer)?, QueryRow::load(buffer, id)?);
     if !row.has_started {
@@ -83,7 +100,11 @@ fn pause(
     reason.clone_into(&mut row.reason);
     buffer.save(query_key(id), &row);
     for query in roster.queries.iter_mut().filter(|query| query.id == id) {
-        (query.paused, query.draining) = (true, drains && row.has_pending_output());
+        (query.paused, query.draining, query.awaited_bytes) = match how {
+            Pause::AtOnce => (true, false, 0),
+            Pause::Draining => (true, row.has_pending_output(), 0),
+            Pause::ForMemory(bytes) => (false, false, bytes),
+        };
         query.disown();
     }
     roster.save(buffer)
@@ -116,7 +137,8 @@ pub(crate) fn pause_if_refused(
         |query: &Assignment| (query.id, query.epoch) == (commit.query_id, commit.epoch);
     if let Some(query) = roster::find(buffer, is_current)? {
         tracing::warn!(query = ?query.name, reason, "query paused");
-        pause(buffer, commit.query_id, reason, false)?;
+        pause(buffer, commit.query_id, reason, Pause::AtOnce)?;
+        quota::wait(buffer, commit.query_id, refusal)?;
     }
     done(Done {})
 }
@@ -127,7 +149,7 @@ impl Command for ResumeQuery {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::UsesReserve,
-            rate: Rate::Free,
+            rate: Rate::Control,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -153,6 +175,17 @@ impl Command for ResumeQuery {
             return Err(not_found(ObjectKind::Query, &self.name).into());
         };
         let mut row = QueryRow::load(buffer, query.id)?;
+        if self.epoch != 0 && buffer.has_level(2) {
+            // The owner has reserved the memory, so the query stays with it.
+            let changed = query.epoch == self.epoch && query.awaited_bytes > 0;
+            if changed {
+                row.reason.clear();
+                buffer.save(query_key(query.id), &row);
+                query.awaited_bytes = 0;
+                roster.save(buffer)?;
+            }
+            return done(CatalogChanged { changed, replaced: false });
+        }
         let (old, new) = (row.options, self.options.unwrap_or_default());
         row.options = QueryOptions {
             max_state_bytes: new.max_state_bytes.or(old.max_state_bytes),
@@ -162,17 +195,18 @@ impl Command for ResumeQuery {
             skip_invalid: new.skip_invalid.or(old.skip_invalid),
         };
         // A query without a user runs as the one that resumes it.
-        let resumer = buffer.requester().user;
-        let adopts = resumer != 0 && UserRow::load(buffer, query.user)?.is_none();
+        let adopts = buffer.requester().user != 0
+            && !rights_of_caller(buffer, &buffer.head, query.caller())?.is_known();
         if adopts {
-            query.user = resumer;
+            query.adopt(buffer);
         }
-        let changed = query.paused || adopts || row.options != old;
+        let changed = query.is_stopped() || adopts || row.options != old;
         if changed {
             plant!(ResumeSkipsBacklog => row.progress.position = buffer.head.position.value());
+            row.awaits.clear();
             row.reason.clear();
             buffer.save(query_key(query.id), &row);
-            (query.paused, query.draining) = (false, false);
+            (query.paused, query.draining, query.awaited_bytes) = (false, false, 0);
             // An owner reads the options once, so they need a new epoch.
             query.disown();
             roster.save(buffer)?;
@@ -219,7 +253,7 @@ impl View {
             }
             drop(inputs);
             let state = match query.node {
-                _ if query.paused => QueryState::Paused,
+                _ if query.is_stopped() => QueryState::Paused,
                 0 => QueryState::Starting,
                 _ => QueryState::Running,
             };

@@ -1,13 +1,15 @@
 //! What a caller may do: the grants of all its roles, merged. Plain data; `resolve.rs` reads it
 //! from the state.
 
+use std::sync::Arc;
+
 use crate::core::access::{
-    names::{NameSet, Names, normalize},
+    names::{NameSet, Names, namespace_of, normalize},
     requirement::RequiredAccess,
 };
 use quorate_proto::{
     auth::v1::{Access, Grant, Kind, Mode},
-    command::v1::{Actor, Reason, Refusal},
+    command::v1::{Actor, JwtIdentity, Reason, Refusal},
     refusal,
 };
 use quorate_types::{Duration, LogTime};
@@ -38,8 +40,29 @@ pub(crate) enum AuthStatus {
     Unknown,
     /// No name in the caller's certificate is bound to a user; the field is the first name.
     Unbound(String),
+    /// The caller's JWT is not accepted. `token` is the value of that key in the refusal's metadata.
+    Refused { reason: Reason, message: String, token: Option<String> },
     /// The caller's credential is known.
     Known,
+}
+
+impl AuthStatus {
+    pub(crate) fn refused(mut refusal: Refusal) -> Self {
+        let (reason, token) = (refusal.reason(), refusal.metadata.remove("token"));
+        Self::Refused { reason, message: refusal.message, token }
+    }
+}
+
+/// What only the rights of a JWT have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SubjectRights {
+    /// `ISSUER:SUBJECT`. No user has a name with a colon.
+    pub(crate) name: String,
+    /// The roles of all its bindings, in ascending order.
+    pub(crate) roles: Vec<String>,
+    pub(crate) verified: Arc<JwtIdentity>,
+    /// The part of `verified` that its commands carry.
+    pub(crate) carried: JwtIdentity,
 }
 
 /// The namespace whose quotas a user's sessions, request ids and streams count against.
@@ -62,6 +85,7 @@ pub struct Rights {
     /// How far log time is ahead of the time of day.
     pub(crate) time_offset: Duration,
     pub(crate) home: Option<HomeNamespace>,
+    pub(crate) subject: Option<Box<SubjectRights>>,
     /// For each kind, what may be read, written and administered.
     sets: [[NameSet; 3]; Kind::ALL.len()],
     is_administrator: bool,
@@ -91,7 +115,19 @@ impl Rights {
         self.actor
     }
 
-    /// The name of the user, or `anonymous`.
+    /// The caller's JWT as a node has verified it, if that is bound.
+    #[must_use]
+    pub fn verified_jwt(&self) -> Option<&Arc<JwtIdentity>> {
+        self.subject.as_ref().map(|subject| &subject.verified)
+    }
+
+    /// The same as its commands carry it.
+    #[must_use]
+    pub fn carried_jwt(&self) -> Option<&JwtIdentity> {
+        self.subject.as_ref().map(|subject| &subject.carried)
+    }
+
+    /// The name of the user, `ISSUER:SUBJECT` for a JWT that is bound only to roles, or `anonymous`.
     #[must_use]
     pub fn user(&self) -> &str {
         if self.is_known() { &self.user } else { ANONYMOUS }
@@ -168,14 +204,46 @@ impl Rights {
         self.sets.get((kind as usize).checked_sub(1)?)?.get((access as usize).checked_sub(1)?)
     }
 
-    pub(crate) fn may_write_anything(&self) -> bool {
+    /// Whether no grant lets the user write a resource that may be in another namespace than this one.
+    pub(crate) fn writes_resources_only_in(&self, namespace: &str) -> bool {
+        let own = Some(namespace.as_bytes());
+        let is_inside = |name: &[u8]| namespace_of(Kind::Resource, name) == own;
+        let ranges = self.set(Access::Write, Kind::Resource).map_or(&[][..], NameSet::ranges);
+        !self.is_administrator
+            && ranges.iter().all(|range| {
+                let (start, end) = (&range.start[..], range.end.as_deref().unwrap_or_default());
+                let is_one_outside =
+                    end.strip_suffix(&[1]) == Some(start) && !start.contains(&b'/');
+                // The prefix of a namespace ends at the byte after the slash.
+                is_one_outside
+                    || (is_inside(start) && (is_inside(end) || end.strip_suffix(b"0") == own))
+            })
+    }
+
+    /// Whether the user has any grant to write or to administer.
+    #[must_use]
+    pub fn may_write_anything(&self) -> bool {
         self.sets.iter().any(|[_, write, _]| !write.ranges().is_empty())
+    }
+
+    pub(crate) fn may_use_sql(&self) -> bool {
+        let has_any =
+            |kind, access| self.set(access, kind).is_some_and(|set| !set.ranges().is_empty());
+        self.is_administrator
+            || [Kind::Stream, Kind::Sql]
+                .into_iter()
+                .any(|kind| has_any(kind, Access::Read) || has_any(kind, Access::Write))
     }
 
     /// The approximate size of the rights in memory, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let ranges = self.sets.iter().flatten().flat_map(NameSet::ranges);
-        size_of::<Self>() + 512 + ranges.map(|range| 128 + 2 * range.start.len()).sum::<usize>()
+        let subject = self.subject.iter().flat_map(|subject| {
+            let texts = subject.roles.iter().chain(&subject.verified.groups);
+            texts.map(|text| 64 + text.len()).chain([512 + 4 * subject.name.len()])
+        });
+        let parts = ranges.map(|range| 128 + 2 * range.start.len()).chain(subject);
+        size_of::<Self>() + 512 + parts.sum::<usize>()
     }
 
     /// Checks that the credential is valid at a log time, whatever the mode is.
@@ -184,6 +252,17 @@ impl Rights {
     /// `UNAUTHENTICATED`.
     pub fn authenticate(&self, now: LogTime) -> Result<(), Refusal> {
         let message = match (&self.status, self.expires) {
+            (AuthStatus::Known, Some(expires)) if expires <= now && self.subject.is_some() => {
+                let (user, at) = (&self.user, expires.before(self.time_offset).to_timestamp());
+                let message = format!(
+                    "the JWT of user {user:?} expired at {at}: get a new one from its issuer"
+                );
+                return Err(refusal(Reason::Unauthenticated, message).with("token", "expired"));
+            }
+            (AuthStatus::Refused { reason, message, token }, _) => {
+                let refused = refusal(*reason, message);
+                return Err(token.iter().fold(refused, |refused, why| refused.with("token", why)));
+            }
             (AuthStatus::Known, Some(expires)) if expires <= now => format!(
                 "the token of user {:?} expired at {}: ask an administrator for a new one",
                 self.user,

@@ -9,6 +9,7 @@
 
 use bytes::Bytes;
 
+use crate::core::rows::sizes::Size;
 use quorate_proto::auth::v1::Kind;
 use quorate_store::{INDEX_TABLE, StoreError};
 use quorate_types::KeyRange;
@@ -59,8 +60,13 @@ pub enum Owner {
 /// Whose quota a row counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quota {
-    /// The bytes of the namespace with which its key starts. Code that changes it calls `account`.
+    /// The bytes of the namespace with which its key starts. Code that changes it calls `account`
+    /// for its data. From level 2 on, its overhead counts too.
     Bytes(Size),
+    /// The same from level 2 on, all as overhead. The write buffer counts it (`auth/overhead.rs`).
+    Overhead(Size),
+    /// The same for a key that starts with an id, whose namespace is in [`Table::Payer`].
+    ById(Size),
     /// The sessions of the namespace of its user.
     Sessions,
     /// The history of its key's namespace, once the version is replaced.
@@ -71,23 +77,6 @@ pub enum Quota {
     With(Table),
     /// None: it is the cluster's own bookkeeping.
     Exempt,
-    /// None, although tenants add such rows. The declaration names the [`Hole`].
-    Uncounted,
-}
-
-/// How many bytes a row counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Size {
-    /// Those of its key and its value.
-    Row,
-    /// Those of its value.
-    Value,
-    /// The number that its value is.
-    Stated,
-    /// Those of the newest version of a key in the keyspace.
-    Indexed,
-    /// Those of a stream's name and retained events.
-    Stream,
 }
 
 /// What a row can hold of a stream. Copies that users put into their own keys or texts do not count.
@@ -116,21 +105,9 @@ pub enum Restore {
     Cleared,
 }
 
-/// A known fault of quotas, erasure or restores. Closing one needs a new feature level.
+/// A known fault of erasure or restores. Closing one needs a new feature level.
 #[derive(Clone, Copy, Debug)]
 pub enum Hole {
-    /// The open and parked events of consumer groups count nowhere, so a tenant can store gigabytes.
-    GroupEvents,
-    /// The checkpoints and the staged output of persistent queries count nowhere.
-    Checkpoints,
-    /// Waiters for locks count nowhere; only the length of each queue is limited.
-    Waiters,
-    /// The events of `$audit` count nowhere, although tenants cause them.
-    AuditLog,
-    /// A deleted stream or document leaves a row that counts nowhere.
-    DeletedNames,
-    /// All tenants share one limit, so one of them can push out or block the rows of the others.
-    SharedLimit,
     /// An erasure neither removes nor lists the name of a topic with several partitions, and the
     /// subscriptions of a group's members.
     KafkaNames,
@@ -223,9 +200,9 @@ declare! {
     /// `session` -> the number and size of the keys of a lease that has any (`keyspace.rs`).
     LeaseSize = 0x25: Internal, With(Table::Current), Free, Released, [];
     /// Locks (`lock/`).
-    Lock = 0x30: Raw(Lock), With(Table::Current), Free, Changed, [GrantsAfterBackup];
+    Lock = 0x30: Raw(Lock), Overhead(Size::Rows(2)), Free, Changed, [GrantsAfterBackup];
     /// Waiters in queues (`lock/`).
-    Waiter = 0x31: Escaped(Lock), Uncounted, Free, Cleared, [Waiters];
+    Waiter = 0x31: Escaped(Lock), Overhead(Size::Rows(6)), Free, Cleared, [];
     /// Waiters by request id (`lock/`).
     WaiterRequest = 0x32: Internal, With(Table::Waiter), Free, Cleared, [];
     /// Waiters by parked call (`lock/`).
@@ -240,10 +217,11 @@ declare! {
     HoldSession = 0x37: Session, With(Table::Lock), Free, Released, [];
     /// `service, 0, instance id` -> an operator's maintenance (`discovery/maintenance.rs`).
     Maintenance = 0x3a: Raw(Service), Bytes(Size::Value), Free, Kept, [];
-    /// `last position` -> a block of events (`core/rows/block.rs`).
-    Event = 0x40: Event, With(Table::Stream), Both, Kept, [AuditLog, RetentionAtRestore];
+    /// `last position` -> a block of events (`core/rows/block.rs`). Of `$audit`, each namespace has a
+    /// share (`core/tenant/audit.rs`).
+    Event = 0x40: Event, With(Table::Stream), Both("record"), Kept, [RetentionAtRestore];
     /// Streams (`event/stream.rs`).
-    Stream = 0x41: Raw(Stream), Bytes(Size::Stream), Name, Kept, [DeletedNames, ReusedVersions];
+    Stream = 0x41: Raw(Stream), Bytes(Size::Stream), Name, Kept, [ReusedVersions];
     /// `stream id, last version` -> the span of a block (`event/span.rs`).
     StreamEvent = 0x42: Internal, With(Table::Event), Free, Kept, [];
     /// `stream id, event id` -> the version, if a client chose the id (`event/span.rs`).
@@ -253,7 +231,7 @@ declare! {
     /// `kind, label, last position` of blocks with a type or tag (`event/index.rs`).
     EventLabel = 0x45: Internal, With(Table::Event), Payload, Kept, [];
     /// `prefix` -> the limits of the streams with it (`event/limits.rs`).
-    PrefixRule = 0x46: Listed(Stream), Share, Name("prefix"), Kept, [];
+    PrefixRule = 0x46: Listed(Stream), Overhead(Size::Rows(3)), Name("prefix"), Kept, [];
     /// `prefix` -> the next stream to visit after its rule has changed (`event/prefixes.rs`).
     PrefixPass = 0x47: Listed(Stream), With(Table::PrefixRule), Name("prefix"), Kept, [];
     /// `stream id, hash of a key` -> the last version with it that compaction has processed
@@ -266,13 +244,13 @@ declare! {
     /// One row: the running erasures, and the purges of the members (`erasure/rows.rs`).
     Erasures = 0x4d: Internal, Exempt, Free, Changed, [];
     /// `id` -> an erasure.
-    Erasure = 0x4e: Internal, Uncounted, Name, Kept, [SharedLimit];
+    Erasure = 0x4e: Internal, Share, Name("record"), Kept, [];
     /// `hash of a name` -> the id of its last erasure.
     ErasedName = 0x4f: Internal, With(Table::Erasure), Free, Kept, [];
     /// `number` -> the notice of a deletion or redaction (`event/notices.rs`).
-    Notice = 0x4b: Internal, Uncounted, Name, Kept, [SharedLimit];
+    Notice = 0x4b: Internal, Share, Name, Kept, [];
     /// `hash of a prefix` -> when its streams last lost events (`event/removals.rs`).
-    Removals = 0x4c: Internal, Uncounted, Free, Kept, [DeletedNames];
+    Removals = 0x4c: Internal, Share, Free, Kept, [];
     /// `deadline, kind, key` of timers.
     Timer = 0x50: Internal, Exempt, Name("prefix"), Changed, [RetentionAtRestore];
     /// `number` -> a request with a UUID and its outcome, in each window's eviction order.
@@ -280,15 +258,15 @@ declare! {
     /// `window` -> the extent of a namespace's requests (`dedup/windows.rs`).
     RequestWindow = 0x61: Internal, Exempt, Free, Kept, [];
     /// `session, sequence` -> the outcome of the request.
-    Sequence = 0x62: Session, With(Table::Session), Name("group"), Released, [];
+    Sequence = 0x62: Session, ById(Size::Rows(1)), Name("group"), Released, [];
     /// `session` -> the low-water mark.
     LowWater = 0x63: Session, With(Table::Session), Free, Released, [];
     /// Put streams and the order in which they are forgotten (`put_stream.rs`).
     PutStream = 0x64: Internal, Share, Free, Kept, [];
     /// Consumer groups (`group/`).
-    Group = 0x70: Listed(Group), Share, Name("group"), Kept, [];
+    Group = 0x70: Listed(Group), Overhead(Size::Group), Name("group"), Kept, [];
     /// `group, list` of their events and consumers (`group/rows.rs`).
-    GroupDetail = 0x71: Internal, Uncounted, Both, Kept, [GroupEvents];
+    GroupDetail = 0x71: Internal, ById(Size::GroupDetail), Both, Kept, [];
     /// Deleted groups with rows that are left (`group/settings.rs`).
     GroupSweep = 0x72: Internal, With(Table::GroupDetail), Free, Kept, [];
     /// `name(stream), group` of the groups; the name is empty for all streams (`group/removed.rs`).
@@ -301,25 +279,35 @@ declare! {
     /// Like [`Table::Document`], without content and schema, for listings.
     DocumentSummary = 0x81: Escaped(Document), With(Table::DocumentBytes), Free, Kept, [];
     /// `document` -> its version when it was last deleted.
-    DocumentDeleted = 0x82: Raw(Document), Uncounted, Free, Kept, [DeletedNames];
+    DocumentDeleted = 0x82: Listed(Document), Share, Free, Kept, [];
     /// `name(document), version` -> the size of that version, for quotas.
     DocumentBytes = 0x83: Escaped(Document), Bytes(Size::Stated), Free, Kept, [];
+    /// `namespace` -> the highest version of its deleted documents that have no row of their own.
+    DocumentFloor = 0x84: Internal, With(Table::DocumentDeleted), Free, Kept, [];
     /// `id` -> a user with its credentials (`core/tenant/rows.rs`).
-    User = 0x90: Cluster, Share, Free, Kept, [];
+    User = 0x90: Cluster, Overhead(Size::User), Free, Kept, [];
     /// `name` -> the id of a user.
     UserName = 0x91: Cluster, With(Table::User), Free, Kept, [];
     /// `kind, hash or identity` -> the user and the id of a credential.
     Credential = 0x92: Cluster, With(Table::User), Free, Kept, [];
     /// `name` -> a role.
-    Role = 0x93: Cluster, Share, Name("role"), Kept, [];
+    Role = 0x93: Cluster, Overhead(Size::Rows(1)), Name("role"), Kept, [];
     /// `name(role), user` of the users of a role.
     RoleMember = 0x94: Cluster, With(Table::User), Free, Kept, [];
     /// `name` -> a namespace with its usage.
     Namespace = 0x95: Cluster, Exempt, Name, Changed, [];
     /// `name` of the namespaces whose older data is being counted (`core/tenant/usage.rs`).
     NamespaceCount = 0x96: Cluster, Exempt, Free, Kept, [];
+    /// `table, id` -> the namespace of a group, a query or an ended session (`core/tenant/payers.rs`).
+    Payer = 0x9f: Internal, Exempt, Free, Released, [];
+    /// `name` -> an issuer of JWTs with its public keys (`core/tenant/subject.rs`).
+    Issuer = 0x98: Cluster, Exempt, Free, Kept, [];
+    /// `issuer, /, match, name` -> a binding.
+    Binding = 0x99: Cluster, Exempt, Free, Kept, [];
+    /// `kind, name(role or user), key of a binding` that has it (`auth/bindings.rs`).
+    BindingUse = 0x9a: Cluster, With(Table::Binding), Free, Kept, [];
     /// `name` -> a source, view or persistent query (`sql/catalog.rs`).
-    Definition = 0xa0: Listed(Sql), Share, Name("query", "source"), Kept, [];
+    Definition = 0xa0: Listed(Sql), Overhead(Size::AtLeast(1_024)), Name("query", "source"), Kept, [];
     /// One row: the persistent queries and their owners (`sql/roster.rs`).
     QueryRoster = 0xa1: Internal, With(Table::Definition), Name("query"), Changed, [];
     /// `query` -> the last position that was removed from its input (`sql/inputs.rs`).
@@ -327,45 +315,51 @@ declare! {
     /// `query` -> what it has committed (`sql/commit.rs`).
     Query = 0xa3: Internal, With(Table::Definition), Both("query"), Kept, [];
     /// `query, sequence` -> a part of a checkpoint.
-    QueryState = 0xa4: Internal, Uncounted, Both("query"), Kept, [Checkpoints];
+    QueryState = 0xa4: Internal, ById(Size::Rows(1)), Both("query"), Kept, [];
     /// `query, sequence` -> output that is not appended yet.
-    QueryOutput = 0xa5: Internal, Uncounted, Both("query"), Kept, [Checkpoints];
+    QueryOutput = 0xa5: Internal, ById(Size::Rows(1)), Both("query"), Kept, [];
     /// `is prefix, name` -> the queries that read it (`sql/inputs.rs`).
     QueryInput = 0xa6: Internal, With(Table::Definition), Name("query"), Kept, [];
     /// One row while there are queries: the lengths of the prefixes that they read.
     QueryPrefixes = 0xa7: Internal, Exempt, Free, Kept, [];
     /// `cluster, session, number` -> the decision of a transaction (`transaction/rows.rs`).
-    Decision = 0xb0: Internal, Uncounted, Name, Kept, [SharedLimit];
+    Decision = 0xb0: Internal, Share, Name, Kept, [];
     /// `number` -> a finished decision, in the order of dropping (`transaction/retention.rs`).
     FinishedDecision = 0xb1: Internal, With(Table::Decision), Free, Kept, [];
     /// `cluster, session` -> the numbers of its dropped decisions.
-    DecisionHistory = 0xb2: Internal, With(Table::Decision), Free, Kept, [];
+    DecisionHistory = 0xb2: Internal, Share, Free, Kept, [];
     /// `name` -> a database that takes part in transactions.
-    Resource = 0xb3: Listed(Resource), Share, Free, Kept, [];
+    Resource = 0xb3: Listed(Resource), Overhead(Size::AtLeast(2_048)), Free, Kept, [];
     /// `name` -> the last report of its resolvers.
-    ResourceReport = 0xb4: Raw(Resource), With(Table::Resource), Free, Kept, [];
+    ResourceReport = 0xb4: Raw(Resource), Overhead(Size::Rows(1)), Free, Kept, [];
     /// `name(resource), cluster, session, number, branch` -> when an unfinished branch was committed.
-    UnfinishedBranch = 0xb5: Escaped(Resource), With(Table::Resource), Free, Kept, [];
+    UnfinishedBranch = 0xb5: Escaped(Resource), Share, Free, Kept, [];
     /// `name` -> the timers and counters of a shard set (`shard/rows.rs`).
-    ShardSet = 0xc0: Listed(Shards), Share, Free, Changed, [];
+    ShardSet = 0xc0: Listed(Shards), Overhead(Size::Shards), Free, Changed, [];
     /// `service` -> the names of its shard sets.
     ShardService = 0xc1: Internal, With(Table::ShardSet), Free, Kept, [];
     /// One row: the end of the last time slot that was assigned to a pass (`shard/schedule.rs`).
     ShardTurn = 0xc2: Internal, Exempt, Free, Changed, [];
     /// `name` -> a topic that was created (`kafka/rows.rs`).
-    KafkaTopic = 0xd0: Internal, Bytes(Size::Row), Name("topic"), Kept, [KafkaNames];
+    KafkaTopic = 0xd0: Internal, Bytes(Size::Rows(1)), Name("topic"), Kept, [KafkaNames];
     /// `name` -> a group of Kafka's clients (`kafka/groups.rs`).
-    KafkaGroup = 0xd1: Raw(Group), Bytes(Size::Row), Name, Kept, [KafkaNames, KafkaClients];
+    KafkaGroup = 0xd1: Raw(Group), Bytes(Size::AtLeast(4_096)), Name, Kept, [KafkaNames, KafkaClients];
     /// `name(topic), group` -> its committed offsets (`kafka/offsets.rs`).
-    KafkaOffsets = 0xd2: Internal, Bytes(Size::Row), Name("topic"), Kept, [KafkaClients, RetentionAtRestore];
+    KafkaOffsets = 0xd2: Internal, Bytes(Size::AtLeast(1_024)), Name("topic"), Kept, [KafkaClients, RetentionAtRestore];
     /// `name(group), topic` -> the size of those offsets.
     KafkaGroupTopic = 0xd3: Internal, With(Table::KafkaOffsets), Name("topic"), Kept, [];
     /// `stream id, base, producer` -> its last batches (`kafka/producers.rs`).
-    KafkaProducer = 0xd4: Internal, Uncounted, Free, Kept, [SharedLimit, KafkaClients];
+    KafkaProducer = 0xd4: Internal, Share, Free, Kept, [KafkaClients];
     /// `time, key` of those rows, in the eviction order.
     KafkaProducerQueue = 0xd5: Internal, With(Table::KafkaProducer), Free, Kept, [];
-    /// One row: the number of producer rows.
+    /// `namespace` -> the number of its producer rows; the name is empty for all other callers.
     KafkaProducerTotals = 0xd6: Internal, Exempt, Free, Kept, [];
+    /// `name(namespace), time, key`: like [`Table::KafkaProducerQueue`], for the users of a namespace.
+    KafkaNamespaceQueue = 0xd7: Internal, With(Table::KafkaProducer), Free, Kept, [];
+    /// `what, namespace` -> how much it uses of a share (`core/tenant/share.rs`).
+    Share = 0xe0: Internal, Exempt, Free, Kept, [];
+    /// `what, name(namespace), number` -> a row of that share, in the order of dropping.
+    ShareQueue = 0xe1: Internal, Share, Free, Kept, [];
 }
 
 declare! {

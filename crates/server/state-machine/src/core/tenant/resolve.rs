@@ -14,7 +14,7 @@ use crate::core::{
         view::View,
         write_buffer::{load, text},
     },
-    tenant::rows::{NamespaceRow, UserRow, identity_key, load_role, token_key},
+    tenant::rows::{NamespaceRow, UserRow, identity_key, load_role, namespace_key, token_key},
 };
 use quorate_proto::{
     auth::v1::{Grant, Kind, Secret},
@@ -40,16 +40,29 @@ pub(crate) fn rights_of(
         let Some(credential) = credential else { return Ok(rights) };
         rights.expires = credential.expires();
     }
+    grant_roles(reader, &mut rights, &user.name, &user.roles)?;
+    rights.user = user.name;
+    Ok(rights)
+}
+
+/// Makes a caller known, with the grants of these roles. The name of its user, if it has one, may
+/// decide its namespace.
+pub(super) fn grant_roles(
+    reader: &dyn Reader,
+    rights: &mut Rights,
+    user: &str,
+    roles: &[String],
+) -> Result<(), StoreError> {
     let mut grants = Vec::new();
-    for role in &user.roles {
+    for role in roles {
         grants.extend(load_role(reader, role)?.ok_or_else(|| miscounted("roles"))?.grants);
     }
     rights.grant(&grants);
     if !rights.is_administrator() {
-        rights.home = home(reader, &user.name, &grants)?;
+        rights.home = home(reader, user, &grants)?;
     }
-    (rights.status, rights.user) = (AuthStatus::Known, user.name);
-    Ok(rights)
+    rights.status = AuthStatus::Known;
+    Ok(())
 }
 
 fn home(
@@ -68,6 +81,19 @@ fn home(
 }
 
 impl View {
+    /// The number of the namespace that a name is in, if that exists.
+    pub fn namespace_number(&self, name: &str) -> Result<Option<u32>, StoreError> {
+        let Some(namespace) = namespace_of(Kind::Cluster, name.as_bytes()) else { return Ok(None) };
+        Ok(NamespaceRow::load(self.reader().as_ref(), namespace)?.map(|row| row.number))
+    }
+
+    /// How many namespaces there are. It reads all of them.
+    pub fn namespace_count(&self) -> Result<usize, StoreError> {
+        let range = namespace_key(b"").prefix();
+        let mut rows = self.reader().scan(&range.start, range.end.as_deref());
+        rows.try_fold(0, |count, row| row.map(|_| count + 1))
+    }
+
     /// The rights of the caller that a command names; the default is a caller without a credential.
     pub fn rights_of(&self, actor: Actor) -> Result<Rights, StoreError> {
         rights_of(self.reader().as_ref(), &self.head()?, actor)

@@ -1,0 +1,327 @@
+//! One connection, as its calls and its pool see it: who is at the other end, what it holds, and
+//! whether it must end.
+
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{
+            AtomicBool, AtomicU8, AtomicU32, AtomicUsize,
+            Ordering::{Relaxed, SeqCst},
+        },
+    },
+    task::Waker,
+};
+
+use tokio::sync::Notify;
+
+use crate::shares::Tenant;
+use quorate_types::lock;
+
+/// The resource of a quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resource {
+    /// Reads and writes.
+    Calls,
+    /// Lock calls whose request was not read yet.
+    Acquires,
+    /// Lock calls that wait in a queue.
+    Waits,
+    /// Open streams.
+    Streams,
+    /// Open streams that keep sessions alive.
+    KeepAlives,
+    /// Calls of health checks and reflection, and calls whose caller is not known yet.
+    Exempt,
+    /// Bytes of unsent responses and unanswered requests.
+    Bytes,
+    /// Bytes that streams have read ahead of their readers.
+    Queued,
+    /// The same as `Bytes`, for connections that have not authenticated.
+    UnauthenticatedBytes,
+    /// Bytes of the fixed state of connections and calls, which their number bounds.
+    State,
+    /// Connections that have authenticated.
+    Connections,
+    /// SQL statements that are running.
+    Statements,
+}
+
+#[cfg(test)]
+impl Resource {
+    pub(crate) const ALL: [Self; RESOURCES] = [
+        Self::Calls,
+        Self::Acquires,
+        Self::Waits,
+        Self::Streams,
+        Self::KeepAlives,
+        Self::Exempt,
+        Self::Bytes,
+        Self::Queued,
+        Self::UnauthenticatedBytes,
+        Self::State,
+        Self::Connections,
+        Self::Statements,
+    ];
+}
+
+/// The number of resources.
+const RESOURCES: usize = Resource::Statements as usize + 1;
+
+/// The budgets of connections that have not authenticated, in the order in which they give up
+/// their sockets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Class {
+    Unknown,
+    /// It has asked for the node's health.
+    Probe,
+    /// It is served without a credential.
+    Guest,
+}
+
+/// The value that follows those of [`Class`].
+const AUTHENTICATED: u8 = Class::Guest as u8 + 1;
+
+/// The phases of a connection after the first.
+const EXPIRED: u8 = 1;
+const CLOSED: u8 = 2;
+
+/// Identifies a connection. Clones are the same connection.
+#[derive(Clone, Debug, Default)]
+pub struct Caller(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// Whether the connection is in plaintext and comes from another machine.
+    is_exposed: bool,
+    has_tls: bool,
+    from: Option<IpAddr>,
+    identities: OnceLock<Arc<[String]>>,
+    usage: [Usage; RESOURCES],
+    /// A [`Class`] or [`AUTHENTICATED`]. It only grows.
+    class: AtomicU8,
+    /// Whether the class matters.
+    is_restricted: AtomicBool,
+    is_blocked: AtomicBool,
+    has_failed_signature: AtomicBool,
+    calls: AtomicUsize,
+    /// The bits of the [`Tenant`] of the latest call.
+    tenant: AtomicU32,
+    /// What the connection keeps until its socket closes.
+    kept: Mutex<Option<Box<dyn core::fmt::Debug + Send>>>,
+    phase: AtomicU8,
+    phase_changed: Notify,
+    /// The task that reads and writes the connection.
+    task: Mutex<Option<Waker>>,
+}
+
+/// What a connection has of one resource.
+#[derive(Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) amount: AtomicUsize,
+    /// The sum of all parts that were released. It wraps around.
+    pub(crate) released: AtomicUsize,
+    /// Notified when a part is released.
+    pub(crate) returned: Notify,
+}
+
+impl Caller {
+    /// A connection in plaintext from this address.
+    #[must_use]
+    pub fn in_plaintext(from: IpAddr) -> Self {
+        let is_exposed = !from.to_canonical().is_loopback();
+        Self(Arc::new(Shared { is_exposed, from: Some(from), ..Shared::default() }))
+    }
+
+    /// A connection with TLS from this address.
+    pub(crate) fn with_tls(from: IpAddr) -> Self {
+        Self(Arc::new(Shared { has_tls: true, from: Some(from), ..Shared::default() }))
+    }
+
+    /// Records the names of the verified client certificate.
+    pub(crate) fn set_identities(&self, identities: Arc<[String]>) {
+        self.0.identities.get_or_init(|| identities);
+    }
+
+    /// The address that the connection comes from.
+    #[must_use]
+    pub fn address(&self) -> Option<IpAddr> {
+        self.0.from
+    }
+
+    /// Whether the connection has TLS.
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
+        self.0.has_tls
+    }
+
+    /// Whether the connection may carry a token: it has TLS, or comes from loopback.
+    #[must_use]
+    pub fn is_confidential(&self) -> bool {
+        !self.0.is_exposed
+    }
+
+    /// The names of the verified client certificate: its URIs, then its DNS names in lower case, but
+    /// never its common name. `None` without a certificate.
+    #[must_use]
+    pub fn identities(&self) -> Option<&Arc<[String]>> {
+        self.0.identities.get()
+    }
+
+    /// Records that the connection has shown a valid credential. It leaves the budget of
+    /// unauthenticated callers.
+    pub fn authenticate(&self) {
+        self.raise(AUTHENTICATED);
+    }
+
+    /// Records that the signature of a JWT was checked for the connection, and identified no user.
+    pub fn note_failed_signature(&self) {
+        self.0.has_failed_signature.store(true, Relaxed);
+    }
+
+    /// Whether that has [happened](Caller::note_failed_signature).
+    #[must_use]
+    pub fn has_failed_signature(&self) -> bool {
+        self.0.has_failed_signature.load(Relaxed)
+    }
+
+    /// The tenant of the connection's latest call. Its buffers count against that tenant's share.
+    #[must_use]
+    pub fn tenant(&self) -> Tenant {
+        Tenant::from_bits(self.0.tenant.load(Relaxed))
+    }
+
+    /// Records the tenant of a call.
+    pub fn set_tenant(&self, tenant: Tenant) {
+        if self.tenant() != tenant {
+            self.0.tenant.store(tenant.to_bits(), Relaxed);
+        }
+    }
+
+    /// Keeps a permit, in place of an earlier one, until the connection's socket closes.
+    pub(crate) fn keep(&self, permit: Option<Box<dyn core::fmt::Debug + Send>>) {
+        *lock(&self.0.kept) = permit;
+    }
+
+    /// Records that the connection is served without a credential. It has no time limit then.
+    pub fn admit_as_guest(&self) {
+        self.raise(Class::Guest as u8);
+    }
+
+    /// Records that the connection has asked for the node's health.
+    pub fn admit_as_probe(&self) {
+        self.raise(Class::Probe as u8);
+    }
+
+    fn raise(&self, class: u8) {
+        if self.0.class.fetch_max(class, Relaxed) < class {
+            self.wake();
+        }
+    }
+
+    /// Whether the connection has ever shown a valid credential.
+    #[must_use]
+    pub fn is_authenticated(&self) -> bool {
+        self.0.class.load(Relaxed) == AUTHENTICATED
+    }
+
+    /// Whether the connection counts against a budget of unauthenticated callers, and against no
+    /// limit of the tenants.
+    #[must_use]
+    pub fn is_budgeted(&self) -> bool {
+        self.class().is_some()
+    }
+
+    pub(crate) fn class(&self) -> Option<Class> {
+        let classes = [Class::Unknown, Class::Probe, Class::Guest];
+        let class = classes.get(usize::from(self.0.class.load(Relaxed)))?;
+        self.0.is_restricted.load(Relaxed).then_some(*class)
+    }
+
+    pub(crate) fn set_restricted(&self, is_restricted: bool) {
+        self.0.is_restricted.store(is_restricted, Relaxed);
+    }
+
+    /// Counts a call on a listener for peers, whose server reports no memory.
+    pub fn count_call(&self) {
+        self.0.calls.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn calls(&self) -> usize {
+        self.0.calls.load(Relaxed)
+    }
+
+    /// Whether the socket has refused the last write, because the other side reads too slowly.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        self.0.is_blocked.load(Relaxed)
+    }
+
+    pub(crate) fn set_blocked(&self, is_blocked: bool) {
+        self.0.is_blocked.store(is_blocked, Relaxed);
+    }
+
+    /// Makes all further reads and writes of the connection fail.
+    pub fn close(&self) {
+        self.enter(CLOSED);
+    }
+
+    /// Asks the connection's server to end it in the way of its protocol.
+    pub(crate) fn expire(&self) {
+        self.enter(EXPIRED);
+    }
+
+    fn enter(&self, phase: u8) {
+        self.0.phase.fetch_max(phase, SeqCst);
+        self.0.phase_changed.notify_waiters();
+        self.wake();
+    }
+
+    /// Whether the connection was [closed](Caller::close).
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.0.phase.load(SeqCst) == CLOSED
+    }
+
+    /// Waits until the connection is [closed](Caller::close).
+    pub async fn closed(&self) {
+        self.reaches(CLOSED).await;
+    }
+
+    /// Waits until the connection has not authenticated in time, or is closed.
+    pub async fn expired(&self) {
+        self.reaches(EXPIRED).await;
+    }
+
+    async fn reaches(&self, phase: u8) {
+        loop {
+            let changed = self.0.phase_changed.notified();
+            if self.0.phase.load(SeqCst) >= phase {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    pub(crate) fn set_task(&self, task: Option<Waker>) {
+        *lock(&self.0.task) = task;
+    }
+
+    /// Wakes the connection's task, which then reports to its pool.
+    pub(crate) fn wake(&self) {
+        lock(&self.0.task).iter().for_each(Waker::wake_by_ref);
+    }
+
+    pub(crate) fn usage(&self, resource: Resource) -> &Usage {
+        &self.0.usage[resource as usize]
+    }
+
+    pub(crate) fn amount(&self, resource: Resource) -> usize {
+        self.usage(resource).amount.load(Relaxed)
+    }
+
+    /// The bytes that count against the connection's budget.
+    pub(crate) fn budgeted_bytes(&self) -> usize {
+        self.amount(Resource::State) + self.amount(Resource::UnauthenticatedBytes)
+    }
+}

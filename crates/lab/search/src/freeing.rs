@@ -1,0 +1,109 @@
+//! Checks the commands that no quota or rate may refuse: deletions, releases, renewals,
+//! acknowledgements and aborts.
+//!
+//! Beyond its rate, a node proposes such a command only if `View::frees` says so. So that must be true
+//! for each of them at times, and false once the command has done its work.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use prost::Message as _;
+
+use crate::{
+    log::Step,
+    member::{Error, Member},
+    requests::{NAMES, TENANTS, operation_of, token_hash},
+};
+use quorate_proto::{
+    AUDIT_STREAM,
+    auth::v1::{CreateNamespaceRequest, InitRequest, Mode, Quotas, Secret, UpdateNamespaceRequest},
+    command::v1::{Command, Reason, command::Op, outcome},
+};
+use quorate_state_machine::{COMMAND_VERSION, policy, validate};
+
+/// How many of each command of a log are tried above the quotas.
+const TRIALS_MAX: u32 = 2;
+
+/// For each command, how often it has freed something although its namespace was above all quotas.
+pub type Freed = BTreeMap<&'static str, u32>;
+
+/// Tries the command of a step on a copy of the state in which the tenants are above all quotas.
+pub(crate) fn check(member: &Member, step: &Step, freed: &mut Freed) -> Result<(), Error> {
+    let command = step.decode_command();
+    let Some(op) = command.op.as_ref().filter(|op| policy(op).rate.spares_freeing()) else {
+        return Ok(());
+    };
+    let count = freed.entry(&operation_of(op).name).or_default();
+    let frees = |member: &Member| -> Result<bool, Error> {
+        let view = member.view();
+        let rights = Arc::new(
+            view.rights_of_caller((command.actor.unwrap_or_default(), command.jwt.as_ref()))?,
+        );
+        Ok(view.frees(op, rights, member.machine.head().time)?)
+    };
+    let solo = NAMES[TENANTS.len()].as_bytes();
+    let is_outside = step.command.windows(solo.len()).any(|part| part == solo);
+    let is_skipped = *count >= TRIALS_MAX || is_outside || member.machine.feature_level() < 2;
+    if is_skipped || validate(op).is_err() || !frees(member)? {
+        return Ok(());
+    }
+    let mut member = above_quotas(member)?;
+    // With a request id, it might only get the outcome of an earlier command.
+    let mut bare = op.clone();
+    bare.request_id_mut().into_iter().for_each(String::clear);
+    let bare = Command { op: Some(bare), ..command.clone() };
+    let step = Step { command: bare.encode_to_vec().into(), ..Step::default() };
+    let (_, applied) = member.follow(&step)?;
+    match step.result(&applied) {
+        Some(outcome::Result::Refusal(refusal)) if refusal.reason() == Reason::QuotaExceeded => {
+            let adds = match op {
+                // Without a group, it creates one.
+                Op::CommitOffsets(commit) => commit.generation.is_none(),
+                // The audit share refuses that of an empty event, and that of another user's transaction.
+                Op::RedactEvent(_) | Op::AbortTransaction(_) => {
+                    refusal.metadata["quota"] == "audit"
+                }
+                _ => false,
+            };
+            if adds { Ok(()) } else { Err(refusal.message.clone().into()) }
+        }
+        Some(outcome::Result::Refusal(_)) => Ok(()),
+        _ if !may_free_again(op) && frees(&member)? => {
+            Err("each repetition changes the state, so no rate would limit it".into())
+        }
+        _ => {
+            *count += 1;
+            Ok(())
+        }
+    }
+}
+
+/// Renewals move a time. The others may find more to do: the next holder or page, a stream with the
+/// name of the topic, the other branch.
+fn may_free_again(op: &Op) -> bool {
+    match op {
+        Op::Extend(_) | Op::CommitOffsets(_) | Op::BreakLock(_) | Op::SettleParked(_) => true,
+        Op::DeleteTopic(_) | Op::Txn(_) | Op::Write(_) | Op::LimitedDeletion(_) => true,
+        // It finds its own event there.
+        _ => policy(op).subject == AUDIT_STREAM.as_bytes(),
+    }
+}
+
+fn above_quotas(member: &Member) -> Result<Member, Error> {
+    let mut member = member.fork()?;
+    let secret = Some(Secret { sha256: token_hash(0).into(), scram: None });
+    let mut ops =
+        vec![Op::InitAuth(InitRequest { secret, mode: Mode::Off.into(), ..Default::default() })];
+    let one = Some(1);
+    let quotas = Some(Quotas { bytes: one, keys: one, sessions: one, writes_per_second: one });
+    for name in TENANTS.map(str::to_owned) {
+        let creation = CreateNamespaceRequest { name: name.clone(), ..Default::default() };
+        ops.push(creation.into());
+        ops.push(UpdateNamespaceRequest { name, quotas, ..Default::default() }.into());
+    }
+    // Those that find their object are refused.
+    for op in ops {
+        let command = Command { version: COMMAND_VERSION, op: Some(op), ..Command::default() };
+        member.follow(&Step { command: command.encode_to_vec().into(), ..Step::default() })?;
+    }
+    Ok(member)
+}

@@ -1,0 +1,7 @@
+//! Verifies the JWTs that this node receives, and keeps their issuers' keys current (decision 58).
+
+mod limits;
+pub(crate) mod precheck;
+mod recent;
+pub(crate) mod refresh;
+pub(crate) mod verifier;

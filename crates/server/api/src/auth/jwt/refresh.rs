@@ -1,0 +1,233 @@
+//! Fetches the keys of issuers in the background, and proposes what has changed.
+//!
+//! The leader fetches at each issuer's interval. Any node fetches, at a limited rate, when a token
+//! has a key that it does not know. No call waits for a fetch, and a failure keeps the last keys.
+
+use core::fmt;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+};
+
+use tokio::{
+    sync::Notify,
+    task::JoinSet,
+    time::{Instant, sleep_until},
+};
+
+use crate::{
+    auth::jwt::{limits::limiter, recent::Recent},
+    peers::Pending,
+};
+use quorate_proto::{
+    auth::v1::{Issuer, PublicKey},
+    command::v1::{ReportIssuerKeys, command::Op},
+};
+use quorate_replica::Handle;
+use quorate_resilience::rate_limit::RateLimiter;
+use quorate_state_machine::{IssuerRow, REFRESH_ERROR_BYTES_MAX};
+use quorate_types::{Duration, lock};
+
+/// Tokens make a node fetch an issuer's keys once in this period, after a burst of two.
+const DEMAND_PERIOD: Duration = Duration::from_secs(5);
+/// The pause before a fetch that failed, or that did not find a key, is repeated.
+const REPEAT_PAUSE: Duration = Duration::from_secs(10);
+/// How often a node with issuers looks for fetches that are due.
+const TICK: Duration = Duration::from_millis(500);
+/// How long a refresh waits for the cluster, before and after its fetch.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many unknown key ids are remembered.
+const MISSING_MAX: usize = 8_192;
+
+/// Fetches the keys of issuers. The assembly implements it.
+pub trait KeySource: fmt::Debug + Send + Sync + 'static {
+    /// The issuer's current keys, or why there are none. It ends within seconds.
+    fn fetch<'a>(&'a self, issuer: &'a Issuer) -> Pending<'a, Result<Vec<PublicKey>, String>>;
+}
+
+/// What this node has fetched, and what tokens have asked for.
+#[derive(Debug)]
+pub(crate) struct Refreshes {
+    state: Mutex<State>,
+    wake: Notify,
+    began: Instant,
+}
+
+#[derive(Debug)]
+struct State {
+    /// By the entry that created each issuer.
+    issuers: BTreeMap<u64, Schedule>,
+    /// For the hash of an issuer and a key id, the first refresh that began after a token had it.
+    missing: Recent<u64, u64>,
+}
+
+/// The refreshes of one issuer, which are numbered from 1 and run one after the other.
+#[derive(Debug)]
+struct Schedule {
+    begun: u64,
+    /// The last one whose result the state has.
+    finished: u64,
+    /// The issuer's revision with that result. A call may still have an older view.
+    finished_revision: u64,
+    is_running: bool,
+    /// When the last one ended.
+    ended: Option<Instant>,
+    /// The issuer's revision when the last one began.
+    revision: u64,
+    is_demanded: bool,
+    demands: RateLimiter,
+}
+
+impl Default for Schedule {
+    fn default() -> Self {
+        Self {
+            begun: 0,
+            finished: 0,
+            finished_revision: 0,
+            is_running: false,
+            ended: None,
+            revision: 0,
+            is_demanded: false,
+            demands: limiter((1, 2), DEMAND_PERIOD),
+        }
+    }
+}
+
+impl Schedule {
+    fn has_paused(&self, pause: Duration) -> bool {
+        !self.is_running && self.ended.is_none_or(|ended| ended.elapsed() >= pause)
+    }
+
+    /// Whether the leader fetches now.
+    fn is_due(&self, row: &IssuerRow) -> bool {
+        let Issuer { refresh_interval, refreshing, refresh_error, .. } = &row.issuer;
+        let interval = refresh_interval.and_then(|interval| interval.try_into().ok());
+        let interval: Duration = interval.unwrap_or(REPEAT_PAUSE);
+        let has_failed = *refreshing || !refresh_error.is_empty() || self.finished < self.begun;
+        *refreshing && row.revision != self.revision
+            || self.has_paused(if has_failed { interval.min(REPEAT_PAUSE) } else { interval })
+    }
+}
+
+impl Default for Refreshes {
+    fn default() -> Self {
+        let state = State { issuers: BTreeMap::new(), missing: Recent::new(MISSING_MAX) };
+        Self { state: Mutex::new(state), wake: Notify::new(), began: Instant::now() }
+    }
+}
+
+impl Refreshes {
+    /// The time for limits of rates.
+    pub(super) fn now(&self) -> quorate_types::Instant {
+        quorate_types::Instant::ZERO.after(self.began.elapsed())
+    }
+
+    /// Asks for a key that an issuer lacks. Returns whether a refresh may still find it: none has both
+    /// begun and finished since a token first had this key id.
+    pub(super) fn demand(&self, row: &IssuerRow, key_id: &str) -> bool {
+        let key = quorate_jwt::hash(&[&row.created.to_be_bytes(), key_id.as_bytes()]);
+        let mut state = lock(&self.state);
+        let State { issuers, missing } = &mut *state;
+        let schedule = issuers.entry(row.created).or_default();
+        let known = missing.get(&key).map(|(needed, is_old)| (*needed, is_old));
+        let (needed, is_old) = known.unwrap_or((schedule.begun + 1, true));
+        let is_pending = schedule.finished < needed;
+        if is_old {
+            missing.insert(key, needed, 1);
+        }
+        let is_covered = schedule.is_running && schedule.begun >= needed;
+        if is_pending && !is_covered && !core::mem::replace(&mut schedule.is_demanded, true) {
+            self.wake.notify_one();
+        }
+        is_pending || row.revision < schedule.finished_revision
+    }
+
+    /// Asks for a refresh without waiting for it: an issuer may publish a key late, or reuse an id.
+    pub(super) fn suggest(&self, row: &IssuerRow) {
+        let mut state = lock(&self.state);
+        let schedule = state.issuers.entry(row.created).or_default();
+        schedule.is_demanded |= schedule.has_paused(REPEAT_PAUSE);
+    }
+
+    /// Runs the refreshes until it is dropped.
+    pub(crate) async fn run(&self, node: &Handle, source: Arc<dyn KeySource>) {
+        let (mut changes, mut running) = (node.feed().watch_permissions(), JoinSet::new());
+        loop {
+            // A state that cannot be read raises its own alarm.
+            let rows = node.view().issuer_rows().unwrap_or_default();
+            let failing = rows.iter().filter(|row| !row.issuer.refresh_error.is_empty());
+            node.metrics().set_failing_issuers(failing.count());
+            for issuer in self.begin_due(&rows, node.leader() == Some(node.directory().node_id)) {
+                let (node, source) = (node.clone(), Arc::clone(&source));
+                running.spawn(async move { (issuer, refresh(&node, &*source, issuer).await) });
+            }
+            tokio::select! {
+                Some(ended) = running.join_next() => {
+                    let (issuer, finished) = ended.expect("a refresh does not panic");
+                    self.end(issuer, finished);
+                }
+                _ = changes.changed() => {}
+                () = self.wake.notified() => {}
+                () = sleep_until(Instant::now() + TICK), if !rows.is_empty() => {}
+            }
+        }
+    }
+
+    fn begin_due(&self, rows: &[IssuerRow], is_leader: bool) -> Vec<u64> {
+        let mut state = lock(&self.state);
+        // A call may know an issuer that is newer than these rows.
+        let newest = rows.iter().map(|row| row.created).max().unwrap_or_default();
+        let exists =
+            |created: u64| created > newest || rows.iter().any(|row| row.created == created);
+        state.issuers.retain(|created, _| exists(*created));
+        let mut due = Vec::new();
+        for row in rows.iter().filter(|row| !row.issuer.keys_given) {
+            let schedule = state.issuers.entry(row.created).or_default();
+            let begins = !schedule.is_running
+                && (is_leader && schedule.is_due(row)
+                    || schedule.is_demanded && schedule.demands.try_take(1, self.now()).is_ok());
+            if begins {
+                (schedule.is_running, schedule.is_demanded) = (true, false);
+                (schedule.begun, schedule.revision) = (schedule.begun + 1, row.revision);
+                due.push(row.created);
+            }
+        }
+        due
+    }
+
+    fn end(&self, issuer: u64, finished: Option<u64>) {
+        if let Some(schedule) = lock(&self.state).issuers.get_mut(&issuer) {
+            (schedule.is_running, schedule.ended) = (false, Some(Instant::now()));
+            if let Some(revision) = finished {
+                (schedule.finished, schedule.finished_revision) = (schedule.begun, revision);
+            }
+        }
+    }
+}
+
+/// Fetches the keys of the issuer that this entry has created. Returns the issuer's revision if this
+/// node's state then has the result.
+async fn refresh(node: &Handle, source: &dyn KeySource, created: u64) -> Option<u64> {
+    let deadline = || Some(Instant::now() + CLUSTER_TIMEOUT);
+    let find = || node.view().issuer_rows().ok()?.into_iter().find(|row| row.created == created);
+    node.read_barrier(deadline()).await.ok()?;
+    let IssuerRow { issuer, revision, .. } = find()?;
+    let name = issuer.name.clone();
+    let fetched = source.fetch(&issuer).await;
+    node.metrics().record_key_refresh(fetched.is_ok());
+    let (keys, mut error) =
+        fetched.map_or_else(|error| (Vec::new(), error), |keys| (keys, String::new()));
+    error.truncate(error.floor_char_boundary(REFRESH_ERROR_BYTES_MAX));
+    if keys.is_empty() {
+        tracing::warn!(issuer = name, error, "cannot fetch the keys of an issuer");
+    } else if keys != issuer.keys || !issuer.refresh_error.is_empty() {
+        tracing::info!(issuer = name, keys = keys.len(), "fetched the keys of an issuer");
+    }
+    let is_stored = |issuer: &Issuer| keys.is_empty() || issuer.keys == keys;
+    if is_stored(&issuer) && issuer.refresh_error == error && !issuer.refreshing {
+        return Some(revision);
+    }
+    let report = ReportIssuerKeys { name, revision, keys: keys.clone(), error };
+    node.propose(Op::ReportIssuerKeys(report), deadline()).await.ok()?;
+    find().filter(|row| is_stored(&row.issuer)).map(|row| row.revision)
+}

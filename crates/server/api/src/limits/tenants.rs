@@ -1,0 +1,81 @@
+//! Determines the tenant of a user or of a name, whose share of the node's limits it uses.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use quorate_net::Tenant;
+use quorate_proto::command::v1::Refusal;
+use quorate_replica::{Handle, to_refusal};
+use quorate_state_machine::{Assignment, Rights};
+
+/// The bits of the number of namespaces, below those of its version.
+const COUNT_BITS: u32 = 16;
+
+/// The tenants of a cluster, as one node sees them.
+#[derive(Debug)]
+pub struct Tenants {
+    node: Handle,
+    /// The number of namespaces, with the version of the permissions at which they were counted.
+    counted: AtomicU64,
+}
+
+impl Tenants {
+    /// The tenants in a node's state.
+    #[must_use]
+    pub const fn new(node: Handle) -> Self {
+        Self { node, counted: AtomicU64::new(0) }
+    }
+
+    /// The tenant of a caller. It reads the state only after a change of permissions.
+    pub(crate) fn of(&self, rights: &Rights) -> Result<Tenant, Refusal> {
+        if !rights.is_known() || rights.is_administrator() {
+            return Ok(Tenant::UNLIMITED);
+        }
+        let count = self.count(rights.head().version)?;
+        Ok(match rights.home() {
+            Some(home) => Tenant::namespace(home.number, count),
+            None => Tenant::without_namespace(count),
+        })
+    }
+
+    /// The tenant of what the node does for a service or a group. If the state cannot be read, the work
+    /// fails by itself.
+    #[must_use]
+    pub fn of_name(&self, name: &str) -> Tenant {
+        self.find(name).unwrap_or(Tenant::UNLIMITED)
+    }
+
+    /// The tenant of a persistent query: the namespace of its name, or else that of its user.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub fn of_query(&self, query: &Assignment) -> Result<Tenant, Refusal> {
+        let tenant = self.find(&query.name)?;
+        if tenant.is_namespace() {
+            return Ok(tenant);
+        }
+        self.of(&self.node.view().rights_of_caller(query.caller()).map_err(to_refusal)?)
+    }
+
+    fn find(&self, name: &str) -> Result<Tenant, Refusal> {
+        let view = self.node.view();
+        let count = self.count(view.auth_version().map_err(to_refusal)?)?;
+        if count == 0 {
+            return Ok(Tenant::UNLIMITED);
+        }
+        Ok(match view.namespace_number(name).map_err(to_refusal)? {
+            Some(number) => Tenant::namespace(number, count),
+            None => Tenant::without_namespace(count),
+        })
+    }
+
+    /// The number of namespaces at this version of the permissions, or at a later one.
+    fn count(&self, version: u64) -> Result<usize, Refusal> {
+        let (counted, stamp) = (self.counted.load(Relaxed), version << COUNT_BITS);
+        if counted ^ stamp < 1 << COUNT_BITS {
+            return Ok((counted ^ stamp) as usize);
+        }
+        let count = self.node.view().namespace_count().map_err(to_refusal)?;
+        self.counted.store(stamp | count as u64, Relaxed);
+        Ok(count)
+    }
+}
