@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 
 from ._nodes import Node, Nodes
 from ._runner import Runner, log, spawn
-from ._settings import Settings
+from ._settings import Settings, Token
 from ._status import Code, is_fault, is_transient, settles_earlier_attempts
 from ._values import RequestIds, duration, now, seconds
 from .errors import Compacted, OutcomeUnknown, QuorateError, Unavailable
@@ -39,6 +39,8 @@ _SILENT_SECONDS_MAX = 2
 # A waiting call that was cut or refused only after this time was established, and begins a new outage.
 _CUT_AFTER_SECONDS = 1
 _REFUSED_AFTER_SECONDS = 10
+# How often a call that waits in a queue looks for a new JWT.
+_TOKEN_WATCH_SECONDS = 0.25
 
 
 def method_of(request: Message) -> tuple[str, Effect, Any]:
@@ -160,6 +162,8 @@ class Core:
                 if not is_first and not (resumes(error) if callable(resumes) else resumes):
                     message = f"the stream was interrupted, and cannot be resumed: {error}"
                     raise Unavailable(message, code=error.code, reason=error.reason) from None
+                if error.reason == "UNAUTHENTICATED" and now() - began >= _CUT_AFTER_SECONDS:
+                    outage_began = None  # It was established, even if it had no response.
                 if outage_began is None:
                     outage_began = now() if node else began
                     log.info("stream interrupted method=%s error=%s", path, error)
@@ -272,9 +276,37 @@ class _Call:
         node = await nodes.pick(to_leader=True, busy=silent)
         for other in silent:
             nodes.avoid(other)
+        self._flying[task] = (node, now())
+        token = nodes.settings.token
+        if token and token.is_renewable and self._effect == "write" and self._wait_ends > now():
+            return await self._across_tokens(node, token)
+        return await self._send(node)
+
+    async def _across_tokens(self, node: Node, token: Token) -> bytes:
+        """Repeats a waiting call with each new JWT, and so keeps the position that it would lose at the expiry."""
+        sent = token.header()
+        old = new = spawn(self._send(node))
+        try:
+            while not (await asyncio.wait([old], timeout=_TOKEN_WATCH_SECONDS))[0]:
+                if (header := token.header(_TOKEN_WATCH_SECONDS)) == sent:
+                    continue
+                new = spawn(self._send(node))
+                await asyncio.wait([old, new], return_when=asyncio.FIRST_COMPLETED)
+                if old.done():
+                    # Even after a grant the repetition must run, because a node revokes what it cannot deliver.
+                    self._in_doubt |= old.exception() is None
+                    old, sent = new, header
+                elif getattr(new.exception(), "reason", "") not in ("UNAUTHENTICATED", "TOKEN_NOT_CHECKED"):
+                    self._in_doubt = True
+                    return new.result()
+            return old.result()
+        finally:
+            old.cancel()
+            new.cancel()
+
+    async def _send(self, node: Node) -> bytes:
         if math.isfinite(self._wait_ends):
             self._request.wait.CopyFrom(duration(max(self._wait_ends - now(), 0)))
-        self._flying[task] = (node, now())
         left = None if self._deadline == math.inf else self._deadline - now()
         return await node.unary(self._path, self._request.SerializeToString(), left)
 
@@ -295,7 +327,7 @@ class _Call:
         lasted = now() - sent[1] if sent else 0
         if sent:
             self._core.nodes.failed(sent[0], error)
-        was_cut = isinstance(error, OutcomeUnknown) or error.reason == "DRAINING"
+        was_cut = isinstance(error, OutcomeUnknown) or error.reason in ("DRAINING", "UNAUTHENTICATED")
         if self._deadline == math.inf and lasted >= (_CUT_AFTER_SECONDS if was_cut else _REFUSED_AFTER_SECONDS):
             self._gives_up_at = now() + max(self._core.reconnect_timeout, self._core.timeout)
             self._failures = 0

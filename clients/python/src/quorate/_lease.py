@@ -21,7 +21,7 @@ from typing import Any, ClassVar, TypeVar
 from ._core import Core, end_of_wait
 from ._flavor import F, Handle, Scope, operation
 from ._runner import as_error, finished, log, process
-from ._status import DENIALS, is_fault, is_transient
+from ._status import is_denied_permanently, is_fault, is_transient
 from ._values import Seconds, duration, now, seconds
 from .errors import FailedPrecondition, LockLost, NotFound, QuorateError, Refused, Unavailable
 
@@ -276,7 +276,7 @@ class Lease(Grant[F]):
 
     def _failed(self, error: QuorateError) -> None:
         self._last_failure = f": {error}"
-        if isinstance(error, (FailedPrecondition, NotFound, *DENIALS)):
+        if isinstance(error, FailedPrecondition | NotFound) or is_denied_permanently(error):
             self._lose(str(error))
 
     def _was_gone(self, error: QuorateError) -> None:

@@ -74,8 +74,8 @@ class Node:
 
     def _failed(self, failure: grpc.RpcError, sent: tuple[tuple[str, str], ...]) -> QuorateError:
         error, token = from_rpc(failure), self._nodes.settings.token
-        if isinstance(error, Unauthenticated) and token and token.header(max_age=0) != sent[0][1]:
-            return Unavailable("the token was replaced", code=error.code, reason=error.reason)
+        if isinstance(error, Unauthenticated) and token:
+            error._may_retry, error._awaits_token = token.may_retry(sent[0][1]), token.is_renewable
         if not error.reason and error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
             self.is_ready = False
             self.error = str(error)

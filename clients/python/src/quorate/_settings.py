@@ -6,7 +6,7 @@ import math
 import os
 import re
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -26,23 +26,32 @@ parse_toml = tomllib.loads
 _UP = Path("quorate-data")
 _ENDPOINTS_DEFAULT = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
 _TOKEN_READ_SECONDS = 1
+# How long calls and streams wait for a new JWT after the first refusal of the last one.
+_RENEWAL_WAIT_SECONDS = 5
 
 
 class Token:
-    """A token, or a file that is read again when it changes. It is in no message and no `repr`."""
+    """A token, or a file or function that is asked again for it. It is in no message and no `repr`."""
 
-    def __init__(self, text: str = "", file: File | None = None) -> None:
-        self._file = Path(file).absolute() if file else None
-        self._text = self._read() if file else self._checked(text)
-        self._read_at = now()
+    def __init__(self, source: str | Callable[[], str]) -> None:
+        self._provider = source if callable(source) else None
+        self._text = self._checked(source() if callable(source) else source)
+        self._created_at = self._read_at = now()
+        # When a node first refused this token.
+        self._refused_at = math.inf
 
-    def _read(self) -> str:
-        assert self._file
-        try:
-            return self._checked(self._file.read_text(errors="replace"))
-        except OSError as error:
-            # Without the path, which may be a token that was given by mistake.
-            raise ValueError(f"cannot read the token file: {error.strerror}") from None
+    @staticmethod
+    def of_file(file: File) -> "Token":
+        path = Path(file).absolute()
+
+        def read() -> str:
+            try:
+                return path.read_text(errors="replace")
+            except OSError as error:
+                # Without the path, which may be a token that was given by mistake.
+                raise ValueError(f"cannot read the token file: {error.strerror}") from None
+
+        return Token(read)
 
     @staticmethod
     def _checked(text: str) -> str:
@@ -51,12 +60,27 @@ class Token:
         return text.strip()
 
     def header(self, max_age: float = _TOKEN_READ_SECONDS) -> str:
-        if self._file and now() - self._read_at >= max_age:
+        if self._provider and now() - self._read_at >= max_age:
             self._read_at = now()
-            # The last token stays in use while its file is missing or empty.
-            with contextlib.suppress(ValueError):
-                self._text = self._read()
+            # The last token stays in use while its file is missing or empty, or its function fails.
+            with contextlib.suppress(Exception):
+                if (text := self._checked(self._provider())) != self._text:
+                    self._text, self._refused_at = text, math.inf
         return f"Bearer {self._text}"
+
+    @property
+    def is_renewable(self) -> bool:
+        """Whether it is a JWT that its file or function may replace."""
+        return self._provider is not None and self._text.count(".") == 2
+
+    def may_retry(self, refused_header: str) -> bool:
+        """Whether a refused token has been replaced, or may be replaced in a moment."""
+        if self.header(max_age=0) != refused_header:
+            return True
+        self._refused_at = min(self._refused_at, now())
+        # A JWT that is wrong from the start is reported at once.
+        is_late = self.is_renewable and self._refused_at >= self._created_at + _TOKEN_READ_SECONDS
+        return is_late and now() < self._refused_at + _RENEWAL_WAIT_SECONDS
 
 
 @dataclass(frozen=True)
@@ -146,7 +170,7 @@ def _token(given: Mapping[str, Any], variables: Mapping[str, str], last: File | 
             raise ValueError("give either token or token_file")
         return Token(given["token"]) if given["token"] else None
     if file := given["token_file"] or variables.get("QUORATE_TOKEN_FILE"):
-        return Token(file=file)
+        return Token.of_file(file)
     if (text := variables.get("QUORATE_TOKEN")) is not None:
         return Token(text) if text else None
-    return Token(file=last) if last else None
+    return Token.of_file(last) if last else None

@@ -91,7 +91,16 @@ def from_rpc(failure: Any) -> QuorateError:
 
 def is_transient(error: QuorateError) -> bool:
     """Whether another attempt may succeed."""
+    if isinstance(error, errors.Unauthenticated):
+        return error._may_retry
     return isinstance(error, Unavailable | OutcomeUnknown) or error.reason in reasons.TRANSIENT
+
+
+def is_denied_permanently(error: QuorateError) -> bool:
+    """Whether the call was denied, and no renewal of its token will change that."""
+    if isinstance(error, errors.Unauthenticated):
+        return not (error._may_retry or error._awaits_token)
+    return isinstance(error, errors.PermissionDenied)
 
 
 def is_fault(error: QuorateError) -> bool:

@@ -45,7 +45,8 @@ class BaseClient(Handle[F]):
         tls_ca: A PEM file with the CAs to trust. It turns TLS on.
         tls_client_cert: A PEM file with the client's certificate, for nodes that require one.
         tls_client_key: A PEM file with its private key.
-        token: A token; empty for none. It needs TLS, except on loopback.
+        token: A token or a JWT; empty for none. It needs TLS, except on loopback. A function is called for the
+            current one at most once a second and after each refusal. It must not block.
         token_file: A file with the token, which is read again when it changes.
     """
 
@@ -60,7 +61,7 @@ class BaseClient(Handle[F]):
         tls_ca: File | None = None,
         tls_client_cert: File | None = None,
         tls_client_key: File | None = None,
-        token: str | None = None,
+        token: str | Callable[[], str] | None = None,
         token_file: File | None = None,
         use_environment: bool = True,
     ) -> None:

@@ -125,6 +125,10 @@ class ResourceExhausted(Refused):
 class Unauthenticated(Refused):
     """The credential is missing or not valid."""
 
+    # Whether the token has been replaced or may be in a moment, and whether it is a JWT that may be later.
+    _may_retry = False
+    _awaits_token = False
+
 
 class PermissionDenied(Refused):
     """The user lacks a grant."""

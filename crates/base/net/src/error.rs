@@ -26,6 +26,8 @@ pub enum Error {
     #[error("{0}")]
     Unfit(String),
     /// A text is not a token. It may be most of one, so the error does not quote it.
-    #[error("not a token, which is `qt_` and 43 to 128 letters, digits, `-` or `_`")]
+    #[error(
+        "not a token, which is `qt_` and 43 to 128 letters, digits, `-` or `_`, or a JWT of at most 16 KiB"
+    )]
     NotAToken,
 }

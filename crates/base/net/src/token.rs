@@ -1,7 +1,7 @@
-//! Tokens: `qt_` and 256 random bits, which a client generates.
+//! Tokens: `qt_` and 256 random bits, which a client generates, or a JWT of an issuer.
 //!
-//! The cluster stores only a hash and a SCRAM verifier. A token cannot be guessed, so the hash
-//! need not be slow. No `Debug` output and no error contains a token.
+//! Of the first, the cluster stores only a hash and a SCRAM verifier. It cannot be guessed, so the
+//! hash need not be slow. No `Debug` output and no error contains a token.
 
 use std::{fmt, fs::File, io::Read as _, path::Path, str::FromStr, sync::Arc};
 
@@ -19,9 +19,6 @@ const PREFIX: &str = "qt_";
 /// The characters after the prefix: 256 bits need 43 in base64, and 64 in hexadecimal.
 const LENGTHS: std::ops::RangeInclusive<usize> = 43..=128;
 
-/// The most bytes that are read from a file.
-const FILE_BYTES_MAX: u64 = 1_024;
-
 /// The secret that identifies a user. Cheap to clone.
 ///
 /// ```
@@ -35,6 +32,9 @@ const FILE_BYTES_MAX: u64 = 1_024;
 pub struct Token(Arc<str>);
 
 impl Token {
+    /// The size of the longest token, in bytes. A JWT with many groups has several kB.
+    pub const BYTES_MAX: usize = 16 << 10;
+
     /// Generates a token with the operating system's random numbers.
     #[must_use]
     pub fn generate() -> Self {
@@ -51,7 +51,7 @@ impl Token {
             |reason: &dyn fmt::Display| Error::File { path: path.into(), why: reason.to_string() };
         let mut bytes = Vec::new();
         File::open(path)
-            .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
+            .and_then(|file| file.take(2 * Self::BYTES_MAX as u64).read_to_end(&mut bytes))
             .map_err(|reason| wrong(&reason))?;
         String::from_utf8_lossy(&bytes).parse().map_err(|reason: Error| wrong(&reason))
     }
@@ -60,6 +60,12 @@ impl Token {
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
+    }
+
+    /// Whether it has the form of a JWT. Only a node verifies it.
+    #[must_use]
+    pub fn is_jwt(&self) -> bool {
+        self.0.contains('.')
     }
 
     /// What the cluster stores of the token.
@@ -79,11 +85,13 @@ impl FromStr for Token {
         let text = text.trim();
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         let rest = text.strip_prefix(PREFIX).unwrap_or_default();
-        if LENGTHS.contains(&rest.len()) && rest.bytes().all(is_allowed) {
-            Ok(Self(text.into()))
-        } else {
-            Err(Error::NotAToken)
-        }
+        let is_own = LENGTHS.contains(&rest.len()) && rest.bytes().all(is_allowed);
+        // A JWT may lack its signature, so that the node refuses it and logs why.
+        let is_jwt = matches!(Vec::from_iter(text.splitn(4, '.'))[..], [header, claims, _]
+            if !header.is_empty() && !claims.is_empty())
+            && text.len() <= Self::BYTES_MAX
+            && text.bytes().all(|byte| byte == b'.' || is_allowed(byte));
+        if is_own || is_jwt { Ok(Self(text.into())) } else { Err(Error::NotAToken) }
     }
 }
 
@@ -118,7 +126,11 @@ mod tests {
         };
         let text = token.expose();
         assert_eq!(read(&format!("{text}\n")).expect("a token").expose(), text);
-        for damaged in ["", &text[..40], &text[3..], &format!("{text}\n{text}")] {
+        let jwt = format!("eyJhbGciOiJFUzI1NiJ9.{}.c2ln", "e".repeat(12_000));
+        assert!(read(&format!("{jwt}\n")).is_ok_and(|read| read.is_jwt() && read.expose() == jwt));
+        assert!(!token.is_jwt());
+        let (twice, long) = (format!("{text}\n{text}"), jwt.clone() + &"e".repeat(5_000));
+        for damaged in ["", &text[..40], &text[3..], &twice, &jwt[..900], &long, "a.b.c.d"] {
             let error = read(damaged).expect_err("it is no token");
             assert!(!format!("{error} {error:?}").contains(&text[3..20]), "{error}");
         }

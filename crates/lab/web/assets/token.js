@@ -25,7 +25,8 @@ function replace(value) {
 }
 
 const problem = h('p', { class: 'notice bad', hidden: true });
-const input = h('input', { type: 'password', required: true, pattern: '\\s*qt_[\\w\\-]+\\s*', title: 'A token begins with qt_', autocomplete: 'off' });
+const pattern = '\\s*(qt_[\\w\\-]+|[\\w\\-]+\\.[\\w\\-]+\\.[\\w\\-]+)\\s*';
+const input = h('input', { type: 'password', required: true, pattern, title: 'A token that begins with qt_, or a JWT', autocomplete: 'off' });
 const signOut = h('button', { type: 'button', hidden: !token(), onclick: () => replace() }, 'Sign out');
 const dialog = h(
   'dialog',

@@ -1,4 +1,4 @@
-//! Users, roles, tokens and namespaces.
+//! Users, roles, tokens, issuers and namespaces.
 
 use crate::{Client, Error};
 use quorate_proto::auth::v1 as pb;
@@ -38,7 +38,7 @@ pub struct Auth {
 }
 
 impl Client {
-    /// Users, roles, tokens and namespaces.
+    /// Users, roles, tokens, issuers and namespaces.
     #[must_use]
     pub fn auth(&self) -> Auth {
         Auth { client: self.clone() }
@@ -232,6 +232,83 @@ impl Auth {
         &self,
         request: pb::DeleteNamespaceRequest,
     ) -> Result<pb::DeleteNamespaceResponse, Error> {
+        self.client.call(request).await
+    }
+
+    /// Registers an issuer of JWTs. It does not wait for the issuer's keys.
+    ///
+    /// # Errors
+    /// ALREADY_EXISTS if the name or the URL is in use.
+    pub async fn create_issuer(
+        &self,
+        request: pb::CreateIssuerRequest,
+    ) -> Result<pb::CreateIssuerResponse, Error> {
+        self.client.call(request).await
+    }
+
+    /// Changes an issuer, and has its keys fetched again.
+    ///
+    /// # Errors
+    /// NOT_FOUND if there is no such issuer.
+    pub async fn update_issuer(
+        &self,
+        request: pb::UpdateIssuerRequest,
+    ) -> Result<pb::UpdateIssuerResponse, Error> {
+        self.client.call(request).await
+    }
+
+    /// Deletes an issuer with its bindings, and ends the streams and waiting calls of its tokens.
+    ///
+    /// # Errors
+    /// As [`Auth::update_issuer`].
+    pub async fn delete_issuer(
+        &self,
+        request: pb::DeleteIssuerRequest,
+    ) -> Result<pb::DeleteIssuerResponse, Error> {
+        self.client.call(request).await
+    }
+
+    /// Returns one page of the issuers, with their keys.
+    ///
+    /// # Errors
+    /// As [`Auth::set_mode`].
+    pub async fn list_issuers(
+        &self,
+        request: pb::ListIssuersRequest,
+    ) -> Result<pb::ListIssuersResponse, Error> {
+        self.client.call(request).await
+    }
+
+    /// Binds subjects or a group of an issuer to a user or to roles, in place of an earlier binding.
+    ///
+    /// # Errors
+    /// NOT_FOUND for an unknown issuer, user or role.
+    pub async fn set_binding(
+        &self,
+        request: pb::SetBindingRequest,
+    ) -> Result<pb::SetBindingResponse, Error> {
+        self.client.call(request).await
+    }
+
+    /// Deletes a binding, and ends the streams and waiting calls that needed it.
+    ///
+    /// # Errors
+    /// NOT_FOUND if there is no such binding.
+    pub async fn delete_binding(
+        &self,
+        request: pb::DeleteBindingRequest,
+    ) -> Result<pb::DeleteBindingResponse, Error> {
+        self.client.call(request).await
+    }
+
+    /// Returns one page of the bindings of an issuer.
+    ///
+    /// # Errors
+    /// As [`Auth::update_issuer`].
+    pub async fn list_bindings(
+        &self,
+        request: pb::ListBindingsRequest,
+    ) -> Result<pb::ListBindingsResponse, Error> {
         self.client.call(request).await
     }
 }

@@ -340,8 +340,32 @@ impl ClientBuilder {
     /// Like [`ClientBuilder::token`], with the token in a file that may change. The client reads
     /// it at most once a second, and after each UNAUTHENTICATED. If the token has changed, the
     /// call is repeated or the stream resumed. So replace the file, then revoke the old token.
-    pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.token = Some(Source::File(path.into()));
+    ///
+    /// If a JWT is refused later than a second after [`ClientBuilder::build`], calls and streams wait
+    /// up to 5 s for a new one, and sessions and locks for as long as their TTL allows.
+    pub fn token_file(self, path: impl Into<PathBuf>) -> Self {
+        let path = path.into();
+        self.token_provider(move || Token::from_file(&path))
+    }
+
+    /// Like [`ClientBuilder::token_file`], with a function that returns the current token. It must
+    /// not block, so let a task of your own talk to the issuer. After an error, the last token stays.
+    ///
+    /// ```
+    /// use quorate_client::{Client, Token};
+    /// use std::convert::Infallible;
+    ///
+    /// let (renewals, current) = tokio::sync::watch::channel(Token::generate());
+    /// let provider = move || Ok::<_, Infallible>(current.borrow().clone());
+    /// let client = Client::builder().endpoints(["127.0.0.1:7401"]).token_provider(provider).build()?;
+    /// renewals.send_replace(Token::generate());
+    /// # Ok::<(), quorate_client::Error>(())
+    /// ```
+    pub fn token_provider<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
+        mut self,
+        provider: impl Fn() -> Result<Token, E> + Send + Sync + 'static,
+    ) -> Self {
+        self.token = Some(Source::Changing(Arc::new(move || provider().map_err(Into::into))));
         self
     }
 

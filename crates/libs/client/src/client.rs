@@ -175,10 +175,13 @@ impl Client {
         self.stack.concurrency_limit()
     }
 
-    /// Whether a request that began at `start` was refused for a token that has been replaced.
-    pub(super) fn has_newer_token(&self, error: &Error, start: Instant) -> bool {
-        error.code() == Code::Unauthenticated
-            && self.credential.as_ref().is_some_and(|token| token.changed_since(start))
+    /// The error of a request that began at `start`; transient if a new token may remove its cause.
+    pub(super) fn review_token(&self, error: Error, start: Instant) -> Error {
+        let is_refused = error.code() == Code::Unauthenticated && !error.is_transient();
+        match &self.credential {
+            Some(token) if is_refused => token.review(error, start),
+            _ => error,
+        }
     }
 
     /// The trace to which new calls belong.

@@ -62,6 +62,8 @@ pub struct Error {
     tls_fault: Option<Fault>,
     /// Whether an endpoint neither refused nor completed a connection in time.
     slow_connection: bool,
+    /// Whether a node refused a JWT that its file or provider may still replace.
+    awaits_token: bool,
 }
 
 /// What is known about the request.
@@ -231,6 +233,16 @@ impl Error {
         self
     }
 
+    /// The same refusal of a JWT, for a client that may get a new one.
+    pub(crate) fn awaiting_token(self) -> Self {
+        Self { awaits_token: true, ..self }
+    }
+
+    /// Whether the call was denied, and no renewal of its token will change that.
+    pub(crate) const fn is_denied_permanently(&self) -> bool {
+        self.is_denied() && !self.awaits_token
+    }
+
     /// The same error for a query that has begun to deliver its result.
     pub(crate) fn of_query(mut self) -> Self {
         if self.code == Code::Unavailable {
@@ -273,6 +285,7 @@ impl Error {
             certainty,
             tls_fault: None,
             slow_connection: false,
+            awaits_token: false,
         }
     }
 }
@@ -315,6 +328,7 @@ impl From<Status> for Error {
             certainty,
             tls_fault,
             slow_connection: caused_by::<NotConnected>(&status),
+            awaits_token: false,
         }
     }
 }

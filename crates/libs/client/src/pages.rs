@@ -32,6 +32,8 @@ macro_rules! paged {
 }
 
 paged! {
+    pb::auth::v1::ListBindingsRequest => bindings;
+    pb::auth::v1::ListIssuersRequest => issuers;
     pb::auth::v1::ListNamespacesRequest => namespaces;
     pb::auth::v1::ListRolesRequest => roles;
     pb::auth::v1::ListUsersRequest => users;

@@ -214,7 +214,9 @@ impl Resume for Execution {
 
     fn survives(&self, error: &Error) -> bool {
         // A query that has filled its node's memory would fill that of each other node in turn.
-        !self.0.resume_token.is_empty() && error.code() != Code::ResourceExhausted
+        let is_too_large =
+            error.code() == Code::ResourceExhausted && error.fact("stream").is_none();
+        !self.0.resume_token.is_empty() && !is_too_large
     }
 
     fn advance(&mut self, response: &mut ExecuteResponse) -> Disposition {

@@ -121,7 +121,8 @@ impl Node {
         let entry = |key: &'static str| {
             request.metadata().get(key).map_or("", |value| value.to_str().expect("text"))
         };
-        self.script().metadata.push(["tenant", "authorization"].map(|key| entry(key).to_owned()));
+        let token = [entry("authorization"), entry("token")].concat();
+        self.script().metadata.push([entry("tenant").to_owned(), token]);
     }
 
     async fn turn(&self) -> Result<(), Status> {

@@ -154,7 +154,9 @@ impl Credentials {
 }
 
 fn is_token(path: &Path) -> bool {
-    path.to_string_lossy().parse::<Token>().is_ok()
+    // A name such as `web.jwt.txt` has three parts too, but no JSON in base64.
+    let token = path.to_string_lossy().parse::<Token>();
+    token.is_ok_and(|token| !token.is_jwt() || token.expose().starts_with("eyJ"))
 }
 
 /// An empty variable means no token: a script whose token is missing must not become the administrator.

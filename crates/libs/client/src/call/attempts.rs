@@ -23,9 +23,11 @@ use tonic::Status;
 use crate::{
     Client, Error,
     call::{
+        handover::across_tokens,
         outcome::{Cause, RetryDecision, decide, decides_both},
         raw,
     },
+    client::credential::Credential,
     client::stack::{BREAKER_TIME_MIN, Node, breaker_bypass_wait, release_permit, silence_timeout},
 };
 use quorate_balance::Picked;
@@ -46,7 +48,7 @@ const HEDGE_DELAY_DIVISOR: u32 = 4;
 const MARGIN_DIVISOR: u32 = 8;
 
 /// A waiting call that lasted this long was established, and its next outage is a new one.
-const ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
+pub(crate) const ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
 
 /// Decodes a response. An error counts as one of the node that sent it.
 type DecodeResponse<'a> = dyn FnMut(Bytes) -> Result<(), Status> + Send + 'a;
@@ -166,14 +168,21 @@ impl Client {
                 }
             };
             let (started, request) = (Instant::now(), encode());
-            let send_to = |node: &Picked, attempts: &Attempts<'_>| {
-                let message = self.message(request.clone(), attempts);
+            let send_to = |node: &Picked, attempts: &Attempts<'_>, request: Bytes| {
+                let message = self.message(request, attempts);
                 raw::unary(attempts.with_layers(node.clone()), method, message)
             };
-            let first = send_to(&node, &attempts);
-            let (at, response) = match attempts.hedge_delay() {
-                None => (node, first.await),
-                Some(silence) => {
+            let first = send_to(&node, &attempts, request.clone());
+            let (at, response) = match (attempts.hedge_delay(), attempts.waits_with_jwt()) {
+                (None, None) => (node, first.await),
+                (None, Some(token)) => {
+                    let (again, mut in_doubt) = (|| send_to(&node, &attempts, encode()), false);
+                    let waiting = across_tokens((token, started), first, again, &mut in_doubt);
+                    let response = Box::pin(waiting).await;
+                    attempts.in_doubt |= in_doubt;
+                    (node, response)
+                }
+                (Some(silence), _) => {
                     let mut first = pin!(first);
                     match timeout(silence, &mut first).await {
                         Ok(response) => (node, response),
@@ -183,7 +192,7 @@ impl Client {
                                 if silence >= BREAKER_TIME_MIN / 2 {
                                     node.is_silent(silence);
                                 }
-                                let second = pin!(send_to(&other, &attempts));
+                                let second = pin!(send_to(&other, &attempts, request.clone()));
                                 attempts
                                     .first_decisive_response(
                                         (node, first),
@@ -367,6 +376,12 @@ impl<'a> Attempts<'a> {
         self.left().filter(|_| may_repeat).map(|left| left / HEDGE_DELAY_DIVISOR)
     }
 
+    /// The credential, if the call may wait in a queue for longer than its token is valid.
+    fn waits_with_jwt(&self) -> Option<&'a Credential> {
+        let waits = self.effect == Effect::Write && !matches!(self.limit, Limit::Within(_));
+        self.client.credential.as_deref().filter(|token| waits && token.is_renewable())
+    }
+
     /// The first response that decides the call. If the first response does not, the other node has
     /// this much time left: it may stay silent until the end of the call, while further nodes could
     /// be asked.
@@ -406,11 +421,9 @@ impl<'a> Attempts<'a> {
         &mut self,
         at: Option<&str>,
         started: Instant,
-        mut error: Error,
+        error: Error,
     ) -> Result<(), Error> {
-        if self.client.has_newer_token(&error, started) {
-            error = error.into_transient();
-        }
+        let mut error = self.client.review_token(error, started);
         let decision = decide(self.effect, self.in_doubt, Cause::Failed, &error);
         self.in_doubt |= error.outcome_unknown();
         match decision {
@@ -468,7 +481,8 @@ impl<'a> Attempts<'a> {
         let nodes = if at.is_some() { 1 } else { self.client.router.len() };
         self.permanent_failures = if is_permanent { self.permanent_failures + nodes } else { 0 };
         // A call that waited only to be refused was never established.
-        let was_cut = error.outcome_unknown() || error.reason() == Some(Reason::Draining);
+        let was_cut = error.outcome_unknown()
+            || matches!(error.reason(), Some(Reason::Draining | Reason::Unauthenticated));
         if was_cut && lasted >= ESTABLISHED_AFTER {
             self.established = true;
             self.outage_since = None;

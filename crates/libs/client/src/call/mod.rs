@@ -2,11 +2,12 @@
 
 mod attempts;
 pub(crate) mod change;
+mod handover;
 mod outcome;
 pub(crate) mod raw;
 pub(crate) mod reconcile;
 pub(crate) mod resume;
 pub(crate) mod withdraw;
 
-pub(crate) use attempts::{Attempts, Limit, OnAttempt, Wait};
+pub(crate) use attempts::{Attempts, ESTABLISHED_AFTER, Limit, OnAttempt, Wait};
 pub(crate) use raw::RESPONSE_BYTES_MAX;

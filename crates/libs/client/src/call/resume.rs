@@ -177,9 +177,8 @@ impl<Q: Resume> Resuming<Q> {
             self.state = StreamState::Disconnected;
             return Ok(());
         }
-        let may_resume = error.is_transient() || self.client.has_newer_token(error, broken.1);
         // A stream that fails in the middle may fail at the same position repeatedly.
-        if !may_resume || error.is_fault() || !self.request.survives(error) {
+        if !error.is_transient() || error.is_fault() || !self.request.survives(error) {
             self.state = StreamState::Ended;
             return Err(broken.2);
         }
@@ -231,7 +230,9 @@ impl<Q: Resume> Stream for Resuming<Q> {
                             continue;
                         }
                         None => Error::broken("the stream ended"),
-                        Some(Err(status)) => status.into(),
+                        Some(Err(status)) => {
+                            this.client.review_token(status.into(), connected.since)
+                        }
                     };
                     let broken = (Arc::clone(&connected.address), connected.since, error);
                     if let Err(error) = this.broken(broken) {
@@ -272,7 +273,7 @@ async fn connect<Q: Resume>(
             Ok(Ok(responses)) => {
                 return Ok(Connected { address: node.address().into(), since, responses });
             }
-            Ok(Err(status)) => status.into(),
+            Ok(Err(status)) => client.review_token(status.into(), since),
             Err(_) if opened => Error::broken("no response"),
             Err(_) => return Err(attempts.expired()),
         };

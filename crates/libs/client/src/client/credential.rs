@@ -4,14 +4,14 @@
 //! the client finds. A request that already has an `authorization` header keeps it.
 
 use std::{
+    fmt,
     future::ready,
     net::SocketAddr,
-    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use http::{HeaderValue, Request, Response, header::AUTHORIZATION};
-use tokio::time::Instant;
+use http::{HeaderName, HeaderValue, Request, Response, header::AUTHORIZATION};
+use tokio::time::{Instant, sleep_until};
 use tonic::body::Body;
 
 use crate::Error;
@@ -20,61 +20,121 @@ use quorate_net::Token;
 use quorate_resilience::layers::{BoxError, BoxFuture};
 use quorate_types::Duration;
 
-/// How often a token's file is read while calls succeed.
+/// How often a token is read while calls succeed.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long calls and streams wait for a new JWT after the first refusal of the last one. Whatever
+/// renews the token may be late, or have another clock than the cluster.
+const RENEWAL_WAIT: Duration = Duration::from_secs(5);
+
+/// How often a call that waits in a queue looks for a new JWT.
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The header of a JWT. HPACK indexes it, but never `authorization`, so a connection carries the
+/// kilobytes once.
+const JWT_HEADER: HeaderName = HeaderName::from_static("token");
+
+/// Returns the current token.
+pub(crate) type Provider = Arc<dyn Fn() -> Result<Token, BoxError> + Send + Sync>;
+
 /// Where a token comes from.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) enum Source {
     Fixed(Token),
-    File(PathBuf),
+    Changing(Provider),
+}
+
+impl fmt::Debug for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if matches!(self, Self::Fixed(_)) { "Fixed" } else { "Changing" })
+    }
 }
 
 /// The token of a client and its clones.
-#[derive(Debug)]
 pub(crate) struct Credential {
     source: Source,
+    created_at: Instant,
     current: Mutex<Current>,
 }
 
-#[derive(Debug)]
+impl fmt::Debug for Credential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credential").field("source", &self.source).finish_non_exhaustive()
+    }
+}
+
 struct Current {
-    /// The header is marked as sensitive, so neither `Debug` nor HPACK's table has it.
     header: HeaderValue,
+    is_jwt: bool,
     read_at: Instant,
     changed_at: Option<Instant>,
+    /// When a node first refused this token.
+    refused_at: Option<Instant>,
+}
+
+impl Current {
+    fn new(token: &Token, changed_at: Option<Instant>) -> Self {
+        let (header, is_jwt) = (header(token), token.is_jwt());
+        Self { header, is_jwt, read_at: Instant::now(), changed_at, refused_at: None }
+    }
 }
 
 impl Credential {
     pub(crate) fn new(source: Source) -> Result<Self, Error> {
-        let header = match &source {
-            Source::Fixed(token) => header(token),
-            Source::File(path) => header(
-                &Token::from_file(path).map_err(|reason| Error::invalid(reason.to_string()))?,
-            ),
+        let token = match &source {
+            Source::Fixed(token) => token.clone(),
+            Source::Changing(read) => read().map_err(|why| Error::invalid(why.to_string()))?,
         };
-        let current = Mutex::new(Current { header, read_at: Instant::now(), changed_at: None });
-        Ok(Self { source, current })
+        let current = Mutex::new(Current::new(&token, None));
+        Ok(Self { source, created_at: Instant::now(), current })
     }
 
-    /// Whether a request that began at `start` may have had an older token than the file has now.
-    pub(crate) fn changed_since(&self, start: Instant) -> bool {
-        self.current(Duration::ZERO).changed_at.is_some_and(|at| at >= start)
+    /// Makes the refusal of a request that began at `start` transient if the token has been replaced
+    /// since then, or may be replaced in a moment.
+    pub(crate) fn review(&self, refusal: Error, start: Instant) -> Error {
+        let is_renewable = self.is_renewable();
+        let mut current = self.current(Duration::ZERO);
+        let is_replaced = current.changed_at.is_some_and(|at| at >= start);
+        let refusal = if is_renewable { refusal.awaiting_token() } else { refusal };
+        if is_replaced {
+            return refusal.into_transient();
+        }
+        let refused_at = *current.refused_at.get_or_insert_with(Instant::now);
+        // A JWT that is wrong from the start, as that of a person on the next day, is reported at once.
+        let is_late = is_renewable && refused_at >= self.created_at + READ_INTERVAL;
+        if is_late && refused_at.elapsed() < RENEWAL_WAIT {
+            return refusal.into_transient();
+        }
+        refusal
+    }
+
+    /// Whether it is a JWT that its file or provider replaces.
+    pub(crate) fn is_renewable(&self) -> bool {
+        matches!(self.source, Source::Changing(_)) && self.current(READ_INTERVAL).is_jwt
+    }
+
+    /// Resolves after a pause, once the token has been replaced since `start`.
+    pub(crate) async fn replaced(&self, start: Instant) {
+        loop {
+            sleep_until(Instant::now() + WATCH_INTERVAL).await;
+            if self.current(WATCH_INTERVAL).changed_at.is_some_and(|at| at >= start) {
+                return;
+            }
+        }
     }
 
     /// The token, as it was at most `age` ago. The last one stays in use while its file is missing
     /// or half written.
     fn current(&self, age: Duration) -> MutexGuard<'_, Current> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Source::File(path) = &self.source
+        if let Source::Changing(read) = &self.source
             && current.read_at.elapsed() >= age
         {
             current.read_at = Instant::now();
-            if let Ok(new) = Token::from_file(path).map(|token| header(&token))
-                && new != current.header
+            if let Ok(new) = read().map(|token| Current::new(&token, Some(Instant::now())))
+                && new.header != current.header
             {
-                current.header = new;
-                current.changed_at = Some(Instant::now());
+                *current = new;
             }
         }
         current
@@ -82,9 +142,10 @@ impl Credential {
 }
 
 fn header(token: &Token) -> HeaderValue {
-    let text = format!("Bearer {}", token.expose());
+    let scheme = if token.is_jwt() { "" } else { "Bearer " };
+    let text = [scheme, token.expose()].concat();
     let mut header = HeaderValue::try_from(text).expect("a token is ASCII");
-    header.set_sensitive(true);
+    header.set_sensitive(!token.is_jwt());
     header
 }
 
@@ -133,8 +194,11 @@ struct Authenticated {
 
 impl Connection for Authenticated {
     fn call(&self, mut request: Request<Body>) -> BoxFuture<Result<Response<Body>, CallError>> {
-        let token = || self.credential.current(READ_INTERVAL).header.clone();
-        request.headers_mut().entry(AUTHORIZATION).or_insert_with(token);
+        if !request.headers().contains_key(AUTHORIZATION) {
+            let current = self.credential.current(READ_INTERVAL);
+            let name = if current.is_jwt { JWT_HEADER } else { AUTHORIZATION };
+            request.headers_mut().insert(name, current.header.clone());
+        }
         self.inner.call(request)
     }
 

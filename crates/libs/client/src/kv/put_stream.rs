@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use crate::{
     Client, Error,
-    call::{Attempts, Limit},
+    call::{Attempts, ESTABLISHED_AFTER, Limit},
 };
 use quorate_balance::Picked;
 use quorate_proto::kv::v1::{
@@ -379,7 +379,10 @@ impl StreamSender {
                 }
             };
             let Err(error) = self.connection(node.clone()).await else { return Ok(()) };
-            if self.acknowledged() > before {
+            let error = client.review_token(error, started);
+            // An idle stream was established too, if it lasted until its token expired.
+            let has_expired = error.is_denied() && started.elapsed() >= ESTABLISHED_AFTER;
+            if self.acknowledged() > before || has_expired {
                 limit = Limit::Outage { first: client.patience, established: client.patience };
                 outage = None;
             }

@@ -282,7 +282,9 @@ async fn renewals<R: Renewable>(resource: &R, claim: &Claim) {
                 };
                 claim.change(|lease, now| match response {
                     Ok(ttl) => lease.confirmed(now, sent, ttl),
-                    Err(error) if R::is_gone(&error) || error.is_denied() => lease.refused(error),
+                    Err(error) if R::is_gone(&error) || error.is_denied_permanently() => {
+                        lease.refused(error)
+                    }
                     Err(error) => lease.failed(now, sent, error),
                 });
             }

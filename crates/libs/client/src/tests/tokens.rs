@@ -43,6 +43,33 @@ async fn a_refused_token_is_final_unless_its_file_has_a_new_one() {
 }
 
 #[tokio::test]
+async fn a_jwt_that_is_renewed_late_is_awaited_but_not_one_that_was_wrong_from_the_start() {
+    let jwt = |number: usize| format!("eyJ9.{}.{number}", "e".repeat(8_000));
+    let expired = || status(Reason::Unauthenticated);
+    let node = Node::start([Turn::Refuse(expired())]).await;
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let write = |text: &str| std::fs::write(file.path(), text).expect("written");
+    write(&jwt(1));
+    let builder = Client::builder().endpoints([node.endpoint()]).timeout(LIMIT).discover(false);
+    let began = tokio::time::Instant::now();
+    let client = builder.token_file(file.path()).build().expect("well formed");
+    // A stalled machine may take the first second, and then the call is repeated.
+    assert!(put(&client).await.is_err() || began.elapsed() >= Duration::from_secs(1));
+
+    write(&jwt(2));
+    #[expect(clippy::disallowed_methods, reason = "the client must be older than a second")]
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    node.script().turns.extend([Turn::Fail(3, expired()), Turn::Refuse(expired())]);
+    node.script().turns.push_back(Turn::Revisions(vec![4]));
+    seen(&node);
+    let mut changes = watch(&client).await;
+    timeout(LIMIT, changes.next()).await.expect("in time").expect("revision 3");
+    write("");
+    timeout(LIMIT, changes.next()).await.expect("in time").expect("it tries again");
+    assert!(seen(&node) == vec![jwt(2); 3], "an empty file is ignored");
+}
+
+#[tokio::test]
 async fn a_token_is_never_sent_in_plaintext_off_loopback() {
     let leader = Node::start([]).await;
     // This address reaches the node on Linux, but is not on loopback.

@@ -1,5 +1,5 @@
-//! Gives a new cluster its first administrator, and warns while other machines can bypass
-//! permissions.
+//! Gives a new cluster its first administrator, and warns while other machines or other users of
+//! this one can bypass permissions.
 //!
 //! The first token takes effect only in a cluster without users, so a later start never brings back
 //! a revoked one.
@@ -15,6 +15,7 @@ use quorate_proto::{
     command::v1::command::Op,
 };
 use quorate_replica::Handle;
+use quorate_runtime::private;
 use quorate_types::Duration;
 
 /// The time limit of an attempt, and the delay after it.
@@ -24,12 +25,34 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the mode is checked for a warning.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How often the warning about a missing first administrator is repeated.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The levels of a data directory.
+const DATA_DEPTH: usize = 2;
+
+/// Warns if other users have any permission on the data directory or its files.
+pub(crate) fn warn_if_exposed(data_dir: &Path) {
+    let exposed = private::exposed(data_dir, DATA_DEPTH);
+    if let Some((path, mode)) = exposed.first() {
+        tracing::warn!(
+            dir = %data_dir.display(), path = %path.display(), mode = format_args!("{mode:04o}"),
+            paths = exposed.len(),
+            "the data directory is not private to its owner; run `chmod -R go=` on it"
+        );
+    }
+}
+
 /// Reads `--admin-token-file`, if it is set.
 pub(crate) fn read_first_token(file: &Path) -> Result<Option<Secret>, ConfigError> {
     if file.as_os_str().is_empty() {
         return Ok(None);
     }
     match Token::from_file(file) {
+        Ok(token) if token.is_jwt() => {
+            let why = "the file has a JWT; the first token must begin with `qt_`".to_owned();
+            Err(ConfigError::Setting { setting: "--admin-token-file", why })
+        }
         Ok(token) => Ok(Some(token.secret())),
         Err(reason) => {
             Err(ConfigError::Setting { setting: "--admin-token-file", why: reason.to_string() })
@@ -52,8 +75,12 @@ pub(crate) async fn secure(
         |address: SocketAddr| (!address.ip().to_canonical().is_loopback()).then_some(address);
     let (client, peer) =
         (public(addresses.client), public(addresses.peer).filter(|_| !has_peer_tls));
-    if client.is_some() || peer.is_some() {
-        warn(&health.handle, client, peer).await;
+    let adapter = addresses.adapters().find_map(|(_, address)| public(address));
+    if client.or(adapter).or(peer).is_some() {
+        tokio::join!(
+            warn_without_administrator(&health.handle, client.or(peer)),
+            warn(&health.handle, client.or(adapter), peer),
+        );
     }
 }
 
@@ -73,13 +100,30 @@ async fn initialize(node: &Handle, secret: Secret) {
     }
 }
 
-/// Logs at each change of the mode what other machines can do. `client` is the address for clients
-/// if they can reach it, `peer` that for peers if they need no certificate either.
-async fn warn(node: &Handle, client: Option<SocketAddr>, peer: Option<SocketAddr>) {
-    // The state of a node that has just started may be old.
+/// The state of a node that has just started may be old.
+async fn catch_up(node: &Handle) {
     while node.read_barrier(Some(Instant::now() + ATTEMPT_TIMEOUT)).await.is_err() {
         sleep_until(Instant::now() + RETRY_INTERVAL).await;
     }
+}
+
+/// Warns until the cluster has users, if other machines can propose the first at `address`.
+async fn warn_without_administrator(node: &Handle, address: Option<SocketAddr>) {
+    let Some(address) = address else { return };
+    catch_up(node).await;
+    while node.view().auth_head().is_ok_and(|head| head.version == 0) {
+        tracing::warn!(
+            %address,
+            "any caller can make itself the first administrator; run `quorate auth init`, or set --admin-token-file"
+        );
+        sleep_until(Instant::now() + REPEAT_INTERVAL).await;
+    }
+}
+
+/// Logs at each change of the mode what other machines can do. `client` is an address for clients
+/// if they can reach it, `peer` that for peers if they need no certificate either.
+async fn warn(node: &Handle, client: Option<SocketAddr>, peer: Option<SocketAddr>) {
+    catch_up(node).await;
     let mut before = None;
     loop {
         let is_enforced = node.view().auth_head().ok().map(|head| head.mode == Mode::Enforce);
