@@ -12,7 +12,7 @@ use crate::cli::{
     },
     common::refused,
     context::Context,
-    output::{Shown, fields, say},
+    output::{Shown, fields, say, time},
 };
 use quorate_client::Token;
 use quorate_proto::auth::v1::{
@@ -42,7 +42,10 @@ pub enum AuthCommand {
         mode: Mode,
     },
     /// Show the mode, and the user of your credential
-    #[command(after_help = "Example:\n  quorate auth status --token-file web.token")]
+    #[command(
+        alias = "whoami",
+        after_help = "Example:\n  quorate auth status --token-file web.token"
+    )]
     Status {
         /// Read the local state of the node that answers, which may be stale
         #[arg(long)]
@@ -143,11 +146,19 @@ async fn can(context: &Context, request: CanRequest) -> Result<u8, Error> {
 
 fn status(answer: &StatusResponse) -> Shown {
     let user = answer.user.clone().unwrap_or_default();
-    fields([
+    let mut facts = vec![
         ("initialized", if answer.initialized { "yes" } else { "no" }.to_owned()),
         ("mode", answer.mode().word().to_owned()),
         ("user", user.name),
         ("roles", joined(&user.roles)),
         ("namespace", answer.namespace.clone()),
-    ])
+    ];
+    if let Some(jwt) = &answer.subject {
+        facts.extend([
+            ("issuer", jwt.issuer.clone()),
+            ("subject", jwt.subject.clone()),
+            ("expires", time(jwt.expire_time.as_ref())),
+        ]);
+    }
+    fields(facts)
 }

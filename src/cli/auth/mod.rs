@@ -1,7 +1,8 @@
-//! `quorate auth`, `user`, `role`, `token` and `namespace`: who may do what.
+//! `quorate auth`, `user`, `role`, `token`, `issuer` and `namespace`: who may do what.
 
 mod command;
 mod common;
+mod issuer;
 mod namespace;
 mod recover;
 mod role;
@@ -9,6 +10,7 @@ mod token;
 mod user;
 
 pub(crate) use command::AuthCommand;
+pub(crate) use issuer::IssuerCommand;
 pub(crate) use namespace::NamespaceCommand;
 pub(crate) use role::RoleCommand;
 pub(crate) use token::TokenCommand;

@@ -206,6 +206,9 @@ fn hint_of(error: &client::Error) -> Option<String> {
     }
     let hint = match (error.reason(), error.code()) {
         (Some(Reason::PermissionDenied), _) => return error.fact("grant").map(grant_hint),
+        (Some(Reason::Unauthenticated), _) if error.fact("token") == Some("expired") => {
+            "get a new JWT from its issuer; a running command reads --token-file again, but not QUORATE_TOKEN"
+        }
         (Some(Reason::Unauthenticated), _) => {
             "pass a valid token with --token-file FILE or in QUORATE_TOKEN; see `quorate auth status`"
         }

@@ -6,7 +6,7 @@
 
 use std::{
     net::{SocketAddr, SocketAddrV4},
-    path::{self, PathBuf},
+    path::{self, Path, PathBuf},
 };
 
 use clap::Args;
@@ -16,7 +16,7 @@ use crate::cli::{Error, common::Input, context::Context, output::say};
 use quorate_client::Token;
 use quorate_proto::{NODE_SERVICE, discovery::v1::ResolveRequest};
 
-const TOKEN_FILE_BYTES_MAX: u64 = 4 << 10;
+const TOKEN_FILE_BYTES_MAX: u64 = 2 * Token::BYTES_MAX as u64;
 
 /// Flags of `service xds-bootstrap`.
 #[derive(Debug, Args)]
@@ -46,6 +46,9 @@ pub struct BootstrapArgs {
     /// Copy the client's token from this file into the output; - reads standard input
     #[arg(long, value_name = "FILE")]
     client_token_file: Option<Input>,
+    /// Path of the client's JWT, which it reads again before that expires; needs TLS
+    #[arg(long, value_name = "FILE", conflicts_with = "client_token_file")]
+    client_jwt_file: Option<PathBuf>,
 }
 
 pub(super) async fn bootstrap(context: &Context, args: BootstrapArgs) -> Result<(), Error> {
@@ -59,8 +62,13 @@ pub(super) async fn bootstrap(context: &Context, args: BootstrapArgs) -> Result<
         let token = text.and_then(|text| text.parse::<Token>().map_err(|why| why.to_string()));
         // The name may be a token that was mistaken for its file.
         let token = token.map_err(|why| Error::Usage(format!("--client-token-file: {why}")))?;
+        if token.is_jwt() {
+            say("warning: this copy of the JWT is never renewed; pass --client-jwt-file instead");
+        }
         node["metadata"] = json!({ "quorate.token": token.expose() });
     }
+    let jwt = args.client_jwt_file.as_deref().map(|file| call_credentials(file, &credentials));
+    let jwt = jwt.transpose()?;
     let mut servers =
         if args.servers.is_empty() { published(context).await? } else { args.servers };
     if args.c_core {
@@ -79,12 +87,19 @@ pub(super) async fn bootstrap(context: &Context, args: BootstrapArgs) -> Result<
              hint: pass one DNS name of all nodes as --server, or --c-core for Python and C++",
         );
     }
-    if context.has_token() && args.client_token_file.is_none() && args.client_cert.is_none() {
+    let has_token = args.client_token_file.is_some() || jwt.is_some();
+    if context.has_token() && !has_token && args.client_cert.is_none() {
         say(
             "warning: the file has no credentials; pass --client-token-file if the client needs them",
         );
     }
-    let entry = |uri: String| json!({ "server_uri": uri, "channel_creds": [credentials], "server_features": ["xds_v3"] });
+    let entry = |uri: String| {
+        let mut entry = json!({ "server_uri": uri, "channel_creds": [credentials], "server_features": ["xds_v3"] });
+        if let Some(jwt) = &jwt {
+            entry["call_creds"] = json!([jwt]);
+        }
+        entry
+    };
     let servers = Value::from_iter(servers.into_iter().map(entry));
     let file = json!({ "xds_servers": servers, "node": node });
     match context.show.is_json() {
@@ -143,9 +158,20 @@ fn credentials(args: &BootstrapArgs, ca: Option<&PathBuf>) -> Result<Value, Erro
         ("private_key_file", args.client_key.as_ref()),
     ] {
         let Some(file) = file else { continue };
-        let file = path::absolute(file)
-            .map_err(|why| Error::Usage(format!("{}: {why}", file.display())))?;
-        config[key] = file.display().to_string().into();
+        config[key] = absolute(file)?.into();
     }
     Ok(json!({ "type": "tls", "config": config }))
+}
+
+/// The call credentials of a JWT in a file (gRFC A97). gRPC sends them only over TLS.
+fn call_credentials(file: &Path, channel: &Value) -> Result<Value, Error> {
+    if channel["type"] != "tls" {
+        return Err(Error::Usage("--client-jwt-file also needs --client-ca".to_owned()));
+    }
+    Ok(json!({ "type": "jwt_token_file", "config": { "jwt_token_file": absolute(file)? } }))
+}
+
+fn absolute(file: &Path) -> Result<String, Error> {
+    let failed = |why| Error::Usage(format!("{}: {why}", file.display()));
+    Ok(path::absolute(file).map_err(failed)?.display().to_string())
 }

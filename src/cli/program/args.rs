@@ -94,6 +94,9 @@ pub enum Command {
     /// Create, list and revoke the tokens of users
     #[command(subcommand)]
     Token(auth::TokenCommand),
+    /// Accept the JWTs of Kubernetes or of an OpenID provider, and give them roles
+    #[command(subcommand)]
+    Issuer(auth::IssuerCommand),
     /// Manage namespaces: prefixes with roles and quotas
     #[command(subcommand)]
     Namespace(auth::NamespaceCommand),

@@ -18,6 +18,7 @@ const HEADINGS: [(&str, &[&str]); 6] = [
             "user",
             "role",
             "token",
+            "issuer",
             "namespace",
             "completions",
             "version",

@@ -71,6 +71,11 @@ pub(super) const SPECIAL: &[(&str, &str, &str)] = &[
     ),
     (
         "quorate",
+        "login jwt oidc sso",
+        "put a JWT into a file, and pass --token-file FILE; an administrator first runs `quorate issuer create`",
+    ),
+    (
+        "quorate",
         "xds",
         "`quorate up --xds` serves xDS, and `quorate service xds-bootstrap` prints the file for its clients",
     ),

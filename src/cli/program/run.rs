@@ -20,7 +20,7 @@ use crate::{
 
 /// The log level of commands other than `node`, unless `QUORATE_LOG_LEVEL` is set. Commands print
 /// their errors themselves; a runner of sagas logs what it continues after.
-const LOG_LEVEL_DEFAULT: &str = "error,quorate_saga=warn";
+const LOG_LEVEL_DEFAULT: &str = "error,quorate_saga=warn,quorate_net::denials=warn";
 
 /// The whole program: parses the command line, sets up logging, and runs the command.
 ///
@@ -186,6 +186,7 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Auth(command) => return command.run(&globals, context).await,
         Command::User(command) => command.run(&context()?).await?,
         Command::Role(command) => command.run(&context()?).await?,
+        Command::Issuer(command) => command.run(&context()?).await?,
         Command::Token(command) => command.run(&context()?).await?,
         Command::Namespace(command) => command.run(&context()?).await?,
         Command::Bench(command) => command.run(&context()?).await?,

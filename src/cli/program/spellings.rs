@@ -12,6 +12,7 @@ use crate::cli::{Cli, common::file, program::hints};
 /// Both forms of each noun. `nodes` is missing, because nobody expects it to start a node.
 const NOUNS: &[[&str; 2]] = &[
     ["backup", "backups"],
+    ["binding", "bindings"],
     ["cluster", "clusters"],
     ["completion", "completions"],
     ["config", "configs"],
@@ -20,6 +21,7 @@ const NOUNS: &[[&str; 2]] = &[
     ["event", "events"],
     ["group", "groups"],
     ["hash", "hashes"],
+    ["issuer", "issuers"],
     ["kv", "kvs"],
     ["limit", "limits"],
     ["lock", "locks"],

@@ -49,6 +49,12 @@ async fn a_bootstrap_file_names_the_nodes_and_warns_if_a_client_cannot_fail_over
     });
     assert_eq!(serde_json::from_str::<Value>(&ended.stdout).unwrap(), expected);
 
+    let file = cli.ok(&with("--server all:1 --client-ca /ca --client-jwt-file /jwt")).await;
+    let file = serde_json::from_str::<Value>(&file).unwrap();
+    let expected = json!([{ "type": "jwt_token_file", "config": { "jwt_token_file": "/jwt" } }]);
+    assert_eq!(file["xds_servers"][0]["call_creds"], expected);
+    assert!(cli.fails(&with("--client-jwt-file /jwt"), 2).await.contains("--client-ca"));
+
     for (flags, reason) in [
         ("--server all", "HOST:PORT"),
         ("--server http://all:1", "HOST:PORT"),

@@ -61,6 +61,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
         "starts its own nodes; tests/cluster/operations/runbook.rs types it",
     ),
     ("docs/guides/auth.md", "starts its own cluster; `permissions.rs` types it"),
+    ("docs/guides/identity.md", "needs issuers; tests/conformance/identity runs its examples"),
     ("docs/guides/saga.md", "needs participants; the Python client's tests type it"),
     ("docs/guides/outbox.md", "needs a database; tests/databases/ runs these commands"),
     ("docs/guides/etcd.md", "needs etcd, Kubernetes and Patroni"),

@@ -5,6 +5,7 @@ pub(crate) mod commands;
 pub(crate) mod elections;
 pub(crate) mod files;
 pub(crate) mod guides;
+pub(crate) mod identity;
 pub(crate) mod loading;
 pub(crate) mod locks;
 pub(crate) mod permissions;

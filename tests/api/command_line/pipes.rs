@@ -41,8 +41,15 @@ const CASES: &[(&[&str], &str, &str)] = &[
     ),
     (
         &["service xds-bootstrap client_token_file"],
-        "head -c 5000 /dev/zero | quorate service xds-bootstrap --client-token-file - 2>&1 || true",
-        "it has more than 4096 bytes",
+        "head -c 40000 /dev/zero | quorate service xds-bootstrap --client-token-file - 2>&1 || true",
+        "it has more than 32768 bytes",
+    ),
+    (
+        &["issuer create jwks_file", "issuer create ca_file", "issuer update jwks_file", "issuer update ca_file"],
+        "for flag in --jwks-file --ca-file; do for command in 'create i --url u --audience a' 'update i'; do
+          printf '\\xff' | quorate issuer $command $flag - 2>&1 || true
+        done; done | grep -c 'standard input: it is not UTF-8'",
+        "4",
     ),
     (
         &["saga start file"],
