@@ -1,9 +1,10 @@
 //! TLS, SASL, grants and namespaces.
 
-use std::{fs, sync::Arc};
+use std::{fs, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate::testing::Cluster;
+use quorate_jwt::testing::TestIssuer;
 use quorate_net::{client_config, scram::Hash};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -11,13 +12,14 @@ use tokio_rustls::TlsConnector;
 
 use super::{
     client::{
-        DELETE_GROUPS, DELETE_TOPICS, HEARTBEAT, JOIN_GROUP, Kafka, LEAVE_GROUP, LIST_GROUPS,
-        METADATA, OFFSET_FETCH, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, produce,
+        DELETE_GROUPS, DELETE_TOPICS, FETCH, HEARTBEAT, JOIN_GROUP, Kafka, LEAVE_GROUP,
+        LIST_GROUPS, METADATA, OFFSET_FETCH, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, fetch,
+        fetched, produce,
     },
     groups::{join, lone_member},
     wire::{Batch, items},
 };
-use crate::cli::Cli;
+use crate::{cli::Cli, eventually};
 
 /// Runs a command as the administrator.
 async fn admin(cluster: &Cluster, command: &str) -> String {
@@ -117,17 +119,20 @@ async fn a_producer_above_its_rate_is_delayed_and_keeps_its_order() {
     admin(&cluster, "namespace create shop").await;
     let mut shop = new_user(&cluster, "shop/web", "shop/writer").await;
     assert_eq!(shop.create("t", 1, json!([])).await[1], 0);
-    admin(&cluster, "namespace update shop --writes-per-second 10").await;
-    for count in [20, 1, 1] {
+    admin(&cluster, "namespace update shop --writes-per-second 100").await;
+    for count in [120, 20, 20] {
         shop.send(PRODUCE, produce("t", &Batch::plain(count))).await;
     }
-    for offset in [0, 20, 21] {
+    for offset in [0, 120, 140] {
         let response = shop.receive().await;
         assert_eq!(items(&response[0][0][1][0])[1..3], [0, offset]);
     }
     // It leaves a debt that no request waits for. 6 is NOT_LEADER_OR_FOLLOWER.
-    assert_eq!(shop.produce("t", &Batch::plain(10_000)).await, json!([0, 22]));
-    assert_eq!(shop.produce("t", &Batch::plain(1)).await[0], 6);
+    assert_eq!(shop.produce("t", &Batch::plain(10_000)).await, json!([0, 160]));
+    assert_eq!(shop.produce("t", &Batch::plain(20)).await[0], 6);
+    // The debt is not that of the namespace's locks and keys.
+    admin(&cluster, "lock acquire shop/a").await;
+    admin(&cluster, "kv put shop/a value").await;
 }
 
 #[tokio::test]
@@ -157,4 +162,65 @@ async fn scram_proves_a_token_to_both_sides_and_the_login_ends_with_its_user() {
     assert_eq!(kafka.create("t", 1, json!([])).await[1], 0);
     admin(&cluster, "user delete web").await;
     assert_ne!(kafka.produce("t", &Batch::plain(1)).await[0], 0);
+}
+
+/// Logs in with OAUTHBEARER, and returns `[error, message, challenge, lifetime]`.
+async fn bear(kafka: &mut Kafka, token: &str) -> Value {
+    assert_eq!(kafka.call(SASL_HANDSHAKE, json!("OAUTHBEARER")).await[0], 0);
+    let message = format!("n,,\x01auth=Bearer {token}\x01extension=ignored\x01\x01");
+    kafka.call(SASL_AUTHENTICATE, json!(message)).await
+}
+
+#[tokio::test]
+async fn a_jwt_is_renewed_on_its_connection_only_by_its_subject_and_ends_it_at_its_expiry() {
+    let (cluster, issuer) =
+        (Cluster::builder(1).kafka().tls().auth().start().await, TestIssuer::start());
+    let hour = Duration::from_secs(3_600);
+    admin(&cluster, "namespace create shop").await;
+    admin(&cluster, &format!("issuer create pods --url {} --audience quorate", issuer.url())).await;
+    admin(&cluster, "issuer bind pods --subject-prefix pod: --role shop/writer").await;
+    let mut claims = issuer.claims("pod:a", hour);
+    claims["padding"] = "x".repeat(11_000).into();
+    let long = issuer.sign(&claims);
+    let (mut plain, error) = log_in(&cluster, "any", &long).await;
+    assert_eq!((error, &plain.create("t", 1, json!([])).await[1]), (json!(0), &json!(0)));
+
+    // The node names the reason only after the client has acknowledged the challenge.
+    claims["aud"] = "another".into();
+    for (token, why) in
+        [(issuer.sign(&claims), "audience"), (issuer.token("pod:b", hour), "subject")]
+    {
+        let mut kafka = connect(&cluster).await;
+        assert_eq!(bear(&mut kafka, &long).await[2], "");
+        assert_eq!(
+            bear(&mut kafka, &token).await,
+            json!([0, null, r#"{"status":"invalid_token"}"#, 0])
+        );
+        let failure = kafka.call(SASL_AUTHENTICATE, json!("\x01")).await;
+        assert!(failure[0] == 58 && failure[1].as_str().unwrap().contains(why), "{failure}");
+        assert!(kafka.ends_cleanly().await);
+    }
+
+    // On a stalled machine, a short token may expire before it is used.
+    let (mut renewed, mut expired) = eventually("two logins", async || {
+        let (mut first, mut second) = (connect(&cluster).await, connect(&cluster).await);
+        let short = issuer.token("pod:a", Duration::from_secs(1));
+        for kafka in [&mut first, &mut second] {
+            (1..=2_000).contains(&bear(kafka, &short).await[3].as_i64()?).then_some(())?;
+        }
+        Some((first, second))
+    })
+    .await;
+    // A request that waits across the expiry must not get a code at which clients give up.
+    let waited = expired.call(FETCH, fetch("t", 0, 3_000)).await;
+    assert!(waited.is_null() || fetched(&waited)[0] != 29, "{waited}");
+    if !waited.is_null() {
+        eventually("the end", async || {
+            expired.call(METADATA, json!([null, 0])).await.is_null().then_some(())
+        })
+        .await;
+    }
+    let lifetime = bear(&mut renewed, &long).await[3].as_u64().unwrap();
+    assert!((3_000_000..=3_601_000).contains(&lifetime), "{lifetime}");
+    assert_eq!(renewed.produce("t", &Batch::plain(1)).await, json!([0, 0]));
 }

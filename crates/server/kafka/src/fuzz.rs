@@ -16,7 +16,7 @@ use crate::{
     groups::{membership, offsets},
     list_offsets, metadata, produce,
     request::{Header, Response},
-    sasl::{Challenge, plain},
+    sasl::{Challenge, bearer, plain},
     split::Split,
 };
 use quorate_api::{Admission, Drain, Limits, Memory, OverloadControl};
@@ -126,10 +126,12 @@ fn fuzz_kafka_requests() {
         b"\0\x2c\0\0\0\0\0\0\0\0\0\0\0\x01\x02\0\x01t\0\0\0\x01\0\x01a\0\0\x01b".to_vec(),
         b"\0\x12\0\x03\0\0\0\0\xff\xff\x01\0\x01x\x02a\x02b\0".to_vec(),
         b"n,,n=user,r=nonce".to_vec(),
+        b"n,a=user,\x01auth=Bearer token\x01\x01".to_vec(),
     ];
     let decode = |input: &[u8]| {
         let text = String::from_utf8_lossy(input);
-        let _ = (plain(&text), Challenge::new(&text, "").and_then(|scram| scram.proof(&text)));
+        let _ = (plain(&text), bearer(&text));
+        let _ = Challenge::new(&text, "").and_then(|scram| scram.proof(&text));
         let header = Header::decode(&Bytes::copy_from_slice(input)).ok()?;
         let (version, mut body) = (header.version, header.body());
         match header.row().key {
