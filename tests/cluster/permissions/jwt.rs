@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::{
-    caller::Caller,
+    caller::{Caller, parse},
     revocation::{all_end, open_all},
     tenants::{Tenants, http},
 };
@@ -25,7 +25,7 @@ struct World {
 
 #[tokio::test]
 async fn a_jwt_is_accepted_exactly_while_it_is_valid_and_bound() {
-    let mut tenants = Tenants::start(Cluster::builder(3).settings(CALM)).await;
+    let mut tenants = Tenants::start(Cluster::builder(3).etcd().settings(CALM)).await;
     let leader = tenants.cluster.wait_for_leader().await;
     let world = World { tenants, leader, follower: leader % 3 + 1 };
     cases! {
@@ -61,7 +61,9 @@ impl World {
 
     /// A new connection to the follower.
     fn with(&self, token: &str) -> Caller {
-        Caller::new(&self.tenants.cluster.endpoint(self.follower)).with(Some(token))
+        let mut caller = Caller::new(&self.tenants.cluster.endpoint(self.follower));
+        caller.connect_etcd(self.tenants.cluster.etcd_address(self.follower));
+        caller.with(Some(token))
     }
 
     async fn metric(&self, node: u64, name: &str) -> u64 {
@@ -160,7 +162,7 @@ async fn an_issuer_that_fails_keeps_its_keys_and_a_removed_key_ends_its_streams(
     eventually("the metric", async || (failing().await > 0).then_some(())).await;
     world.logs(world.leader, "cannot fetch the keys of an issuer").await;
     let caller = world.with(&issuer.token("shop:new", HOUR));
-    let mut watch = caller.open("kv/Watch", super::caller::parse("kv/Watch", READ));
+    let mut watch = caller.open("kv/Watch", parse("kv/Watch", READ));
     assert_eq!(watch.until(|answer| !answer.messages.is_empty()).await.reason, "");
     issuer.rotate();
     issuer.respond(None);
@@ -180,6 +182,7 @@ async fn what_a_subject_holds_outlives_its_token_and_is_no_other_subjects(world:
     let release = format!("name:'shop/owned' fencing_token:{lock}");
     let put = format!("key:'shop/once' request_id:'{}'", Uuid::new_v4());
     let revision = first.ok("kv/Put", &put).await["revision"].take();
+    first.ok("etcd/LeaseGrant", "ID:7 TTL:600").await;
 
     let namesake = world.issuer("namesakes", "").await.token("shop:web", HOUR);
     let sibling = world.with(&issuer.token("shop:other", HOUR));
@@ -190,9 +193,12 @@ async fn what_a_subject_holds_outlives_its_token_and_is_no_other_subjects(world:
         other.is_denied("lock/Release", &release).await;
         assert_ne!(other.ok("kv/Put", &put).await["revision"], revision);
     }
+    assert!(sibling.ok("etcd/LeaseKeepAlive", "ID:7").await["TTL"].is_null());
     // The next token has another key, and goes to another node.
     issuer.rotate();
     let next = world.with(&issuer.token("shop:web", HOUR));
+    assert_eq!(settled(&next).await, "OK");
+    assert_eq!(next.ok("etcd/LeaseKeepAlive", "ID:7").await["TTL"], 600);
     let next = next.at(&world.tenants.cluster.endpoint(world.leader));
     assert_eq!(settled(&next).await, "OK");
     assert!(next.ok("session/KeepAlive", &session).await["expired"].is_null());

@@ -8,7 +8,7 @@
 //! replaces the oldest one: if idle ones could lock a supervisor out, it would restart the node.
 //! While permissions are enforced, no page has a name that its caller may not read.
 
-use std::{collections::VecDeque, convert::Infallible, sync::Arc};
+use std::{convert::Infallible, sync::Arc};
 
 use axum::{
     Extension, Router,
@@ -23,9 +23,8 @@ use hyper_util::{
     server::conn::auto,
 };
 use serde::Serialize;
-use tokio::time::timeout;
+use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 use tokio_stream::StreamExt as _;
-use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tower::ServiceExt as _;
 
@@ -46,14 +45,14 @@ use quorate_state_machine::{ApplyFailure, RequiredAccess, Rights, View};
 use quorate_store::StoreError;
 use quorate_types::Duration;
 
-/// The most connections that are served.
-const SERVED_CONNECTIONS_MAX: usize = 64;
-
 /// The most sockets: those that are served, and those that are about to replace them.
-pub(crate) const CONNECTIONS_MAX: usize = 2 * SERVED_CONNECTIONS_MAX;
+pub(crate) const CONNECTIONS_MAX: usize = 128;
+
+/// The most scrapes that are measured at once. Each uses a thread, even after its caller has left.
+const SCRAPES_MAX: usize = 2;
 
 /// The most bytes in the head of a request.
-const HEAD_BYTES_MAX: u32 = 16 << 10;
+const HEAD_BYTES_MAX: u32 = 24 << 10;
 
 /// The most concurrent calls of a gRPC client that has chosen the wrong port.
 const STREAMS_MAX: u32 = 8;
@@ -119,17 +118,14 @@ pub(crate) async fn serve(
         }
     };
     let mut incoming = quorate_net::incoming(listener, options);
-    let mut served = VecDeque::<AbortOnDropHandle<()>>::new();
+    let mut served = JoinSet::new();
     while let Some(Ok(connection)) = incoming.next().await {
-        served.retain(|task| !task.is_finished());
-        if served.len() == SERVED_CONNECTIONS_MAX {
-            served.pop_front();
-        }
+        while served.try_join_next().is_some() {}
         let (respond, caller) = (respond.clone(), connection.caller().clone());
         let service = service_fn(move |request| respond(request, caller.clone()));
         let answered = server.serve_connection(TokioIo::new(connection), service);
         let answered = timeout(CONNECTION_TIMEOUT, answered.into_owned());
-        served.push_back(AbortOnDropHandle::new(tokio::spawn(async { drop(answered.await) })));
+        served.spawn(async { drop(answered.await) });
     }
 }
 
@@ -139,7 +135,7 @@ fn router(health: NodeHealth) -> Router {
         .route("/", get(async || PAGES))
         .route("/readyz", get(readyz))
         .route("/health", get(readyz))
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(metrics).layer(Extension(Arc::new(Semaphore::new(SCRAPES_MAX)))))
         .fallback_service(health.registry.router::<()>())
         .with_state(health)
 }
@@ -164,8 +160,10 @@ async fn metrics(
     State(health): State<NodeHealth>,
     Extension(api): Extension<Arc<Api>>,
     Extension(caller): Extension<Caller>,
+    Extension(scrapes): Extension<Arc<Semaphore>>,
     headers: HeaderMap,
 ) -> Response {
+    let scrape = scrapes.acquire_owned().await;
     health.refresh();
     health.handle.measure();
     let authorization = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
@@ -177,6 +175,7 @@ async fn metrics(
     let failure = health.handle.apply_failure();
     let public = failure_series(failure.as_deref(), true);
     let measure = move || {
+        let _scrape = scrape;
         // A state that cannot be read also fails below, which is logged.
         if let Ok(counts) = view.counts() {
             api.metrics().set_counts(counts.keys, counts.sessions, counts.locks);
@@ -190,7 +189,8 @@ async fn metrics(
             api.metrics().set_decisions(counts.commits, counts.aborts);
             api.metrics().set_in_doubt(counts.in_doubt, oldest, scan);
         }
-        let check = |principal| api.check(&principal, &Vec::<RequiredAccess<'_>>::new(), "metrics");
+        let what = ("metrics", caller.address());
+        let check = |principal| api.check(&principal, &Vec::<RequiredAccess<'_>>::new(), what);
         Ok::<_, Refusal>(named(&view, principal.map(check).transpose()?, failure.as_deref()))
     };
     // Measuring counts the newest events, which takes too long for the thread of the connections.
@@ -199,6 +199,9 @@ async fn metrics(
         Ok(Err(refusal)) if refusal.reason() == Reason::Unauthenticated => {
             let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
             return (StatusCode::UNAUTHORIZED, challenge, refusal.message + "\n").into_response();
+        }
+        Ok(Err(refusal)) if refusal.reason() == Reason::TokenNotChecked => {
+            return (StatusCode::SERVICE_UNAVAILABLE, refusal.message + "\n").into_response();
         }
         Ok(Err(refusal)) => Err(refusal.message),
         Err(error) => Err(error.to_string()),

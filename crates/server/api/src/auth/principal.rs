@@ -40,8 +40,9 @@ impl Principal {
         let Some(header) = authorization.map(<[u8]>::trim_ascii) else {
             return connection.identities().cloned().map_or(Self::Anonymous, Self::Certificate);
         };
-        let (scheme, rest) =
-            header.split_at(header.iter().take_while(|byte| **byte != b' ').count());
+        // A JWT without a scheme has kilobytes before any space.
+        let start = header.iter().take("bearer ".len());
+        let (scheme, rest) = header.split_at(start.take_while(|byte| **byte != b' ').count());
         // Any other scheme counts as an unknown token.
         let token = if scheme.eq_ignore_ascii_case(b"bearer") { rest.trim_ascii() } else { header };
         if token.is_empty() { Self::Anonymous } else { Self::of_token(token, Some(connection)) }

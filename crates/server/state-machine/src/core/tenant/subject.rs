@@ -8,7 +8,7 @@ use crate::core::{
     access::rights::{AuthStatus, Rights, SubjectRights},
     rows::{
         head::Head,
-        tables::{Key, Table, miscounted},
+        tables::{Key, Table},
         view::View,
         write_buffer::{decode, load},
     },
@@ -177,8 +177,9 @@ impl Bound {
             let Some(Binding { user, roles, .. }) = binding else { continue };
             let before = (bound.user.is_some(), bound.roles.len());
             bound.roles.extend(roles);
-            if !user.is_empty() {
-                let row = UserRow::named(reader, &user)?.ok_or_else(|| miscounted("users"))?;
+            if !user.is_empty()
+                && let Some(row) = UserRow::named(reader, &user)?
+            {
                 bound.roles.extend(row.roles);
                 bound.user.get_or_insert(user);
             }
