@@ -44,9 +44,9 @@ fn run(from: LogIndex, request_ids: bool) -> Vec<Entry> {
         };
         let command = Command {
             version: COMMAND_VERSION,
-            actor: None,
             origin: Some(Origin { node_id: 1, boot: 1, sequence: index.value() }),
             op: Some(Op::Put(request)),
+            ..Default::default()
         };
         Entry {
             index,

@@ -26,6 +26,7 @@ mod load;
 mod operations;
 mod permissions;
 mod ports;
+mod security;
 mod services;
 mod skip;
 mod web;

@@ -136,7 +136,7 @@ fn a_backup_writes_and_reads_version_2() {
         Machine::open(store.clone(), MachineConfig::default()).expect("an empty state");
     let (key, value) = (Bytes::from_static(b"key"), Bytes::from_static(b"value"));
     let put = Op::Put(PutRequest { key, value, ..PutRequest::default() });
-    let command = Command { version: 1, actor: None, origin: None, op: Some(put) };
+    let command = Command { version: 1, op: Some(put), ..Default::default() };
     let entry = Entry {
         index: LogIndex::new(1),
         term: Term::new(2),

@@ -20,6 +20,7 @@ use quorate_harness::node::{
     certificates::{Certificates, LOOPBACK},
     process::NodeSpec,
 };
+use quorate_runtime::private;
 use quorate_types::Duration;
 
 /// The file with the cluster's metadata.
@@ -234,7 +235,7 @@ fn check_port(address: SocketAddr) -> Result<(), String> {
 }
 
 fn make_dir(dir: &Path) -> Result<(), Error> {
-    fs::create_dir_all(dir).map_err(|why| cannot(dir, "be created", &why))
+    private::create_dir_all(dir).map_err(|why| cannot(dir, "be created", &why))
 }
 
 /// Creates a new directory in the system's temporary directory.
@@ -242,7 +243,7 @@ fn temporary_dir() -> Result<PathBuf, Error> {
     let parent = env::temp_dir();
     for attempt in 0..TEMPORARY_ATTEMPTS {
         let dir = parent.join(format!("quorate-up-{}-{attempt}", std::process::id()));
-        match fs::create_dir(&dir) {
+        match private::create_dir(&dir) {
             Ok(()) => return Ok(dir),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(cannot(&dir, "be created", &error)),
@@ -259,7 +260,7 @@ fn temporary_dir() -> Result<PathBuf, Error> {
 
 fn lock(dir: &Path) -> Result<fs::File, Error> {
     let file = dir.join(LOCK_FILE);
-    let lock = fs::File::options()
+    let lock = private::options()
         .create(true)
         .truncate(false)
         .write(true)
@@ -325,7 +326,7 @@ fn refuse_foreign(dir: &Path) -> Result<(), Error> {
 /// Replaces a file atomically.
 pub(super) fn replace(file: &Path, text: &str) -> Result<(), Error> {
     let fresh = file.with_extension("new");
-    fs::write(&fresh, text)
+    private::write(&fresh, text)
         .and_then(|()| fs::rename(&fresh, file))
         .map_err(|why| cannot(file, "be written", &why))
 }

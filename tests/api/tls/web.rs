@@ -16,7 +16,7 @@ const LOGIN: &str = "ada:0123456789abcdef";
 
 fn web(flags: &[&str]) -> Command {
     let mut command = Command::new(PROGRAM);
-    command.arg("web").args(flags).stdout(Stdio::piped()).kill_on_drop(true);
+    command.arg("web").args(flags).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     command
 }
 
@@ -80,13 +80,19 @@ async fn the_operators_page_needs_a_login_or_certificate_and_has_no_faults() {
         text
     };
 
-    let (url, _page) = serve(&[&common[..], &["--login-file", &login]].concat()).await;
+    let (url, mut page) = serve(&[&common[..], &["--login-file", &login]].concat()).await;
     for path in ["/", "/api/events", "/absent"] {
         assert!(curl(&format!("{url}{path}"), &[], "401").await.contains("Basic realm"));
     }
     for wrong in [&LOGIN[1..], &LOGIN[..LOGIN.len() - 1], &format!("{LOGIN}0")] {
         curl(&url, &["-u", wrong], "401").await;
     }
+    let mut log = BufReader::new(page.stderr.as_mut().expect("a pipe")).lines();
+    let is_logged = async {
+        let wanted = r#"login failed user="ada" from=127.0.0.1 "#;
+        while !log.next_line().await.unwrap().expect("the page runs").contains(wanted) {}
+    };
+    timeout(LIMIT, is_logged).await.expect("a wrong login is logged");
     curl(&url, &["-u", LOGIN, "-HHost: ops.test", "-HOrigin: https://ops.test"], "200").await;
     curl(&url, &["-u", LOGIN, "-HHost: ops.test", "-HOrigin: http://ops.test"], "403").await;
     curl(&url, &["-u", LOGIN, "-HHost: evil.test"], "403").await;

@@ -13,6 +13,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::Adapter;
+use quorate_runtime::private;
 
 /// The file's name in the data directory.
 const FILE: &str = "addresses";
@@ -95,7 +96,7 @@ impl Addresses {
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let text = serde_json::to_string(self).expect("addresses become JSON") + "\n";
         let (file, fresh) = (Self::file(data_dir), data_dir.join("addresses.new"));
-        if fs::write(&fresh, &text).and_then(|()| fs::rename(&fresh, &file)).is_ok() {
+        if private::write(&fresh, &text).and_then(|()| fs::rename(&fresh, &file)).is_ok() {
             return Ok(());
         }
         let _ = fs::remove_file(fresh);
@@ -113,7 +114,9 @@ impl Addresses {
         serde_json::from_str(&text).map_err(io::Error::other)
     }
 
-    fn file(data_dir: &Path) -> PathBuf {
+    /// The path of that file.
+    #[must_use]
+    pub fn file(data_dir: &Path) -> PathBuf {
         data_dir.join(FILE)
     }
 }

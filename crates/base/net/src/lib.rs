@@ -1,27 +1,37 @@
 //! Connections: what a listener accepts and how a client connects, in plaintext or with TLS.
 //!
 //! Certificate files may change while a node runs: [`Tls`] holds the last loaded version and
-//! reloads it. [`incoming`] limits the number of connections and how long each may take before its
-//! first request; [`Dial`] opens outgoing connections. This crate does not depend on gRPC methods
-//! or Raft.
+//! reloads it. [`incoming`] accepts connections into a [`Pool`], which limits their number, and the
+//! time and memory of those that have not authenticated; [`Dial`] opens outgoing connections. This
+//! crate does not depend on gRPC methods or Raft.
 
 mod authority;
+mod budget;
 mod bundle;
+mod caller;
 mod client_config;
+mod denials;
 mod dial;
 mod error;
 mod expiry;
+mod fair;
 mod fault;
 mod files;
 mod first_bytes;
+mod freeing;
 mod gather;
 mod incoming;
 mod limits;
 mod listener;
+mod memory;
 mod meter;
+mod pool;
 mod probing;
 mod quota;
 pub mod scram;
+mod shares;
+mod slot;
+mod stall;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -29,17 +39,23 @@ mod token;
 mod validity;
 mod x509;
 
+pub use caller::{Caller, Resource};
 pub use client_config::{ClientPem, client_config, read_client_files};
+pub use denials::{Denial, DenialKind, DenialLog};
 pub use dial::{Dial, Dialled};
 pub use error::Error;
+pub use fair::{FairPermit, FairSemaphore};
 pub use fault::Fault;
 pub use files::TlsFiles;
 pub use incoming::{Connection, Incoming, incoming};
 pub use limits::ConnectionLimits;
 pub use listener::ListenOptions;
+pub use memory::{ConnectionMemory, call_bytes};
 pub use meter::Meter;
+pub use pool::Pool;
 pub use probing::{ProbeTrust, probe_config};
-pub use quota::{Caller, Full, Permit, Quota, Resource, Share, stalled};
+pub use quota::{Full, Permit, Quota, Share};
+pub use shares::{Shares, Tenant};
 pub use tls::Tls;
 pub use token::{Token, token_sha256};
 pub use validity::is_valid_for;

@@ -1,5 +1,5 @@
 //! Access to the machine that the code runs on: sockets, random numbers, suspensions of the
-//! machine, and blocking threads. Files are in `quorate-storage`.
+//! machine, blocking threads, and the modes of files. Their contents are in `quorate-storage`.
 //!
 //! In a release build these are the types of tokio and the operating system under other names. In
 //! the build of the unit tests, a simulation can replace them, so that the tests run the same code
@@ -10,6 +10,8 @@ mod background;
 mod clock;
 mod dedicated;
 mod panic;
+#[cfg(unix)]
+pub mod private;
 #[cfg(feature = "simulated")]
 pub mod simulated;
 mod suspended;

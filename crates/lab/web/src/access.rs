@@ -20,6 +20,9 @@ use quorate_net::TlsFiles;
 /// password must be too long to guess.
 const PASSWORD_CHARS_MIN: usize = 16;
 
+/// The most characters of a user's name in the log.
+const LOGGED_CHARS_MAX: usize = 64;
+
 /// The headers of every response.
 pub(crate) const HEADERS: [(&str, &str); 7] = [
     (
@@ -71,6 +74,14 @@ impl Login {
         let given = digest(&SHA256, &STANDARD.decode(encoded).unwrap_or_default());
         scheme.eq_ignore_ascii_case("basic") && given.as_ref().ct_eq(self.0.as_ref()).into()
     }
+}
+
+/// The user that a request tries to log in as. A browser's first request has no login.
+pub(crate) fn login_name(headers: &HeaderMap) -> Option<String> {
+    let authorization = headers.get("authorization")?.to_str().unwrap_or_default();
+    let (_, encoded) = authorization.split_once(' ').unwrap_or_default();
+    let login = String::from_utf8(STANDARD.decode(encoded).unwrap_or_default()).unwrap_or_default();
+    Some(login.split_once(':').unwrap_or_default().0.chars().take(LOGGED_CHARS_MAX).collect())
 }
 
 impl fmt::Debug for Login {

@@ -7,6 +7,7 @@ use axum::{
     body::Body,
     extract::{FromRequest as _, Request, State},
     http::{Method, StatusCode, Uri, header::CONTENT_TYPE},
+    middleware::{Next, from_fn_with_state},
     response::{IntoResponse as _, Response},
     routing::{delete, get, post},
 };
@@ -95,16 +96,6 @@ impl Site {
                 .route("/api/faults/{id}", delete(end))
                 .route("/api/load", get(load).post(set_load));
         }
-        if let Some(program) = simulator {
-            let jobs = Router::new()
-                .route("/api/sim/bugs", get(async || reply(&quorate_sim::BUGS)))
-                .route("/api/sim/plan", post(draw))
-                .route("/api/sim/run", post(run))
-                .route("/api/sim/shrink", post(shrink))
-                .route("/api/experiments", get(async || reply(&quorate_experiments::catalogue())))
-                .route("/api/experiments/{name}", post(experiment));
-            routes = routes.merge(jobs.with_state(Arc::new(Jobs::new(program))));
-        }
         let is_lab = lab.is_some();
         let sampler = if is_lab { client.clone() } else { Viewer::default().client(&client) };
         let live = Live::start(sampler, lab);
@@ -120,13 +111,35 @@ impl Site {
             queries: Slots::new(QUERIES_MAX, "queries"),
             writes: Slots::new(WRITES_MAX, "changes"),
         });
-        if is_lab {
-            // An open laboratory must work even if its nodes are dead before the first request.
-            let cluster = Arc::clone(&cluster);
-            tokio::spawn(async move { cluster.checks.admit(&Viewer::default(), Use::Lab).await });
+        if is_lab || simulator.is_some() {
+            // Without permissions, both must work even if the nodes are dead before the first request.
+            let (cluster, wanted) =
+                (Arc::clone(&cluster), if is_lab { Use::Lab } else { Use::Simulator });
+            tokio::spawn(async move { cluster.checks.admit(&Viewer::default(), wanted).await });
+        }
+        if let Some(program) = simulator {
+            let jobs = Router::new()
+                .route("/api/sim/bugs", get(async || reply(&quorate_sim::BUGS)))
+                .route("/api/sim/plan", post(draw))
+                .route("/api/sim/run", post(run))
+                .route("/api/sim/shrink", post(shrink))
+                .route("/api/experiments", get(async || reply(&quorate_experiments::catalogue())))
+                .route("/api/experiments/{name}", post(experiment))
+                .route_layer(from_fn_with_state(Arc::clone(&cluster), admit_to_simulator));
+            routes = routes.merge(jobs.with_state(Arc::new(Jobs::new(program))));
         }
         (routes.method_not_allowed_fallback(wrong_method).fallback(asset).with_state(cluster), live)
     }
+}
+
+async fn admit_to_simulator(
+    cluster: State<Arc<Cluster>>,
+    viewer: Viewer,
+    request: Request,
+    next: Next,
+) -> Answer {
+    cluster.checks.admit(&viewer, Use::Simulator).await?;
+    Ok(next.run(request).await)
 }
 
 async fn wrong_method(method: Method, uri: Uri) -> Failure {
@@ -261,7 +274,8 @@ struct Load {
     rate: u32,
 }
 
-async fn load(cluster: State<Arc<Cluster>>) -> Answer {
+async fn load(cluster: State<Arc<Cluster>>, viewer: Viewer) -> Answer {
+    cluster.checks.admit(&viewer, Use::Lab).await?;
     reply(&Load { rate: cluster.live.rate() })
 }
 

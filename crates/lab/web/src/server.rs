@@ -4,7 +4,7 @@
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -13,7 +13,7 @@ use std::{
 
 use axum::{
     Router,
-    http::{HeaderValue, Request},
+    http::{HeaderValue, Request, StatusCode},
 };
 use futures_util::StreamExt as _;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
@@ -27,11 +27,11 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::ServiceExt as _;
 
 use crate::{
-    access::{Access, HEADERS},
+    access::{Access, HEADERS, login_name},
     live::Live,
     routes::Site,
 };
-use quorate_net::{ListenOptions, Tls, incoming};
+use quorate_net::{Denial, DenialKind, DenialLog, ListenOptions, Pool, Tls, incoming};
 use quorate_runtime::tcp::TcpListener;
 
 /// The maximum number of connections; a browser opens up to six.
@@ -112,15 +112,17 @@ impl Listener {
         }
         let options = ListenOptions {
             listener: "web",
-            connections_max: CONNECTIONS_MAX,
+            pool: Pool::without_budget(CONNECTIONS_MAX),
             handshake_timeout: IO_TIMEOUT,
             tls: self.tls,
             meter: Arc::new(()),
         };
         let mut connections = incoming(self.socket, options);
+        let denials = DenialLog::default();
         while let Some(Ok(connection)) = connections.next().await {
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(converse(connection, self.access.clone(), routes.clone()));
+            let log = (denials.clone(), connection.caller().address());
+            tasks.spawn(converse(connection, self.access.clone(), routes.clone(), log));
         }
     }
 }
@@ -142,9 +144,20 @@ impl Server {
 }
 
 /// Answers the requests of one connection.
-async fn converse(io: impl AsyncRead + AsyncWrite + Unpin, access: Access, routes: Router) {
+async fn converse(
+    io: impl AsyncRead + AsyncWrite + Unpin,
+    access: Access,
+    routes: Router,
+    (denials, from): (DenialLog, Option<IpAddr>),
+) {
     let service = service_fn(move |request: Request<Incoming>| {
         let refusal = access.refuse(request.method(), request.uri().path(), request.headers());
+        if refusal.as_ref().is_some_and(|refusal| refusal.status() == StatusCode::UNAUTHORIZED)
+            && let Some(user) = login_name(request.headers())
+        {
+            let (kind, reason) = (DenialKind::Login, "the login is wrong");
+            denials.log(Denial { kind, user: &user, from, call: "web", reason });
+        }
         let routes = routes.clone();
         async move {
             let mut response = match refusal {
@@ -241,7 +254,8 @@ mod tests {
             let routes = Router::new().route("/", get(large).post(|_: Json<u8>| async {}));
             let (mut client, server) = duplex(4096);
             client.write_all(sent.as_bytes()).await.unwrap();
-            let mut served = tokio::spawn(converse(server, Access::default(), routes));
+            let mut served =
+                tokio::spawn(converse(server, Access::default(), routes, Default::default()));
             timeout(IO_TIMEOUT / 2, &mut served).await.expect_err(sent);
             assert_eq!(slots.take().is_err(), holds_slot, "{sent}");
             timeout(IO_TIMEOUT * 2, served).await.expect(sent).unwrap();

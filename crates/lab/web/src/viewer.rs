@@ -23,7 +23,7 @@ use tonic::{
 use crate::answer::Failure;
 use quorate_client::{Client, Error, Reason};
 use quorate_net::{Token, token_sha256};
-use quorate_proto::cluster::v1::ObserveRequest;
+use quorate_proto::cluster::v1::{ObserveRequest, StatusRequest};
 
 /// The header with the viewer's token. `Authorization` carries the page's login.
 const TOKEN_HEADER: &str = "quorate-token";
@@ -35,7 +35,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SHORT_LIMIT: Duration = Duration::from_secs(1);
 const LONG_LIMIT: Duration = Duration::from_secs(5);
 
-/// The most administrators that are remembered.
+/// The most viewers that are remembered.
 const REMEMBERED_MAX: usize = 64;
 
 /// The sender of a request. The default has no token.
@@ -81,6 +81,8 @@ pub(crate) enum Use {
     Picture,
     /// The faults, the workload and the picture of a laboratory.
     Lab,
+    /// The simulator and the experiments, which run on the server's machine for any user.
+    Simulator,
 }
 
 /// Asks the nodes whether a viewer may do something, with a call that needs the same rights and no
@@ -90,9 +92,9 @@ pub(crate) struct Checks {
     server: Client,
     /// A connection to each node, so that a silent one delays nothing.
     nodes: Mutex<BTreeMap<String, Client>>,
-    /// The hashes of the tokens that the last check has admitted to the laboratory. They keep their
+    /// The hashes of the tokens that the last check has admitted, with their use. They keep their
     /// rights while no node answers, since they may have killed all of them.
-    remembered: Mutex<VecDeque<[u8; 32]>>,
+    remembered: Mutex<VecDeque<([u8; 32], Use)>>,
 }
 
 impl Checks {
@@ -108,8 +110,11 @@ impl Checks {
                 .filter(|result| result.as_ref().is_err_and(is_denial))
                 .unwrap_or(Ok(()))?);
         }
-        let hash = viewer.hash();
-        let is_own = |known: &[u8; 32]| *known == hash || *known == Viewer::default().hash();
+        let (own, anyone) = ((viewer.hash(), wanted), Viewer::default().hash());
+        // The right to the laboratory includes that to the simulator.
+        let is_own = |&(hash, allowed): &([u8; 32], Use)| {
+            (hash == own.0 || hash == anyone) && (allowed == wanted || allowed == Use::Lab)
+        };
         let is_remembered = self.remembered.lock().expect(UNPOISONED).iter().any(is_own);
         let limit = if is_remembered { SHORT_LIMIT } else { LONG_LIMIT };
         let Some(answer) = self.ask(viewer, wanted, limit).await else {
@@ -118,9 +123,9 @@ impl Checks {
             return if is_remembered { Ok(()) } else { Err(unknown) };
         };
         let mut remembered = self.remembered.lock().expect(UNPOISONED);
-        remembered.retain(|known| if answer.is_ok() { *known != hash } else { !is_own(known) });
+        remembered.retain(|known| if answer.is_ok() { *known != own } else { !is_own(known) });
         if answer.is_ok() {
-            remembered.push_front(hash);
+            remembered.push_front(own);
             remembered.truncate(REMEMBERED_MAX);
         }
         Ok(answer?)
@@ -148,6 +153,9 @@ impl Checks {
             async move {
                 match wanted {
                     Use::Picture => client.cluster().observe(ObserveRequest {}).await.map(drop),
+                    Use::Simulator => {
+                        client.cluster().status(StatusRequest { local: true }).await.map(drop)
+                    }
                     Use::Lab => client.lab().link_faults().await.map(drop),
                 }
             }

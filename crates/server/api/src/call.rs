@@ -2,21 +2,21 @@
 //!
 //! It is an [`AdmittedCall`] before its caller is authenticated, and a [`Call`] afterwards.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use tokio::time::Instant;
 
 use crate::{
     auth::{denials::Label, guard::CallGuard, principal::Principal},
     limits::{
-        overload::{Overload, is_rejection},
+        overload::{Overload, Slot, is_rejection},
         quotas::Quotas,
     },
     operation::{Kind, Operation, Permission},
 };
-use quorate_net::{Caller, Permit, Share};
+use quorate_metrics::Subject;
+use quorate_net::{Caller, Permit, Share, Tenant};
 use quorate_proto::command::v1::Refusal;
-use quorate_resilience::layers::concurrency_limit::Permit as Slot;
 use quorate_state_machine::Rights;
 
 /// A call that [`Admission`](crate::Admission) has admitted. The request layer does nothing for it
@@ -63,6 +63,8 @@ pub struct Call {
     pub(crate) deadline: Option<Instant>,
     /// The permit for this kind of call; a stream holds it until it ends.
     pub(crate) permit: Option<Arc<Permit>>,
+    /// Whether the call was admitted before its caller was known, and holds no permit of the tenants.
+    pub(crate) is_unproven: bool,
     /// The client's connection, which has quotas of its own.
     pub(crate) connection: Option<Caller>,
     /// `None` without overload control.
@@ -70,10 +72,12 @@ pub struct Call {
     pub(crate) quotas: Arc<Quotas>,
     /// The caller's rights when it was authenticated.
     pub(crate) rights: Option<Arc<Rights>>,
-    /// For a call that stays open, its part of its namespace's share.
-    pub(crate) share: Option<Arc<Permit>>,
+    /// Whose share of the node's limits the call uses.
+    pub(crate) tenant: Tenant,
     /// For a watch, the guard that ends it when its caller loses permission.
     pub(crate) guard: Option<Arc<CallGuard>>,
+    /// For a login, the name that the client has sent.
+    pub(crate) login: Option<Arc<str>>,
 }
 
 impl Call {
@@ -95,10 +99,34 @@ impl Call {
     }
 
     pub(crate) fn label(&self) -> Label {
-        Label {
-            call: self.operation.name,
-            from: self.connection.as_ref().and_then(Caller::address),
+        let login = self.login.as_ref().map(|name| Subject::new(name.as_bytes()));
+        Label { login, ..Label::new(self.operation.name, self.address()) }
+    }
+
+    /// The client's address; `None` for a read that another node forwards.
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        Some(self.connection.as_ref()?.address()?.to_canonical())
+    }
+
+    /// Counts the call against the share of its tenant. A call that was admitted before its caller was known
+    /// gets the permit of its kind. A guest's call stays in the budget of its connection.
+    pub(crate) fn admit_proven(&mut self, tenant: Tenant) -> Result<(), Refusal> {
+        self.tenant = tenant;
+        let connection = self.connection.as_ref();
+        if connection.is_some_and(Caller::is_budgeted) {
+            return Ok(());
         }
+        connection.iter().for_each(|connection| connection.set_tenant(tenant));
+        if self.is_unproven {
+            (self.permit, self.is_unproven) = (Some(self.another_permit()?), false);
+        }
+        self.permit.iter().try_for_each(|permit| self.quotas.assign(permit, self.operation, tenant))
+    }
+
+    /// A permit for one more call of this kind.
+    pub(crate) fn another_permit(&self) -> Result<Arc<Permit>, Refusal> {
+        let Operation { kind, class, .. } = *self.operation;
+        self.quotas.admit((kind, class), self.connection.as_ref(), self.tenant)
     }
 
     /// Runs a call of a kind that may wait. One that does not wait must not use a permit for waiting
@@ -132,26 +160,27 @@ impl Call {
     /// adaptive limit if there is one.
     fn classify(&mut self, waits: bool) -> Result<Option<Slot>, Refusal> {
         if waits {
-            self.permit = Some(self.quotas.wait(self.connection.as_ref())?);
+            self.permit = Some(self.quotas.wait(self.connection.as_ref(), self.tenant)?);
             return Ok(None);
         }
         let class = self.operation.class;
         if let Some(overload) = &self.overload {
-            let slot = overload.acquire_slot(class).map_err(|why| why.refusal(class))?;
+            let slot =
+                overload.acquire_slot(class, self.tenant).map_err(|why| why.refusal(class))?;
             self.permit = None;
             return Ok(Some(slot));
         }
-        self.permit = Some(self.quotas.admit(Kind::Change, class, None)?);
+        self.permit = Some(self.quotas.admit((Kind::Change, class), None, self.tenant)?);
         Ok(None)
     }
 
     /// The memory quota for data that this call's stream reads ahead of its reader.
     pub(crate) fn queued_bytes(&self) -> Share {
-        self.quotas.queued_bytes(self.connection.as_ref())
+        self.quotas.queued_bytes(self.connection.as_ref()).for_tenant(self.tenant)
     }
 
     /// Admits or sheds a call that turns out to read much data, like other lists.
     pub(crate) fn admit_list(&self) -> Result<(), Refusal> {
-        self.overload.as_deref().map_or(Ok(()), Overload::admit_list)
+        self.overload.as_deref().map_or(Ok(()), |overload| overload.admit_list(self.tenant))
     }
 }

@@ -95,7 +95,12 @@ impl Api {
             // The local read keeps waiting if this node's state has stalled, because another node
             // responds.
             let local = self.catch_up(call.deadline, Needs::Leader);
-            let source = forward::find(&*self.peer_reads, &request, &call, local).await?;
+            let source = forward::find(&*self.peer_reads, &request, &call, local).await;
+            // The node that denies a forwarded read does not know the client's address.
+            let source = source.map_err(|refusal| {
+                let user = call.rights.as_ref().map_or("", |rights| rights.user());
+                self.auth.refused(user, call.label(), refusal)
+            })?;
             if let ReadSource::Peer(response) = source {
                 return Ok(response);
             }
@@ -104,7 +109,7 @@ impl Api {
         let mut response = if request.is_short() {
             request.run(&view)?
         } else {
-            self.reads.run(view, move |view| request.run(view)).await?
+            self.reads.run(call.tenant, view, move |view| request.run(view)).await?
         };
         R::complete(&mut response, self);
         Ok(response)

@@ -36,6 +36,7 @@ use quorate_addresses::{Addresses, Readiness};
 use quorate_client as client;
 use quorate_client::{Client, Error, Tls, Token};
 use quorate_proto::lab::v1::{LinkFault, ListLinkFaultsResponse};
+use quorate_runtime::private;
 #[cfg(feature = "server")]
 use quorate_server::Settings;
 use quorate_types::Duration;
@@ -125,7 +126,7 @@ impl Cluster {
 
     async fn begin(builder: ClusterBuilder) -> Self {
         let dir = builder.dir.clone().unwrap_or_else(fresh_dir);
-        fs::create_dir_all(&dir).expect("the cluster's directory can be created");
+        private::create_dir_all(&dir).expect("the cluster's directory can be created");
         let mut flags = builder.flags.clone();
         if builder.program.is_some() && !builder.settings.is_empty() {
             let file = dir.join("settings.toml");
@@ -553,7 +554,7 @@ fn fresh_dir() -> PathBuf {
     loop {
         let number = DIRECTORIES.fetch_add(1, Ordering::Relaxed);
         let dir = parent.join(format!("quorate-test-{}-{number}", std::process::id()));
-        match fs::create_dir(&dir) {
+        match private::create_dir(&dir) {
             Ok(()) => return dir,
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => panic!("cannot create {}: {error}", dir.display()),

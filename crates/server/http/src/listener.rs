@@ -43,6 +43,7 @@ static HTTP: Protocol = Protocol {
 /// The HTTP APIs of a node.
 #[derive(Debug)]
 pub struct Frontend {
+    api: Arc<Api>,
     requests: Arc<Requests>,
     health: Health,
 }
@@ -51,7 +52,7 @@ impl Frontend {
     /// All routes over a request layer. `health` answers `/readyz`.
     #[must_use]
     pub fn new(api: Arc<Api>, reporters: Arc<Reporters>, health: Health) -> Self {
-        Self { requests: Requests::new(&HTTP, &api, Services::default(), reporters), health }
+        Self { requests: Requests::new(&HTTP, &api, Services::default(), reporters), api, health }
     }
 
     /// For a load balancer in front of this port. It needs no credential.
@@ -71,7 +72,7 @@ impl Handler for Frontend {
         let now =
             |response| -> ResponseFuture { Box::pin(ready(Ok(with_security_headers(response)))) };
         if let Err(refusal) = access::refuse_browsers(&request, connection.has_tls()) {
-            return now(refused(&refusal));
+            return now(refused(&self.api.deny("http", &connection, refusal)));
         }
         let path = request.uri().path();
         let (method, name, serve): (Method, &str, Serve) = if path.starts_with(spring::PATH) {

@@ -54,7 +54,7 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) {
     let caller = socket.caller().clone();
-    let (from, stalled) = (caller.address(), shared.api.admission().stalled(&caller));
+    let (from, connection) = (caller.address(), caller.clone());
     let (input, mut output) = tokio::io::split(socket);
     let (responses, queued) = mpsc::channel(PIPELINED_MAX as usize);
     let mut requests = Requests {
@@ -86,7 +86,7 @@ pub(crate) async fn serve(
         written = write(&mut output, queued) => if let Err(Malformed(reason)) = written {
             tracing::debug!(?from, reason, "closing a Kafka connection");
         },
-        () = stalled => tracing::warn!("closing a connection that keeps memory and reads nothing"),
+        () = connection.closed() => {}
     }
     // Without TLS's close_notify, clients report a truncated stream.
     let _closed = timeout(CLOSE_TIMEOUT, output.shutdown()).await;
@@ -191,7 +191,9 @@ impl Requests {
     fn authenticate(&mut self) -> Decoded<()> {
         if !self.is_authenticated {
             let (api, principal) = (&self.shared.api, self.login.principal());
-            api.check(principal, &Permission::Credential, "/kafka").map_err(|_| UNAUTHENTICATED)?;
+            let what = ("/kafka", self.caller.address());
+            api.check(principal, &Permission::Credential, what).map_err(|_| UNAUTHENTICATED)?;
+            api.recognize(principal, &self.caller);
             self.is_authenticated = true;
         }
         Ok(())

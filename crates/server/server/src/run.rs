@@ -75,10 +75,12 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
     let mut signals = Signals::take(config.given.stop_on_stdin_close).map_err(|reason| {
         Error::Io { what: "cannot install signal handlers".to_owned(), why: reason }
     })?;
+    let data_dir = config.given.data_dir.clone();
     let mut server = tokio::select! {
         started = Server::start(config) => started?,
         _ = signals.stop() => return Ok(()),
     };
+    auth::warn_if_exposed(&data_dir);
     let (node, mut removal) = (server.handle().directory().node_id, server.removed());
     let _watchdog = supervisor::started(&server.health.registry);
     let (scope, removed) = loop {

@@ -169,6 +169,7 @@ impl Harness {
             actor: self.actor,
             origin: Some(self.next_origin()),
             op: Some(op),
+            ..Default::default()
         };
         self.apply_payload(Payload::Command(command.encode_to_vec().into()))
     }
@@ -201,7 +202,7 @@ impl Harness {
     /// log, so it is only validated, as by the node that receives it.
     pub fn refused(&mut self, op: Op) -> Refusal {
         let command =
-            Command { version: COMMAND_VERSION, actor: None, origin: None, op: Some(op.clone()) };
+            Command { version: COMMAND_VERSION, op: Some(op.clone()), ..Default::default() };
         if crate::required_level(&command.encode_to_vec()).is_err() {
             return crate::validate(&op).expect_err("an unknown value is invalid");
         }

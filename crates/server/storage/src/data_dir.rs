@@ -28,6 +28,7 @@ use crate::{
     joined::{self, JOINED_FILE},
     reached,
 };
+use quorate_runtime::private;
 use quorate_state_machine::Delta;
 use quorate_store::{
     Engine,
@@ -123,7 +124,7 @@ impl DataDir {
     /// then unchanged.
     pub fn open(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Self, Error> {
         let shown = || path.display().to_string();
-        fs::create_dir_all(path).map_err(|error| Error::io("create", shown(), error))?;
+        private::create_dir_all(path).map_err(|error| Error::io("create", shown(), error))?;
         // Even the lock writes a file, and a directory of another format must stay as it is.
         if let Err(error @ (Error::Obsolete { .. } | Error::UnknownVersion { .. })) =
             Identity::read(path)
@@ -145,7 +146,7 @@ impl DataDir {
             None => begin(path, node_id, bootstrap)?,
         };
         for directory in [STATE_DIRECTORY, SNAPSHOT_DIRECTORY] {
-            fs::create_dir_all(path.join(directory))
+            private::create_dir_all(&path.join(directory))
                 .map_err(|error| Error::io("create", shown(), error))?;
         }
         let disks = Disks::read(path)?.into();
@@ -343,7 +344,7 @@ impl DataDir {
     /// If there is no such space, or the file system cannot reserve it.
     pub fn reserve_for_log(&self, bytes: u64) -> io::Result<()> {
         let file =
-            File::options().append(true).create(true).open(self.path().join(RESERVE_FILE))?;
+            private::options().append(true).create(true).open(self.path().join(RESERVE_FILE))?;
         if blocks::allocated(&file)? < bytes { blocks::reserve(&file, 0, bytes) } else { Ok(()) }
     }
 
@@ -554,7 +555,7 @@ fn begin(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Identity,
 fn lock(path: &Path) -> Result<Lock, Error> {
     let file = path.join(LOCK_FILE);
     let io = |error| Error::io("lock", file.display().to_string(), error);
-    let open = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&file);
+    let open = private::options().read(true).write(true).create(true).truncate(false).open(&file);
     let mut lock = open.map_err(io)?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}

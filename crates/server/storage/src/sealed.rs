@@ -1,7 +1,7 @@
 //! Small text files that are written as a whole and end with a checksum.
 
 use std::{
-    fs::{self, File},
+    fs,
     io::{self, Write as _},
     path::Path,
 };
@@ -9,6 +9,7 @@ use std::{
 use serde::de::DeserializeOwned;
 
 use crate::Error;
+use quorate_runtime::private;
 use quorate_store::files::sync_directory;
 
 /// Adds the last line, with the checksum of all others.
@@ -59,7 +60,7 @@ pub(crate) fn read<T>(
 pub(crate) fn replace(directory: &Path, name: &str, text: &str) -> Result<(), Error> {
     let (new, path) = (directory.join(format!("{name}.new")), directory.join(name));
     let replace = || {
-        let mut file = File::create(&new)?;
+        let mut file = private::create(&new)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&new, &path)?;

@@ -119,7 +119,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
 /// A command as it is in the log.
 pub(super) fn encode(node_id: u64, sequence: u64, op: Op) -> Vec<u8> {
     let origin = Some(Origin { node_id, boot: 1, sequence });
-    Command { version: COMMAND_VERSION, actor: None, origin, op: Some(op) }.encode_to_vec()
+    Command { version: COMMAND_VERSION, origin, op: Some(op), ..Default::default() }.encode_to_vec()
 }
 
 /// Puts a key, or deletes it if there is no value.

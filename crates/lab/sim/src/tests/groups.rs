@@ -28,7 +28,8 @@ struct Case {
 impl Case {
     fn apply(&mut self, op: Op) -> Result<Applied, Broken> {
         let origin = Some(self.h.next_origin());
-        let command = Command { version: COMMAND_VERSION, actor: None, origin, op: Some(op) };
+        let command =
+            Command { version: COMMAND_VERSION, origin, op: Some(op), ..Default::default() };
         let before = self.h.machine.head().clone();
         let entries = [Entry {
             index: before.index.next(),

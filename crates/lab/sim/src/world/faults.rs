@@ -213,7 +213,7 @@ impl World {
         self.note(Some(node), &format!("log time is repaired: {repair:?}"));
         self.ask(node, |origin| {
             let op = Some(command::Op::SetTimeOffset(repair));
-            let command = Command { version: 1, actor: None, origin: Some(origin), op };
+            let command = Command { version: 1, origin: Some(origin), op, ..Default::default() };
             CallKind::Propose { command: command.encode_to_vec().into(), cancellation: None }
         });
         true

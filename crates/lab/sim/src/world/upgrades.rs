@@ -70,7 +70,7 @@ impl World {
         let Some(leader) = self.leader().filter(|_| self.nodes.len() > 1) else { return };
         let op = Some(Op::RaiseStateFormat(RaiseStateFormat { state_format: TEST_LEVEL + 1 }));
         let command = match rng.below(2) {
-            0 => Command { version: 1, actor: None, origin: None, op }.encode_to_vec(),
+            0 => Command { version: 1, op, ..Default::default() }.encode_to_vec(),
             _ => b"\x08\x01\xfa\x7f\x00".to_vec(),
         };
         let process = self.nodes[leader].process.as_deref().expect("it leads");

@@ -17,23 +17,25 @@ use crate::{
     auth::principal::Principal,
     call::{AdmittedCall, Call},
     limits::{
-        overload::{Overload, OverloadCause, OverloadControl},
+        overload::{Overload, OverloadCause, OverloadControl, Slot},
         quotas::{Limits, Quotas},
     },
-    operation::{Class, Kind, Operation},
+    operation::{Class, Kind, Operation, Permission},
 };
 use quorate_metrics::Metrics;
-use quorate_net::{Caller, Permit};
+use quorate_net::{Caller, ConnectionMemory, Permit, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
 use quorate_replica::Outages;
-use quorate_resilience::{concurrency_limit::Ended, layers::concurrency_limit::Permit as Slot};
 use quorate_types::Duration;
 
 /// The measured memory of a call that waits for its request.
 const OPEN_CALL_BYTES: usize = 8 << 10;
+
+/// The start of the paths of gRPC's health checks.
+const HEALTH_SERVICE: &str = "/grpc.health.";
 
 /// What a front end knows of a call before it reads the request.
 #[derive(Clone, Debug)]
@@ -72,7 +74,7 @@ impl From<Rejection> for Refusal {
 #[derive(Clone, Debug)]
 pub struct Admission {
     overload: Option<Arc<Overload>>,
-    quotas: Arc<Quotas>,
+    pub(crate) quotas: Arc<Quotas>,
     drain: Arc<Drain>,
     outages: Outages,
 }
@@ -95,23 +97,38 @@ impl Admission {
     pub fn admit(&self, arrival: Arrival) -> Result<(AdmittedCall, Ticket), Rejection> {
         let Arrival { operation, principal, connection, timeout } = arrival;
         let Operation { kind, class, needs, .. } = *operation;
-        let overload =
-            self.overload.as_ref().filter(|_| !matches!(principal, Principal::Forwarded(..)));
-        let mut slot = None;
+        let is_unproven = connection.as_ref().is_some_and(|connection| {
+            if kind.is_exempt() && operation.name.starts_with(HEALTH_SERVICE) {
+                connection.admit_as_probe();
+            }
+            connection.is_budgeted()
+                || (principal == Principal::Anonymous && self.quotas.memory.is_enforced())
+        });
+        let is_forwarded = matches!(principal, Principal::Forwarded(..));
+        let overload = self.overload.as_ref().filter(|_| !is_forwarded && !is_unproven);
+        let (mut slot, tenant) =
+            (None, connection.as_ref().map_or(Tenant::UNLIMITED, Caller::tenant));
         if !kind.is_exempt() {
             if self.drain.streams.is_cancelled() {
                 return Err(Rejection::Refused(draining()));
             }
             if let Some(overload) = overload {
-                slot =
-                    overload.enter(kind, class).map_err(|why| Rejection::Overloaded(class, why))?;
+                slot = overload
+                    .enter(kind, class, tenant)
+                    .map_err(|why| Rejection::Overloaded(class, why))?;
             }
             if let Some(refusal) = self.outages.current(needs) {
                 return Err(Rejection::Refused(refusal));
             }
         }
         // Calls that are not subject to the adaptive limit use the fixed ones.
-        let permit = slot.is_none().then(|| self.quotas.admit(kind, class, connection.as_ref()));
+        // A credential names the call's own tenant, who may be another one than the connection's.
+        let tenant =
+            if operation.permission == Permission::Public { tenant } else { Tenant::UNLIMITED };
+        let permit = slot.is_none().then(|| match is_unproven {
+            true => self.quotas.admit_unproven(class, connection.as_ref()),
+            false => self.quotas.admit((kind, class), connection.as_ref(), tenant),
+        });
         let permit = permit.transpose().map_err(Rejection::Refused)?;
         let at = Instant::now();
         let deadline = Deadline::of(timeout, kind, at);
@@ -130,20 +147,43 @@ impl Admission {
             principal,
             deadline: deadline.map(|deadline| deadline.handler),
             permit,
+            is_unproven,
             connection,
             overload: overload.cloned(),
             quotas: Arc::clone(&self.quotas),
             rights: None,
-            share: None,
+            tenant,
+            login: None,
             guard: None,
         };
         Ok((AdmittedCall(call), ticket))
     }
 
-    /// Waits until a front end must close a connection, because it keeps memory that others wait for
-    /// and reads nothing.
-    pub fn stalled(&self, connection: &Caller) -> impl Future<Output = ()> + Send + use<> {
-        self.quotas.stalled(connection)
+    /// The memory that the node holds for its connections.
+    #[must_use]
+    pub fn connection_memory(&self) -> &Arc<ConnectionMemory> {
+        &self.quotas.memory
+    }
+
+    /// Makes `held` cover the bytes of a request that have arrived and that its handler has not read.
+    ///
+    /// # Errors
+    /// `OVERLOADED` if there is no memory to spare. The front end discards the bytes then.
+    pub fn hold_unread(
+        &self,
+        connection: &Caller,
+        held: &mut Option<Permit>,
+        bytes: usize,
+    ) -> Result<(), Refusal> {
+        const ANY: Operation = Operation::new("", Kind::Stream, Class::Keys, Permission::Public);
+        if bytes <= Memory::UNCOUNTED_MAX {
+            return Ok(());
+        }
+        let share = self.quotas.bytes(Some(connection));
+        let covered = share.check_spare().and_then(|()| share.cover(held, bytes));
+        covered.map_err(|full| {
+            self.quotas.refuse_bytes(full, &ANY, bytes, false).with("stream", "ended")
+        })
     }
 
     /// The memory quotas of a call, for a front end that converts its messages before and after the gate.
@@ -218,7 +258,7 @@ impl Ticket {
             return Ok(request);
         }
         let Operation { kind, class, .. } = *self.operation;
-        let had_slot = self.slot.take().map(|slot| slot.end(Ended::Ignored)).is_some();
+        let had_slot = self.slot.take().map(Slot::ignore).is_some();
         (self.permit, call.permit) = (None, None);
         let mut held = None;
         Memory::of(call).hold_request(&mut held, OPEN_CALL_BYTES)?;
@@ -231,9 +271,14 @@ impl Ticket {
         };
         match self.overload.as_ref().filter(|_| had_slot) {
             Some(overload) => {
-                self.slot = Some(overload.acquire_slot(class).map_err(|why| why.refusal(class))?);
+                self.slot = Some(
+                    overload.acquire_slot(class, call.tenant).map_err(|why| why.refusal(class))?,
+                );
             }
-            None => self.permit = Some(call.quotas.admit(kind, class, None)?),
+            None if call.is_unproven => {
+                self.permit = Some(call.quotas.admit_unproven(class, call.connection.as_ref())?);
+            }
+            None => self.permit = Some(call.quotas.admit((kind, class), None, call.tenant)?),
         }
         // Time spent waiting for the caller does not count as this node's latency.
         self.at = Instant::now();

@@ -17,7 +17,7 @@ use super::{
 use crate::protocol::{Calls, ETCD};
 use quorate_listener::ResponseFuture;
 use quorate_net::Caller;
-use quorate_proto::TRACEPARENT;
+use quorate_proto::{TRACEPARENT, command::v1::Reason, refusal};
 
 /// The headers that are metadata without the prefix `Grpc-Metadata-`.
 const METADATA: [&str; 3] = ["authorization", "grpc-timeout", TRACEPARENT];
@@ -34,7 +34,8 @@ fn start(
 ) -> Result<ResponseFuture, Status> {
     let (head, body) = request.into_parts();
     if head.headers.contains_key(ORIGIN) {
-        return Err(Status::permission_denied("requests from web pages are refused"));
+        let denial = refusal(Reason::PermissionDenied, "requests from web pages are refused");
+        return Err(Status::permission_denied(calls.api.deny("etcd", &connection, denial).message));
     }
     let path = rpc_at(head.uri.path()).ok_or_else(|| Status::not_found("Not Found"))?;
     if head.method != Method::POST {

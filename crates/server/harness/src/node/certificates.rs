@@ -6,8 +6,6 @@
 
 use std::{
     fs, io,
-    io::Write as _,
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
     time::SystemTime,
 };
@@ -20,6 +18,7 @@ use time::OffsetDateTime;
 use uuid::Uuid;
 
 use quorate_net as net;
+use quorate_runtime::private;
 use quorate_types::Duration;
 
 /// The names that the certificates of `quorate up` are valid for.
@@ -110,15 +109,15 @@ impl Certificates {
     }
 
     fn make(&self, nodes: u8) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        private::create_dir_all(&self.dir)?;
         let ca = authority().map_err(io::Error::other)?;
         for id in 1..=nodes {
             let (cert, key) = signed(&ca, id, &self.names).map_err(io::Error::other)?;
             let files = self.of_node(u64::from(id));
-            write(&files.key, &key, 0o600)?;
-            write(&files.cert, &cert, 0o644)?;
+            write(&files.key, &key)?;
+            write(&files.cert, &cert)?;
         }
-        write(&self.ca(), &ca.pem(), 0o644)
+        write(&self.ca(), &ca.pem())
     }
 }
 
@@ -166,15 +165,14 @@ fn now() -> Duration {
     now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Replaces a file atomically; sets the mode before writing the content.
-fn write(file: &Path, text: &str, mode: u32) -> io::Result<()> {
+/// Replaces a file atomically.
+fn write(file: &Path, text: &str) -> io::Result<()> {
     let fresh = file.with_extension("new");
     match fs::remove_file(&fresh) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut open = fs::File::options().write(true).create_new(true).mode(mode).open(&fresh)?;
-    open.write_all(text.as_bytes())?;
+    private::write(&fresh, text)?;
     fs::rename(fresh, file)
 }
 

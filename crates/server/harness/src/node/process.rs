@@ -17,6 +17,7 @@ use tokio::process::{Child, ChildStdin, Command};
 
 use crate::node::certificates::NodeFiles;
 use quorate_addresses::{Adapter, Addresses};
+use quorate_runtime::private;
 use quorate_types::Duration;
 
 /// Variables with settings of a single node. They are removed from the child's environment,
@@ -123,8 +124,8 @@ impl NodeSpec {
 
     /// Starts the node; it stops when this process ends.
     pub fn spawn(&self, program: &Path) -> io::Result<NodeProcess> {
-        fs::create_dir_all(&self.dir)?;
-        let log = fs::File::options().create(true).append(true).open(self.log())?;
+        private::create_dir_all(&self.dir)?;
+        let log = private::options().create(true).append(true).open(self.log())?;
         let mut command = Command::new(program);
         for variable in OF_ONE_NODE {
             command.env_remove(variable);

@@ -146,7 +146,7 @@ pub(crate) struct SpoolFile(pub(crate) PathBuf);
 
 impl SpoolFile {
     fn new(dir: &Path) -> std::io::Result<Self> {
-        fs::create_dir_all(dir)?;
+        quorate_runtime::private::create_dir_all(dir)?;
         Ok(Self(dir.join(format!("{}.{EXTENSION}", quorate_runtime::random()))))
     }
 }

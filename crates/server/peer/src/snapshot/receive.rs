@@ -9,7 +9,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use prost::Message as _;
 use tokio::{
-    fs::File,
+    fs::OpenOptions,
     io::{AsyncWriteExt as _, BufWriter},
     select,
     sync::mpsc,
@@ -23,6 +23,7 @@ use quorate_proto::raft::v1::{
     InstallSnapshotRequest, InstallSnapshotResponse, SummarizeStateRequest, SummarizeStateResponse,
 };
 use quorate_replica::{NoSpace, SnapshotOffer, SnapshotSize};
+use quorate_runtime::private;
 use quorate_types::{Duration, LogIndex, NodeId, Term, lock};
 
 use crate::{
@@ -54,10 +55,14 @@ type ResponseSender = mpsc::Sender<Result<InstallSnapshotResponse, Status>>;
 pub(crate) async fn receive(
     shared: Arc<TransportShared>,
     inbox: Arc<dyn Inbox>,
+    connection: quorate_net::Caller,
     mut chunks: Streaming<InstallSnapshotRequest>,
     responses: ResponseSender,
 ) {
     let head = inbound::next(&shared, None, &mut chunks).await.unwrap_or_default();
+    if shared.directory.check(head.identity.as_ref()).is_ok() {
+        connection.authenticate();
+    }
     let from = head.identity.as_ref().map_or(0, |identity| identity.from_node);
     let responder =
         Responder { shared: &shared, inbox: &*inbox, to: NodeId::new(from), responses: &responses };
@@ -205,7 +210,9 @@ async fn store_chunks(
     let admit = |stored| responder.inbox.admit_snapshot(SnapshotSize { stored, total });
     if spool.file.is_none() && !spool.whole {
         admit(0).map_err(ReceiveEnd::NoSpace)?;
-        spool.file = Some(BufWriter::new(File::create(path).await.map_err(on_disk)?));
+        let mut options = OpenOptions::from(private::options());
+        let file = options.write(true).create(true).truncate(true).open(path).await;
+        spool.file = Some(BufWriter::new(file.map_err(on_disk)?));
     }
     responder.request_chunk(spool.next);
     while !spool.whole {

@@ -125,8 +125,8 @@ impl Shortages {
     pub(crate) fn limited(&self, command: Bytes) -> Bytes {
         let limits = self.deletion_limits.values().map(|(limit, _)| *limit);
         let limited = limits.chain(self.own_deletion_limit).min().and_then(|limit| {
-            let Command { version, actor, origin, op } = Command::decode(command.clone()).ok()?;
-            Some(Command { version, actor, origin, op: Some(limit_deletion(op?, limit)?) })
+            let command = Command::decode(command.clone()).ok()?;
+            Some(Command { op: Some(limit_deletion(command.op?, limit)?), ..command })
         });
         limited.map_or(command, |limited| limited.encode_to_vec().into())
     }
@@ -357,8 +357,7 @@ mod tests {
             Machine::open(store.clone(), MachineConfig::default()).expect("an empty state");
         let mut time = LogTime::from_millis(1);
         let mut apply = |machine: &mut Machine, op| {
-            let command =
-                Command { version: COMMAND_VERSION, actor: None, origin: None, op: Some(op) };
+            let command = Command { version: COMMAND_VERSION, op: Some(op), ..Default::default() };
             time = machine.next_timer().unwrap_or(time);
             let entry = Entry {
                 index: machine.head().index.next(),

@@ -158,7 +158,7 @@ impl Replica {
         op: command::Op,
         jobs: &mut Jobs,
     ) {
-        let command = Command { version: 1, actor: None, origin: None, op: Some(op) };
+        let command = Command { version: 1, op: Some(op), ..Default::default() };
         let ticket = self.ticket(Route::Own);
         let commands = vec![(ticket, command.encode_to_vec().into())];
         let expected_term = Some(self.status.term);

@@ -544,8 +544,9 @@ impl Replica {
         let sequence = self.calls.internal_sequence();
         let (node_id, boot) = (self.config.raft.id.value(), self.config.boot);
         let origin = Some(Origin { node_id, boot, sequence });
-        let command =
-            Command { version: 1, actor: None, origin, op: Some(op) }.encode_to_vec().into();
+        let command = Command { version: 1, origin, op: Some(op), ..Default::default() }
+            .encode_to_vec()
+            .into();
         let kind = CallKind::Propose { command, cancellation: None };
         let slot = SlotId::NONE;
         self.calls.insert(now, Call { sequence, deadline: Instant::FAR, slot, kind });

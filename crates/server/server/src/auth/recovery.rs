@@ -8,19 +8,20 @@ use std::{
     collections::BTreeSet,
     fs,
     io::{self, Write as _},
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown},
     path::{Path, PathBuf},
 };
 
 use prost::Message as _;
 use tokio::time::{Instant, sleep_until};
 
+use crate::Addresses;
 use quorate_proto::{
     auth::v1::Secret,
     command::v1::{RecoverAdmin, command::Op, outcome},
 };
 use quorate_replica::Handle;
-use quorate_runtime::blocking;
+use quorate_runtime::{blocking, private};
 use quorate_storage::Identity;
 use quorate_types::Duration;
 
@@ -44,13 +45,17 @@ pub fn request_recovery(data_dir: &Path, secret: &Secret) -> io::Result<PathBuf>
     }
     let name = format!("{PREFIX}{:016x}", quorate_runtime::seed());
     let (path, fresh) = (data_dir.join(&name), data_dir.join(format!("new-{name}")));
-    let written = fs::File::create_new(&fresh).and_then(|mut file| {
-        // The node must be able to read what root has written, whatever the umask is.
-        file.set_permissions(fs::Permissions::from_mode(0o644))?;
-        file.write_all(&secret.encode_to_vec())?;
-        file.sync_all()?;
-        fs::rename(&fresh, &path)
-    });
+    let written =
+        private::options().write(true).create_new(true).open(&fresh).and_then(|mut file| {
+            // The node must be able to read what root has written, also on a volume that root owns.
+            let node = fs::metadata(Addresses::file(data_dir)).map(|written| written.uid());
+            if node.and_then(|node| fchown(&file, Some(node), None)).is_err() {
+                file.set_permissions(fs::Permissions::from_mode(0o644))?;
+            }
+            file.write_all(&secret.encode_to_vec())?;
+            file.sync_all()?;
+            fs::rename(&fresh, &path)
+        });
     written.map(|()| path).inspect_err(|_| drop(fs::remove_file(fresh)))
 }
 

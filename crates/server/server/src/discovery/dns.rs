@@ -2,32 +2,39 @@
 //!
 //! A query has no credential, so the node acts as the user `dns`.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use hickory_proto::rr::Name;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::{TcpListener, TcpStream, UdpSocket},
+    net::UdpSocket,
     sync::Semaphore,
     task::JoinSet,
     time::{Instant, sleep_until, timeout},
 };
+use tokio_stream::StreamExt as _;
 
 use super::{
     listing::{Listing, Listings},
     records::{self, Transport},
 };
 use quorate_api::Api;
+use quorate_net::{Connection, Incoming, ListenOptions};
 use quorate_proto::{command::v1::Reason, discovery::v1::ResolveRequest};
 use quorate_replica::Handle;
 use quorate_resilience::layers::scope::Scope;
+use quorate_runtime::tcp::TcpListener;
 use quorate_types::{Duration, Rng};
 
 /// The user whose grants decide which services have names.
 const USER: &str = "dns";
 /// The most queries that are answered at once. Other datagrams wait in the socket's buffer.
 const CONCURRENT_QUERIES_MAX: usize = 4;
-/// The most TCP connections; more are closed.
+/// The most TCP connections; the oldest make way for new ones.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
 /// The longest query, in bytes.
 const QUERY_BYTES_MAX: usize = 1_232;
@@ -48,7 +55,8 @@ pub(crate) struct DnsSockets {
 }
 
 struct Dns {
-    sockets: DnsSockets,
+    domain: Name,
+    udp: UdpSocket,
     node: Handle,
     api: Arc<Api>,
     permits: Arc<Semaphore>,
@@ -69,14 +77,15 @@ impl DnsSockets {
     }
 
     /// Answers queries until `tasks` ends.
-    pub(crate) fn serve(self, node: Handle, api: Arc<Api>, tasks: &Scope) {
+    pub(crate) fn serve(self, options: ListenOptions, node: Handle, api: Arc<Api>, tasks: &Scope) {
         tracing::info!(address = %self.address, domain = %self.domain, "answering DNS queries");
         let permits = Arc::new(Semaphore::new(CONCURRENT_QUERIES_MAX));
-        let dns = Arc::new(Dns { sockets: self, node, api, permits, listings: Arc::default() });
+        let Self { domain, udp, tcp, .. } = self;
+        let dns = Arc::new(Dns { domain, udp, node, api, permits, listings: Arc::default() });
         for _ in 0..CONCURRENT_QUERIES_MAX {
             tasks.spawn("dns over udp", Arc::clone(&dns).serve_udp());
         }
-        tasks.spawn("dns over tcp", dns.serve_tcp());
+        tasks.spawn("dns over tcp", dns.serve_tcp(quorate_net::incoming(tcp, options)));
     }
 }
 
@@ -84,58 +93,69 @@ impl Dns {
     async fn serve_udp(self: Arc<Self>) -> ! {
         loop {
             let mut query = Vec::with_capacity(QUERY_BYTES_MAX);
-            let Ok((_, from)) = self.sockets.udp.recv_buf_from(&mut query).await else {
+            let Ok((_, from)) = self.udp.recv_buf_from(&mut query).await else {
                 sleep_until(Instant::now() + ERROR_RETRY_DELAY).await;
                 continue;
             };
-            if let Some(response) = self.answer(query, Transport::Udp).await {
-                let _client_retries = self.sockets.udp.send_to(&response, from).await;
+            if let Some(response) = self.answer(query, Transport::Udp, Some(from.ip())).await {
+                let _client_retries = self.udp.send_to(&response, from).await;
             }
         }
     }
 
-    async fn serve_tcp(self: Arc<Self>) -> ! {
+    async fn serve_tcp(self: Arc<Self>, mut incoming: Incoming) {
         let mut connections = JoinSet::new();
-        loop {
-            let Ok((mut stream, _)) = self.sockets.tcp.accept().await else {
-                sleep_until(Instant::now() + ERROR_RETRY_DELAY).await;
-                continue;
-            };
+        while let Some(Ok(mut stream)) = incoming.next().await {
             while connections.try_join_next().is_some() {}
-            if connections.len() < CONNECTIONS_MAX {
-                let dns = Arc::clone(&self);
-                connections.spawn(async move {
+            let dns = Arc::clone(&self);
+            connections.spawn(async move {
+                let caller = stream.caller().clone();
+                let exchanges = async {
                     while let Ok(Some(())) =
-                        timeout(EXCHANGE_TIMEOUT, dns.exchange(&mut stream)).await
+                        timeout(EXCHANGE_TIMEOUT, dns.exchange(&mut stream, caller.address())).await
                     {
                     }
-                });
-            }
+                };
+                // A query may wait for its turn, and then does not use its socket.
+                tokio::select! {
+                    biased;
+                    () = caller.closed() => {}
+                    () = exchanges => {}
+                }
+            });
         }
     }
 
     /// Answers one query; each message follows its length (RFC 1035 §4.2.2). `None` closes the
     /// connection.
-    async fn exchange(&self, stream: &mut TcpStream) -> Option<()> {
+    async fn exchange(&self, stream: &mut Connection, from: Option<IpAddr>) -> Option<()> {
         let length = usize::from(stream.read_u16().await.ok()?);
         let mut query = (length <= QUERY_BYTES_MAX).then(|| vec![0; length])?;
         stream.read_exact(&mut query).await.ok()?;
-        let response = self.answer(query, Transport::Tcp).await?;
+        let response = self.answer(query, Transport::Tcp, from).await?;
         let length = u16::try_from(response.len()).ok()?.to_be_bytes();
         stream.write_all(&[&length, response.as_slice()].concat()).await.ok()
     }
 
-    async fn answer(&self, query: Vec<u8>, transport: Transport) -> Option<Vec<u8>> {
+    async fn answer(
+        &self,
+        query: Vec<u8>,
+        transport: Transport,
+        from: Option<IpAddr>,
+    ) -> Option<Vec<u8>> {
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         self.node.metrics().record_dns_query();
         let view = self.node.view();
-        let domain = self.sockets.domain.clone();
+        let domain = self.domain.clone();
         let (listings, api) = (Arc::clone(&self.listings), Arc::clone(&self.api));
         let respond = move || {
             let _permit = permit;
             let open = |name: &str| {
                 let request = ResolveRequest { service: name.into(), ..ResolveRequest::default() };
-                match api.check_user(USER, &request, "dns").map_err(|refusal| refusal.reason()) {
+                match api
+                    .check_user(USER, &request, ("dns", from))
+                    .map_err(|refusal| refusal.reason())
+                {
                     Ok(_) => listings.get(&view, name),
                     // A forbidden service gets exactly the response of a missing one.
                     Err(Reason::PermissionDenied | Reason::Unauthenticated) => {

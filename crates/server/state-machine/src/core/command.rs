@@ -3,6 +3,9 @@
 //! Each command has one [`Command`], beside the rows that it changes. Nothing else lists the commands by
 //! hand: every layer asks the command, and no answer that protects the cluster has a default.
 
+use core::net::IpAddr;
+
+use bytes::Bytes;
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -37,6 +40,12 @@ pub(crate) trait Command: ToOp {
 
     /// Its records for the audit log, after it has succeeded with this answer. Ordinary work has none.
     fn audit(&self, buffer: &WriteBuffer<'_>, response: &Answer) -> Vec<Record>;
+
+    /// Whether [`Command::audit`] may return a record. Frequent commands that never have one say so,
+    /// and their entries then lack the caller's address.
+    fn may_audit(&self) -> bool {
+        true
+    }
 
     /// The command in the form that all its retries share: without the request id, and without
     /// fields that may differ.
@@ -73,6 +82,11 @@ pub(crate) trait Command: ToOp {
     /// Any other command is rejected then.
     fn is_self_deduplicating(&self) -> bool {
         false
+    }
+
+    /// Whether it would free something; `None` if a trial run decides that.
+    fn frees(&self, _: &WriteBuffer<'_>) -> Result<Option<bool>, Error> {
+        Ok(None)
     }
 
     /// Whether the command's caller is willing to wait for a later command.
@@ -136,6 +150,22 @@ pub fn validate(op: &Op) -> Result<(), Refusal> {
         RequestId::parse(request_id)?;
     }
     command.check()
+}
+
+/// The field `caller_address` of a command that a node proposes at this feature level.
+#[must_use]
+pub fn encode_caller_address(op: &Op, address: Option<IpAddr>, level: u32) -> Bytes {
+    match address.filter(|_| level >= 2 && of(op).may_audit()) {
+        Some(IpAddr::V4(address)) => Bytes::copy_from_slice(&address.octets()),
+        Some(IpAddr::V6(address)) => Bytes::copy_from_slice(&address.octets()),
+        None => Bytes::new(),
+    }
+}
+
+/// The address in that field, if it has one.
+pub(crate) fn decode_caller_address(field: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(field).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(field).map(IpAddr::from)).ok()
 }
 
 /// What a command says about itself without the state.

@@ -100,6 +100,10 @@ impl Command for AppendRequest {
         require_lock.iter().for_each(|lock| lock.requires(require));
     }
 
+    fn may_audit(&self) -> bool {
+        false
+    }
+
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
         Vec::new()
     }
@@ -207,15 +211,23 @@ pub(crate) fn append(
     Ok(response)
 }
 
-/// Appends an event of the state machine itself, which no command contains.
+/// Appends an event of the state machine itself, which no command contains, and returns its size. If
+/// it `is_exempt`, the stream's limits of count and bytes ignore it.
 pub(crate) fn append_own(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
     event: &Event,
-) -> Result<(), StoreError> {
+    is_exempt: bool,
+) -> Result<u64, StoreError> {
     let mut row = load_stream(buffer, name)?;
+    let before = row.bytes_end;
     write::append(buffer, name, &mut row, core::slice::from_ref(event), "")?;
-    retention::appended(buffer, name, &mut row, 1, STREAMS_MAX)
+    let bytes = row.bytes_end - before;
+    if is_exempt {
+        (row.exempt_count, row.exempt_bytes) = (row.exempt_count + 1, row.exempt_bytes + bytes);
+    }
+    retention::appended(buffer, name, &mut row, 1, STREAMS_MAX)?;
+    Ok(bytes)
 }
 
 /// Appends events without ids that have passed [`check_content`] to one stream, and returns its row. An

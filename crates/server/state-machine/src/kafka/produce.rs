@@ -45,6 +45,10 @@ impl Command for ProduceRequest {
         ));
     }
 
+    fn may_audit(&self) -> bool {
+        false
+    }
+
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
         Vec::new()
     }

@@ -96,7 +96,7 @@ impl Command for PutBatch {
             subject: &[],
             retry: Retry::WithoutId,
             disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
+            rate: Rate::CountedEarlier,
             quota: QuotaCheck::Enforced,
             precheck: Precheck::NewKeys(PutKeys::Batch(&self.puts)),
             streams: &[],
@@ -105,6 +105,10 @@ impl Command for PutBatch {
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
         self.puts.requires(require);
+    }
+
+    fn may_audit(&self) -> bool {
+        false
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {

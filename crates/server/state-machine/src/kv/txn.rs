@@ -56,7 +56,7 @@ impl Command for TxnRequest {
                 Retry::ByNode(&self.request_id)
             },
             disk,
-            rate: if disk == Disk::NeedsSpace { Rate::Counted } else { Rate::Free },
+            rate: if disk == Disk::NeedsSpace { Rate::Counted } else { Rate::Freeing },
             quota: if disk == Disk::NeedsSpace { QuotaCheck::Enforced } else { QuotaCheck::Exempt },
             precheck: Precheck::NewKeys(PutKeys::Txn(self)),
             streams: &[],
@@ -68,6 +68,10 @@ impl Command for TxnRequest {
         compare.requires(require);
         success.requires(require);
         failure.requires(require);
+    }
+
+    fn may_audit(&self) -> bool {
+        self.leaves().any(|leaf| matches!(leaf, Request::DeleteRange(delete) if delete.may_audit()))
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {

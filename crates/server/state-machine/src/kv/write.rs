@@ -61,6 +61,10 @@ impl Command for PutRequest {
         require_session(*session_id, require);
     }
 
+    fn may_audit(&self) -> bool {
+        false
+    }
+
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
         Vec::new()
     }
@@ -130,7 +134,7 @@ impl Command for DeleteRangeRequest {
             subject: &self.key,
             retry: Retry::ByNode(&self.request_id),
             disk: if self.range_end.is_empty() { Disk::Unrestricted } else { Disk::AuditedRemoval },
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -143,6 +147,10 @@ impl Command for DeleteRangeRequest {
         require(Requirement::over(Access::Write, Kind::Key, Names::keys(key, range_end)));
         require(Requirement::over(Access::Read, Kind::Key, Names::keys(key, range_end)));
         require_lock.iter().for_each(|lock| lock.requires(require));
+    }
+
+    fn may_audit(&self) -> bool {
+        !self.range_end.is_empty()
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, answer: &Answer) -> Vec<Record> {

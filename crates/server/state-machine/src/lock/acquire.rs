@@ -22,6 +22,7 @@ use crate::{
         },
         miscounted,
         request_id::reused,
+        tenant::usage,
     },
     dedup,
     session::{self, Kind, WAITING_TTL},
@@ -57,6 +58,10 @@ impl Command for AcquireRequest {
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
         require(Requirement::write(GrantKind::Lock, &self.name));
         require_session(self.session_id, require);
+    }
+
+    fn may_audit(&self) -> bool {
+        false
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
@@ -329,6 +334,8 @@ fn reattach(
     let call = caller.attachment.expect("an acquire comes with its call");
     let before = waiter.caller.attachment;
     queue::attach(buffer, slot, &mut waiter, call, deadline_ms(buffer, wait));
+    // No quota refuses a retry, although its row may be a few bytes larger.
+    usage::settle(buffer)?;
     if waiter.own_session {
         // The earlier call's node may have failed to renew the session for most of its TTL.
         session::restart(buffer, waiter.session())?;
@@ -383,6 +390,8 @@ fn repeat_grant(
         revision: hold.fencing_token,
     };
     confirm_hold(buffer, name, hold, &call)?;
+    // As in `reattach`.
+    usage::settle(buffer)?;
     Ok(Some(response))
 }
 

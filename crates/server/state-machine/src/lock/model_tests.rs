@@ -350,7 +350,8 @@ impl Walk {
 
     fn apply(&mut self, op: Op) -> Applied {
         let origin = Some(self.h.next_origin());
-        let command = Command { version: COMMAND_VERSION, actor: None, origin, op: Some(op) };
+        let command =
+            Command { version: COMMAND_VERSION, origin, op: Some(op), ..Default::default() };
         let entry = Entry {
             index: self.h.index().next(),
             term: Term::new(TERM),

@@ -215,7 +215,7 @@ fn small_changes_and_events_do_not_keep_a_large_command_in_memory() {
         Op::Txn(TxnRequest { failure: unused, ..txn([put(1)]) }),
         Op::Append(AppendRequest { condition, ..append_of(1) }),
     ] {
-        let command = Command { version: COMMAND_VERSION, actor: None, origin: None, op: Some(op) };
+        let command = Command { version: COMMAND_VERSION, op: Some(op), ..Default::default() };
         let command = Bytes::from(command.encode_to_vec());
         let applied = Harness::new().apply_payload(Payload::Command(command.clone()));
         assert_eq!(applied.changes.len() + applied.events.len(), 1);

@@ -25,7 +25,7 @@ fn state() -> std::sync::Arc<MemoryStore> {
             value: "value".into(),
             ..PutRequest::default()
         };
-        let command = Command { version: 1, actor: None, origin: None, op: Some(Op::Put(request)) };
+        let command = Command { version: 1, op: Some(Op::Put(request)), ..Default::default() };
         Entry {
             index: LogIndex::new(index),
             term: Term::new(3),

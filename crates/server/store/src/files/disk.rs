@@ -14,6 +14,7 @@ use std::{
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::files::{File, Files, blocks};
+use quorate_runtime::private;
 
 /// How much is written at a time while a new file is filled, in bytes.
 const FILL_BYTES: usize = 64 << 10;
@@ -34,7 +35,7 @@ impl DiskFiles {
     /// The error of the operating system.
     pub fn open(directory: &Path) -> io::Result<Self> {
         if !directory.is_dir() {
-            fs::create_dir_all(directory)?;
+            private::create_dir_all(directory)?;
             if let Some(parent) = directory.parent() {
                 sync_directory(parent)?;
             }
@@ -71,12 +72,12 @@ pub fn sync_directory(directory: &Path) -> io::Result<()> {
 impl Files for DiskFiles {
     fn create(&self, name: &str, len: u64) -> io::Result<Box<dyn File>> {
         let path = self.directory.join(name);
-        let file = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
+        let file = private::options().read(true).write(true).create_new(true).open(path)?;
         let allocate = || fallocate(&file, FallocateFlags::empty(), 0, len);
         let allocated = allocate().or_else(|error| match &self.reserve {
             Some(reserve) if error == rustix::io::Errno::NOSPC => {
                 // A truncation frees the blocks before it returns; a removal may do that later.
-                fs::File::create(reserve).and_then(|file| file.sync_all()).map_err(|_| error)?;
+                private::create(reserve).and_then(|file| file.sync_all()).map_err(|_| error)?;
                 allocate()
             }
             _ => Err(error),

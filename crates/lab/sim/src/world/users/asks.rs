@@ -27,7 +27,13 @@ impl World {
     ) -> Option<u64> {
         let sequence = self.ask(node, |origin| {
             let cancellation = quorate_state_machine::cancellation(&op, origin).map(Box::new);
-            let command = Command { version: 1, actor, origin: Some(origin), op: Some(op) };
+            let command = Command {
+                version: 1,
+                actor,
+                origin: Some(origin),
+                op: Some(op),
+                ..Default::default()
+            };
             CallKind::Propose { command: command.encode_to_vec().into(), cancellation }
         })?;
         let process = self.nodes[node].process.as_deref_mut()?;

@@ -220,8 +220,12 @@ impl World {
         let kind = match (op, call) {
             (Some(op), _) => {
                 let origin = Origin { node_id: node as u64 + 1, boot: process.name, sequence };
-                let command =
-                    Command { version: 1, actor: None, origin: Some(origin), op: Some(op.clone()) };
+                let command = Command {
+                    version: 1,
+                    origin: Some(origin),
+                    op: Some(op.clone()),
+                    ..Default::default()
+                };
                 let command = prost::Message::encode_to_vec(&command).into();
                 let cancellation = cancellation(op, origin).map(Box::new);
                 CallKind::Propose { command, cancellation }

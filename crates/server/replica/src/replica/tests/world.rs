@@ -322,7 +322,8 @@ impl World {
         let origin = self.origin(on, self.sequence + 1);
         let cancellation = quorate_state_machine::cancellation(&op, origin).map(Box::new);
         let command =
-            Command { version: 1, actor: None, origin: Some(origin), op: Some(op) }.encode_to_vec();
+            Command { version: 1, origin: Some(origin), op: Some(op), ..Default::default() }
+                .encode_to_vec();
         self.call(on, CallKind::Propose { command: command.into(), cancellation })
     }
 

@@ -109,7 +109,7 @@ fn a_command_with_a_field_for_a_request_id_is_deduplicated_by_it() {
 #[test]
 fn a_command_that_needs_space_is_limited_by_rates_and_quotas() {
     for op in Op::all().filter(|op| policy(op).needs_space()) {
-        assert_ne!(policy(&op).rate, Rate::Free, "{op:?}");
+        assert!(!matches!(policy(&op).rate, Rate::Freeing | Rate::Control), "{op:?}");
         assert_eq!(policy(&op).quota, QuotaCheck::Enforced, "{op:?}");
     }
 }
@@ -123,5 +123,17 @@ fn a_command_that_changes_keys_on_a_full_disk_is_limited() {
                 matches!(requirement, Requirement::Grant(grant) if grant.kind == Kind::Key);
         });
         assert!(!changes_keys || limit_deletion(op.clone(), 0).is_some(), "{op:?}");
+    }
+}
+
+#[test]
+fn only_a_command_that_may_be_audited_has_an_address_and_only_from_level_2() {
+    use super::{decode_caller_address, encode_caller_address};
+    let sent =
+        |op: &Op, address, level| decode_caller_address(&encode_caller_address(op, address, level));
+    for address in ["10.0.0.1", "2001:db8::1"].map(|text| text.parse().ok()) {
+        assert_eq!(sent(&delete("a", "b"), address, 2), address);
+        assert_eq!(sent(&delete("a", "b"), address, 1), None);
+        assert_eq!([put("a", "1"), delete("a", "")].map(|op| sent(&op, address, 2)), [None; 2]);
     }
 }

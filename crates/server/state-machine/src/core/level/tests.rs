@@ -20,7 +20,7 @@ const UNKNOWN_COMMAND: &[u8] = b"\x08\x01\xfa\x7f\x00";
 const PUT_WITH_UNKNOWN_FIELD: &[u8] = b"\x08\x01\x52\x06\x0a\x01k\xf8\x7f\x01";
 
 fn encode(op: Op) -> Vec<u8> {
-    Command { version: 1, actor: None, origin: None, op: Some(op) }.encode_to_vec()
+    Command { version: 1, op: Some(op), ..Default::default() }.encode_to_vec()
 }
 
 fn raise(state_format: u32) -> Op {

@@ -4,6 +4,8 @@
 //! atomic, whether it handles timers or a command: a rejected one is rolled back. This file never
 //! writes to the store itself.
 
+mod difference;
+pub(crate) mod growth;
 mod overlay;
 pub(crate) mod timers;
 mod touched;
@@ -14,7 +16,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use prost::Message;
 
-use self::{overlay::Overlay, touched::Touched};
+use self::{growth::Growth, overlay::Overlay, touched::Touched};
 use crate::core::{
     access::rights::{AuthHead, Rights},
     audit::Record,
@@ -25,7 +27,7 @@ use crate::core::{
         block::StoredEvent,
         effect::{End, Keyspace},
         head::{self, Counters, Head, KvHead},
-        tables::{Fields, Key},
+        tables::{Fields, Key, Table},
     },
     settings::MachineConfig,
 };
@@ -76,8 +78,14 @@ pub(crate) struct WriteBuffer<'a> {
     pub(crate) weight: usize,
     /// The caller of the command that is being applied; `None` for a node, and for timers.
     pub(crate) rights: Option<Arc<Rights>>,
+    /// The address of that caller, if the command has it.
+    pub(crate) caller_address: Option<core::net::IpAddr>,
     /// The changes of usage that are not written yet, by namespace (`core/tenant/usage.rs`).
     pub(crate) growth: BTreeMap<Vec<u8>, Growth>,
+    /// Whether the unit has freed some usage.
+    pub(crate) has_freed: bool,
+    /// A failed read of the count of overhead. Writes cannot fail, so `usage::settle` returns it.
+    pub(crate) counting_error: Option<StoreError>,
     /// What the unit's commit of a transaction did to keys. Its outcome omits that, but the audit
     /// log needs it.
     pub(crate) committed_keys: Option<TxnResponse>,
@@ -118,20 +126,11 @@ struct Unit {
     kv: KvHead,
     position: Position,
     notices: u64,
+    time_offset: quorate_types::Duration,
     counters: Counters,
     effects: [usize; 5],
     /// The rows that changed in the newest revision of each counter; none before the first change.
     touched: [Touched; 2],
-}
-
-/// How the usage of a namespace has changed.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Growth {
-    pub(crate) bytes: i64,
-    pub(crate) keys: i64,
-    pub(crate) sessions: i64,
-    /// The bytes of replaced versions: of locks, instances and documents, and of keys.
-    pub(crate) replaced: [u64; 2],
 }
 
 impl core::fmt::Debug for WriteBuffer<'_> {
@@ -157,7 +156,10 @@ impl<'a> WriteBuffer<'a> {
             timed: false,
             weight: 0,
             rights: None,
+            caller_address: None,
             growth: BTreeMap::new(),
+            has_freed: false,
+            counting_error: None,
             committed_keys: None,
             intervention: None,
             changes_before: 0,
@@ -203,6 +205,7 @@ impl<'a> WriteBuffer<'a> {
     pub(crate) fn begin(&mut self) {
         self.budget = Budget::new(self.config.limits);
         (self.committed_keys, self.intervention) = (None, None);
+        self.has_freed = false;
         self.overlay.mark();
         self.unit.effects = self.effects();
         let (unit, head) = (&mut self.unit, &self.head);
@@ -211,7 +214,7 @@ impl<'a> WriteBuffer<'a> {
         (unit.timers_from, unit.counters) = (self.timers_from, self.counters);
         (unit.revision, unit.compact_revision) = (head.revision, head.compact_revision);
         (unit.kv, unit.position, unit.auth) = (head.kv, head.position, head.auth);
-        unit.notices = head.notices;
+        (unit.notices, unit.time_offset) = (head.notices, head.time_offset);
     }
 
     /// Undoes everything since [`WriteBuffer::begin`]. The unit stays open.
@@ -256,6 +259,12 @@ impl<'a> WriteBuffer<'a> {
             user: rights.actor().user_id,
             window: rights.home().map_or(0, |home| home.number),
         })
+    }
+
+    /// The namespace in whose shares the caller's rows count; empty without one, and below level 2.
+    pub(crate) fn share_owner(&self) -> &str {
+        let home = self.rights.as_ref().and_then(|rights| rights.home());
+        home.filter(|_| self.has_level(2)).map_or("", |home| &home.name)
     }
 
     /// How many changes of the keyspace the entry has made.
@@ -383,6 +392,9 @@ impl WriteBuffer<'_> {
     }
 
     fn set(&mut self, key: &[u8], value: Value<'_>) {
+        if self.counts_overhead() {
+            self.report_change(key, value.bytes());
+        }
         self.weight += key.len() + value.bytes().map_or(0, <[u8]>::len);
         self.overlay.set(key, value);
     }
@@ -446,7 +458,7 @@ impl WriteBuffer<'_> {
 }
 
 /// Decodes the message in a row; its bytes fields share the row's memory.
-pub(crate) fn decode<M: Message + Default>(row: Bytes) -> Result<M, StoreError> {
+pub(crate) fn decode<M: Message + Default>(row: impl bytes::Buf) -> Result<M, StoreError> {
     M::decode(row).map_err(|error| StoreError::Corrupt(format!("a row is malformed: {error}")))
 }
 
@@ -488,6 +500,15 @@ pub(crate) fn read_number(value: &[u8]) -> Result<u64, StoreError> {
 ///
 /// A report is handled at once, in the same unit of work. `machine/reports.rs` passes each on.
 pub(crate) trait Observer: Sync {
+    /// A row that counts against a quota is about to get this value; `None` deletes it.
+    fn row_changing(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        table: Table,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), StoreError>;
+
     /// A session that may wait for locks has ended. Returns whether all its waits have ended too;
     /// otherwise a later entry reports it again.
     fn waiter_ended(

@@ -142,7 +142,7 @@ fn payload() -> impl Strategy<Value = Payload> {
     prop_oneof![
         8 => command().prop_map(|op| {
             let origin = Some(Origin { node_id: 1, boot: 1, sequence: 1 });
-            let command = Command { version: COMMAND_VERSION, actor: None, origin, op: Some(op) };
+            let command = Command { version: COMMAND_VERSION, origin, op: Some(op), ..Default::default() };
             Payload::Command(command.encode_to_vec().into())
         }),
         1 => Just(Payload::Noop),
@@ -228,7 +228,7 @@ fn a_call_with_sequence_zero_waits_for_nothing() {
     let mut harness = Harness::new();
     let origin = Some(Origin { node_id: 1, boot: 1, sequence: 0 });
     let command =
-        Command { version: COMMAND_VERSION, actor: None, origin, op: Some(put("a", "1")) };
+        Command { version: COMMAND_VERSION, origin, op: Some(put("a", "1")), ..Default::default() };
     let applied = harness.apply_payload(Payload::Command(command.encode_to_vec().into()));
     assert!(applied.outcomes.is_empty() && applied.changes.len() == 1);
 }
@@ -252,6 +252,7 @@ fn the_command_format_is_the_golden_one() {
             request_id: "6:7:6".into(),
             ..PutRequest::default()
         })),
+        ..Default::default()
     };
     let text = hex_lines(&command.encode_to_vec());
     let golden = include_str!("../../../../../../tests/golden/command-v1.hex");
@@ -266,8 +267,12 @@ fn a_run_of_large_answers_ends_early_and_the_rest_follows() {
     let txn = Op::Txn(TxnRequest { success: vec![read], ..TxnRequest::default() });
     let entry = |index: u64| {
         let origin = Some(Origin { node_id: 1, boot: 7, sequence: index });
-        let command =
-            Command { version: COMMAND_VERSION, actor: None, origin, op: Some(txn.clone()) };
+        let command = Command {
+            version: COMMAND_VERSION,
+            origin,
+            op: Some(txn.clone()),
+            ..Default::default()
+        };
         Entry {
             index: LogIndex::new(index),
             term: Term::new(1),

@@ -29,7 +29,7 @@ fn puts(keys: &[&str]) -> Vec<Entry> {
         let request_id = Uuid::from_u128(index.max(2).into()).to_string();
         let put = PutRequest { key: key.to_string().into(), request_id, ..PutRequest::default() };
         let actor = Some(Actor::default());
-        let command = Command { version: 1, actor, origin: None, op: Some(Op::Put(put)) };
+        let command = Command { version: 1, actor, op: Some(Op::Put(put)), ..Default::default() };
         let payload = Payload::Command(command.encode_to_vec().into());
         Entry { index: LogIndex::new(index), term: Term::new(1), time: LogTime::ZERO, payload }
     };

@@ -204,9 +204,9 @@ fn what_cannot_be_read_changes_nothing() {
     assert!(applied.outcomes.is_empty() && applied.changes.is_empty());
     let unknown = quorate_proto::command::v1::Command {
         version: 0,
-        actor: None,
         origin: Some(harness.next_origin()),
         op: Some(put("a", "2")),
+        ..Default::default()
     };
     let applied =
         harness.apply_payload(Payload::Command(prost::Message::encode_to_vec(&unknown).into()));
@@ -314,7 +314,7 @@ fn a_row_that_is_newer_than_the_state_is_damage() {
         .unwrap();
 
     let (version, origin) = (COMMAND_VERSION, Some(harness.next_origin()));
-    let command = Command { version, actor: None, origin, op: Some(delete("a", "")) };
+    let command = Command { version, origin, op: Some(delete("a", "")), ..Default::default() };
     let applied = harness.try_apply(Payload::Command(command.encode_to_vec().into()));
     assert!(applied.unwrap_err().to_string().ends_with("revision 2 replaces revision 9"));
 }
