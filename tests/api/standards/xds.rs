@@ -26,7 +26,7 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::{LIMIT, PROGRAM, eventually, tls::metrics};
+use crate::{LIMIT, PROGRAM, eventually, limits::shares, tls::metrics};
 
 /// The stream of a client in zone `a`.
 struct Xds {
@@ -319,4 +319,31 @@ async fn a_stream_ends_at_its_limits_and_without_a_quorum_but_gets_no_empty_stat
     let mut xds =
         eventually("a quorum", async || Xds::open(&cluster, "", &["web@*"]).await.ok()).await;
     assert_eq!(xds.endpoints().await, "web@* 0/10.0.0.1:1");
+}
+
+#[tokio::test]
+async fn a_host_name_is_looked_up_only_if_its_registration_had_the_grant_for_probes() {
+    let cluster = Cluster::builder(1).xds().auth().start().await;
+    let auth = cluster.client().auth();
+    let grants = vec![
+        Grant::exact(Access::Admin, Service, "web"),
+        Grant::exact(Access::Read, Document, "xds/web"),
+    ];
+    let role = CreateRoleRequest { name: "r".into(), grants, ..Default::default() };
+    auth.create_role(role).await.unwrap();
+    let token = shares::user(&cluster, "ada", &["r"]).await;
+    let ada = shares::client(&cluster, &token);
+    let found =
+        async || Xds::open(&cluster, token.expose(), &["web@*"]).await.unwrap().endpoints().await;
+    register(&ada, "web", "localhost:1", "", "").await;
+    register(&ada, "web", "10.0.0.1:1", "", "").await;
+    assert_eq!(found().await, "web@* 0/10.0.0.1:1");
+
+    let add_grants =
+        vec![Grant::exact(Access::Write, quorate::pb::auth::v1::Kind::Cluster, "probes")];
+    auth.update_role(UpdateRoleRequest { name: "r".into(), add_grants, ..Default::default() })
+        .await
+        .unwrap();
+    register(&ada, "web", "localhost:2", "", "").await;
+    assert_eq!(found().await, "web@* 0/10.0.0.1:1 0/127.0.0.1:2");
 }

@@ -104,7 +104,7 @@ struct Shared {
     is_restricted: AtomicBool,
     is_blocked: AtomicBool,
     has_failed_signature: AtomicBool,
-    calls: AtomicUsize,
+    call_bytes: AtomicUsize,
     /// The bits of the [`Tenant`] of the latest call.
     tenant: AtomicU32,
     /// What the connection keeps until its socket closes.
@@ -242,13 +242,13 @@ impl Caller {
         self.0.is_restricted.store(is_restricted, Relaxed);
     }
 
-    /// Counts a call on a listener for peers, whose server reports no memory.
-    pub fn count_call(&self) {
-        self.0.calls.fetch_add(1, Relaxed);
+    /// Counts the state of a call on a listener for peers, whose server reports no memory.
+    pub fn count_call(&self, bytes: usize) {
+        self.0.call_bytes.fetch_add(bytes, Relaxed);
     }
 
-    pub(crate) fn calls(&self) -> usize {
-        self.0.calls.load(Relaxed)
+    pub(crate) fn call_bytes(&self) -> usize {
+        self.0.call_bytes.load(Relaxed)
     }
 
     /// Whether the socket has refused the last write, because the other side reads too slowly.

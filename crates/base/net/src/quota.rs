@@ -3,22 +3,29 @@
 //!
 //! A connection can use at most a quarter, and at most as much as it leaves free. So however many
 //! connections are greedy, something is left for the next one. A connection that waits for bytes
-//! gets a first part up to a ceiling; there, connections that read nothing are closed. Taking and releasing cost two atomic additions. Calls without a
-//! connection, such as those of the node itself and of its peers, are only counted.
+//! gets a first part up to a ceiling; there, `stall.rs` finds the connections to close. Taking and
+//! releasing cost a few atomic additions. Calls without a connection, such as those of the node
+//! itself and of its peers, are only counted. Each quota is also divided among tenants (`shares.rs`).
 
 use std::{
-    net::IpAddr,
+    collections::BTreeMap,
     sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, timeout},
 };
+
+use crate::{
+    caller::{Caller, Resource, Usage},
+    shares::{Shares, Tenant},
+};
+use quorate_types::lock;
 
 /// A connection can always have this many permits, if the node has any left.
 const CONNECTION_SHARE_MIN: usize = 16;
@@ -27,96 +34,15 @@ const CONNECTION_SHARE_MIN: usize = 16;
 /// for its own connection it is notified.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a connection may keep bytes without releasing any, while others wait for them.
-const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a stream waits for bytes while its connection makes no progress. Stalled connections
+/// are closed earlier.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The resource of a quota.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resource {
-    /// Reads and writes.
-    Calls,
-    /// Lock calls whose request was not read yet.
-    Acquires,
-    /// Lock calls that wait in a queue.
-    Waits,
-    /// Open streams.
-    Streams,
-    /// Open streams that keep sessions alive.
-    KeepAlives,
-    /// Calls of health checks and reflection.
-    Exempt,
-    /// Bytes of unsent responses and unanswered requests.
-    Bytes,
-    /// Bytes that streams have read ahead of their readers.
-    Queued,
-    /// SQL statements that are running.
-    Statements,
-}
+/// How long it waits while other streams of its connection get the bytes.
+const BUSY_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The number of resources.
-const RESOURCES: usize = 9;
-
-/// Identifies a connection. Clones are the same connection.
-#[derive(Clone, Debug, Default)]
-pub struct Caller(Arc<CallerUsage>);
-
-#[derive(Debug, Default)]
-struct CallerUsage {
-    /// Whether the connection is in plaintext and comes from another machine.
-    is_exposed: bool,
-    has_tls: bool,
-    from: Option<IpAddr>,
-    identities: Option<Arc<[String]>>,
-    amounts: [AtomicUsize; RESOURCES],
-    /// How often a part was released.
-    releases: [AtomicUsize; RESOURCES],
-    /// Notified when a part is released.
-    returned: [Notify; RESOURCES],
-}
-
-impl Caller {
-    /// A connection in plaintext from this address.
-    #[must_use]
-    pub fn in_plaintext(from: IpAddr) -> Self {
-        let is_exposed = !from.to_canonical().is_loopback();
-        Self(Arc::new(CallerUsage { is_exposed, from: Some(from), ..CallerUsage::default() }))
-    }
-
-    /// A connection with TLS, and the names of its verified client certificate.
-    pub(crate) fn with_tls(from: IpAddr, identities: Option<Arc<[String]>>) -> Self {
-        Self(Arc::new(CallerUsage {
-            has_tls: true,
-            from: Some(from),
-            identities,
-            ..CallerUsage::default()
-        }))
-    }
-
-    /// The address that the connection comes from.
-    #[must_use]
-    pub fn address(&self) -> Option<IpAddr> {
-        self.0.from
-    }
-
-    /// Whether the connection has TLS.
-    #[must_use]
-    pub fn has_tls(&self) -> bool {
-        self.0.has_tls
-    }
-
-    /// Whether the connection may carry a token: it has TLS, or comes from loopback.
-    #[must_use]
-    pub fn is_confidential(&self) -> bool {
-        !self.0.is_exposed
-    }
-
-    /// The names of the verified client certificate: its URIs, then its DNS names in lower case, but
-    /// never its common name. `None` without a certificate.
-    #[must_use]
-    pub fn identities(&self) -> Option<&Arc<[String]>> {
-        self.0.identities.as_ref()
-    }
-}
+/// The bytes that its connection must release to make progress.
+const PROGRESS_BYTES_MIN: usize = 64 << 10;
 
 /// The quota of a node for one resource.
 #[derive(Debug)]
@@ -124,6 +50,11 @@ pub struct Quota {
     resource: Resource,
     max: AtomicUsize,
     taken: AtomicUsize,
+    /// Whether a part was refused since [`Quota::take_shortage`], with little left.
+    is_short: AtomicBool,
+    shares: Shares,
+    /// The tenants that were at their limits since [`Quota::take_short_tenants`], by id.
+    short_tenants: Mutex<BTreeMap<u16, Tenant>>,
 }
 
 /// A quota from the perspective of one connection, or without a connection. Clones are equivalent.
@@ -131,6 +62,23 @@ pub struct Quota {
 pub struct Share {
     quota: Arc<Quota>,
     caller: Option<Caller>,
+    tenant: Tenant,
+    /// For the share of one stream.
+    wait: Option<Arc<StreamWait>>,
+}
+
+/// The wait of a stream for bytes. It continues if a future of [`Share::wait`] is dropped.
+#[derive(Debug, Default)]
+struct StreamWait {
+    since: Mutex<Option<WaitingSince>>,
+    starved: Notify,
+}
+
+#[derive(Debug)]
+struct WaitingSince {
+    start: Instant,
+    /// The last progress of the connection, and what it had released then.
+    progress: (Instant, usize),
 }
 
 /// A part of a quota; released when dropped.
@@ -138,6 +86,8 @@ pub struct Share {
 pub struct Permit {
     share: Share,
     amount: usize,
+    /// The tenant from [`Permit::assign`], until it is moved to the share.
+    assigned: OnceLock<Tenant>,
 }
 
 /// Why a quota is exceeded.
@@ -153,13 +103,27 @@ pub enum Full {
         /// The connection's current share.
         limit: usize,
     },
+    /// The tenant has used its share, and what it may borrow.
+    Tenant {
+        /// The tenant's current limit.
+        limit: usize,
+        /// The node's quota.
+        max: usize,
+    },
 }
 
 impl Quota {
     /// A quota with this maximum.
     #[must_use]
     pub fn new(resource: Resource, max: usize) -> Arc<Self> {
-        Arc::new(Self { resource, max: AtomicUsize::new(max), taken: AtomicUsize::new(0) })
+        Arc::new(Self {
+            resource,
+            max: max.into(),
+            taken: 0.into(),
+            is_short: false.into(),
+            shares: Shares::default(),
+            short_tenants: Mutex::default(),
+        })
     }
 
     /// Changes the maximum. Permits above a lower one stay valid.
@@ -173,93 +137,242 @@ impl Quota {
         self.taken.load(Relaxed)
     }
 
-    /// Whether even a connection that has nothing must wait.
-    fn is_exhausted(&self) -> bool {
-        let max = self.max.load(Relaxed);
-        self.taken()
-            >= match self.resource {
-                // Streams leave the rest to calls, which cannot wait.
-                Resource::Bytes => max - max / 8,
-                // Most parts are estimates, and larger than what they hold.
-                _ => max + max / 2,
-            }
+    pub(crate) const fn resource(&self) -> Resource {
+        self.resource
     }
 
-    /// The quota from the perspective of a connection.
+    /// The amount from which even a connection that has nothing must wait.
+    fn ceiling(&self) -> usize {
+        let max = self.max.load(Relaxed);
+        match self.resource {
+            // Streams leave the rest to calls, which cannot wait.
+            Resource::Bytes => max - max / 8,
+            // Most parts are estimates, and larger than what they hold.
+            _ => max + max / 2,
+        }
+    }
+
+    fn is_exhausted(&self) -> bool {
+        self.taken() >= self.ceiling()
+    }
+
+    /// Whether the amount in use is near the ceiling.
+    fn is_nearly_exhausted(&self) -> bool {
+        self.taken() >= self.ceiling() - self.max.load(Relaxed) / 8
+    }
+
+    /// The amount that must be freed, if callers wait now or were refused since the last call.
+    pub(crate) fn take_shortage(&self) -> usize {
+        let is_short = self.is_short.swap(false, Relaxed) || self.is_exhausted();
+        let target = self.ceiling() - self.max.load(Relaxed) / 4;
+        if is_short { self.taken().saturating_sub(target) } else { 0 }
+    }
+
+    /// What the tenants divide. They cannot reach the ceiling, at which all streams wait.
+    fn divided(&self) -> usize {
+        self.max.load(Relaxed).min(self.ceiling())
+    }
+
+    /// Checks that a tenant may hold `more` than now.
+    fn check_tenant(&self, tenant: Tenant, more: usize) -> Result<(), Full> {
+        self.shares.check(tenant, more, self.taken(), self.divided()).map_err(|limit| {
+            lock(&self.short_tenants).insert(tenant.id(), tenant);
+            Full::Tenant { limit, max: self.max.load(Relaxed) }
+        })
+    }
+
+    /// Whether a tenant holds at most its share, so that nothing that others hold may harm it.
+    pub(crate) fn is_inside_share(&self, tenant: Tenant) -> bool {
+        tenant.is_limited() && self.shares.held(tenant) <= tenant.share(self.divided())
+    }
+
+    /// Whether a tenant is inside its share of a lower limit, while another one is above its own.
+    #[must_use]
+    pub fn is_crowded_out(&self, tenant: Tenant, limit: usize) -> bool {
+        self.shares.is_crowded_out(tenant, self.taken(), limit)
+    }
+
+    /// The amount that must be freed of each tenant that was at its limit since the last call, by id.
+    pub(crate) fn take_short_tenants(&self) -> BTreeMap<u16, usize> {
+        let short = core::mem::take(&mut *lock(&self.short_tenants));
+        short.into_iter().map(|(id, tenant)| (id, self.shares.held(tenant) / 4)).collect()
+    }
+
+    /// The quota from the perspective of a connection, and of the tenant of its latest call.
     #[must_use]
     pub fn of(self: &Arc<Self>, caller: Option<&Caller>) -> Share {
-        Share { quota: Arc::clone(self), caller: caller.cloned() }
+        let tenant = caller.map_or(Tenant::UNLIMITED, Caller::tenant);
+        Share { quota: Arc::clone(self), caller: caller.cloned(), tenant, wait: None }
     }
 }
 
 impl Share {
+    /// The same share for another tenant.
+    #[must_use]
+    pub fn for_tenant(self, tenant: Tenant) -> Self {
+        Self { tenant, ..self }
+    }
+
     /// Takes a part of the quota.
     ///
     /// # Errors
-    /// If the node's quota or the connection's share is exceeded.
+    /// If the node's quota, the tenant's share or the connection's share is exceeded.
     pub fn take(&self, amount: usize) -> Result<Permit, Full> {
         let mut permit = self.count(amount);
-        let before = self.own().map_or(0, |own| own.load(Relaxed).saturating_sub(amount));
+        let before = self.own().saturating_sub(amount);
         let refused = match self.limit() {
             None => Some(Full::Node { limit: self.quota.max.load(Relaxed) }),
             // A single item may be larger than the share.
             Some(limit) if before > 0 && before + amount > limit => {
                 Some(Full::Connection { limit })
             }
-            Some(_) => None,
+            Some(_) => self.quota.check_tenant(self.tenant, 0).err(),
         };
         let Some(full) = refused else { return Ok(permit) };
         // Waiters are not notified, because no more is available than before.
-        permit.release();
+        permit.subtract(amount);
+        if self.quota.is_nearly_exhausted() {
+            self.quota.is_short.store(true, Relaxed);
+        }
         Err(full)
+    }
+
+    /// Makes `held` cover at least this amount of this quota.
+    ///
+    /// # Errors
+    /// As [`Share::take`].
+    pub fn cover(&self, held: &mut Option<Permit>, amount: usize) -> Result<(), Full> {
+        match held {
+            Some(held) if held.amount >= amount => {}
+            Some(held) if self.has_issued(held) => held.grow(amount - held.amount)?,
+            _ => *held = Some(self.take(amount)?),
+        }
+        Ok(())
+    }
+
+    /// Makes `held` count exactly this amount of this quota, even if that exceeds it.
+    pub fn hold(&self, held: &mut Option<Permit>, amount: usize) {
+        match held {
+            Some(held) if self.has_issued(held) => held.resize(amount),
+            _ => *held = Some(self.count(amount)),
+        }
+    }
+
+    /// The quota of a connection changes when it authenticates, and its tenant may change.
+    fn has_issued(&self, permit: &Permit) -> bool {
+        Arc::ptr_eq(&self.quota, &permit.share.quota)
+            && self.tenant.id() == permit.share.tenant.id()
+    }
+
+    /// Checks that the connection may take bytes that no handler has asked for. Those of large holders
+    /// must not make streams wait.
+    ///
+    /// # Errors
+    /// If little of the quota is left.
+    pub fn check_spare(&self) -> Result<(), Full> {
+        let max = self.quota.max.load(Relaxed);
+        if self.quota.is_nearly_exhausted()
+            && self.own() > max / 256
+            && !self.quota.is_inside_share(self.tenant)
+        {
+            self.quota.is_short.store(true, Relaxed);
+            return Err(Full::Node { limit: max });
+        }
+        Ok(())
     }
 
     /// Whether a stream must wait before it takes more.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        let own = self.own().map_or(0, |own| own.load(Relaxed));
-        self.quota.is_exhausted() || (own > 0 && self.limit().is_none_or(|limit| own >= limit))
+        let own = self.own();
+        self.quota.is_exhausted()
+            || (own > 0 && self.limit().is_none_or(|limit| own >= limit))
+            || self.quota.check_tenant(self.tenant, 1).is_err()
     }
 
     /// The connection's current share; `None` if more than the quota is in use.
     fn limit(&self) -> Option<usize> {
         let free = self.quota.max.load(Relaxed).checked_sub(self.quota.taken())?;
-        Some((self.quota.max.load(Relaxed) / 4).min(free).max(CONNECTION_SHARE_MIN))
+        let quarter = self.quota.max.load(Relaxed) / 4;
+        let is_safe =
+            || self.caller.iter().any(|caller| self.quota.is_inside_share(caller.tenant()));
+        Some(if free >= quarter || is_safe() { quarter } else { free }.max(CONNECTION_SHARE_MIN))
     }
 
     /// Takes a part even if that exceeds the quota, for resources that are already in use.
     #[must_use]
     pub fn count(&self, amount: usize) -> Permit {
+        self.add(amount);
+        Permit { share: self.clone(), amount, assigned: OnceLock::new() }
+    }
+
+    fn add(&self, amount: usize) {
         self.quota.taken.fetch_add(amount, Relaxed);
-        if let Some(own) = self.own() {
-            own.fetch_add(amount, Relaxed);
+        self.quota.shares.add(self.tenant, amount);
+        if let Some(caller) = &self.caller {
+            caller.usage(self.quota.resource).amount.fetch_add(amount, Relaxed);
+            if amount > 0 && caller.is_budgeted() {
+                caller.wake();
+            }
         }
-        Permit { share: self.clone(), amount }
+    }
+
+    /// The same share for one stream, for which [`Share::starved`] reports a wait that is too long.
+    #[must_use]
+    pub fn for_stream(self) -> Self {
+        Self { wait: Some(Arc::default()), ..self }
+    }
+
+    /// Waits until the stream of this share has waited too long for bytes, and must end.
+    pub async fn starved(&self) {
+        match &self.wait {
+            Some(wait) => wait.starved.notified().await,
+            None => core::future::pending().await,
+        }
     }
 
     /// Waits until enough is available, and takes it. Cancel safe.
     pub async fn wait(&self, amount: usize) -> Permit {
         // Waiting for more than the whole quota would never end.
         let amount = amount.min(self.quota.max.load(Relaxed) / 4);
-        if let Some(held) = self.take_or_first(amount) {
+        if let Some(held) = self.attempt(amount) {
             return held;
         }
         loop {
             let returned = async {
-                match &self.caller {
-                    Some(caller) => {
-                        caller.0.returned[self.quota.resource as usize].notified().await
-                    }
+                match self.usage() {
+                    Some(usage) => usage.returned.notified().await,
                     None => core::future::pending().await,
                 }
             };
             let _ = timeout(CHECK_INTERVAL, returned).await;
-            if let Some(held) = self.take_or_first(amount) {
+            if let Some(held) = self.attempt(amount) {
                 // There may be enough left for another waiter.
-                held.share.notify();
+                self.usage().iter().for_each(|usage| usage.returned.notify_one());
                 return held;
             }
         }
+    }
+
+    /// Tries to take a part for a waiter, and follows how long its stream has waited.
+    fn attempt(&self, amount: usize) -> Option<Permit> {
+        let held = self.take_or_first(amount);
+        let Some(wait) = &self.wait else { return held };
+        let mut since = lock(&wait.since);
+        if held.is_some() {
+            *since = None;
+            return held;
+        }
+        let now = (Instant::now(), self.usage().map_or(0, |usage| usage.released.load(Relaxed)));
+        let since = since.get_or_insert(WaitingSince { start: now.0, progress: now });
+        if !self.quota.is_exhausted() && now.1.wrapping_sub(since.progress.1) >= PROGRESS_BYTES_MIN
+        {
+            since.progress = now;
+        }
+        if now.0 >= (since.progress.0 + WAIT_TIMEOUT).min(since.start + BUSY_WAIT_TIMEOUT) {
+            wait.starved.notify_waiters();
+        }
+        None
     }
 
     /// Takes a part. A connection without any gets one up to the ceiling, so that a few stalled
@@ -268,49 +381,51 @@ impl Share {
         if self.quota.is_exhausted() {
             return None;
         }
-        let has_none = self.own().is_some_and(|own| own.load(Relaxed) == 0);
-        self.take(amount).ok().or_else(|| has_none.then(|| self.count(amount)))
+        let has_none = self.caller.is_some() && self.own() == 0;
+        // More connections gain a tenant nothing.
+        let is_first = || has_none && self.quota.check_tenant(self.tenant, 1).is_ok();
+        self.take(amount).ok().or_else(|| is_first().then(|| self.count(amount)))
     }
 
-    fn own(&self) -> Option<&AtomicUsize> {
-        Some(&self.caller.as_ref()?.0.amounts[self.quota.resource as usize])
+    fn usage(&self) -> Option<&Usage> {
+        Some(self.caller.as_ref()?.usage(self.quota.resource))
     }
 
-    fn notify(&self) {
-        if let Some(caller) = &self.caller {
-            caller.0.returned[self.quota.resource as usize].notify_one();
-        }
-    }
-}
-
-/// Waits until a connection must be closed: the first exhausted one of its `shares` makes others
-/// wait, and it has released nothing of its part for [`STALL_TIMEOUT`]. List the shares in the order in
-/// which they block each other.
-pub async fn stalled<const N: usize>(shares: [Share; N]) {
-    let progress = || {
-        let exhausted = shares.iter().find(|share| share.quota.is_exhausted())?;
-        let (taken, resource) = (&exhausted.caller.as_ref()?.0, exhausted.quota.resource);
-        let holds = taken.amounts[resource as usize].load(Relaxed) > 0;
-        holds.then(|| (resource, taken.releases[resource as usize].load(Relaxed)))
-    };
-    let mut before = None;
-    loop {
-        sleep_until(Instant::now() + STALL_TIMEOUT).await;
-        let now = progress();
-        if now.is_some() && now == before {
-            return;
-        }
-        before = now;
+    /// What the connection has taken.
+    fn own(&self) -> usize {
+        self.usage().map_or(0, |usage| usage.amount.load(Relaxed))
     }
 }
 
 impl Permit {
+    /// Counts a permit that was taken before its tenant was known against that tenant's share. It changes
+    /// nothing if the permit has a tenant.
+    ///
+    /// # Errors
+    /// If that exceeds the tenant's limit. Drop the permit then.
+    pub fn assign(&self, tenant: Tenant) -> Result<(), Full> {
+        if !tenant.is_limited()
+            || self.share.tenant.is_limited()
+            || self.assigned.set(tenant).is_err()
+        {
+            return Ok(());
+        }
+        self.share.quota.shares.add(tenant, self.amount);
+        self.share.quota.check_tenant(tenant, 0)
+    }
+
+    /// The share, with the tenant that was assigned.
+    fn share(&mut self) -> &Share {
+        self.share.tenant = self.assigned.take().unwrap_or(self.share.tenant);
+        &self.share
+    }
+
     /// Splits off a part that can be released separately.
     #[must_use]
     pub fn split(&mut self, amount: usize) -> Self {
         let amount = amount.min(self.amount);
         self.amount -= amount;
-        Self { share: self.share.clone(), amount }
+        Self { share: self.share().clone(), amount, assigned: OnceLock::new() }
     }
 
     /// Takes more of the same resource.
@@ -318,15 +433,34 @@ impl Permit {
     /// # Errors
     /// As [`Share::take`].
     pub fn grow(&mut self, amount: usize) -> Result<(), Full> {
-        self.amount += core::mem::take(&mut self.share.take(amount)?.amount);
+        let mut more = self.share().take(amount)?;
+        self.amount += core::mem::take(&mut more.amount);
         Ok(())
     }
 
-    fn release(&mut self) {
-        let amount = core::mem::take(&mut self.amount);
-        self.share.quota.taken.fetch_sub(amount, Relaxed);
-        if let Some(own) = self.share.own() {
-            own.fetch_sub(amount, Relaxed);
+    /// Changes the amount, even if that exceeds the quota.
+    pub fn resize(&mut self, amount: usize) {
+        if amount > self.amount {
+            let more = amount - self.amount;
+            self.share().add(more);
+            self.amount = amount;
+        } else if amount < self.amount {
+            let released = self.amount - amount;
+            self.subtract(released);
+            if let Some(usage) = self.share.usage() {
+                usage.released.fetch_add(released, Relaxed);
+                usage.returned.notify_one();
+            }
+        }
+    }
+
+    fn subtract(&mut self, amount: usize) {
+        self.amount -= amount;
+        let Share { quota, tenant, .. } = self.share();
+        quota.shares.release(*tenant, amount);
+        quota.taken.fetch_sub(amount, Relaxed);
+        if let Some(usage) = self.share.usage() {
+            usage.amount.fetch_sub(amount, Relaxed);
         }
     }
 
@@ -339,125 +473,9 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        if self.amount > 0 {
-            self.release();
-            if let Some(caller) = &self.share.caller {
-                caller.0.releases[self.share.quota.resource as usize].fetch_add(1, Relaxed);
-            }
-            self.share.notify();
-        }
+        self.resize(0);
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use core::{
-        pin::pin,
-        task::{Context, Waker},
-    };
-
-    use super::*;
-
-    fn fill(quota: &Arc<Quota>, caller: &Caller) -> Vec<Permit> {
-        let share = quota.of(Some(caller));
-        std::iter::from_fn(|| share.take(1).ok()).collect()
-    }
-
-    #[test]
-    fn no_number_of_greedy_connections_takes_everything() {
-        let quota = Quota::new(Resource::Streams, 16_384);
-        let greedy: Vec<_> = (0..8).map(|_| fill(&quota, &Caller::default())).collect();
-        let took: Vec<_> = greedy.iter().map(Vec::len).collect();
-        assert_eq!(took, [4_096, 4_096, 4_096, 2_048, 1_024, 512, 256, 128]);
-        assert!(quota.of(Some(&Caller::default())).take(1).is_ok(), "the next one gets some");
-        drop(greedy);
-        assert_eq!(quota.taken(), 0);
-    }
-
-    #[test]
-    fn a_few_are_no_share_and_what_has_no_connection_is_only_counted() {
-        let quota = Quota::new(Resource::Waits, 20);
-        let caller = Caller::default();
-        let held = fill(&quota, &caller);
-        assert_eq!(held.len(), CONNECTION_SHARE_MIN);
-        assert_eq!(
-            quota.of(Some(&caller)).take(1).err(),
-            Some(Full::Connection { limit: CONNECTION_SHARE_MIN })
-        );
-        let own: Vec<_> = (0..4).map(|_| quota.of(None).take(1).expect("there are four")).collect();
-        assert_eq!(quota.of(None).take(1).err(), Some(Full::Node { limit: 20 }));
-        drop((held, own));
-        assert_eq!(quota.taken(), 0);
-        assert_eq!(
-            fill(&quota, &caller).len(),
-            CONNECTION_SHARE_MIN,
-            "the connection's own count is down again"
-        );
-    }
-
-    #[test]
-    fn one_thing_may_be_larger_than_a_share_and_parts_are_given_back_apart() {
-        let quota = Quota::new(Resource::Bytes, 1_000);
-        let caller = Caller::default();
-        let share = quota.of(Some(&caller));
-        let mut large = share.take(700).expect("it is the only one");
-        assert!(share.take(100).is_err());
-        let part = large.split(600);
-        drop(large);
-        assert_eq!(quota.taken(), 600);
-        drop(part);
-        let mut grown = share.take(100).expect("all is free");
-        grown.grow(150).expect("a quarter in all");
-        assert!(grown.grow(1).is_err());
-        assert_eq!((grown.amount(), quota.taken()), (250, 250));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn first_parts_end_at_a_ceiling_and_only_stalled_holders_are_closed() {
-        for (resource, ceiling) in [(Resource::Bytes, 900), (Resource::Queued, 1_500)] {
-            let quota = Quota::new(resource, 1_000);
-            let connection = || quota.of(Some(&Caller::default()));
-            let mut held = Vec::from_iter(std::iter::from_fn(|| connection().take_or_first(100)));
-            assert_eq!(quota.taken(), ceiling);
-            assert!(connection().is_full());
-            let is_closed =
-                async |share| timeout(STALL_TIMEOUT * 5, stalled([share])).await.is_ok();
-            assert!(is_closed(held[0].share.clone()).await);
-            assert!(!is_closed(connection()).await, "it holds nothing");
-            let slow = held[1].share.clone();
-            let reads = async {
-                loop {
-                    sleep_until(Instant::now() + STALL_TIMEOUT / 2).await;
-                    drop(slow.count(1));
-                }
-            };
-            tokio::select! {
-                is_closed = is_closed(slow.clone()) => assert!(!is_closed, "it reads"),
-                () = reads => {}
-            }
-            held.pop();
-            assert!(!is_closed(held[0].share.clone()).await, "no other connection waits");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn who_waits_for_bytes_gets_them_when_some_are_given_back() {
-        let quota = Quota::new(Resource::Bytes, 1_000);
-        let (caller, other) = (Caller::default(), Caller::default());
-        let share = quota.of(Some(&caller));
-        let first = share.take(250).expect("a quarter");
-        let mut next = pin!(share.wait(100));
-        assert!(next.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        drop(first);
-        let next = next.await;
-        assert_eq!((next.amount(), quota.taken()), (100, 100));
-        // It is also notified of bytes that another connection releases.
-        let all = quota.of(Some(&other)).take(900).expect("it is the only one");
-        let mut more = pin!(share.wait(100));
-        assert!(more.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        drop(all);
-        assert_eq!(more.await.amount(), 100);
-        let whole = quota.of(Some(&Caller::default())).wait(5_000).await;
-        assert_eq!(whole.amount(), 250, "a request above the quota does not wait forever");
-    }
-}
+mod tests;

@@ -2,7 +2,8 @@
 //!
 //! Jobs also yield to each other. One that pauses keeps its thread and its stack, and another thread
 //! replaces it, so the number of jobs that run at a time never changes. New jobs and paused ones
-//! each get half of the time: a short job does not wait for a whole round of long ones.
+//! each get half of the time: a short job does not wait for a whole round of long ones. Jobs belong
+//! to groups, and groups take turns, so that many jobs of one group do not delay another.
 //!
 //! Even with a low priority, a busy thread gets a tenth of a processor, and delays others until its
 //! slice ends. So jobs measure how long they wait for a processor, and work that can wait is then
@@ -37,12 +38,43 @@ const THROTTLE_MAX: Duration = Duration::from_millis(250);
 /// A job, and when it was queued.
 type Job = (Box<dyn FnOnce() + Send>, Instant);
 
-thread_local! {
-    /// The threads that this one belongs to, and when its time slice began.
-    static CURRENT: RefCell<Option<(Arc<PoolState>, Instant)>> = const { RefCell::new(None) };
+/// A queue in which groups take turns.
+struct RoundRobin<T>(VecDeque<(u16, VecDeque<T>)>);
+
+impl<T> Default for RoundRobin<T> {
+    fn default() -> Self {
+        Self(VecDeque::new())
+    }
 }
 
-/// Threads that start jobs in the order of their arrival. They end after this is dropped.
+impl<T> RoundRobin<T> {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn push(&mut self, group: u16, item: T) {
+        match self.0.iter_mut().find(|(other, _)| *other == group) {
+            Some((_, items)) => items.push_back(item),
+            None => self.0.push_back((group, VecDeque::from([item]))),
+        }
+    }
+
+    fn pop(&mut self) -> Option<(u16, T)> {
+        let (group, mut items) = self.0.pop_front()?;
+        let item = items.pop_front()?;
+        if !items.is_empty() {
+            self.0.push_back((group, items));
+        }
+        Some((group, item))
+    }
+}
+
+thread_local! {
+    /// The threads that this one belongs to, when its time slice began, and its job's group.
+    static CURRENT: RefCell<Option<(Arc<PoolState>, Instant, u16)>> = const { RefCell::new(None) };
+}
+
+/// Threads that start the jobs of a group in the order of their arrival. They end after this is dropped.
 pub struct Background(Arc<PoolState>);
 
 struct PoolState {
@@ -53,9 +85,9 @@ struct PoolState {
 
 #[derive(Default)]
 struct Queues {
-    new: VecDeque<Job>,
+    new: RoundRobin<Job>,
     /// A paused job continues when its sender is dropped.
-    paused: VecDeque<mpsc::Sender<()>>,
+    paused: RoundRobin<mpsc::Sender<()>>,
     /// Until then, new jobs go first.
     resume_at: Option<Instant>,
     rest_until: Option<Instant>,
@@ -89,8 +121,8 @@ impl Background {
         Ok(threads)
     }
 
-    /// Queues a job; the caller bounds their number. A panic ends only that job.
-    pub fn spawn(&self, job: impl FnOnce() + Send + 'static) {
+    /// Queues a job of a group; the caller bounds their number. A panic ends only that job.
+    pub fn spawn(&self, group: u16, job: impl FnOnce() + Send + 'static) {
         #[cfg(feature = "simulated")]
         if crate::simulated::is_on() {
             let _logged = catch_unwind(AssertUnwindSafe(job));
@@ -99,7 +131,7 @@ impl Background {
         let mut queues = lock(&self.0.queues);
         // Without threads, which is after a simulation, the job is dropped.
         if !queues.is_closed {
-            queues.new.push_back((Box::new(job), Instant::now()));
+            queues.new.push(group, (Box::new(job), Instant::now()));
             self.0.changed.notify_one();
         }
     }
@@ -114,16 +146,17 @@ impl Background {
     /// Whether the calling job has run for 10 ms, and should yield. False outside of a job.
     #[must_use]
     pub fn is_slice_over() -> bool {
-        CURRENT
-            .with_borrow(|of| of.as_ref().is_some_and(|(_, began)| began.elapsed() >= TIME_SLICE))
+        CURRENT.with_borrow(|of| {
+            of.as_ref().is_some_and(|(_, began, _)| began.elapsed() >= TIME_SLICE)
+        })
     }
 
     /// Blocks the calling job while waiting jobs run. It must hold no lock that they need. Returns
     /// at once outside of a job, or if the operating system refuses a thread.
     pub fn yield_slice() {
         CURRENT.with_borrow_mut(|current| {
-            if let Some((shared, began)) = current {
-                shared.pause(began.elapsed());
+            if let Some((shared, began, group)) = current {
+                shared.pause(*group, began.elapsed());
                 *began = Instant::now();
             }
         });
@@ -154,9 +187,9 @@ impl PoolState {
         let shared = Arc::clone(self);
         let work = move || {
             prepare();
-            while let Some((job, queued)) = shared.next() {
+            while let Some((group, (job, queued))) = shared.next() {
                 let (began, used) = (Instant::now(), processor_time());
-                CURRENT.set(Some((Arc::clone(&shared), began)));
+                CURRENT.set(Some((Arc::clone(&shared), began, group)));
                 let _logged = catch_unwind(AssertUnwindSafe(job));
                 lock(&shared.queues).ended(queued, processor_time() - used, Instant::now());
             }
@@ -165,23 +198,23 @@ impl PoolState {
     }
 
     /// `None` if the calling thread must end: a paused job has replaced it, or no job is left.
-    fn next(&self) -> Option<Job> {
+    fn next(&self) -> Option<(u16, Job)> {
         let is_idle = |of: &mut Queues| of.new.is_empty() && of.paused.is_empty() && !of.is_closed;
         let queues = self.changed.wait_while(lock(&self.queues), is_idle);
         let mut queues = queues.unwrap_or_else(PoisonError::into_inner);
         let is_due = queues.new.is_empty() || queues.resume_at <= Some(Instant::now());
-        if is_due && queues.paused.pop_front().is_some() { None } else { queues.new.pop_front() }
+        if is_due && queues.paused.pop().is_some() { None } else { queues.new.pop() }
     }
 
-    fn pause(self: &Arc<Self>, used: Duration) {
+    fn pause(self: &Arc<Self>, group: u16, used: Duration) {
         let mut queues = lock(&self.queues);
         let is_replaced = match queues.new.is_empty() {
-            true => queues.paused.pop_front().is_some(),
+            true => queues.paused.pop().is_some(),
             false => self.add_thread(|| ()).is_ok(),
         };
         if is_replaced {
             let (sender, resumed) = mpsc::channel();
-            queues.paused.push_back(sender);
+            queues.paused.push(group, sender);
             queues.resume_at = Some(Instant::now() + used.max(TIME_SLICE));
             queues.freed_at = Some(Instant::now());
             drop(queues);
@@ -226,6 +259,19 @@ mod tests {
     }
 
     #[test]
+    fn many_jobs_of_one_group_do_not_delay_another() {
+        let threads = Background::start("test", 1).unwrap();
+        let ((release, blocked), (sender, ran)) = (mpsc::channel::<()>(), mpsc::channel());
+        threads.spawn(0, move || assert!(blocked.recv().is_err()));
+        for group in [1, 1, 1, 2] {
+            let sender = sender.clone();
+            threads.spawn(group, move || sender.send(group).unwrap());
+        }
+        drop((release, sender));
+        assert_eq!(Vec::from_iter(ran), [1, 2, 1, 1]);
+    }
+
+    #[test]
     fn long_jobs_take_turns_with_each_other_and_with_new_ones_but_never_overlap() {
         const JOBS: usize = 5;
         let threads = Background::start("test", 1).unwrap();
@@ -233,7 +279,7 @@ mod tests {
         let (sender, ended) = mpsc::channel();
         for _ in 0..JOBS {
             let (counters, sender) = (Arc::clone(&counters), sender.clone());
-            threads.spawn(move || {
+            threads.spawn(0, move || {
                 let [started, running] = &*counters;
                 started.fetch_add(1, SeqCst);
                 // No job can end before all have started.

@@ -1,5 +1,5 @@
-//! Runs reads of the state that may take long on blocking threads: a limited number at a time, and
-//! only as long as the caller waits.
+//! Runs reads of the state that may take long on blocking threads: a limited number at a time, with a
+//! share for each tenant, and only as long as the caller waits.
 //!
 //! A thread cannot be cancelled like a future. Therefore the closure on that thread owns the
 //! permit, and reads its rows through a [`Reader`] that ends early once the caller is gone, so
@@ -8,8 +8,8 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
 
+use quorate_net::{FairSemaphore, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -29,9 +29,9 @@ const VALIDATIONS_MAX: usize = 2;
 /// The permits of a node's reads. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Reads {
-    reads: Arc<Semaphore>,
-    hashes: Arc<Semaphore>,
-    validations: Arc<Semaphore>,
+    reads: Arc<FairSemaphore>,
+    hashes: Arc<FairSemaphore>,
+    validations: Arc<FairSemaphore>,
 }
 
 impl Default for Reads {
@@ -42,11 +42,10 @@ impl Default for Reads {
 
 impl Reads {
     fn new(reads_max: usize, hashes_max: usize) -> Self {
-        let permits = |max| Arc::new(Semaphore::new(max));
         Self {
-            reads: permits(reads_max),
-            hashes: permits(hashes_max),
-            validations: permits(VALIDATIONS_MAX),
+            reads: FairSemaphore::new(reads_max),
+            hashes: FairSemaphore::new(hashes_max),
+            validations: FairSemaphore::new(VALIDATIONS_MAX),
         }
     }
 
@@ -54,37 +53,41 @@ impl Reads {
     /// and a running one stops at its next row.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
+        tenant: Tenant,
         view: View,
         read: impl FnOnce(&View) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
-        run(&self.reads, view, read).await
+        run(&self.reads, tenant, view, read).await
     }
 
     /// As [`run`](Self::run), for reads of the whole state.
     pub(crate) async fn run_hash<T: Send + 'static>(
         &self,
+        tenant: Tenant,
         view: View,
         read: impl FnOnce(&View) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
-        run(&self.hashes, view, read).await
+        run(&self.hashes, tenant, view, read).await
     }
 
     /// As [`run`](Self::run), for parsing and validating a document.
     pub(crate) async fn run_validation<T: Send + 'static>(
         &self,
+        tenant: Tenant,
         view: View,
         read: impl FnOnce(&View) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
-        run(&self.validations, view, read).await
+        run(&self.validations, tenant, view, read).await
     }
 }
 
 async fn run<T: Send + 'static>(
-    permits: &Arc<Semaphore>,
+    permits: &Arc<FairSemaphore>,
+    tenant: Tenant,
     view: View,
     read: impl FnOnce(&View) -> Result<T, Refusal> + Send + 'static,
 ) -> Result<T, Refusal> {
-    let permit = Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed");
+    let permit = permits.acquire(tenant).await;
     // This handle is dropped together with the future, which stops the read.
     let caller = Arc::new(());
     let rows =
@@ -182,9 +185,9 @@ mod tests {
             };
             let read = async {
                 if hash {
-                    reads.run_hash(view(), count).await
+                    reads.run_hash(Tenant::UNLIMITED, view(), count).await
                 } else {
-                    reads.run(view(), count).await
+                    reads.run(Tenant::UNLIMITED, view(), count).await
                 }
             };
             tokio::select! {
@@ -193,7 +196,7 @@ mod tests {
                 () = begun => {}
             }
             let permits = if hash { &reads.hashes } else { &reads.reads };
-            let ended = timeout(LIMIT, permits.acquire()).await.expect("it ends");
+            let ended = timeout(LIMIT, permits.acquire(Tenant::UNLIMITED)).await.expect("it ends");
             let read = rows.0.load(Relaxed);
             tokio::task::yield_now().await;
             assert_eq!(rows.0.load(Relaxed), read, "nothing reads while the permit is free");
@@ -205,13 +208,15 @@ mod tests {
     async fn a_read_that_is_given_up_before_its_turn_never_begins() {
         let (reads, rows) = (Reads::new(1, 1), Arc::new(Endless::default()));
         let view = || View::new(Arc::clone(&rows) as _);
-        let busy = reads.reads.acquire().await.expect("it is open");
+        let busy = reads.reads.acquire(Tenant::UNLIMITED).await;
         {
-            let mut waiting = pin!(reads.run(view(), count));
+            let mut waiting = pin!(reads.run(Tenant::UNLIMITED, view(), count));
             assert!(waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         }
         drop(busy);
-        let next = timeout(LIMIT, reads.run(view(), |_| Ok(7))).await.expect("it has its turn");
+        let next = timeout(LIMIT, reads.run(Tenant::UNLIMITED, view(), |_| Ok(7)))
+            .await
+            .expect("it has its turn");
         assert_eq!(next.expect("it reads nothing"), 7);
         assert_eq!(rows.0.load(Relaxed), 0);
     }

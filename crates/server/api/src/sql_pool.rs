@@ -3,9 +3,11 @@
 //!
 //! A query does its work in jobs, one at a time. A job that takes long counts its memory, yields,
 //! and ends if its caller has left. Memory is also counted after each job. The limit can therefore
-//! be exceeded by what one time slice on each thread allocates.
+//! be exceeded by what one time slice on each thread allocates. Tenants take turns on the threads,
+//! and have shares of the statements and of the memory (`limits/sql_memory.rs`).
 
 use std::{
+    collections::BTreeMap,
     io,
     sync::{
         Arc, Mutex, OnceLock,
@@ -19,8 +21,12 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use crate::limits::{
+    quotas::scope,
+    sql_memory::{Held, SqlMemory},
+};
 use quorate_metrics::{Metrics, QueryKind};
-use quorate_net::{Caller, Full, Permit, Quota, Resource};
+use quorate_net::{Caller, Full, Permit, Quota, Resource, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -34,9 +40,6 @@ const THREADS_MAX: usize = 4;
 
 /// Statements beyond the limit that are admitted unless they turn out to be a SELECT.
 const SPARE_STATEMENTS: usize = 8;
-
-/// A query is never refused this fraction of the memory, so that large queries cannot end small ones.
-const GUARANTEED_SHARE: usize = 512;
 
 /// An operation of this many steps takes about one time slice, so it yields to waiting jobs first.
 const STEPS_PER_SLICE: u64 = 100_000;
@@ -70,8 +73,10 @@ struct PoolState {
 struct Usage {
     /// The number of queries, by [`QueryKind`].
     queries: [usize; 2],
-    /// The queries' memory, by [`QueryKind`].
-    bytes: [usize; 2],
+    memory: SqlMemory,
+    /// The signals of the queries, by id.
+    signals: BTreeMap<u64, Arc<Signals>>,
+    last_id: u64,
     /// When a query last advanced the log's time.
     ticked: Option<Instant>,
 }
@@ -102,10 +107,11 @@ impl Pool {
     /// Runs a job, and fails if it panics. If the future is dropped, a waiting job is not started.
     async fn run<T: Send + 'static>(
         &self,
+        tenant: Tenant,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Refusal> {
         let (sender, result) = oneshot::channel();
-        self.0.threads.spawn(move || {
+        self.0.threads.spawn(tenant.id(), move || {
             if !sender.is_closed() {
                 let _abandoned = sender.send(job());
             }
@@ -125,34 +131,40 @@ impl Pool {
 
     /// Drops a value that is large or deeply nested.
     pub fn discard(&self, value: impl Send + 'static) {
-        self.0.threads.spawn(move || drop(value));
+        self.0.threads.spawn(Tenant::UNLIMITED.id(), move || drop(value));
     }
 
-    /// Admits a client's statement, unless the node or the connection has too many. A few more
+    /// Admits a client's statement, unless the node, its tenant or its connection has too many. A few more
     /// are admitted for planning, so that open queries cannot block PAUSE or DROP.
-    pub(crate) fn interactive(&self, caller: Option<&Caller>) -> Result<Lease, Refusal> {
-        let permit = self.0.statements.of(caller).take(1).map_err(|full| {
-            let (owner, limit) = match full {
-                Full::Node { limit } => ("node", limit),
-                Full::Connection { limit } => ("connection", limit),
+    pub(crate) fn interactive(
+        &self,
+        caller: Option<&Caller>,
+        tenant: Tenant,
+    ) -> Result<Lease, Refusal> {
+        let permit = self.0.statements.of(caller).for_tenant(tenant).take(1).map_err(|full| {
+            let (scope, limit) = scope(full);
+            let reached = match full {
+                Full::Tenant { max, .. } => format!(
+                    "the caller's namespace has used its share of this node's {max} queries, now {limit}"
+                ),
+                _ => format!("this {scope} runs {limit} queries already"),
             };
-            let message = format!(
-                "this {owner} runs {limit} queries already: end one, or raise --sql-queries-max"
-            );
-            refusal(Reason::Overloaded, message).with("limit", limit)
+            let message = format!("{reached}: end one, or raise --sql-queries-max");
+            refusal(Reason::Overloaded, message).with("limit", limit).with("scope", scope)
         });
         let (permit, refusal) = match permit {
             Ok(permit) => (permit, None),
-            Err(refusal) => {
-                (self.0.spare.of(None).take(1).map_err(|_| refusal.clone())?, Some(refusal))
-            }
+            Err(refusal) => (
+                self.0.spare.of(None).for_tenant(tenant).take(1).map_err(|_| refusal.clone())?,
+                Some(refusal),
+            ),
         };
-        Ok(self.lease(QueryKind::Interactive, Some(permit), refusal))
+        Ok(self.lease(QueryKind::Interactive, tenant, Some(permit), refusal))
     }
 
     /// Counts a persistent query. The catalog bounds their number.
-    pub fn persistent(&self) -> Lease {
-        self.lease(QueryKind::Persistent, None, None)
+    pub fn persistent(&self, tenant: Tenant) -> Lease {
+        self.lease(QueryKind::Persistent, tenant, None, None)
     }
 
     /// Whether the caller is the first within `interval` that wants to advance the log's time.
@@ -165,24 +177,40 @@ impl Pool {
         is_due
     }
 
-    fn lease(&self, kind: QueryKind, permit: Option<Permit>, refusal: Option<Refusal>) -> Lease {
+    fn lease(
+        &self,
+        kind: QueryKind,
+        tenant: Tenant,
+        permit: Option<Permit>,
+        refusal: Option<Refusal>,
+    ) -> Lease {
         let mut usage = lock(&self.0.usage);
         usage.queries[kind as usize] += 1;
-        self.report(&usage, kind);
+        usage.last_id += 1;
+        let (id, signals) = (usage.last_id, Arc::default());
+        usage.signals.insert(id, Arc::clone(&signals));
+        self.report(&usage);
         Lease(Arc::new(Account {
             pool: self.clone(),
+            id,
             kind,
+            tenant,
             bytes: AtomicUsize::new(0),
             refusal,
             abandoned: CancellationToken::new(),
-            interruption: OnceLock::new(),
+            signals,
             _permit: permit,
         }))
     }
 
-    fn report(&self, usage: &Usage, kind: QueryKind) {
-        let at = kind as usize;
-        self.0.metrics.set_sql_usage(kind, usage.queries[at], usage.bytes[at]);
+    fn report(&self, usage: &Usage) {
+        for kind in [QueryKind::Interactive, QueryKind::Persistent] {
+            self.0.metrics.set_sql_usage(
+                kind,
+                usage.queries[kind as usize],
+                usage.memory.bytes(kind),
+            );
+        }
     }
 }
 
@@ -193,16 +221,26 @@ pub struct Lease(Arc<Account>);
 #[derive(Debug)]
 struct Account {
     pool: Pool,
+    id: u64,
     kind: QueryKind,
-    /// Changes only under the lock of the pool's usage.
+    tenant: Tenant,
+    /// The memory that was last granted.
     bytes: AtomicUsize,
     /// Why the statement may not be a SELECT.
     refusal: Option<Refusal>,
     /// Cancelled if the caller no longer waits for a job.
     abandoned: CancellationToken,
-    /// Why the memory of a job was refused.
-    interruption: OnceLock<Refusal>,
+    signals: Arc<Signals>,
     _permit: Option<Permit>,
+}
+
+/// How a query learns that it must end for lack of memory.
+#[derive(Debug, Default)]
+struct Signals {
+    /// The reason, and how many bytes the query needs.
+    shortage: OnceLock<(Refusal, usize)>,
+    /// Cancelled if another tenant's query has taken the memory.
+    evicted: CancellationToken,
 }
 
 impl Lease {
@@ -217,7 +255,7 @@ impl Lease {
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Refusal> {
         let waiting = self.0.abandoned.clone().drop_guard();
-        let result = self.0.pool.run(job).await;
+        let result = self.0.pool.run(self.0.tenant, job).await;
         waiting.disarm();
         result
     }
@@ -231,8 +269,7 @@ impl Lease {
                 return true;
             }
             let Some(lease) = account.upgrade().map(Self) else { return false };
-            if let Err(refusal) = lease.set_memory(usage.bytes.max(lease.0.bytes.load(Relaxed))) {
-                lease.0.interruption.get_or_init(|| refusal);
+            if lease.set_memory(usage.bytes.max(lease.0.bytes.load(Relaxed))).is_err() {
                 return false;
             }
             Background::yield_slice();
@@ -248,32 +285,69 @@ impl Lease {
         !self.0.abandoned.is_cancelled()
     }
 
-    /// Fails if [`Lease::pace`] has ended a job for lack of memory.
+    /// Fails if the query must end for lack of memory. [`Lease::pace`] may then have ended its job.
     pub fn check(&self) -> Result<(), Refusal> {
-        self.0.interruption.get().cloned().map_or(Ok(()), Err)
+        self.0.signals.shortage.get().map_or(Ok(()), |(refusal, _)| Err(refusal.clone()))
     }
 
-    /// Records the query's memory. Fails if it grew beyond the node's limit: the query must end.
+    /// How many bytes the query needs, if it must end for lack of memory.
+    #[must_use]
+    pub fn shortage(&self) -> Option<usize> {
+        self.0.signals.shortage.get().map(|(_, bytes)| *bytes)
+    }
+
+    /// Runs a query, and drops it if it is evicted, so that an idle query frees its memory too.
+    pub async fn unless_evicted(
+        &self,
+        query: impl Future<Output = Result<(), Refusal>>,
+    ) -> Result<(), Refusal> {
+        self.0.signals.evicted.run_until_cancelled(query).await.unwrap_or_else(|| self.check())
+    }
+
+    /// Records the query's memory. Fails if the node has none for its tenant: the query must end.
     pub fn set_memory(&self, bytes: usize) -> Result<(), Refusal> {
-        let Account { pool, kind, .. } = &*self.0;
-        let limit = pool.limits().memory;
-        let mut usage = lock(&pool.0.usage);
-        let before = self.0.bytes.load(Relaxed);
-        let mut wanted = usage.bytes;
-        wanted[*kind as usize] = wanted[*kind as usize] - before + bytes;
-        let is_full = wanted.iter().sum::<usize>() > limit
-            || (matches!(kind, QueryKind::Interactive) && wanted[*kind as usize] > limit / 2);
-        if is_full && bytes > before.max(limit / GUARANTEED_SHARE) {
+        if !self.try_memory(bytes) {
+            let limit = self.0.pool.limits().memory;
             let message = format!(
                 "this node's memory for queries is full ({limit} bytes, at most half of them for \
                  interactive ones): end another query, or raise --sql-memory"
             );
-            return Err(refusal(Reason::Overloaded, message).with("limit", limit));
+            let refusal = refusal(Reason::Overloaded, message).with("limit", limit);
+            self.0.signals.shortage.get_or_init(|| (refusal, bytes));
         }
-        usage.bytes = wanted;
+        self.check()
+    }
+
+    /// Records the query's memory, and evicts queries of tenants that hold more, if necessary. Returns
+    /// false if there is not enough; the query then keeps what it had.
+    pub fn try_memory(&self, bytes: usize) -> bool {
+        let Account { pool, id, kind, tenant, signals, .. } = &*self.0;
+        let limit = pool.limits().memory;
+        let mut usage = lock(&pool.0.usage);
+        if signals.shortage.get().is_some() {
+            return false;
+        }
+        let held = Held { tenant: *tenant, kind: *kind, bytes };
+        let Some(evicted) = usage.memory.resize(*id, held, limit) else { return false };
+        for (victim, bytes) in evicted {
+            let message = format!(
+                "this node's memory for queries is full ({limit} bytes), and the query's namespace \
+                 holds more than its share: end another of its queries, or raise --sql-memory"
+            );
+            let refusal = refusal(Reason::Overloaded, message).with("limit", limit);
+            let signals = &usage.signals[&victim];
+            signals.shortage.get_or_init(|| (refusal.with("scope", "namespace"), bytes));
+            signals.evicted.cancel();
+        }
         self.0.bytes.store(bytes, Relaxed);
-        pool.report(&usage, *kind);
-        Ok(())
+        pool.report(&usage);
+        true
+    }
+
+    /// The memory for all queries of the node, in bytes.
+    #[must_use]
+    pub fn memory_max(&self) -> usize {
+        self.0.pool.limits().memory
     }
 }
 
@@ -281,8 +355,9 @@ impl Drop for Account {
     fn drop(&mut self) {
         let mut usage = lock(&self.pool.0.usage);
         usage.queries[self.kind as usize] -= 1;
-        usage.bytes[self.kind as usize] -= self.bytes.load(Relaxed);
-        self.pool.report(&usage, self.kind);
+        usage.memory.remove(self.id);
+        usage.signals.remove(&self.id);
+        self.pool.report(&usage);
     }
 }
 
@@ -299,15 +374,15 @@ mod tests {
     async fn a_panic_fails_only_its_job() {
         let pool = pool();
         for _ in 0..=THREADS_MAX {
-            let failed: Result<(), _> = pool.run(|| panic!("on purpose")).await;
+            let failed: Result<(), _> = pool.run(Tenant::UNLIMITED, || panic!("on purpose")).await;
             assert_eq!(failed.unwrap_err().reason(), Reason::Internal);
         }
-        assert_eq!(pool.run(|| 7).await.unwrap(), 7);
+        assert_eq!(pool.run(Tenant::UNLIMITED, || 7).await.unwrap(), 7);
     }
 
     #[tokio::test]
     async fn a_long_job_ends_if_the_memory_that_it_holds_is_refused() {
-        let lease = pool().interactive(None).unwrap();
+        let lease = pool().interactive(None, Tenant::UNLIMITED).unwrap();
         let mut catalog = quorate_sql::Catalog::default();
         catalog.set_pace(lease.pace());
         let plan = move || {
@@ -324,23 +399,23 @@ mod tests {
     fn a_large_query_cannot_end_a_small_one() {
         let limits = SqlLimits { queries_max: 2, memory: 512 << 20, query_memory: 256 << 20 };
         let pool = Pool::start(limits, Metrics::new()).unwrap();
-        let [large, small] = [(); 2].map(|()| pool.interactive(None).unwrap());
+        let [large, small] = [(); 2].map(|()| pool.interactive(None, Tenant::UNLIMITED).unwrap());
         large.set_memory(256 << 20).unwrap();
         small.set_memory(1 << 20).unwrap();
         small.set_memory(2 << 20).unwrap_err();
         large.set_memory(256 << 20).unwrap();
-        pool.persistent().set_memory(200 << 20).unwrap();
+        pool.persistent(Tenant::UNLIMITED).set_memory(200 << 20).unwrap();
     }
 
     #[test]
     fn interactive_queries_leave_half_of_the_memory_to_persistent_ones() {
         let pool = pool();
-        let [first, second] = [(); 2].map(|()| pool.interactive(None).unwrap());
+        let [first, second] = [(); 2].map(|()| pool.interactive(None, Tenant::UNLIMITED).unwrap());
         first.set_memory(40).unwrap();
         second.set_memory(11).unwrap_err();
-        let persistent = pool.persistent();
+        let persistent = pool.persistent(Tenant::UNLIMITED);
         persistent.set_memory(60).unwrap();
-        persistent.set_memory(61).unwrap_err();
+        assert!(!persistent.try_memory(61));
         drop(first);
         persistent.set_memory(100).unwrap();
     }

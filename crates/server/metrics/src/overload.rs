@@ -4,7 +4,7 @@
 //! The gauges are read from the overload control at each scrape. Labels are constants of this code
 //! base.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use prometheus_client::{
     encoding::EncodeLabelSet,
@@ -12,11 +12,13 @@ use prometheus_client::{
     registry::Registry,
 };
 
+use quorate_net::ConnectionMemory;
+
 /// The request classes, the most important first.
 const CLASSES: [&str; 4] = ["sessions", "locks", "keys", "lists"];
 
 /// The reasons for rejections.
-const REASONS: [&str; 4] = ["connection", "limit", "memory", "shed"];
+const REASONS: [&str; 5] = ["connection", "limit", "memory", "namespace", "shed"];
 
 #[derive(Default)]
 pub(super) struct Overload {
@@ -24,9 +26,10 @@ pub(super) struct Overload {
     pub(super) in_flight: Gauge,
     pub(super) pressure: Gauge,
     pub(super) buffered: Gauge,
+    pub(super) connection_state: Gauge,
     pub(super) refused: Family<RefusalLabel, Counter>,
     pub(super) read: std::sync::OnceLock<Box<dyn Fn() -> OverloadReading + Send + Sync>>,
-    pub(super) read_buffered: std::sync::OnceLock<Box<dyn Fn() -> usize + Send + Sync>>,
+    pub(super) memory: std::sync::OnceLock<Arc<ConnectionMemory>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -66,6 +69,11 @@ impl Overload {
                 "buffered_bytes",
                 "Bytes of unread responses and of incomplete requests",
                 &self.buffered,
+            ),
+            (
+                "connection_state_bytes",
+                "Estimated memory of open connections and calls, apart from their messages",
+                &self.connection_state,
             ),
         ] {
             registry.register(name, help, gauge.clone());

@@ -217,11 +217,16 @@ impl Definitions {
             }),
             Statement::Pause(name) => {
                 let reason = "paused by PAUSE QUERY".to_owned();
-                Op::PauseQuery(PauseQuery { name: name.clone(), reason, epoch: 0, request_id })
+                Op::PauseQuery(PauseQuery {
+                    name: name.clone(),
+                    reason,
+                    request_id,
+                    ..Default::default()
+                })
             }
             Statement::Resume { name, options } => {
                 let options = Some(options::parse(sql, options, None).map_err(invalid_sql)?);
-                Op::ResumeQuery(ResumeQuery { name: name.clone(), options, request_id })
+                Op::ResumeQuery(ResumeQuery { name: name.clone(), options, request_id, epoch: 0 })
             }
             _ => return Ok(None),
         };

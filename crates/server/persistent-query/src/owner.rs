@@ -99,7 +99,7 @@ impl Owner {
         if let Some(failure) = self.failure.as_ref().filter(|of| of.after <= row.progress.position)
         {
             self.run = None;
-            return Ok(OwnerStep::Propose(Self::pause(&self.of, &failure.reason)));
+            return Ok(OwnerStep::Propose(Self::pause(&self.of, &failure.reason, 0)));
         }
         let Some(run) = &mut self.run else {
             self.plan(view, &row)?;
@@ -176,13 +176,15 @@ impl Owner {
     }
 
     /// The command that pauses a query at its last commit, unless it has another owner by then.
+    /// With `memory_bytes`, its next owner resumes it when it has that much memory.
     #[must_use]
-    pub fn pause(of: &Assignment, reason: &str) -> Op {
+    pub fn pause(of: &Assignment, reason: &str, memory_bytes: u64) -> Op {
         Op::PauseQuery(PauseQuery {
             name: of.name.clone(),
             reason: reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned(),
             epoch: of.epoch,
             request_id: String::new(),
+            memory_bytes,
         })
     }
 

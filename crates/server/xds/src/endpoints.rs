@@ -37,9 +37,10 @@ fn host_and_port(instance: &Instance) -> (&str, u16) {
     (host.trim_matches(['[', ']']), port.parse().unwrap_or_default())
 }
 
-/// The host of an instance, unless it is an IP address.
+/// The host of an instance, unless it is an IP address, or may not be looked up.
 pub(crate) fn host_name(instance: &Instance) -> Option<&str> {
-    Some(host_and_port(instance).0).filter(|host| host.parse::<IpAddr>().is_err())
+    Some(host_and_port(instance).0)
+        .filter(|host| !instance.lookup_denied && host.parse::<IpAddr>().is_err())
 }
 
 /// The targets in the order of their addresses, and the instances that have no IP address.
@@ -54,7 +55,9 @@ pub(crate) fn targets<'a>(
     let mut omitted = Vec::new();
     for instance in instances {
         let (host, port) = host_and_port(instance);
-        let Some(ip) = host.parse::<IpAddr>().ok().or_else(|| resolve(host)) else {
+        let Some(ip) =
+            host.parse::<IpAddr>().ok().or_else(|| host_name(instance).and_then(resolve))
+        else {
             omitted.push(instance);
             continue;
         };

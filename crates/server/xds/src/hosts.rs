@@ -1,18 +1,20 @@
 //! Resolves the host names of a service's instances, since xDS clients accept only IP addresses.
 //!
-//! Lookups run in the background, a few at a time. A name keeps its last address while they fail.
+//! Lookups run in the background, a few at a time, with a share for each tenant.
+//! A name keeps its last address while they fail.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, ToSocketAddrs as _},
-    sync::Arc,
+    sync::{Arc, LazyLock},
 };
 
 use tokio::{
-    sync::{Notify, Semaphore, watch},
+    sync::{Notify, watch},
     time::{Instant, sleep_until, timeout_at},
 };
 
+use quorate_net::{FairSemaphore, Tenant};
 use quorate_types::Duration;
 
 /// The most names of one service.
@@ -24,29 +26,40 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The most lookups of this process at the same time. Each uses a thread.
-static LOOKUPS: Semaphore = Semaphore::const_new(16);
+static LOOKUPS: LazyLock<Arc<FairSemaphore>> = LazyLock::new(|| FairSemaphore::new(16));
 
 /// The names of one service. The task of a name ends with its receiver.
 #[derive(Debug, Default)]
-pub(crate) struct Hosts(BTreeMap<String, watch::Receiver<Option<IpAddr>>>);
+pub(crate) struct Hosts {
+    addresses: BTreeMap<String, watch::Receiver<Option<IpAddr>>>,
+    /// The service's tenant, whose share changes with the number of namespaces.
+    tenant: watch::Sender<Tenant>,
+}
 
 impl Hosts {
     /// Follows exactly these names, and notifies `changed` of each new address.
-    pub(crate) async fn follow(&mut self, names: BTreeSet<&str>, changed: &Arc<Notify>) {
-        self.0.retain(|name, _| names.contains(name.as_str()));
+    pub(crate) async fn follow(
+        &mut self,
+        names: BTreeSet<&str>,
+        tenant: Tenant,
+        changed: &Arc<Notify>,
+    ) {
+        self.tenant.send_replace(tenant);
+        self.addresses.retain(|name, _| names.contains(name.as_str()));
         let mut new = Vec::new();
         for name in names {
-            if self.0.len() < NAMES_MAX && !self.0.contains_key(name) {
+            if self.addresses.len() < NAMES_MAX && !self.addresses.contains_key(name) {
                 let (sender, receiver) = watch::channel(None);
                 let (host, changed) = (name.to_owned(), Arc::clone(changed));
+                let tenant = self.tenant.subscribe();
                 tokio::spawn(async move {
                     tokio::select! {
                         () = sender.closed() => {}
-                        () = refresh(&host, &sender, &changed) => {}
+                        () = refresh(&host, &tenant, &sender, &changed) => {}
                     }
                 });
                 new.push(receiver.clone());
-                self.0.insert(name.to_owned(), receiver);
+                self.addresses.insert(name.to_owned(), receiver);
             }
         }
         let limit = Instant::now() + LOOKUP_TIMEOUT;
@@ -56,13 +69,19 @@ impl Hosts {
     }
 
     pub(crate) fn address(&self, name: &str) -> Option<IpAddr> {
-        *self.0.get(name)?.borrow()
+        *self.addresses.get(name)?.borrow()
     }
 }
 
-async fn refresh(host: &str, address: &watch::Sender<Option<IpAddr>>, changed: &Notify) {
+async fn refresh(
+    host: &str,
+    tenant: &watch::Receiver<Tenant>,
+    address: &watch::Sender<Option<IpAddr>>,
+    changed: &Notify,
+) {
     loop {
-        let found = look_up(host.to_owned()).await;
+        let tenant = *tenant.borrow();
+        let found = look_up(host.to_owned(), tenant).await;
         let before = *address.borrow();
         address.send_replace(found.or(before));
         if found.is_some() && found != before {
@@ -76,8 +95,8 @@ async fn refresh(host: &str, address: &watch::Sender<Option<IpAddr>>, changed: &
 }
 
 /// The lowest address, IPv4 before IPv6: an instance is one endpoint, the same on all nodes.
-async fn look_up(host: String) -> Option<IpAddr> {
-    let permit = LOOKUPS.acquire().await.expect("the semaphore is never closed");
+async fn look_up(host: String, tenant: Tenant) -> Option<IpAddr> {
+    let permit = LOOKUPS.acquire(tenant).await;
     let lookup = move || {
         let found = (host.as_str(), 0_u16).to_socket_addrs();
         // The permit is released only now, because the thread continues after the task has ended.

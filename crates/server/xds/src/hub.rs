@@ -220,7 +220,7 @@ impl Publisher {
             let (revision, pause) = (state.revision, began.elapsed().max(READ_INTERVAL_MIN));
             let names: BTreeSet<&str> =
                 state.instances.iter().filter_map(endpoints::host_name).collect();
-            self.hosts.follow(names, &self.wake).await;
+            self.hosts.follow(names, reader.tenant(), &self.wake).await;
             self.publish(state);
             self.read.send_replace(Some(revision));
             sleep_until(Instant::now() + pause).await;
@@ -238,6 +238,10 @@ impl Publisher {
         let omitted = unresolved.len() + usize::from(has_more);
         if omitted != self.omitted {
             let reason = match unresolved.first() {
+                Some(instance) if instance.lookup_denied => format!(
+                    "{} is not looked up, because its registration lacked the grant `write cluster probes`",
+                    instance.address
+                ),
                 Some(instance) => format!("no IP address for {}", instance.address),
                 None => format!("the service has more than {} instances", instances.len()),
             };

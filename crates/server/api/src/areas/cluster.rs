@@ -77,7 +77,8 @@ impl Api {
         let _ = self.barrier(Some(call.deadline.map_or(timeout, |at| at.min(timeout)))).await;
         let hash =
             move |view: &View| view.hash_of_keys(Revision::new(revision)).map_err(to_refusal);
-        let (hash, newest, oldest) = self.reads.run_hash(self.node.view(), hash).await?;
+        let (hash, newest, oldest) =
+            self.reads.run_hash(call.tenant, self.node.view(), hash).await?;
         Ok(KeysHash { hash, revision: newest.value(), compact_revision: oldest.value() })
     }
 
@@ -134,12 +135,12 @@ impl Api {
     pub async fn state_hash(
         &self,
         request: StateHashRequest,
-        _call: Call,
+        call: Call,
     ) -> Result<StateHashResponse, Refusal> {
         let revision = Revision::new(request.revision);
-        let hash = self
-            .reads
-            .run_hash(self.node.view(), move |view| view.state_hash(revision).map_err(to_refusal));
+        let hash = self.reads.run_hash(call.tenant, self.node.view(), move |view| {
+            view.state_hash(revision).map_err(to_refusal)
+        });
         let node_id = self.node.directory().node_id.value();
         Ok(StateHashResponse { node_id, ..hash.await? })
     }

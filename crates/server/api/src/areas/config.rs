@@ -59,7 +59,7 @@ impl Api {
         let view = self.view(false, &call).await?;
         // The thread's own view cuts scans short once the caller is gone, so authorization must use
         // the complete view.
-        let (api, whole) = (Arc::clone(self), view.clone());
+        let (api, whole, tenant) = (Arc::clone(self), view.clone(), call.tenant);
         let read = move |view: &View| {
             render(&|name: &str| {
                 let request = GetRequest { name: name.to_owned(), ..GetRequest::default() };
@@ -70,7 +70,7 @@ impl Api {
                 }
             })
         };
-        self.reads.run_validation(view, read).await
+        self.reads.run_validation(tenant, view, read).await
     }
 
     /// Validates a new version and proposes it with the result.
@@ -87,7 +87,8 @@ impl Api {
             let view = self.view(false, call).await?;
             let view =
                 view.clone().for_viewer(self.auth.rights(&view, &call.principal, Some(rights))?);
-            let checked = self.reads.run_validation(view, |view| with_check(op, view)).await?;
+            let checked =
+                self.reads.run_validation(call.tenant, view, |view| with_check(op, view)).await?;
             match self.propose_allowed(checked, rights, call).await {
                 Err(why)
                     if why.reason() == Reason::SchemaChanged && validations < VALIDATIONS_MAX => {}

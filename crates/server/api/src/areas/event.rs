@@ -11,6 +11,7 @@ use crate::{
     read::Read,
     watch::Watch,
 };
+use quorate_net::Tenant;
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     event::v1::{
@@ -84,7 +85,7 @@ impl Api {
                 }
                 Ok(missing)
             };
-            events = self.reads.run(self.node.view(), missing).await?;
+            events = self.reads.run(call.tenant, self.node.view(), missing).await?;
         }
         Err(refusal(Reason::Overloaded, "other callers keep appending the same events; try again"))
     }
@@ -117,13 +118,15 @@ impl Watch for ReadRequest {
             Some(time) if self.backwards => {
                 let stream = self.stream.clone();
                 let search = move |view: &View| view.last_until(&stream, time).map_err(to_refusal);
-                last = api.reads.run(view, search).await?;
+                last = api.reads.run(call.tenant, view, search).await?;
             }
-            Some(time) => self.from = first_since(api, view, self.stream.clone(), time).await?,
+            Some(time) => {
+                self.from = first_since(api, &call, view, self.stream.clone(), time).await?
+            }
             None => {}
         }
-        let task_api = Arc::clone(api);
-        let produce = move |queue| read_all(task_api, last, self, queue);
+        let (task_api, tenant) = (Arc::clone(api), call.tenant);
+        let produce = move |queue| read_all(task_api, tenant, last, self, queue);
         Ok(updates(api.scope(call), produce))
     }
 }
@@ -157,7 +160,7 @@ impl Watch for SubscribeRequest {
             let head = view.head().map_err(to_refusal)?;
             // Log time does not advance while the cluster is idle.
             check_past(time, head.time_of_day().max(api.node.wall()))?;
-            from = first_since(api, view, self.stream.clone(), time).await?;
+            from = first_since(api, &call, view, self.stream.clone(), time).await?;
         }
         let view = match (self.from_end, self.deletions) {
             (false, false) => api.node.view(),
@@ -201,9 +204,11 @@ fn first_notice(view: &View, request: &SubscribeRequest, from: u64) -> Result<u6
         );
         return Err(refusal(Reason::FutureRevision, message).with("next_deletion", next));
     }
+    let selected =
+        Selection { stream: &request.stream, filters: &request.filters, backwards: false };
     if request.from_deletion > 0 {
         return view
-            .notices(request.from_deletion, 1)
+            .notices(&selected, request.from_deletion, 1)
             .map_err(to_refusal)
             .map(|_| request.from_deletion);
     }
@@ -211,13 +216,14 @@ fn first_notice(view: &View, request: &SubscribeRequest, from: u64) -> Result<u6
         return Ok(next);
     }
     if request.stream.is_empty() {
-        return view.first_notice_after(from - 1).map_err(to_refusal);
+        return view.first_notice_after(&selected, from - 1).map_err(to_refusal);
     }
     // If the event before the start is no longer retained, the subscriber may have missed any
     // notice.
     let of = Selection { stream: &request.stream, filters: &[], backwards: true };
     let before = page(view, &of, from - 1, 1)?.events;
-    view.first_notice_after(before.first().map_or(0, |event| event.position)).map_err(to_refusal)
+    view.first_notice_after(&selected, before.first().map_or(0, |event| event.position))
+        .map_err(to_refusal)
 }
 
 impl Read for ListStreamsRequest {
@@ -252,12 +258,15 @@ impl Read for DescribeStreamRequest {
 /// The version or position at which a reader begins that starts at a time.
 async fn first_since(
     api: &Api,
+    call: &Call,
     view: View,
     stream: String,
     time: prost_types::Timestamp,
 ) -> Result<u64, Refusal> {
     api.reads
-        .run(view, move |view: &View| view.first_since(&stream, time).map_err(to_refusal))
+        .run(call.tenant, view, move |view: &View| {
+            view.first_since(&stream, time).map_err(to_refusal)
+        })
         .await
 }
 
@@ -281,6 +290,7 @@ async fn cluster_id(api: &Api, expected: &str, call: &Call) -> Result<String, Re
 /// deleted meanwhile, the read of a stream ends with an error.
 async fn read_all(
     api: Arc<Api>,
+    tenant: Tenant,
     last: u64,
     request: ReadRequest,
     queue: Queue<WithEvents<ReadResponse>>,
@@ -300,7 +310,7 @@ async fn read_all(
             let (stream, filters) = &*selection;
             page(view, &Selection { stream, filters, backwards }, start, count_max)
         };
-        let page = api.reads.run(api.node.view(), read).await?;
+        let page = api.reads.run(tenant, api.node.view(), read).await?;
         let EventPage { mut events, through, more, .. } = page;
         events.retain(|event| order_in(&of.0, event) <= last);
         left = left.saturating_sub(events.len() as u64);

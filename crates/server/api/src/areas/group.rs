@@ -93,7 +93,7 @@ impl Api {
             let view = self.node.view();
             let supply;
             (supply, last.seen) = if last.seen.is_new() {
-                self.reads.run(view, search).await?
+                self.reads.run(call.tenant, view, search).await?
             } else {
                 search(&view)?
             };
@@ -110,14 +110,14 @@ impl Api {
                 return Err(refusal(Reason::Internal, "the state machine returned another result"));
             };
             if !given.deliveries.is_empty() {
-                return self.contents(given).await;
+                return self.contents(given, call).await;
             }
         }
     }
 
-    async fn contents(&self, given: Deliveries) -> Result<Vec<Delivery>, Refusal> {
+    async fn contents(&self, given: Deliveries, call: &Call) -> Result<Vec<Delivery>, Refusal> {
         let read = move |view: &View| view.deliveries(&given).map_err(to_refusal);
-        self.reads.run(self.node.view(), read).await
+        self.reads.run(call.tenant, self.node.view(), read).await
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{call::Call, node::Api, operation::Permission, peers::Pending, retry::RETRY_TIMEOUT};
+use quorate_net::Tenant;
 use quorate_proto::{
     KAFKA_ADDRESS_KEY, NODE_SERVICE,
     auth::v1::{Access, Kind},
@@ -204,7 +205,7 @@ impl Kafka<'_> {
         let is_current = self.try_catch_up(call).await;
         let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
         let read = move |view: &View| view.topics(&names).map_err(to_refusal);
-        Ok(replace_unconfirmed(self.api.reads.run(view, read).await?, &is_current))
+        Ok(replace_unconfirmed(self.api.reads.run(call.tenant, view, read).await?, &is_current))
     }
 
     /// The topics of the caller's namespace that it may read or write, ordered by name and without
@@ -219,7 +220,7 @@ impl Kafka<'_> {
         let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
         let prefix = self.namespace(call);
         let read = move |view: &View| view.all_topics(&prefix).map_err(to_refusal);
-        let (topics, is_cut) = self.api.reads.run(view, read).await?;
+        let (topics, is_cut) = self.api.reads.run(call.tenant, view, read).await?;
         if is_cut {
             tracing::warn!(listed = topics.len(), "list of topics cut, clients must name the rest");
         }
@@ -240,7 +241,7 @@ impl Kafka<'_> {
         let (access, partition) = (Access::Write, Some(partition));
         let wanted = Requirement::Partitions { access, topic, partition, writes };
         let rights = self.api.authorize(call, &wanted).await.map_err(|error| (error, None))?;
-        let limited = self.api.rates.take(&self.api.node, &rights, &wanted, false);
+        let limited = self.api.rates.admit_batch(&self.api.node, &rights, &wanted);
         let Some(limited) = limited.map_err(|error| (error, None))? else { return Ok(()) };
         let refusal = self.api.auth.refused(rights.user(), call.label(), limited.refusal);
         Err((refusal, Some(limited.until)))
@@ -349,7 +350,10 @@ impl Kafka<'_> {
             }
         }
         let fetch = Arc::clone(fetch);
-        self.api.reads.run(view, move |view| read_records(view, &fetch, locate(view, &fetch))).await
+        self.api
+            .reads
+            .run(call.tenant, view, move |view| read_records(view, &fetch, locate(view, &fetch)))
+            .await
     }
 
     /// Finds an offset for each topic, partition and [`OffsetAt`], after everything that was
@@ -371,7 +375,7 @@ impl Kafka<'_> {
         )?;
         let read =
             move |view: &View| Ok(places.iter().map(|place| find_offset(view, place)).collect());
-        Ok(self.report_denial(self.api.reads.run(view, read).await?, call))
+        Ok(self.report_denial(self.api.reads.run(call.tenant, view, read).await?, call))
     }
 
     /// Checks that the caller may be a member of a group.
@@ -394,6 +398,7 @@ impl Kafka<'_> {
         request: SaveGroupRequest,
         call: Option<&Call>,
     ) -> Result<u64, Refusal> {
+        self.api.pace(&[request.group.as_ref().map_or("", |group| &group.name)]).await?;
         let op = Op::SaveKafkaGroup(request);
         let result = match call {
             Some(call) => Some(self.api.propose(op, call).await?),
@@ -425,7 +430,7 @@ impl Kafka<'_> {
     pub async fn occupied_groups(self, limit: usize) -> Result<Vec<String>, Refusal> {
         self.api.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
         let read = move |view: &View| view.occupied_kafka_groups(limit).map_err(to_refusal);
-        self.api.reads.run(self.api.node.view(), read).await
+        self.api.reads.run(Tenant::UNLIMITED, self.api.node.view(), read).await
     }
 
     /// A group with its revision, after everything that was acknowledged before the call.
@@ -445,7 +450,7 @@ impl Kafka<'_> {
         let (view, group) = (self.view_of_group(group, call).await?, group.to_owned());
         self.api
             .reads
-            .run(view, move |view| view.committed_offsets(&group).map_err(to_refusal))
+            .run(call.tenant, view, move |view| view.committed_offsets(&group).map_err(to_refusal))
             .await
     }
 
@@ -461,7 +466,10 @@ impl Kafka<'_> {
             &Permission::Credential,
         )?;
         let prefix = self.namespace(call);
-        self.api.reads.run(view, move |view| view.kafka_groups(&prefix).map_err(to_refusal)).await
+        self.api
+            .reads
+            .run(call.tenant, view, move |view| view.kafka_groups(&prefix).map_err(to_refusal))
+            .await
     }
 
     fn node_id(self) -> u64 {

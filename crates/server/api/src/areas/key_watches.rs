@@ -12,7 +12,6 @@ use crate::{
     areas::kv::check_watch,
     call::Call,
     node::{Api, revision},
-    operation::Kind,
     watch::Watch,
 };
 use quorate_proto::{
@@ -94,12 +93,9 @@ impl Api {
         demand: watch::Receiver<u64>,
         mut call: Call,
     ) -> Result<Updates<WatchResponse>, Refusal> {
-        let Call { quotas, operation, connection, .. } = &call;
-        let permit = quotas.admit(Kind::Stream, operation.class, connection.as_ref())?;
         let rights = self.auth.rights(&self.node.view(), &call.principal, call.rights.as_ref())?;
-        let share =
-            rights.home().map(|home| quotas.admit_namespace(operation, home)).transpose()?;
-        (call.permit, call.share, call.rights) = (Some(permit), share, Some(rights));
+        call.tenant = self.tenants.of(&rights)?;
+        (call.permit, call.rights) = (Some(call.another_permit()?), Some(rights));
         self.watch(LocalWatch { request, demand: Some(demand) }, call).await
     }
 

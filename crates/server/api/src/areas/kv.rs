@@ -87,7 +87,9 @@ impl Api {
         let (memory, mut held) = (Memory::of(&call), None);
         let mut reserve = move |bytes| memory.hold_read(&mut held, bytes);
         self.reads
-            .run(view, move |view| view.range_whole(&request, &mut reserve).map_err(to_refusal))
+            .run(call.tenant, view, move |view| {
+                view.range_whole(&request, &mut reserve).map_err(to_refusal)
+            })
             .await
     }
 
@@ -97,7 +99,7 @@ impl Api {
         let view = self.authorized_view(self.view(false, call).await?, call, &op)?;
         let Op::Txn(request) = op else { unreachable!("the caller has matched it") };
         self.reads
-            .run(view, move |view| view.txn(&request).map_err(to_refusal))
+            .run(call.tenant, view, move |view| view.txn(&request).map_err(to_refusal))
             .await
             .map(outcome::Result::Txn)
     }

@@ -53,7 +53,9 @@ impl Api {
     pub async fn lease_ids(&self, call: &Call) -> Result<Vec<i64>, Refusal> {
         self.barrier(call.deadline).await?;
         self.reads
-            .run(self.view_of_leases(call)?, |view| view.lease_ids().map_err(to_refusal))
+            .run(call.tenant, self.view_of_leases(call)?, |view| {
+                view.lease_ids().map_err(to_refusal)
+            })
             .await
     }
 
@@ -74,7 +76,7 @@ impl Api {
         let mut keys = Vec::new();
         if with_keys {
             let read = move |view: &View| view.lease_keys(session).map_err(to_refusal);
-            keys = self.reads.run(self.view_of_leases(call)?, read).await?;
+            keys = self.reads.run(call.tenant, self.view_of_leases(call)?, read).await?;
         }
         let left = self.unless_ended(self.node.time_left(session, call.deadline).await)?;
         Ok(left.map(|left| LeaseTime { left, ttl, keys }))

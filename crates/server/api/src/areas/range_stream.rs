@@ -13,6 +13,7 @@ use crate::{
     read::Read as _,
     watch::Watch,
 };
+use quorate_net::Tenant;
 use quorate_proto::{
     command::v1::Refusal,
     kv::v1::{KeyValue, RangeRequest, RangeResponse},
@@ -53,16 +54,22 @@ impl Watch for RangeStream {
         }
         let newest = revision(&api.view(request.stale, &call).await?, Keyspace::User)?;
         let (pages, reader) = (Pages::new(request, newest.value()), Arc::clone(api));
-        Ok(updates(api.scope(call), move |queue| send(reader, pages, queue)))
+        let tenant = call.tenant;
+        Ok(updates(api.scope(call), move |queue| send(reader, tenant, pages, queue)))
     }
 }
 
-async fn send(api: Arc<Api>, mut pages: Pages, queue: Queue<RangeResponse>) -> Result<(), Refusal> {
+async fn send(
+    api: Arc<Api>,
+    tenant: Tenant,
+    mut pages: Pages,
+    queue: Queue<RangeResponse>,
+) -> Result<(), Refusal> {
     while let Ok(slot) = queue.reserve_read().await {
         let (part, is_last) = loop {
             let request = pages.next.clone();
             let read = move |view: &View| view.range(&request).map_err(to_refusal);
-            let page = api.reads.run(api.node.view(), read).await?;
+            let page = api.reads.run(tenant, api.node.view(), read).await?;
             let is_last = !page.more;
             if let Some(part) = pages.add(page) {
                 break (part, is_last);

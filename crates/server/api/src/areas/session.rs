@@ -11,6 +11,7 @@ use crate::{
     node::{Api, invalid},
     read::Read,
 };
+use quorate_net::{FairSemaphore, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -53,9 +54,10 @@ impl Api {
         F: Future<Output = Result<R, Refusal>> + Send + 'static,
     {
         let scope = self.guarded_scope(call.clone(), Vec::new());
+        let permits = (Arc::clone(&self.renewals), call.tenant);
         let (api, call) = (Arc::clone(self), Arc::new(call));
         let renew = move |request| renew(Arc::clone(&api), Arc::clone(&call), request);
-        updates(scope, move |queue| keep_alive(requests, renew, queue))
+        updates(scope, move |queue| keep_alive(requests, renew, permits, queue))
     }
 
     /// Describes a session or a lease, with its remaining time if that is requested.
@@ -123,6 +125,7 @@ type PendingRenewal<R> = oneshot::Receiver<Result<R, Refusal>>;
 async fn keep_alive<Q, R, F>(
     mut requests: impl Stream<Item = Result<Q, Refusal>> + Unpin,
     renew: impl Fn(Q) -> F,
+    (renewals, tenant): (Arc<FairSemaphore>, Tenant),
     queue: Queue<R>,
 ) -> Result<(), Refusal>
 where
@@ -135,7 +138,11 @@ where
             let Ok(permit) = in_flight.reserve().await else { break };
             let (response, receiver) = oneshot::channel();
             let renewal = renew(request?);
-            tokio::spawn(async move { response.send(renewal.await) });
+            let of_node = renewals.acquire(tenant).await;
+            tokio::spawn(async move {
+                let _stream_ended = response.send(renewal.await);
+                drop(of_node);
+            });
             permit.send(receiver);
         }
         drop(in_flight);

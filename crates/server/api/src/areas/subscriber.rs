@@ -13,7 +13,7 @@ use crate::{
     node::{Api, invalid, revision},
 };
 use quorate_config::Format;
-use quorate_net::Permit;
+use quorate_net::{Permit, Tenant};
 use quorate_proto::{
     command::v1::Refusal,
     config::v1::{Document, GetRequest},
@@ -41,8 +41,8 @@ pub struct Subscriber {
     call: Call,
     wanted: Grants,
     guard: Arc<CallGuard>,
-    /// For each service but the first, a stream of the node's quota and of the namespace's.
-    permits: Vec<(Arc<Permit>, Option<Arc<Permit>>)>,
+    /// For each service but the first, the permit of a stream.
+    permits: Vec<Arc<Permit>>,
 }
 
 /// What a stream requires at the moment.
@@ -108,13 +108,9 @@ impl Subscriber {
     }
 
     fn hold_permits(&mut self, count: usize) -> Result<(), Refusal> {
-        let Call { operation, quotas, connection, rights, .. } = &self.call;
         self.permits.truncate(count);
         while self.permits.len() < count {
-            let stream = quotas.admit(operation.kind, operation.class, connection.as_ref())?;
-            let home = rights.as_ref().and_then(|rights| rights.home());
-            let share = home.map(|home| quotas.admit_namespace(operation, home)).transpose()?;
-            self.permits.push((stream, share));
+            self.permits.push(self.call.another_permit()?);
         }
         Ok(())
     }
@@ -124,7 +120,7 @@ impl Subscriber {
     #[must_use]
     pub fn reader(&self, service: &str) -> ServiceReader {
         let (api, service) = (Arc::clone(&self.api), service.to_owned());
-        ServiceReader { api, service, policy: (0, Arc::default()) }
+        ServiceReader { api, service, tenant: Tenant::UNLIMITED, policy: (0, Arc::default()) }
     }
 }
 
@@ -146,6 +142,7 @@ pub struct ServiceState {
 pub struct ServiceReader {
     api: Arc<Api>,
     service: String,
+    tenant: Tenant,
     /// The last policy, with the revision of its document; 0 without one.
     policy: (u64, Arc<Policy>),
 }
@@ -156,11 +153,19 @@ impl ServiceReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn read(&mut self) -> Result<ServiceState, Refusal> {
+        self.tenant = self.api.tenants.of_name(&self.service);
         let (service, known) = (self.service.clone(), self.policy.clone());
         let work = move |view: &View| read(view, service, known).map_err(to_refusal);
-        let (policy_revision, state) = self.api.reads.run(self.api.node.view(), work).await?;
+        let (policy_revision, state) =
+            self.api.reads.run(self.tenant, self.api.node.view(), work).await?;
         self.policy = (policy_revision, Arc::clone(&state.policy));
         Ok(state)
+    }
+
+    /// Whose share the work for the service uses, as of the last read.
+    #[must_use]
+    pub const fn tenant(&self) -> Tenant {
+        self.tenant
     }
 
     /// Waits until the service or its policy may have changed after a revision.

@@ -9,7 +9,6 @@ use crate::{
     auth::{authorizer::Authorizer, denials::Label, principal::Principal},
     peers::Pending,
 };
-use quorate_net::Permit;
 use quorate_proto::{auth::v1::Mode, command::v1::Refusal};
 use quorate_replica::streaming::Guard;
 use quorate_state_machine::{RequiredAccess, Requirement, Requires, Rights};
@@ -26,8 +25,6 @@ pub(crate) struct CallGuard {
     pub(crate) request: Box<dyn Requires + Send + Sync>,
     /// The rights with which the call was last allowed.
     pub(crate) allowed: Mutex<Option<Arc<Rights>>>,
-    /// The call's part of its namespace's share of open calls.
-    pub(crate) _share: Option<Arc<Permit>>,
 }
 
 impl CallGuard {

@@ -2,3 +2,5 @@
 
 pub(crate) mod overload;
 pub(crate) mod quotas;
+pub(crate) mod sql_memory;
+pub(crate) mod tenants;

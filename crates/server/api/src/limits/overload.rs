@@ -8,6 +8,8 @@
 //! calls behind it lack. To make rejections cheap, calls are checked before any other work, and front
 //! ends can prepare the responses. The check never reads a request; the handler of a range read
 //! does, and then asks for admission as a list.
+//!
+//! A tenant inside its share of the limit is not rejected while another one is above its own.
 
 use std::sync::{
     Arc,
@@ -19,6 +21,7 @@ use tokio::time::Instant;
 
 use crate::operation::{Class, Kind};
 use quorate_metrics::{Metrics, OverloadReading};
+use quorate_net::{Quota, Resource, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -157,10 +160,27 @@ pub(crate) fn is_rejection<T>(result: &Result<T, Refusal>) -> bool {
     result.as_ref().is_err_and(|refusal| retry_delay(refusal.reason()).is_some())
 }
 
+/// A call in flight.
+#[derive(Debug)]
+pub(crate) struct Slot {
+    /// `None` if the call was admitted beyond the limit.
+    permit: Option<Permit>,
+    _of_tenant: Option<quorate_net::Permit>,
+}
+
+impl Slot {
+    /// Releases the slot without reporting a latency.
+    pub(crate) fn ignore(self) {
+        self.permit.into_iter().for_each(|permit| permit.end(Ended::Ignored));
+    }
+}
+
 /// The overload control of a node.
 #[derive(Debug)]
 pub(crate) struct Overload {
     limit: Arc<Entry>,
+    /// Counts the slots of tenants, and those beyond the limit.
+    tenants: Arc<Quota>,
     shed: LoadShedHandle,
     reads: BaselineLatency,
     changes: BaselineLatency,
@@ -202,6 +222,7 @@ impl Overload {
         });
         Self {
             limit,
+            tenants: Quota::new(Resource::Calls, calls_max),
             shed,
             reads: BaselineLatency::default(),
             changes: BaselineLatency::default(),
@@ -210,12 +231,12 @@ impl Overload {
     }
 
     /// Admits or rejects a call that turned out to be a list.
-    pub(crate) fn admit_list(&self) -> Result<(), Refusal> {
+    pub(crate) fn admit_list(&self, tenant: Tenant) -> Result<(), Refusal> {
         let class = Class::Lists;
         let admission =
-            self.check_shedding(class).and_then(|()| match self.limit.fits(class as u8) {
+            self.check_shedding(class, tenant).and_then(|()| match self.limit.fits(class as u8) {
                 true => Ok(()),
-                false => Err(self.refused(class, OverloadCause::Limit)),
+                false => self.reject(class, tenant, OverloadCause::Limit),
             });
         admission.map_err(|why| why.refusal(class))
     }
@@ -226,32 +247,42 @@ impl Overload {
     }
 
     /// Admits a call, with a slot if the limit applies to it.
-    pub(crate) fn enter(&self, kind: Kind, class: Class) -> Result<Option<Permit>, OverloadCause> {
-        self.check_shedding(class)?;
+    pub(crate) fn enter(
+        &self,
+        kind: Kind,
+        class: Class,
+        tenant: Tenant,
+    ) -> Result<Option<Slot>, OverloadCause> {
+        self.check_shedding(class, tenant)?;
         // The latency of calls that wait or stream says nothing about load. And calls that keep
         // sessions alive must not wait until a new overload is over: lowering a limit takes time.
         if !matches!(kind, Kind::Read | Kind::Change) || class == Class::Sessions {
             return Ok(None);
         }
-        self.acquire_slot(class).map(Some)
+        self.acquire_slot(class, tenant).map(Some)
     }
 
-    pub(crate) fn acquire_slot(&self, class: Class) -> Result<Permit, OverloadCause> {
-        let slot = self.limit.try_enter(class as u8);
-        let slot = slot.ok_or_else(|| self.refused(class, OverloadCause::Limit))?;
+    pub(crate) fn acquire_slot(&self, class: Class, tenant: Tenant) -> Result<Slot, OverloadCause> {
         // If the caller cancels after this time, the call counts as too slow.
-        Ok(slot.weigh_from(LATENCY_MAX))
+        let permit = self.limit.try_enter(class as u8).map(|permit| permit.weigh_from(LATENCY_MAX));
+        if permit.is_none() {
+            self.reject(class, tenant, OverloadCause::Limit)?;
+        }
+        let is_counted = tenant.is_limited() || permit.is_none();
+        let _of_tenant = is_counted.then(|| self.tenants.of(None).for_tenant(tenant).count(1));
+        Ok(Slot { permit, _of_tenant })
     }
 
     /// Releases a slot and reports the call's latency, relative to its deadline `allowed`, unless it
     /// was rejected.
     pub(crate) fn leave(
         &self,
-        slot: Permit,
+        slot: Slot,
         kind: Kind,
         was_rejected: bool,
         allowed: Option<Duration>,
     ) {
+        let Some(slot) = slot.permit else { return };
         if was_rejected {
             return slot.end(Ended::Ignored);
         }
@@ -271,12 +302,26 @@ impl Overload {
         ));
     }
 
-    fn check_shedding(&self, class: Class) -> Result<(), OverloadCause> {
+    fn check_shedding(&self, class: Class, tenant: Tenant) -> Result<(), OverloadCause> {
         if self.shed.admit(class as u8) {
             Ok(())
         } else {
-            Err(self.refused(class, OverloadCause::Shed))
+            self.reject(class, tenant, OverloadCause::Shed)
         }
+    }
+
+    /// Fails, unless another tenant causes the overload.
+    fn reject(
+        &self,
+        class: Class,
+        tenant: Tenant,
+        why: OverloadCause,
+    ) -> Result<(), OverloadCause> {
+        if self.tenants.taken() > 0 && self.tenants.is_crowded_out(tenant, self.limit.stats().limit)
+        {
+            return Ok(());
+        }
+        Err(self.refused(class, why))
     }
 
     fn refused(&self, class: Class, why: OverloadCause) -> OverloadCause {
@@ -294,7 +339,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     fn is_admitted(overload: &Overload, class: Class) -> bool {
-        overload.enter(Kind::Change, class).is_ok()
+        overload.enter(Kind::Change, class, Tenant::UNLIMITED).is_ok()
     }
 
     /// Reports a high delay until this many tenths of a class are shed.
@@ -333,7 +378,10 @@ mod tests {
         assert_eq!(admitted(), [0, 0, 10, 10], "keys too");
         stand(&overload, 30).await;
         assert_eq!(admitted(), [0, 0, 0, 10]);
-        assert_eq!(overload.admit_list().map_err(|why| why.reason()), Err(Reason::Overloaded));
+        assert_eq!(
+            overload.admit_list(Tenant::UNLIMITED).map_err(|why| why.reason()),
+            Err(Reason::Overloaded)
+        );
         assert_eq!(refused(&metrics, Class::Lists, "shed"), "31");
         assert_eq!(refused(&metrics, Class::Sessions, "shed"), "0");
         advance(Duration::from_secs(60)).await;
@@ -345,21 +393,28 @@ mod tests {
         let metrics = Metrics::new();
         let overload = Overload::new(100, metrics.clone());
         let fill = |class| {
-            let slots = std::iter::from_fn(|| overload.enter(Kind::Change, class).ok());
+            let slots =
+                std::iter::from_fn(|| overload.enter(Kind::Change, class, Tenant::UNLIMITED).ok());
             slots.collect::<Vec<_>>()
         };
         let lists = fill(Class::Lists);
         assert_eq!(lists.len(), 50);
-        let why =
-            overload.enter(Kind::Change, Class::Lists).expect_err("there is no more for lists");
+        let why = overload
+            .enter(Kind::Change, Class::Lists, Tenant::UNLIMITED)
+            .expect_err("there is no more for lists");
         let message = why.refusal(Class::Lists).message;
         assert!(message.contains("no more lists"), "{message}");
-        assert!(overload.admit_list().is_ok(), "admitted ones may continue");
+        assert!(overload.admit_list(Tenant::UNLIMITED).is_ok(), "admitted ones may continue");
         let keys = fill(Class::Keys);
         assert_eq!(keys.len(), 90 - 50);
-        assert!(overload.admit_list().is_err(), "a key that turns out to be a list");
+        assert!(
+            overload.admit_list(Tenant::UNLIMITED).is_err(),
+            "a key that turns out to be a list"
+        );
         assert_eq!(fill(Class::Locks).len(), 100 - 90);
-        let renewal = overload.enter(Kind::Change, Class::Sessions).expect("it needs no slot");
+        let renewal = overload
+            .enter(Kind::Change, Class::Sessions, Tenant::UNLIMITED)
+            .expect("it needs no slot");
         assert!(renewal.is_none());
         drop(keys);
         assert_eq!((fill(Class::Lists).len(), fill(Class::Keys).len()), (0, 40));
@@ -372,10 +427,10 @@ mod tests {
         let overload = Overload::new(4_096, Metrics::new());
         let end_all = async |count, windows, latency| {
             for _ in 0..windows {
-                let slot = || overload.enter(Kind::Change, Class::Locks).ok()?;
+                let slot = || overload.enter(Kind::Change, Class::Locks, Tenant::UNLIMITED).ok()?;
                 let slots: Vec<_> = std::iter::from_fn(slot).take(count).collect();
                 advance(100 * MS).await;
-                slots.into_iter().for_each(|slot| slot.end(Ended::Answered(latency)));
+                slots.into_iter().for_each(|slot| slot.permit.unwrap().end(Ended::Answered(latency)));
             }
         };
         let limit = || overload.limit.stats().limit;
@@ -397,7 +452,7 @@ mod tests {
         let overload = Overload::new(4_096, Metrics::new());
         let give_up_after = async |span: Duration| {
             for _ in 0..5 {
-                let slot = || overload.enter(Kind::Change, Class::Locks).ok()?;
+                let slot = || overload.enter(Kind::Change, Class::Locks, Tenant::UNLIMITED).ok()?;
                 let slots: Vec<_> = std::iter::from_fn(slot).collect();
                 advance(span).await;
                 drop(slots);
@@ -414,7 +469,7 @@ mod tests {
         let overload = Overload::new(4_096, Metrics::new());
         let leave = |slot| overload.leave(slot, Kind::Change, false, Some(allowed * MS));
         for _ in 0..10 {
-            let slot = || overload.enter(Kind::Change, Class::Locks).ok()?;
+            let slot = || overload.enter(Kind::Change, Class::Locks, Tenant::UNLIMITED).ok()?;
             let mut slots: Vec<_> = (0..3_000).filter_map(|_| slot()).collect();
             advance(first * MS).await;
             slots.drain(..100).for_each(leave);
@@ -447,7 +502,11 @@ mod tests {
     async fn a_few_calls_that_are_given_up_late_are_no_overload() {
         let overload = Overload::new(4_096, Metrics::new());
         for _ in 0..10 {
-            let slot = || overload.enter(Kind::Change, Class::Locks).expect("there is room");
+            let slot = || {
+                overload
+                    .enter(Kind::Change, Class::Locks, Tenant::UNLIMITED)
+                    .expect("there is room")
+            };
             let slow = slot();
             advance(300 * MS).await;
             let quick: Vec<_> = (0..2_500).filter_map(|_| slot()).collect();
@@ -463,11 +522,28 @@ mod tests {
         let overload = Overload::new(1, Metrics::new());
         for kind in [Kind::Stream, Kind::Wait] {
             assert!(
-                overload.enter(kind, Class::Keys).expect("it is admitted").is_none(),
+                overload
+                    .enter(kind, Class::Keys, Tenant::UNLIMITED)
+                    .expect("it is admitted")
+                    .is_none(),
                 "{kind:?}"
             );
         }
         stand(&overload, 30).await;
-        assert!(overload.enter(Kind::Stream, Class::Keys).is_err());
+        assert!(overload.enter(Kind::Stream, Class::Keys, Tenant::UNLIMITED).is_err());
+    }
+
+    #[tokio::test]
+    async fn the_tenant_above_its_share_is_rejected_and_not_the_next_to_ask() {
+        let overload = Overload::new(320, Metrics::new());
+        let [shop, bank] = [1, 2].map(|number| Tenant::namespace(number, 2));
+        let fill = |tenant| {
+            let enter = || overload.enter(Kind::Change, Class::Locks, tenant).ok().flatten();
+            Vec::from_iter(core::iter::from_fn(enter))
+        };
+        let greedy = fill(shop);
+        assert!(overload.admit_list(shop).is_err() && overload.admit_list(bank).is_ok());
+        let (of_bank, of_administrators) = (fill(bank), fill(Tenant::UNLIMITED));
+        assert_eq!([greedy.len(), of_bank.len(), of_administrators.len()], [320, 80, 20]);
     }
 }

@@ -2,25 +2,21 @@
 //!
 //! Unary calls are limited per node only: each ends soon, and `overload.rs` limits their latency.
 //! Calls that can stay open as long as the client wants are also limited per connection
-//! (`quota.rs` of `quorate-net`), as are the bytes of unsent responses and unanswered requests.
+//! (`quota.rs` of `quorate-net`), as are the bytes of unsent responses and unanswered requests. Each quota has
+//! a share for each tenant.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::sync::Arc;
 
 use crate::{
     limits::overload::OverloadControl,
     operation::{Class, Kind, Operation},
 };
 use quorate_metrics::Metrics;
-use quorate_net::{Caller, Full, Permit, Quota, Resource, Share};
+use quorate_net::{Caller, ConnectionMemory, Full, Permit, Quota, Resource, Share, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
-use quorate_state_machine::HomeNamespace;
-use quorate_types::lock;
 
 /// The maximum number of open health check and reflection calls. They have separate quotas, so
 /// that they work when everything else is refused; a client that watches a node's health has one
@@ -42,6 +38,16 @@ pub struct Limits {
     pub buffer_bytes_max: usize,
     /// Whether the limits are lowered under overload.
     pub overload_control: OverloadControl,
+}
+
+impl Limits {
+    /// The most calls that admitted callers can have open at the replica, which has no shares: unary calls
+    /// under the adaptive and the fixed limit, renewals of streams, and one for each stream and waiting call.
+    #[must_use]
+    pub const fn replica_calls_max(&self) -> usize {
+        let open = self.streams_max.saturating_add(self.waits_max);
+        self.calls_max.saturating_mul(6).saturating_add(open)
+    }
 }
 
 impl Default for Limits {
@@ -66,24 +72,18 @@ pub(crate) struct Quotas {
     streams: Arc<Quota>,
     keep_alives: Arc<Quota>,
     exempt: Arc<Quota>,
-    bytes: Arc<Quota>,
-    queued_bytes: Arc<Quota>,
-    /// The waiting calls, streams and keep-alives of namespaces. A namespace counts here as one
-    /// connection, so that opening more connections gains it nothing.
-    shares: [Arc<Quota>; 3],
-    namespaces: Mutex<BTreeMap<u32, Caller>>,
+    pub(crate) memory: Arc<ConnectionMemory>,
     /// The size above which a request is refused.
     pub(crate) message_bytes_max: usize,
     /// The most memory for one response: the share of a connection.
     pub(crate) response_bytes_max: usize,
-    metrics: Metrics,
+    pub(crate) metrics: Metrics,
 }
 
 impl Quotas {
     pub(crate) fn new(limits: &Limits, metrics: Metrics) -> Self {
-        let bytes = Quota::new(Resource::Bytes, limits.buffer_bytes_max);
-        let buffered = Arc::clone(&bytes);
-        metrics.read_buffered_bytes(move || buffered.taken());
+        let memory = ConnectionMemory::new(limits.buffer_bytes_max);
+        metrics.read_connection_memory(Arc::clone(&memory));
         Self {
             calls: Quota::new(Resource::Calls, limits.calls_max),
             acquires: Quota::new(Resource::Acquires, limits.waits_max),
@@ -93,16 +93,7 @@ impl Quotas {
             // session renewals.
             keep_alives: Quota::new(Resource::KeepAlives, limits.streams_max),
             exempt: Quota::new(Resource::Exempt, EXEMPT_MAX),
-            bytes,
-            // This quota is separate from that of the buffers, because a message also needs buffer
-            // bytes when it leaves the queue.
-            queued_bytes: Quota::new(Resource::Queued, limits.buffer_bytes_max),
-            shares: [
-                Quota::new(Resource::Waits, limits.waits_max),
-                Quota::new(Resource::Streams, limits.streams_max),
-                Quota::new(Resource::KeepAlives, limits.streams_max),
-            ],
-            namespaces: Mutex::default(),
+            memory,
             message_bytes_max: limits.message_bytes_max,
             response_bytes_max: limits.buffer_bytes_max / 4,
             metrics,
@@ -113,74 +104,81 @@ impl Quotas {
     pub(crate) fn set_streams_max(&self, max: usize) {
         self.streams.set_max(max);
         self.keep_alives.set_max(max);
-        self.shares[1..].iter().for_each(|quota| quota.set_max(max));
     }
 
-    /// The permit for a new call.
+    /// The permit for a new call. If its tenant is not known yet, [assign](Quotas::assign) it later.
     pub(crate) fn admit(
         &self,
-        kind: Kind,
-        class: Class,
+        (kind, class): (Kind, Class),
         caller: Option<&Caller>,
+        tenant: Tenant,
     ) -> Result<Arc<Permit>, Refusal> {
+        let (quota, what) = self.quota_of(kind, class);
+        let caller = caller.filter(|_| !matches!(kind, Kind::Read | Kind::Change));
+        self.take(&quota.of(caller).for_tenant(tenant), what, class)
+    }
+
+    /// Counts the permit of a call against the share of its tenant.
+    pub(crate) fn assign(
+        &self,
+        permit: &Permit,
+        call: &Operation,
+        tenant: Tenant,
+    ) -> Result<(), Refusal> {
+        let (_, what) = self.quota_of(call.kind, call.class);
+        permit.assign(tenant).map_err(|full| self.refuse(full, what, call.class))
+    }
+
+    fn quota_of(&self, kind: Kind, class: Class) -> (&Arc<Quota>, &'static str) {
         match kind {
-            Kind::Read | Kind::Change => self.take(&self.calls, None, "calls", class),
+            Kind::Read | Kind::Change => (&self.calls, "calls"),
             // Only the request says whether the call waits, and it has not been read yet.
-            Kind::Wait => self.take(&self.acquires, caller, "lock calls", class),
+            Kind::Wait => (&self.acquires, "lock calls"),
             Kind::Stream if class == Class::Sessions => {
-                self.take(&self.keep_alives, caller, "streams that keep sessions alive", class)
+                (&self.keep_alives, "streams that keep sessions alive")
             }
-            Kind::Stream => self.take(&self.streams, caller, "streams", class),
+            Kind::Stream => (&self.streams, "streams"),
             Kind::Exempt | Kind::HealthWatch => {
-                self.take(&self.exempt, caller, "health checks and reflection calls", class)
+                (&self.exempt, "health checks and reflection calls")
             }
         }
     }
 
-    /// The permit of a namespace for a call that stays open.
-    pub(crate) fn admit_namespace(
+    /// The permit for a call whose caller is not known. It takes nothing from the tenants.
+    pub(crate) fn admit_unproven(
         &self,
-        call: &Operation,
-        home: &HomeNamespace,
+        class: Class,
+        caller: Option<&Caller>,
     ) -> Result<Arc<Permit>, Refusal> {
-        let (quota, what) = match (call.kind, call.class) {
-            (Kind::Wait, _) => (&self.shares[0], "calls that may wait"),
-            (_, Class::Sessions) => (&self.shares[2], "streams that keep sessions alive"),
-            _ => (&self.shares[1], "streams"),
-        };
-        let mut namespaces = lock(&self.namespaces);
-        let share = quota.of(Some(namespaces.entry(home.number).or_default()));
-        drop(namespaces);
-        share.take(1).map(Arc::new).map_err(|full| {
-            let (name, (_, limit)) = (&home.name, scope(full));
-            self.metrics.record_overload_refused(call.class.name(), "limit");
-            let message = format!(
-                "namespace {name:?} has reached its limit of {limit} open {what} on this node; close \
-                 some, or use another node"
-            );
-            let refusal = refusal(Reason::Overloaded, message).with("class", call.class.name());
-            refusal.with("resource", what).with("scope", "namespace").with("limit", limit)
-        })
+        // The budget of its connection bounds the call. A refusal would let a flood keep out a
+        // user's first call.
+        if caller.is_some_and(Caller::is_budgeted) {
+            return Ok(Arc::new(self.exempt.of(caller).count(1)));
+        }
+        self.take(&self.exempt.of(caller), "calls without a credential", class)
     }
 
     /// The permit for a call that waits for a lock.
-    pub(crate) fn wait(&self, caller: Option<&Caller>) -> Result<Arc<Permit>, Refusal> {
-        self.take(&self.waits, caller, "calls that wait for a lock", Class::Locks)
+    pub(crate) fn wait(
+        &self,
+        caller: Option<&Caller>,
+        tenant: Tenant,
+    ) -> Result<Arc<Permit>, Refusal> {
+        self.take(
+            &self.waits.of(caller).for_tenant(tenant),
+            "calls that wait for a lock",
+            Class::Locks,
+        )
     }
 
     /// The quota for buffered bytes of a connection.
     pub(crate) fn bytes(&self, caller: Option<&Caller>) -> Share {
-        self.bytes.of(caller)
+        self.memory.bytes(caller)
     }
 
     /// The quota for bytes that a connection's streams read ahead of their readers.
     pub(crate) fn queued_bytes(&self, caller: Option<&Caller>) -> Share {
-        self.queued_bytes.of(caller)
-    }
-
-    /// Waits until a connection must be closed, because it keeps memory that others wait for.
-    pub(crate) fn stalled(&self, caller: &Caller) -> impl Future<Output = ()> + Send + use<> {
-        quorate_net::stalled([self.bytes(Some(caller)), self.queued_bytes(Some(caller))])
+        self.memory.queued(caller)
     }
 
     /// The refusal if buffering `bytes` more would exceed the quota of a connection: for a
@@ -193,8 +191,9 @@ impl Quotas {
         is_response: bool,
     ) -> Refusal {
         let class = method.class;
-        self.metrics.record_overload_refused(class.name(), "memory");
         let (scope, limit) = scope(full);
+        let reason = if matches!(full, Full::Tenant { .. }) { scope } else { "memory" };
+        self.metrics.record_overload_refused(class.name(), reason);
         let message = match full {
             Full::Node { .. } => format!(
                 "this node has reached its limit of {limit} bytes for unread responses and unanswered \
@@ -203,6 +202,10 @@ impl Quotas {
             Full::Connection { .. } => format!(
                 "this connection has reached its limit of {limit} bytes for unread responses and \
                  unanswered requests, and cannot hold {bytes} more; read responses faster or request less at once"
+            ),
+            Full::Tenant { max, .. } => format!(
+                "the caller's namespace has used its share of this node's {max} bytes for unread responses \
+                 and unanswered requests, now {limit}; read responses faster or request less at once"
             ),
         };
         let refusal = match method.kind {
@@ -217,43 +220,39 @@ impl Quotas {
         refusal.with("resource", "bytes").with("scope", scope).with("limit", limit)
     }
 
-    fn take(
-        &self,
-        quota: &Arc<Quota>,
-        caller: Option<&Caller>,
-        what: &str,
-        class: Class,
-    ) -> Result<Arc<Permit>, Refusal> {
-        quota.of(caller).take(1).map(Arc::new).map_err(|full| {
-            let (scope, limit) = scope(full);
-            let (reason, message) = match full {
-                Full::Node { .. } => (
-                    "limit",
-                    format!(
-                        "this node has reached its limit of {limit} open {what}; retry later or use another \
-                         node"
-                    ),
-                ),
-                Full::Connection { .. } => (
-                    "connection",
-                    format!(
-                        "this connection has reached its limit of {limit} open {what}; close some, or use another \
-                         node"
-                    ),
-                ),
-            };
-            self.metrics.record_overload_refused(class.name(), reason);
-            let refusal = refusal(Reason::Overloaded, message).with("class", class.name());
-            refusal.with("resource", what).with("scope", scope).with("limit", limit)
-        })
+    fn take(&self, share: &Share, what: &str, class: Class) -> Result<Arc<Permit>, Refusal> {
+        share.take(1).map(Arc::new).map_err(|full| self.refuse(full, what, class))
+    }
+
+    /// The refusal at a limit of open calls or connections.
+    pub(crate) fn refuse(&self, full: Full, what: &str, class: Class) -> Refusal {
+        let (scope, limit) = scope(full);
+        let message = match full {
+            Full::Node { .. } => format!(
+                "this node has reached its limit of {limit} open {what}; retry later or use another node"
+            ),
+            Full::Connection { .. } => format!(
+                "this connection has reached its limit of {limit} open {what}; close some, or use another \
+                 node"
+            ),
+            Full::Tenant { max, .. } => format!(
+                "the caller's namespace has used its share of this node's {max} open {what}, now {limit}; \
+                 close some, or use another node"
+            ),
+        };
+        let reason = if matches!(full, Full::Node { .. }) { "limit" } else { scope };
+        self.metrics.record_overload_refused(class.name(), reason);
+        let refusal = refusal(Reason::Overloaded, message).with("class", class.name());
+        refusal.with("resource", what).with("scope", scope).with("limit", limit)
     }
 }
 
 /// The scope of the exceeded limit, and its value.
-const fn scope(full: Full) -> (&'static str, usize) {
+pub(crate) const fn scope(full: Full) -> (&'static str, usize) {
     match full {
         Full::Node { limit } => ("node", limit),
         Full::Connection { limit } => ("connection", limit),
+        Full::Tenant { limit, .. } => ("namespace", limit),
     }
 }
 
@@ -271,7 +270,8 @@ mod tests {
             (Kind::Stream, Class::Sessions, 4_096),
             (Kind::Exempt, Class::Keys, 2_048),
         ] {
-            let take = |caller: Option<&Caller>| quotas.admit(kind, class, caller);
+            let take =
+                |caller: Option<&Caller>| quotas.admit((kind, class), caller, Tenant::UNLIMITED);
             let held: Vec<_> = core::iter::from_fn(|| take(Some(&greedy)).ok()).collect();
             assert_eq!(held.len(), share, "{kind:?}");
             let refused = take(Some(&greedy)).expect_err("it has its share");
@@ -284,7 +284,8 @@ mod tests {
             assert!(take(Some(&Caller::default())).is_ok(), "another connection's {kind:?}");
             assert!(take(None).is_ok(), "what another node passed on");
         }
-        let waits: Vec<_> = core::iter::from_fn(|| quotas.wait(Some(&greedy)).ok()).collect();
+        let waits: Vec<_> =
+            core::iter::from_fn(|| quotas.wait(Some(&greedy), Tenant::UNLIMITED).ok()).collect();
         assert_eq!(waits.len(), 4_096);
     }
 
@@ -292,8 +293,12 @@ mod tests {
     fn a_full_node_says_whose_limit_it_is() {
         let limits = Limits { streams_max: 1, ..Limits::default() };
         let quotas = Quotas::new(&limits, Metrics::new());
-        let _open = quotas.admit(Kind::Stream, Class::Keys, None).expect("there is one");
-        let refused = quotas.admit(Kind::Stream, Class::Keys, None).expect_err("there is no other");
+        let _open = quotas
+            .admit((Kind::Stream, Class::Keys), None, Tenant::UNLIMITED)
+            .expect("there is one");
+        let refused = quotas
+            .admit((Kind::Stream, Class::Keys), None, Tenant::UNLIMITED)
+            .expect_err("there is no other");
         let details = refused.metadata;
         assert_eq!((&*details["scope"], &*details["resource"]), ("node", "streams"));
     }

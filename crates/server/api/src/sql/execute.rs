@@ -41,7 +41,8 @@ impl Watch for ExecuteRequest {
     type Response = ExecuteResponse;
 
     async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<ExecuteResponse>, Refusal> {
-        let lease = api.pool.interactive(call.connection.as_ref())?;
+        api.authorize(&call, &self).await?;
+        let lease = api.pool.interactive(call.connection.as_ref(), call.tenant)?;
         // A request that is too large is refused only after it has waited.
         lease.set_memory(self.encoded_len())?;
         api.barrier(call.deadline).await?;
@@ -77,12 +78,15 @@ impl Watch for ExecuteRequest {
             Planned::Select(query, _) => {
                 let node = api.node.clone();
                 return Ok(updates(scope, async move |queue| {
-                    let ended = drain.run_until_cancelled(query.run(node, queue)).await;
+                    let running = lease.unless_evicted(query.run(node, queue));
+                    let ended = drain.run_until_cancelled(running).await;
                     let stopping = || refusal(Reason::Draining, "the query's node is stopping");
                     ended.unwrap_or_else(|| Err(stopping()))
                 }));
             }
         };
+        // Planning is over, so only the responses still take memory.
+        lease.try_memory(responses.iter().map(prost::Message::encoded_len).sum());
         Ok(updates(scope, async move |queue| {
             let _held = lease;
             for response in responses {

@@ -8,7 +8,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -18,12 +18,10 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, timeout_at},
 };
 
-use super::{
-    coordinator::{Coordinator, GroupResponse, Input},
-    shares::Shares,
-};
+use super::coordinator::{Coordinator, GroupResponse, Input};
 use crate::errors::Code;
 use quorate_api::{Api, Call, RETRY_TIMEOUT, Refusal};
+use quorate_net::{Shares, Tenant};
 use quorate_proto::{command::v1::Reason, kafka::v1::Group};
 use quorate_runtime::Clock;
 use quorate_types::{Duration, lock};
@@ -49,7 +47,9 @@ pub(crate) struct Groups {
 struct GroupsShared {
     api: Arc<Api>,
     table: Mutex<Table>,
-    shares: Mutex<Shares>,
+    /// The memory of all groups, and of each tenant's.
+    bytes: AtomicUsize,
+    shares: Shares,
 }
 
 #[derive(Default)]
@@ -67,8 +67,12 @@ struct Entry {
 
 impl Groups {
     pub(crate) fn new(api: Arc<Api>) -> Self {
-        let shared =
-            Arc::new(GroupsShared { api, table: Mutex::default(), shares: Mutex::default() });
+        let shared = Arc::new(GroupsShared {
+            api,
+            table: Mutex::default(),
+            bytes: AtomicUsize::new(0),
+            shares: Shares::default(),
+        });
         Self { resuming: tokio::spawn(resume(Arc::clone(&shared))), shared }
     }
 
@@ -129,6 +133,7 @@ impl Table {
                 requests,
                 waiting: BTreeMap::new(),
                 is_rebalancing: Arc::clone(&is_rebalancing),
+                tenant: Tenant::UNLIMITED,
                 bytes: 0,
             };
             tokio::spawn(task.run());
@@ -164,6 +169,7 @@ struct GroupTask {
     /// The requests that the coordinator has not answered yet, by ticket.
     waiting: BTreeMap<u64, Reply>,
     is_rebalancing: Arc<AtomicBool>,
+    tenant: Tenant,
     /// Its part of [`GroupsShared::shares`], in bytes.
     bytes: usize,
 }
@@ -216,6 +222,8 @@ impl GroupTask {
                 Some(None) => break,
                 None => (Input::Tick, None),
             };
+            // Other groups may have grown during the wait.
+            self.account(&mut coordinator);
             let ready = coordinator.step(clock.now(), ticket, input);
             if let Some(save) = ready.save {
                 if let Some(call) = &mut call {
@@ -246,8 +254,14 @@ impl GroupTask {
 
     /// Returns by how many bytes the group may grow.
     fn resize(&mut self, bytes: usize) -> usize {
+        let GroupsShared { api, bytes: all, shares, .. } = &*self.shared;
         let before = core::mem::replace(&mut self.bytes, bytes);
-        let mut shares = lock(&self.shared.shares);
-        shares.resize(&self.name, before, bytes, BYTES_MAX)
+        shares.release(self.tenant, before);
+        all.fetch_sub(before, Relaxed);
+        self.tenant = api.tenants().of_name(&self.name);
+        shares.add(self.tenant, bytes);
+        let total = all.fetch_add(bytes, Relaxed) + bytes;
+        let limit = shares.limit(self.tenant, total, BYTES_MAX);
+        limit.saturating_sub(shares.held(self.tenant)).min(BYTES_MAX.saturating_sub(total))
     }
 }

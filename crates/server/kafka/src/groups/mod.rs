@@ -8,6 +8,5 @@ pub(crate) mod directory;
 mod driver;
 pub(crate) mod membership;
 pub(crate) mod offsets;
-mod shares;
 
 pub(crate) use driver::Groups;

@@ -6,9 +6,10 @@
 //! between two calls, so dropping a call loses nothing.
 
 use core::{fmt, future::poll_fn, pin::Pin, task::Poll};
+use std::sync::{Arc, LazyLock};
 
 use tokio::{
-    sync::{Semaphore, watch},
+    sync::watch,
     time::{Duration, Instant, sleep_until},
 };
 
@@ -21,7 +22,7 @@ use crate::{
     to_refusal,
 };
 use quorate_metrics::{Metrics, Reader};
-use quorate_net::{Permit, Share};
+use quorate_net::{FairSemaphore, Permit, Share, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -29,7 +30,17 @@ use quorate_proto::{
 use quorate_state_machine::Error;
 
 /// The most readers of history in this process at the same time. Each uses a thread.
-static CATCH_UP_PERMITS: Semaphore = Semaphore::const_new(16);
+static CATCH_UP_PERMITS: LazyLock<Arc<FairSemaphore>> = LazyLock::new(|| FairSemaphore::new(16));
+
+tokio::task_local! {
+    /// The tenant whose stream or query the task serves.
+    static TENANT: Tenant;
+}
+
+/// Runs a future whose reads of history count against a tenant's share.
+pub fn for_tenant<F: Future>(tenant: Tenant, future: F) -> impl Future<Output = F::Output> {
+    TENANT.scope(tenant, future)
+}
 
 /// How long a reader may skip positions before its progress is reported.
 const PROGRESS_DELAY: Duration = Duration::from_millis(100);
@@ -279,14 +290,15 @@ where
 }
 
 /// Reads the state on a blocking thread, for a reader that catches up. The number of threads is
-/// limited.
+/// limited, and divided among [tenants](for_tenant).
 ///
 /// # Errors
 /// If the state cannot be read, or the refusal of the read.
 pub async fn catch_up<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Refusal> {
-    let permit = CATCH_UP_PERMITS.acquire().await.expect("the semaphore is never closed");
+    let tenant = TENANT.try_with(|tenant| *tenant).unwrap_or(Tenant::UNLIMITED);
+    let permit = CATCH_UP_PERMITS.acquire(tenant).await;
     let read = move || {
         let found = read();
         // The permit is released only now, because the thread continues to read after its reader

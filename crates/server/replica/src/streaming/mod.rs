@@ -16,10 +16,10 @@ mod subscription;
 mod updates;
 
 pub use changes::{Changes, gather};
-pub use cursor::{Cursor, catch_up};
+pub use cursor::{Cursor, catch_up, for_tenant};
 pub use events::{EventPlace, Events};
 pub use opening::follow_rows;
 pub use queue::{Queue, Slot};
 pub use steps::{CursorCore, CursorStep, Local, Piece, Source, Update};
 pub use subscription::{Delivered, Subscription, SubscriptionPosition};
-pub use updates::{Guard, StreamScope, Updates, follow, updates};
+pub use updates::{Guard, StreamScope, Updates, follow, starved, updates};

@@ -1,8 +1,8 @@
 //! Turns a cursor into a stream of responses: a task that produces only while the queue has free slots, a
 //! small queue, and an end that needs no slot.
 //!
-//! The task ends with the call, with the call's deadline, or when the node drains or cannot serve.
-//! Queued responses are delivered before the refusal that ends it, unless that is a denial.
+//! The task ends with the call, with the call's deadline, when the node drains or cannot serve, or
+//! when it has waited too long for memory. Queued responses are delivered before the refusal that ends it, unless that is a denial.
 
 use core::{
     pin::Pin,
@@ -20,13 +20,13 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Needs, Outages,
     streaming::{
-        cursor::Cursor,
+        cursor::{Cursor, for_tenant},
         queue::{Queue, Queued},
         steps::{Source, Update},
     },
 };
 use quorate_metrics::Metrics;
-use quorate_net::{Permit, Share};
+use quorate_net::{Permit, Share, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -64,6 +64,8 @@ pub struct StreamScope {
     pub needs: Needs,
     /// The call's deadline.
     pub deadline: Option<Instant>,
+    /// Whose share the stream's reads count against.
+    pub tenant: Tenant,
     /// The permit for an open stream.
     pub permit: Option<Arc<Permit>>,
     /// The memory limit for queued data from the state; `None` for no limit.
@@ -92,12 +94,12 @@ where
     R: Send + 'static,
     F: Future<Output = Result<(), Refusal>> + Send,
 {
-    let (sender, queue) = Queue::new(QUEUED_RESPONSES_MAX, scope.memory.clone());
+    let memory = scope.memory.clone().map(Share::for_stream);
+    let (sender, queue) = Queue::new(QUEUED_RESPONSES_MAX, memory);
     let (end_sender, end) = oneshot::channel();
     let guard = scope.guard.clone();
     tokio::spawn(async move {
-        let StreamScope { drain, outages, needs, deadline, permit, guard, metrics: _, memory: _ } =
-            scope;
+        let StreamScope { drain, outages, needs, deadline, tenant, permit, guard, .. } = scope;
         let denied = async {
             match &guard {
                 Some(guard) => guard.denied().await,
@@ -110,8 +112,9 @@ where
             () = drain.cancelled() => Err(draining()),
             refusal = outages.wait(needs) => Err(refusal),
             denial = denied => Err(denial),
+            () = sender.starved() => Err(starved(&scope.metrics)),
             () = expired(deadline) => Err(deadline_exceeded()),
-            end = quorate_runtime::may_step_aside(Box::pin(produce(sender.clone()))) => end,
+            end = quorate_runtime::may_step_aside(Box::pin(for_tenant(tenant, produce(sender.clone())))) => end,
         };
         // The caller may have left, and then does not need the status.
         let _ = end_sender.send(end);
@@ -217,6 +220,15 @@ async fn expired(deadline: Option<Instant>) {
         Some(deadline) => tokio::time::sleep_until(deadline).await,
         None => core::future::pending().await,
     }
+}
+
+/// Counts a stream that has waited too long for memory, and returns the refusal that ends it.
+#[must_use]
+pub fn starved(metrics: &Metrics) -> Refusal {
+    metrics.record_overload_refused("keys", "memory");
+    let message = "the stream has waited too long for memory (--buffer-memory) of this node or this \
+                   connection: resume after the last delivered position, also on another node";
+    refusal(Reason::Overloaded, message).with("resource", "bytes").with("stream", "ended")
 }
 
 fn draining() -> Refusal {

@@ -16,7 +16,9 @@ use tokio::{
 };
 
 use super::targets::ProbeTargets;
+use quorate_api::Tenants;
 use quorate_health::{Check as _, Outcome, State, Thresholds, Tracker, Verdict};
+use quorate_net::FairSemaphore;
 use quorate_proto::{
     command::v1::{ReportProbe, command::Op},
     discovery::v1::{Health, Instance, Probe},
@@ -90,16 +92,18 @@ impl RemovalCandidate {
 pub(super) struct Probes {
     node: Handle,
     targets: ProbeTargets,
-    in_flight: Semaphore,
+    tenants: Tenants,
+    in_flight: Arc<FairSemaphore>,
     services: Mutex<BTreeMap<String, Weak<Semaphore>>>,
 }
 
 impl Probes {
     pub(super) fn new(node: Handle, targets: ProbeTargets) -> Arc<Self> {
         Arc::new(Self {
+            tenants: Tenants::new(node.clone()),
             node,
             targets,
-            in_flight: Semaphore::new(IN_FLIGHT_MAX),
+            in_flight: FairSemaphore::new(IN_FLIGHT_MAX),
             services: Mutex::default(),
         })
     }
@@ -124,7 +128,7 @@ impl Probes {
         loop {
             sleep_until(Instant::now() + pause).await;
             let _of_service = share.acquire().await;
-            let _permit = self.in_flight.acquire().await;
+            let _permit = self.in_flight.acquire(self.tenants.of_name(&subject.service)).await;
             // Boxed, so that an instance costs little memory between its probes.
             Box::pin(self.probe_once(&subject, &mut evaluator)).await;
             pause = interval;
@@ -189,7 +193,7 @@ impl Probes {
         let mut not_before = Instant::now();
         loop {
             let of_service = share.acquire().await;
-            let permit = self.in_flight.acquire().await;
+            let permit = self.in_flight.acquire(self.tenants.of_name(&candidate.service)).await;
             let is_failing = Box::pin(self.is_failing(&candidate)).await;
             let now = Instant::now();
             if streak.record(is_failing, now, step_max) >= candidate.confirmation

@@ -16,8 +16,8 @@ use prost::Message as _;
 
 use crate::{
     core::{
-        CHECKED, Command, Disk, End, Error, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record,
-        Require, Requirement, Retry, WriteBuffer,
+        CHECKED, Command, Disk, End, Error, Keyspace, Names, Policy, Precheck, QuotaCheck, Rate,
+        Record, Require, RequiredAccess, Requirement, Retry, WriteBuffer,
         access::requirement::{cluster as cluster_names, require_session},
         done, duration,
         error::{grant_ended, session_not_found},
@@ -32,7 +32,7 @@ use crate::{
     session::{self, Kind, ending},
 };
 use quorate_proto::{
-    auth::v1::Kind as GrantKind,
+    auth::v1::{Access, Kind as GrantKind},
     command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     discovery::v1::{
         DeregisterRequest, DeregisterResponse, Health, Instance, InstanceState, Probe,
@@ -52,6 +52,20 @@ const DETAIL_BYTES_MAX: usize = 256;
 /// The bounds of `deregister_critical_after`.
 const CRITICAL_MIN: Duration = Duration::from_secs(1);
 const CRITICAL_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+
+/// Whether an address has a host name that the caller may not make nodes look up. A lookup sends a query
+/// from the node's network, like a probe, and xDS shows its answer.
+fn is_lookup_denied(buffer: &WriteBuffer<'_>, address: &str) -> bool {
+    let probes =
+        RequiredAccess::new(Access::Write, GrantKind::Cluster, Names::exact(cluster_names::PROBES));
+    let host = address.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
+    buffer.has_level(2)
+        && host.parse::<core::net::IpAddr>().is_err()
+        && buffer
+            .rights
+            .as_ref()
+            .is_some_and(|rights| rights.is_restricted() && !rights.allows(&probes))
+}
 
 /// Registers an instance, or replaces the one with the same id.
 impl Command for RegisterRequest {
@@ -173,6 +187,7 @@ impl Command for RegisterRequest {
             probe,
             deregister_critical_after: critical_limit.map(duration::to_wire),
             removal_time: None,
+            lookup_denied: is_lookup_denied(buffer, &self.address),
         };
         schedule_removal(&mut instance, buffer.now);
         // The row moves to its new session before the old one ends, so that it does not end with
@@ -320,7 +335,7 @@ impl Command for DeregisterRequest {
             subject: self.instance_id.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::Instance { service: &self.service },
             streams: &[],

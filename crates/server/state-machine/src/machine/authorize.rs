@@ -81,6 +81,10 @@ impl Authorizer<'_> {
             Requirement::AnyWrite => Err(self
                 .denial("has no grant to write, which sessions and producers need: add one")
                 .into()),
+            Requirement::AnySql if rights.may_use_sql() => Ok(()),
+            Requirement::AnySql => Err(self
+                .denial("has no grant of the kinds stream or sql, which SQL needs: add one")
+                .into()),
             Requirement::Session(id) if rights.head.mode == Mode::Observe => {
                 self.owner(SessionId::new(*id), || format!("did not open session {id}"))
             }

@@ -8,7 +8,7 @@ use quorate_proto::{
     command::v1::{
         AdvanceTime, AssignQueries, CatalogChanged, CommitQuery, CreateDefinition,
         CreateDefinitions, DropDefinition, ExpireSessions, ExpiredSession, PauseQuery,
-        QueryStreams, Reason, ResumeQuery, command::Op,
+        QueryStreams, RaiseStateFormat, Reason, ResumeQuery, command::Op,
     },
     event::v1::{AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event},
     sql::v1::{
@@ -357,4 +357,39 @@ fn a_commit_to_a_stream_that_is_being_erased_pauses_the_query_and_loses_no_resul
         assert_eq!(committed(&h)[0], "a a");
         assert_eq!(h.view().stream_bounds(&stream).unwrap().last, 1);
     }
+}
+
+#[test]
+fn a_query_that_waits_for_memory_is_resumed_only_by_its_owner_and_never_after_a_clients_pause() {
+    let mut h = with_query();
+    h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
+    let wait = |h: &mut Harness| {
+        let (name, reason, epoch) = ("q".into(), "full".into(), assignments(h)[0].epoch);
+        let pause = PauseQuery { name, reason, epoch, memory_bytes: 7, ..Default::default() };
+        change(h, Op::PauseQuery(pause));
+        epoch
+    };
+    let resume = |h: &mut Harness, epoch| {
+        h.apply(Op::ResumeQuery(ResumeQuery { name: "q".into(), epoch, ..Default::default() }));
+        let status = h.view().queries(&ListQueriesRequest::default()).unwrap().queries.remove(0);
+        (status.state(), status.reason)
+    };
+    let before = wait(&mut h);
+    assert_eq!(resume(&mut h, before), (QueryState::Paused, "full".into()));
+    // The node restarts, and its next process continues to wait.
+    let waiting = assignments(&h)[0].epoch;
+    offer(&mut h, 1);
+    assert_eq!(resume(&mut h, waiting), (QueryState::Paused, "full".into()));
+    let Assignment { epoch, awaited_bytes: 7, node: 1, .. } = assignments(&h)[0] else { panic!() };
+    assert_eq!(resume(&mut h, epoch), (QueryState::Running, String::new()));
+    assert_eq!(assignments(&h)[0].epoch, epoch);
+
+    wait(&mut h);
+    let waiting = assignments(&h)[0].epoch;
+    let manual = PauseQuery { name: "q".into(), reason: "by hand".into(), ..Default::default() };
+    change(&mut h, Op::PauseQuery(manual));
+    assert_eq!(resume(&mut h, waiting), (QueryState::Paused, "by hand".into()));
+    assert_eq!(resume(&mut h, 0), (QueryState::Running, String::new()));
+    wait(&mut h);
+    assert_eq!(resume(&mut h, 0), (QueryState::Running, String::new()));
 }

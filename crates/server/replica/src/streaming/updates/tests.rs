@@ -15,6 +15,7 @@ fn scope() -> StreamScope {
         outages: Outages::default(),
         needs: Needs::Nothing,
         deadline: None,
+        tenant: quorate_net::Tenant::UNLIMITED,
         permit: None,
         memory: None,
         metrics: Metrics::new(),
@@ -108,6 +109,30 @@ async fn a_caller_that_left_frees_its_place() {
     assert_eq!(places.taken(), 1);
     drop(updates);
     until(|| places.taken() == 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_without_memory_ends_with_a_reason_but_not_for_its_own_slow_reader() {
+    // A connection's share is one read.
+    let quota = Quota::new(Resource::Queued, 1 << 20);
+    let memory = Some(quota.of(Some(&quorate_net::Caller::default())));
+    let mut updates = updates(StreamScope { memory, ..scope() }, async |queue: Queue<Response>| {
+        while let Ok(slot) = queue.reserve_read().await {
+            slot.send((Vec::new(), 1, false));
+        }
+        Ok(())
+    });
+    for _ in 0..3 {
+        tokio::time::sleep_until(Instant::now() + Duration::from_secs(100)).await;
+        next(&mut updates).await.expect("a slow reader loses only time");
+    }
+    let _others = quota.of(None).count(2 << 20);
+    let end = loop {
+        if let Err(end) = next(&mut updates).await {
+            break end;
+        }
+    };
+    assert_eq!((end.reason(), &*end.metadata["stream"]), (Reason::Overloaded, "ended"));
 }
 
 #[tokio::test]

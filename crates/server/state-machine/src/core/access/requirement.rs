@@ -60,6 +60,8 @@ pub enum Requirement<'a> {
     Grant(RequiredAccess<'a>),
     /// Some grant to write or to administer.
     AnyWrite,
+    /// Some grant on streams or on SQL's definitions.
+    AnySql,
     /// The session is the caller's. The command itself checks this, since it must treat another
     /// user's session exactly like a missing one.
     Session(u64),

@@ -1,0 +1,117 @@
+//! The memory that a node holds for its connections, and the quota that each of them uses.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
+
+use crate::{Caller, Full, Quota, Resource, Share, Tenant};
+
+/// The maximum of a quota that only counts. Pools bound what is in it.
+const UNLIMITED: usize = usize::MAX / 2;
+
+/// The memory of an open call with small headers: its tasks, and its state in h2 and tonic.
+const CALL_BYTES: usize = 16 << 10;
+
+/// The same for reflection, which prepares several large responses before the first is read.
+const REFLECTION_CALL_BYTES: usize = 320 << 10;
+
+/// The fixed state of an open call with this path, in bytes.
+#[must_use]
+pub fn call_bytes(path: &str) -> usize {
+    if path.starts_with("/grpc.reflection.") { REFLECTION_CALL_BYTES } else { CALL_BYTES }
+}
+
+/// The quotas for the memory of connections. All listeners of a node share them.
+#[derive(Debug)]
+pub struct ConnectionMemory {
+    pub(crate) bytes: Arc<Quota>,
+    /// Separate from `bytes`, because a message also needs those when it leaves its queue.
+    pub(crate) queued: Arc<Quota>,
+    pub(crate) guests_queued: Arc<Quota>,
+    unauthenticated: Arc<Quota>,
+    state: Arc<Quota>,
+    /// The pool for clients sets its maximum.
+    pub(crate) connections: Arc<Quota>,
+    is_enforced: AtomicBool,
+}
+
+impl ConnectionMemory {
+    /// Quotas with this many bytes for the messages of authenticated callers.
+    #[must_use]
+    pub fn new(buffer_bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            bytes: Quota::new(Resource::Bytes, buffer_bytes_max),
+            queued: Quota::new(Resource::Queued, buffer_bytes_max),
+            guests_queued: Quota::new(Resource::Queued, buffer_bytes_max / 32),
+            unauthenticated: Quota::new(Resource::UnauthenticatedBytes, UNLIMITED),
+            state: Quota::new(Resource::State, UNLIMITED),
+            connections: Quota::new(Resource::Connections, UNLIMITED),
+            is_enforced: AtomicBool::new(false),
+        })
+    }
+
+    /// Quotas that only count.
+    #[must_use]
+    pub fn unlimited() -> Arc<Self> {
+        Self::new(UNLIMITED)
+    }
+
+    /// Sets whether clients need a credential. Open connections follow within a second.
+    pub fn set_enforced(&self, is_enforced: bool) {
+        self.is_enforced.store(is_enforced, Relaxed);
+    }
+
+    /// Whether clients need a credential.
+    #[must_use]
+    pub fn is_enforced(&self) -> bool {
+        self.is_enforced.load(Relaxed)
+    }
+
+    /// Counts a client's connection against the share of the tenant whose credential it has shown first,
+    /// and [authenticates](Caller::authenticate) it.
+    ///
+    /// # Errors
+    /// If the tenant has too many. The connection stays among the unauthenticated ones.
+    pub fn authenticate(&self, caller: &Caller, tenant: Tenant) -> Result<(), Full> {
+        // The pool bounds the total.
+        let permit = self.connections.of(None).count(1);
+        permit.assign(tenant)?;
+        caller.keep(Some(Box::new(permit)));
+        caller.set_tenant(tenant);
+        caller.authenticate();
+        Ok(())
+    }
+
+    /// The quota for the messages of a connection, as it is classified now.
+    #[must_use]
+    pub fn bytes(&self, caller: Option<&Caller>) -> Share {
+        let is_budgeted = caller.is_some_and(Caller::is_budgeted);
+        Quota::of(if is_budgeted { &self.unauthenticated } else { &self.bytes }, caller)
+    }
+
+    /// The quota for bytes that a connection's streams read ahead of their readers.
+    #[must_use]
+    pub fn queued(&self, caller: Option<&Caller>) -> Share {
+        let is_budgeted = caller.is_some_and(Caller::is_budgeted);
+        Quota::of(if is_budgeted { &self.guests_queued } else { &self.queued }, caller)
+    }
+
+    /// The count of the fixed state of a connection and of its calls.
+    #[must_use]
+    pub fn state(&self, caller: &Caller) -> Share {
+        self.state.of(Some(caller))
+    }
+
+    /// The bytes of all messages in buffers.
+    #[must_use]
+    pub fn buffered_bytes(&self) -> usize {
+        self.bytes.taken() + self.unauthenticated.taken()
+    }
+
+    /// The bytes of the fixed state of all connections and calls.
+    #[must_use]
+    pub fn state_bytes(&self) -> usize {
+        self.state.taken()
+    }
+}

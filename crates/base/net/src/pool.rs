@@ -1,0 +1,390 @@
+//! The connections of one or more listeners: their number, the budgets of those that have not
+//! authenticated, and the closing of those that exceed a budget or a time limit, or are stalled.
+//!
+//! A pool closes a connection below its protocol, by failing its reads and writes, so it works for
+//! every listener. It never refuses a connection while an unauthenticated one can make way. Its lock
+//! is not taken for the calls of an authenticated connection (decision 55).
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout},
+};
+
+use crate::{
+    Caller, ConnectionLimits, ConnectionMemory, Meter,
+    budget::{Budget, Size, Source},
+    caller::Class,
+    freeing::Freeing,
+    stall::Stalls,
+};
+use quorate_resilience::log_limit::LogLimit;
+use quorate_runtime::Clock;
+use quorate_types::{Duration, lock};
+
+/// How often the time limits and the progress of connections are checked.
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time for a login, beyond that for the handshake.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a connection stays open after it was asked to end.
+const CLOSE_GRACE: Duration = Duration::from_secs(2);
+
+/// How long a new connection waits for the socket of the one that makes way.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The reserve for connections that have asked for the node's health.
+const PROBES_MAX: Size = Size { connections: 64, bytes: 4 << 20 };
+
+/// The memory for connections to the peer port that are not known to be peers. It fits the largest
+/// message of a peer.
+const PEER_BYTES_MAX: usize = 16 << 20;
+
+/// The memory for each connection of a listener without credentials, on average.
+const PUBLIC_BYTES_EACH: usize = 64 << 10;
+
+/// Who connects to the listeners of a pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audience {
+    Clients,
+    Peers,
+    Anyone,
+}
+
+/// Why a pool ends a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    Evicted,
+    LoginTimeout,
+    Stalled,
+}
+
+/// The connections of one or more listeners.
+#[derive(Debug)]
+pub struct Pool {
+    pub(crate) audience: Audience,
+    pub(crate) memory: Arc<ConnectionMemory>,
+    pub(crate) connections_max: usize,
+    /// The size of the budget of unknown callers, and of that of guests.
+    pub(crate) budget: Size,
+    login_timeout: Option<Duration>,
+    sockets: Arc<Semaphore>,
+    state: Mutex<State>,
+    pub(crate) freeing: Arc<Freeing>,
+    evictions: AtomicUsize,
+    clock: Clock,
+    lines: LogLimit,
+}
+
+#[derive(Debug)]
+struct State {
+    members: BTreeMap<u64, Member>,
+    /// By [`Class`].
+    budgets: [Budget; 3],
+    /// Each with whether its quota is for connections in a budget.
+    stalls: [(Stalls, bool); 3],
+    next_id: u64,
+    swept_at: Instant,
+}
+
+#[derive(Debug)]
+struct Member {
+    caller: Caller,
+    from: SocketAddr,
+    source: Source,
+    meter: Arc<dyn Meter>,
+    /// The budget that has the connection.
+    class: Option<Class>,
+    /// When it entered a budget.
+    since: Instant,
+    has_expired: bool,
+    /// Its part of [`Pool::freeing`].
+    closing_bytes: usize,
+}
+
+impl Pool {
+    /// The pool of all listeners for clients. It has budgets while permissions are enforced.
+    #[must_use]
+    pub fn for_clients(limits: &ConnectionLimits, memory: &Arc<ConnectionMemory>) -> Arc<Self> {
+        let max = limits.connections_max;
+        memory.connections.set_max(max);
+        let connections = (max / 4).max(max.min(16));
+        let budget = Size { connections, bytes: limits.unauthenticated_bytes_max };
+        let login_timeout = Some(limits.handshake_timeout + LOGIN_TIMEOUT);
+        Arc::new(Self { login_timeout, ..Self::new(Audience::Clients, max, budget, memory) })
+    }
+
+    /// The pool of the listener for peers. A connection is in its budget until it has shown a
+    /// certificate or its server calls [`Caller::authenticate`].
+    #[must_use]
+    pub fn for_peers(max: usize, memory: &Arc<ConnectionMemory>) -> Arc<Self> {
+        let budget = Size { connections: max - max / 8, bytes: PEER_BYTES_MAX };
+        Arc::new(Self::new(Audience::Peers, max, budget, memory))
+    }
+
+    /// The pool of a listener that serves without a credential. All its connections are in its
+    /// budget.
+    #[must_use]
+    pub fn for_anyone(max: usize, memory: &Arc<ConnectionMemory>) -> Arc<Self> {
+        let budget = Size { connections: max - max / 8, bytes: max * PUBLIC_BYTES_EACH };
+        Arc::new(Self::new(Audience::Anyone, max, budget, memory))
+    }
+
+    /// A pool that only refuses connections above a number, for a listener outside of a node.
+    #[must_use]
+    pub fn without_budget(max: usize) -> Arc<Self> {
+        Arc::new(Self::new(Audience::Clients, max, Size::default(), &ConnectionMemory::unlimited()))
+    }
+
+    fn new(audience: Audience, max: usize, budget: Size, memory: &Arc<ConnectionMemory>) -> Self {
+        let probes =
+            Size { connections: PROBES_MAX.connections.min(max / 16), bytes: PROBES_MAX.bytes };
+        let quotas =
+            [(&memory.bytes, false), (&memory.queued, false), (&memory.guests_queued, true)];
+        let state = State {
+            members: BTreeMap::new(),
+            budgets: [budget, probes, budget].map(Budget::new),
+            stalls: quotas.map(|(quota, is_budgeted)| (Stalls::new(quota), is_budgeted)),
+            next_id: 0,
+            swept_at: Instant::now(),
+        };
+        Self {
+            audience,
+            memory: Arc::clone(memory),
+            connections_max: max,
+            budget,
+            login_timeout: None,
+            sockets: Arc::new(Semaphore::new(max.min(Semaphore::MAX_PERMITS))),
+            state: Mutex::new(state),
+            freeing: Freeing::new(budget.bytes / 8),
+            evictions: AtomicUsize::new(0),
+            clock: Clock::start(),
+            lines: LogLimit::new(1, 5),
+        }
+    }
+
+    /// The permit for one more socket; `None` if all are taken and no connection can make way.
+    pub(crate) async fn socket(&self) -> Option<OwnedSemaphorePermit> {
+        if let Ok(permit) = Arc::clone(&self.sockets).try_acquire_owned() {
+            return Some(permit);
+        }
+        self.evict_any()?;
+        timeout(HANDOVER_TIMEOUT, Arc::clone(&self.sockets).acquire_owned()).await.ok()?.ok()
+    }
+
+    fn evict_any(&self) -> Option<()> {
+        let mut state = lock(&self.state);
+        loop {
+            let victim = state.budgets.iter().find_map(Budget::victim)?;
+            if self.evict(&mut state, victim) {
+                return Some(());
+            }
+        }
+    }
+
+    /// Adds a connection, and returns its id.
+    pub(crate) fn insert(
+        &self,
+        caller: &Caller,
+        (listener, from): (&'static str, SocketAddr),
+        meter: &Arc<dyn Meter>,
+    ) -> u64 {
+        caller.set_restricted(self.is_restricted());
+        let member = Member {
+            caller: caller.clone(),
+            from,
+            source: Source::new(listener, from.ip()),
+            meter: Arc::clone(meter),
+            class: None,
+            since: Instant::now(),
+            has_expired: false,
+            closing_bytes: 0,
+        };
+        meter.opened(listener);
+        let mut state = lock(&self.state);
+        let id = state.next_id;
+        state.next_id += 1;
+        state.members.insert(id, member);
+        state.classify(id);
+        self.enforce_budgets(&mut state);
+        id
+    }
+
+    pub(crate) fn remove(&self, id: u64) {
+        let mut state = lock(&self.state);
+        state.leave_budget(id);
+        if let Some(member) = state.members.remove(&id) {
+            self.freeing.subtract_soon(member.closing_bytes);
+            member.meter.closed(member.source.listener);
+        }
+    }
+
+    /// Records the current class and bytes of a connection. That may close it or others.
+    pub(crate) fn update(&self, id: u64) {
+        let mut state = lock(&self.state);
+        state.classify(id);
+        self.enforce_budgets(&mut state);
+    }
+
+    /// How many connections have made way.
+    pub(crate) fn evictions(&self) -> usize {
+        self.evictions.load(Relaxed)
+    }
+
+    fn is_restricted(&self) -> bool {
+        self.audience != Audience::Clients || self.memory.is_enforced()
+    }
+
+    /// Applies a change of the mode and the time limit, and closes stalled connections. Each
+    /// listener of the pool calls it at [`SWEEP_INTERVAL`].
+    pub(crate) fn sweep(&self) {
+        let (mut state, now) = (lock(&self.state), Instant::now());
+        if now < state.swept_at + SWEEP_INTERVAL * 9 / 10 {
+            return;
+        }
+        state.swept_at = now;
+        let is_restricted = self.is_restricted();
+        let mut budgeted = Vec::new();
+        for (id, member) in &mut state.members {
+            member.caller.set_restricted(is_restricted);
+            // A connection whose server does not notice its end must not block the others.
+            self.freeing.subtract_soon(std::mem::take(&mut member.closing_bytes));
+            budgeted.extend((member.class.is_some() || member.caller.is_budgeted()).then_some(*id));
+        }
+        for id in budgeted {
+            state.classify(id);
+            self.check_time_limit(&mut state, id, now);
+        }
+        self.enforce_budgets(&mut state);
+        if self.audience == Audience::Clients {
+            let State { members, stalls, .. } = &mut *state;
+            for (stalls, is_budgeted) in stalls {
+                let callers = members.iter().map(|(id, member)| (*id, &member.caller));
+                let callers = callers.filter(|(_, caller)| {
+                    caller.is_budgeted() == *is_budgeted && !caller.is_closed()
+                });
+                for member in stalls.check(callers).iter().filter_map(|id| members.get(id)) {
+                    member.caller.close();
+                    self.report(member, Cause::Stalled);
+                }
+            }
+        }
+    }
+
+    fn check_time_limit(&self, state: &mut State, id: u64, now: Instant) {
+        let Some((member, limit)) = state.members.get_mut(&id).zip(self.login_timeout) else {
+            return;
+        };
+        if matches!(member.class, None | Some(Class::Guest)) || now < member.since + limit {
+            return;
+        }
+        if !std::mem::replace(&mut member.has_expired, true) {
+            member.caller.expire();
+            self.report(member, Cause::LoginTimeout);
+        } else if now >= member.since + limit + CLOSE_GRACE {
+            member.caller.close();
+            state.leave_budget(id);
+        }
+    }
+
+    fn enforce_budgets(&self, state: &mut State) {
+        while let Some(victim) =
+            state.budgets.iter().find(|budget| budget.is_exceeded()).and_then(Budget::victim)
+        {
+            self.evict(state, victim);
+        }
+    }
+
+    /// Takes a connection out of its budget, and closes it unless it belongs elsewhere by now.
+    /// Returns whether it was closed.
+    fn evict(&self, state: &mut State, id: u64) -> bool {
+        let before = state.members.get(&id).and_then(|member| member.class);
+        state.classify(id);
+        if state.members.get(&id).and_then(|member| member.class) != before {
+            return false;
+        }
+        let bytes = state.leave_budget(id);
+        let Some(member) = state.members.get_mut(&id) else { return false };
+        member.closing_bytes = bytes;
+        self.freeing.add(bytes);
+        self.evictions.fetch_add(1, Relaxed);
+        member.caller.close();
+        self.report(member, Cause::Evicted);
+        true
+    }
+
+    fn report(&self, member: &Member, cause: Cause) {
+        let (listener, from) = (member.source.listener, member.from);
+        let reason = match cause {
+            Cause::Evicted => "evicted",
+            Cause::LoginTimeout => "login_timeout",
+            Cause::Stalled => "stalled",
+        };
+        member.meter.ended(listener, reason);
+        if cause == Cause::LoginTimeout {
+            // Channels that connect before their first call cause this.
+            tracing::debug!(listener, %from, "closing a connection that has not authenticated");
+        } else if let Some(left_out) = self.lines.pass(self.clock.now()) {
+            if cause == Cause::Stalled {
+                tracing::warn!(listener, %from, left_out, "closing a connection that keeps memory");
+            } else {
+                let Size { connections, bytes } = self.budget;
+                tracing::warn!(
+                    listener, %from, connections, bytes, left_out,
+                    "closing an unauthenticated connection, their budget is full"
+                );
+            }
+        }
+    }
+}
+
+impl State {
+    /// Puts a connection, with its current bytes, into the budget of its current class.
+    fn classify(&mut self, id: u64) {
+        let Some(member) = self.members.get_mut(&id) else { return };
+        if let Some(class) = member.class {
+            self.budgets[class as usize].remove(id);
+        }
+        let bytes = member.caller.budgeted_bytes();
+        let class = match member.caller.class().filter(|_| !member.caller.is_closed()) {
+            // No connection of the reserve makes way for another, so a flood cannot empty it.
+            Some(Class::Probe)
+                if !self.budgets[Class::Probe as usize].has_space(member.source, bytes) =>
+            {
+                Some(Class::Unknown)
+            }
+            class => class,
+        };
+        if let Some(class) = class {
+            self.budgets[class as usize].insert(id, member.source, bytes);
+        }
+        member.set_class(class);
+    }
+
+    /// Returns the bytes that the connection had in its budget.
+    fn leave_budget(&mut self, id: u64) -> usize {
+        let Some(member) = self.members.get_mut(&id) else { return 0 };
+        let bytes = member.class.and_then(|class| self.budgets[class as usize].remove(id));
+        member.set_class(None);
+        bytes.unwrap_or(0)
+    }
+}
+
+impl Member {
+    fn set_class(&mut self, class: Option<Class>) {
+        if class.is_some() != self.class.is_some() {
+            self.meter.budgeted(self.source.listener, class.is_some());
+            self.since = Instant::now();
+        }
+        self.class = class;
+    }
+}

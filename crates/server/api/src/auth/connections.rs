@@ -1,0 +1,74 @@
+//! Decides when a connection leaves the budget of unauthenticated callers, and whether that budget
+//! applies.
+//!
+//! A connection leaves it with its first valid credential, in every mode, so that it stays open when
+//! permissions are enforced later. It never returns. From then on it counts against its tenant's share.
+
+use crate::{auth::principal::Principal, node::Api, operation::Class};
+use quorate_net::{Caller, Full};
+use quorate_proto::{auth::v1::Mode, command::v1::Refusal};
+use quorate_state_machine::Rights;
+
+impl Api {
+    /// Authenticates a connection if this node's state knows the credential. It neither waits nor
+    /// reports a denial, and costs nothing once it has succeeded.
+    pub fn recognize(&self, principal: &Principal, connection: &Caller) {
+        if connection.is_authenticated() || *principal == Principal::Anonymous {
+            return;
+        }
+        if let Ok(rights) = self.auth.rights(&self.node.view(), principal, None) {
+            let _refused_with_its_call = self.classify(connection, principal, &rights);
+        }
+    }
+
+    /// Classifies a connection by the rights of one of its calls. Fails if its tenant has too many.
+    pub(crate) fn note_rights(
+        &self,
+        connection: &Caller,
+        principal: &Principal,
+        rights: &Rights,
+        class: Class,
+    ) -> Result<(), Refusal> {
+        let classified = self.classify(connection, principal, rights);
+        classified.map_err(|full| self.admission().quotas.refuse(full, "connections", class))
+    }
+
+    fn classify(
+        &self,
+        connection: &Caller,
+        principal: &Principal,
+        rights: &Rights,
+    ) -> Result<(), Full> {
+        if connection.is_authenticated()
+            || !rights.is_known()
+            || rights.expires().is_some_and(|expires| expires <= self.auth.now(rights))
+        {
+            return Ok(());
+        }
+        if matches!(principal, Principal::User(_)) {
+            connection.admit_as_guest();
+            return Ok(());
+        }
+        // If the state cannot be read, the call fails, and the next one tries again.
+        let Ok(tenant) = self.tenants.of(rights) else { return Ok(()) };
+        self.admission().connection_memory().authenticate(connection, tenant)
+    }
+
+    /// Applies the budget while clients need a credential: at once, and as long as the future runs.
+    pub fn follow_mode(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (node, admission) = (self.node.clone(), self.admission().clone());
+        let (mut changes, requires_auth) = (node.feed().watch_permissions(), self.requires_auth);
+        let apply = move || {
+            if let Ok(head) = node.view().auth_head() {
+                let is_early = requires_auth && head.version == 0;
+                admission.connection_memory().set_enforced(is_early || head.mode == Mode::Enforce);
+            }
+        };
+        apply();
+        async move {
+            while changes.changed().await.is_ok() {
+                apply();
+            }
+        }
+    }
+}
