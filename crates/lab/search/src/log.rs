@@ -9,8 +9,11 @@ use prost::Message as _;
 use crate::requests::{COMMAND, Schema};
 use quorate_proto::command::v1::{Command, outcome};
 use quorate_raft::{Entry, Membership, Payload};
-use quorate_state_machine::{Applied, Head, Limits, MachineConfig, PlantedPanic};
+use quorate_state_machine::{Applied, Head, Limits, MachineConfig, PlantedPanic, Shares};
 use quorate_types::{Duration, NodeId, Term};
+
+/// The log time of the first entry: a day in 2026, in milliseconds.
+pub(crate) const START_MS: u64 = 1_790_000_000_000;
 
 /// The history of a cluster from its first entry.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -24,6 +27,23 @@ pub struct Log {
     /// Whether the machines panic like release 0.1.0 if the output of a query is refused.
     #[prost(bool, tag = "3")]
     pub(crate) has_old_bug: bool,
+    /// Set if the log tests the isolation of tenants.
+    #[prost(message, optional, tag = "4")]
+    pub(crate) attack: Option<Attack>,
+}
+
+/// The parts of a log with hostile tenants, as positions among its steps.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct Attack {
+    /// The end of the steps that create the cluster and its users.
+    #[prost(uint64, tag = "1")]
+    pub(crate) setup: u64,
+    /// The first step of the attack.
+    #[prost(uint64, tag = "2")]
+    pub(crate) first: u64,
+    /// The end of the attack. Each later step is applied alone, to the state at this point.
+    #[prost(uint64, tag = "3")]
+    pub(crate) end: u64,
 }
 
 /// An entry, and what happens before it. Without a command or voters, it is a leader's empty entry.
@@ -67,6 +87,18 @@ impl Log {
         let planted_panic = self.has_old_bug.then_some(PlantedPanic::RefusedOutput);
         let (real, scale) =
             (MachineConfig { planted_panic, ..MachineConfig::default() }, self.scale);
+        if self.attack.is_some() {
+            // An attack reaches these, and its victim stays inside its share of them.
+            let shares = Shares {
+                decisions: 8,
+                unfinished: 40,
+                erasures_running: 4,
+                erasures_kept: 8,
+                producers: 8,
+                audit_bytes: 10_000,
+            };
+            return MachineConfig { remembered_requests: 600, kept_decisions: 16, shares, ..real };
+        }
         if scale == 0 {
             return real;
         }
@@ -78,6 +110,14 @@ impl Log {
             decision_window: Duration::from_secs(scale),
             history_window: Duration::from_secs(60 * scale),
             unfinished_max: 2 * scale as u32,
+            shares: Shares {
+                decisions: scale,
+                unfinished: 3 * scale,
+                erasures_running: 1 + scale,
+                erasures_kept: 2 + 2 * scale,
+                producers: scale,
+                audit_bytes: 20_000 * scale,
+            },
             ..real
         }
     }
@@ -101,6 +141,11 @@ impl Step {
             time: head.time.after(Duration::from_millis(self.elapsed_ms)),
             payload,
         }
+    }
+
+    /// The empty entry at its time.
+    pub(crate) fn emptied(&self) -> Self {
+        Self { elapsed_ms: self.elapsed_ms, ..Self::default() }
     }
 
     /// The outcome of its command; `None` if the caller waits.

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rows_that_tenants_add_count_against_a_quota_or_name_a_hole() {
+    fn the_rows_that_tenants_add_count_against_a_quota_or_a_share() {
         for Declared { name, declaration, .. } in DECLARED.iter() {
             let served =
                 core::iter::successors(Some(*declaration), |declaration| match declaration.quota {
@@ -155,10 +155,6 @@ mod tests {
                 });
             let last = served.take(DECLARED.len()).last().expect("the chain has a start");
             assert!(!matches!(last.quota, Quota::With(_)), "{name} counts in a circle");
-            assert!(
-                last.quota != Quota::Uncounted || !last.holes.is_empty(),
-                "{name} names no hole"
-            );
         }
     }
 }

@@ -54,7 +54,10 @@ impl Subscription {
 impl<N: Local> Subscription<N> {
     /// The notices from a number on. A reader that wants none does not touch the state.
     fn notices(&self, next: u64) -> Result<Vec<Deletion>, Error> {
-        if next == 0 { Ok(Vec::new()) } else { self.0.node().view().notices(next, NOTICES_MAX) }
+        if next == 0 {
+            return Ok(Vec::new());
+        }
+        self.0.node().view().notices(&self.0.selection(), next, NOTICES_MAX)
     }
 
     /// Joins a piece of events with the notices that were read after it.
@@ -119,7 +122,7 @@ fn selected(of: &Selection<'_>, notice: Deletion) -> Option<Deletion> {
     if of.filters.is_empty() || of.filters.iter().any(|filter| is_read(&filter.stream_prefix)) {
         return Some(notice);
     }
-    // An erased name may have had any prefix, also one that this reader must learn nothing about.
+    // An erased name may have had another prefix, also one that this reader must learn nothing about.
     notice.stream.is_empty().then(|| Deletion { version: 0, stream_hash: String::new(), ..notice })
 }
 

@@ -13,9 +13,13 @@ use crate::{
     core::{
         Command, Disk, Error, Fields, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
         Requirement, Retry, Table, WriteBuffer, decode,
-        tenant::rows::{NamespaceRow, namespace_key, role_key},
+        tenant::{
+            rows::{NamespaceRow, namespace_key, role_key},
+            usage::save_namespace,
+        },
         text,
     },
+    event::notices,
 };
 use quorate_proto::{
     auth::v1::{
@@ -116,7 +120,7 @@ impl Command for UpdateNamespaceRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Control,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -138,7 +142,7 @@ impl Command for UpdateNamespaceRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let mut row = find(buffer, &self.name)?;
         row.quotas = merge(row.quotas, self.quotas);
-        buffer.save(namespace_key(self.name.as_bytes()), &row);
+        save_namespace(buffer, self.name.as_bytes(), &mut row);
         changed(buffer, UpdateNamespaceResponse { namespace: Some(row.describe(&self.name)) })
     }
 }
@@ -149,7 +153,7 @@ impl Command for DeleteNamespaceRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -201,6 +205,7 @@ impl Command for DeleteNamespaceRequest {
         for role in names.collect::<Result<Vec<_>, _>>()? {
             roles::delete(buffer, &role)?;
         }
+        notices::drop_share(buffer, name)?;
         buffer.delete(namespace_key(name.as_bytes()));
         buffer.counters.namespaces -= 1;
         changed(buffer, DeleteNamespaceResponse {})

@@ -22,7 +22,7 @@ impl Record {
     }
 }
 
-/// A key as text. A long one ends with `...`, because audit events count against no quota.
+/// A key as text. A long one ends with `...`, so that an event stays small.
 pub(crate) fn key_text(key: &[u8]) -> String {
     let mut text =
         core::str::from_utf8(key).map_or_else(|_| key.escape_ascii().to_string(), str::to_owned);

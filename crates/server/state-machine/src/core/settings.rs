@@ -22,7 +22,7 @@ pub struct MachineConfig {
     pub limits: Limits,
     /// How many requests with a UUID are remembered at most.
     pub remembered_requests: u64,
-    /// How many finished decisions of transactions are kept at most.
+    /// How many finished decisions of transactions are kept at most, besides those of namespaces.
     pub kept_decisions: u64,
     /// How long a finished decision is kept, in log time.
     pub decision_window: Duration,
@@ -31,6 +31,8 @@ pub struct MachineConfig {
     pub history_window: Duration,
     /// The most unfinished branches of one resource.
     pub unfinished_max: u32,
+    /// What each namespace may keep, from level 2 on.
+    pub shares: Shares,
     /// The highest feature level that the machine follows.
     pub supported_level: u32,
     /// A bug that stops the machine.
@@ -47,8 +49,39 @@ impl Default for MachineConfig {
             decision_window: DECISION_WINDOW,
             history_window: HISTORY_WINDOW,
             unfinished_max: UNFINISHED_MAX,
+            shares: Shares::default(),
             supported_level: FEATURE_LEVEL,
             planted_panic: None,
+        }
+    }
+}
+
+/// What each namespace may keep of the rows that its users cannot delete (decision 57).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shares {
+    /// Finished decisions of transactions.
+    pub decisions: u64,
+    /// Unfinished branches, in all resources together.
+    pub unfinished: u64,
+    /// Erasures that are not done. All other callers together have as many.
+    pub erasures_running: u64,
+    /// Erasures, including those that are done. All other callers together have as many.
+    pub erasures_kept: u64,
+    /// Pairs of a Kafka producer and a partition.
+    pub producers: u64,
+    /// The bytes of audit events per day, if its quota of bytes is smaller.
+    pub audit_bytes: u64,
+}
+
+impl Default for Shares {
+    fn default() -> Self {
+        Self {
+            decisions: 100_000,
+            unfinished: 50_000,
+            erasures_running: 256,
+            erasures_kept: 1_000,
+            producers: 100_000,
+            audit_bytes: 1 << 20,
         }
     }
 }

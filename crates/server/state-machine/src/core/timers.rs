@@ -59,7 +59,7 @@ timer_kinds! {
     KeyRetention = 11, "key-retention";
     /// The next step over the streams of a prefix whose limits have changed; the key is the prefix.
     PrefixPass = 16, "prefix-pass";
-    /// The age of the oldest finished decision of a transaction; there is no key.
+    /// The age of the oldest finished decision of a transaction; the key is its namespace, if any.
     DecisionAge = 17, "decision-age";
     /// The next check of whether a session's dropped decisions still matter; the key is that of their row.
     DecisionHistory = 18, "decision-history";
@@ -71,8 +71,12 @@ timer_kinds! {
     KeyCompaction = 30, "key-compaction";
     /// The next step of an erasure; the key is its id.
     Erasure = 31, "erasure";
-    /// The age of the producer that has been idle longest; there is no key.
+    /// The age of the producer that has been idle longest; the key is its namespace, if any.
     KafkaProducers = 32, "kafka-producers";
     /// The age of an empty group of Kafka's clients; the key is its name.
     KafkaGroup = 33, "kafka-group";
+    /// A purge that a namespace had to wait for; the key is its number.
+    Purge = 50, "purge";
+    /// A namespace has the bytes that a paused query waits for; the key is the namespace.
+    QueryResume = 40, "query-resume";
 }

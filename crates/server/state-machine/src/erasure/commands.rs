@@ -1,10 +1,15 @@
 //! Redacts an event, and starts an erasure. Neither needs disk space or a quota.
 
-use super::rows::{ErasureRow, Erasures, erased_key, hash_of};
+use super::{
+    rows::{ErasureRow, erased_key, hash_of},
+    share,
+};
 use crate::{
     core::{
         Command, Disk, Error, Mention, Policy, Precheck, QuotaCheck, Rate, Record, Require, Retry,
-        TimerKind, WriteBuffer, done, invalid, rows::block::StoredEvent,
+        WriteBuffer, done, invalid,
+        rows::block::StoredEvent,
+        tenant::audit::{self, Use},
     },
     event::{
         limits::LimitsRow,
@@ -14,7 +19,6 @@ use crate::{
             StreamRow, check_stream, check_writable, erasure_running, load_stream,
             removal_requirement, save_stream, stream_key,
         },
-        sweep::resume_time,
         write::{Edit, rewrite},
     },
     group,
@@ -28,12 +32,7 @@ use quorate_proto::{
     },
     refusal,
 };
-use quorate_store::StoreError;
-
-/// How many erasures are kept.
-const KEPT_MAX: u64 = 1_000;
-/// The maximum number of erasures, counted from the oldest that is not done.
-const RUNNING_MAX: u64 = 256;
+use quorate_types::plant;
 
 impl Command for RedactEventRequest {
     fn policy(&self) -> Policy<'_> {
@@ -41,7 +40,7 @@ impl Command for RedactEventRequest {
             subject: self.stream.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::AuditedRemoval,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[Mention::AuditObject("RedactEvent")],
@@ -72,10 +71,15 @@ impl Command for RedactEventRequest {
                     let edit = |event: &StoredEvent| {
                         if event.version == version { Edit::Redact } else { Edit::Keep }
                     };
+                    let stored = row.bytes_stored;
                     rewrite(buffer, &mut row, &span, &block, edit)?;
+                    if row.bytes_stored >= stored {
+                        // It frees nothing, so a limited stream can get such events without growing.
+                        audit::check(buffer, name, Use::Overdrawn)?;
+                    }
                     save_stream(buffer, name, &row)?;
                     crate::event::removals::record_level_1_position(buffer)?;
-                    notices::note(buffer, name, version, true);
+                    notices::note(buffer, name, version, true)?;
                 }
                 group::forget_reasons(buffer, name, position)?;
                 return done(RedactEventResponse { position });
@@ -98,7 +102,7 @@ impl Command for EraseStreamRequest {
             subject: self.stream.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::AuditedRemoval,
-            rate: Rate::Free,
+            rate: Rate::Erasure,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[Mention::AuditObject("EraseStream")],
@@ -130,22 +134,17 @@ impl Command for EraseStreamRequest {
         if stream.is_none() && buffer.get(&erased_key(&stream_hash))?.is_none() {
             return Err(retention::not_found(name).into());
         }
-        let (mut stream, mut all) = (stream.unwrap_or_default(), Erasures::load(buffer)?);
+        let mut stream = stream.unwrap_or_default();
         if stream.erasure != 0 {
             return Err(erasure_running(name, stream.erasure).into());
         }
-        let id = all.last_id + 1;
-        if let Some(oldest) = all.running.first().filter(|oldest| id - **oldest >= RUNNING_MAX) {
-            let message = format!(
-                "erasure {oldest} is not done, and at most {RUNNING_MAX} run at once: wait, or \
-                 remove a member that is down"
-            );
-            return Err(refusal(Reason::ErasureRunning, message).with("erasure_id", oldest).into());
+        if !stream.deleted {
+            // It frees no name, and can be repeated indefinitely.
+            audit::check(buffer, name, Use::Overdrawn)?;
         }
-        all.last_id = id;
-        all.running.push(id);
-        buffer.save(Erasures::key(), &all);
-        drop_erasure(buffer, id.saturating_sub(KEPT_MAX))?;
+        let namespace = buffer.share_owner().to_owned();
+        plant!(ErasuresWithoutShare => let namespace = String::new());
+        let id = share::admit(buffer, &namespace)?;
         let erases_name = !stream.exists() && name != AUDIT_STREAM;
         (stream.erasure, stream.is_name_erased) = (id, erases_name);
         if erases_name {
@@ -167,23 +166,10 @@ impl Command for EraseStreamRequest {
             stream: name.clone(),
             trimmed: stream.trimmed,
             start_ms: buffer.now.as_millis(),
+            namespace,
             ..ErasureRow::default()
         };
         buffer.save(ErasureRow::key(id), &row);
-        let due = resume_time(buffer);
-        buffer.set_timer(due, TimerKind::Erasure, &id.to_be_bytes());
         done(EraseStreamResponse { erasure: Some(row.summary) })
     }
-}
-
-/// Deletes the rows of an old erasure, if there is one with this id.
-fn drop_erasure(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError> {
-    if let Some(old) = buffer.load::<ErasureRow>(&ErasureRow::key(id))? {
-        let key = erased_key(&old.summary.stream_hash);
-        if buffer.get(&key)?.is_some_and(|last| last[..] == id.to_be_bytes()) {
-            buffer.delete(key);
-        }
-        buffer.delete(ErasureRow::key(id));
-    }
-    Ok(())
 }

@@ -25,20 +25,30 @@ pub(super) fn contains(row: &[u8], name: &str) -> bool {
     row.windows(name.len()).any(|part| part == name.as_bytes())
 }
 
-/// The data of an audit event with the hash for the name; `None` if it does not have the name. The
-/// text is edited, so that its fields keep their order. A quote within a value is escaped, so no value
-/// can imitate what is searched for.
-pub(super) fn audit_without(action: &str, data: &[u8], name: &str, hash: &str) -> Option<String> {
+/// The data of an audit event with the hash for the name, and with `prefixes` for such a prefix too;
+/// `None` if nothing changes. The text is edited, so that its fields keep their order. A quote within a
+/// value is escaped, so no value can imitate what is searched for.
+pub(super) fn audit_without(
+    (action, data): (&str, &[u8]),
+    (name, hash): (&str, &str),
+    prefixes: bool,
+) -> Option<String> {
+    let object = |text: &str| format!(r#","object":{},"#, Value::from(text));
     let [old, new] = MENTIONS.iter().find_map(|mention| match *mention {
-        Mention::AuditObject(own) if own == action => {
-            Some([name, hash].map(|text| format!(r#","object":{},"#, Value::from(text))))
-        }
+        Mention::AuditObject(own) if own == action => Some([name, hash].map(object)),
+        Mention::AuditPrefix(own) if own == action && prefixes => Some([name, hash].map(object)),
         Mention::AuditGrants(own) if own == action => Some([name, hash].map(|text| {
             let quoted = Value::from(format!(" stream {text:?}")).to_string();
             quoted[1..quoted.len() - 1].to_owned()
         })),
         _ => None,
     })?;
-    let data = core::str::from_utf8(data).ok()?;
-    data.contains(&old).then(|| data.replace(&old, &new))
+    let data = core::str::from_utf8(data).ok().filter(|data| data.contains(&old))?;
+    let mut parts = data.split(&old);
+    let mut edited = parts.next()?.to_owned();
+    for rest in parts {
+        let is_kept = !prefixes && rest.starts_with(" --prefix");
+        edited.extend([if is_kept { old.as_str() } else { new.as_str() }, rest]);
+    }
+    (edited != data).then_some(edited)
 }

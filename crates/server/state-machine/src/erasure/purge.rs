@@ -3,12 +3,15 @@
 //! Purges are numbered, and each covers all earlier ones. A member reports the number that its
 //! state asked for when it began, so a report never counts for rows that were removed later.
 
-use super::rows::{ErasureRow, Erasures};
+use super::{
+    rows::{ErasureRow, Erasures},
+    share,
+};
 use crate::{
     cluster::roster::Roster,
     core::{
-        Command, Error, Policy, Record, Require, Requirement, Rights, View, WriteBuffer, done,
-        invalid, miscounted, rows::write_buffer,
+        Command, Error, Fields, Policy, Record, Require, Requirement, Rights, TimerKind, View,
+        WriteBuffer, done, invalid, miscounted, rows::write_buffer,
     },
     event::audit,
 };
@@ -20,7 +23,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{NodeId, plant};
+use quorate_types::{LogTime, NodeId, plant};
 
 /// The members that have files. One that is leaving counts until it is retired.
 fn members(roster: &Roster) -> impl Iterator<Item = u64> {
@@ -85,10 +88,22 @@ pub(crate) fn finish_erasures(
         row.summary.end_time = Some(buffer.time_of_day().to_timestamp());
         buffer.save(key, &row);
         let detail = format!("erasure {id}");
-        audit::append(buffer, Record::new("FinishErasure", &row.summary.stream_hash, detail))?;
+        let record = Record::new("FinishErasure", &row.summary.stream_hash, detail);
+        audit::append_for(buffer, record, &row.namespace)?;
+        share::count_running(buffer, &mut all, &row.namespace, -1)?;
     }
     buffer.save(Erasures::key(), &all);
     Ok(())
+}
+
+/// Handles the timer of a purge that a namespace had to wait for.
+pub(crate) fn start_delayed_purge(
+    buffer: &mut WriteBuffer<'_>,
+    timer: &[u8],
+    deadline: LogTime,
+) -> Result<(), StoreError> {
+    buffer.clear_timer(deadline, TimerKind::Purge, timer);
+    share::start_purge(buffer, Fields::of_value(timer).u64()?)
 }
 
 /// Forgets the reports in a restored state. The new cluster's members may have the same ids.
@@ -139,7 +154,7 @@ impl View {
         let Some(mut row) = row.filter(|row| viewer.is_none_or(|rights| rights.owns(row.user)))
         else {
             let message = format!(
-                "there is no erasure {id}: only the last 1,000 are kept, and a user sees only its own"
+                "there is no erasure {id}: only the last 1,000 of a namespace are kept, and a user sees only its own"
             );
             return Err(refusal(Reason::ErasureNotFound, message).with("erasure_id", id).into());
         };

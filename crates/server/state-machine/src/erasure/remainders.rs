@@ -13,6 +13,7 @@ use crate::{
     sql::roster,
 };
 use quorate_proto::{
+    AUDIT_STREAM,
     auth::v1::Role,
     event::v1::Remainder,
     sql::v1::{Definition, ObjectKind},
@@ -35,6 +36,15 @@ impl ErasureRow {
         };
         let remainder = Remainder { kind: kind.to_owned(), name, detail };
         self.summary.remainders.push(remainder);
+    }
+
+    /// Reports, once, that the name stays in records which the erasure of a tenant must not change.
+    pub(super) fn list_records(&mut self) {
+        if self.summary.remainders.iter().all(|remainder| remainder.kind != "record") {
+            let detail = "audit events or erasures that only an administrator may change have the \
+                          name: ask one to erase it again";
+            self.list("record", AUDIT_STREAM, detail);
+        }
     }
 
     /// Another name, with the hash for each erased name in it that is not part of a longer word.
@@ -112,17 +122,23 @@ pub(super) fn list_role(row: &mut ErasureRow, stored: Bytes) -> Result<(), Store
 }
 
 /// Replaces the name in the list of an earlier erasure, which has asked the user to erase this stream.
+/// A tenant changes only the erasures of its namespace.
 pub(super) fn mask_remainders(
     buffer: &mut WriteBuffer<'_>,
-    row: &ErasureRow,
+    row: &mut ErasureRow,
     (key, stored): (Bytes, Bytes),
 ) -> Result<(), StoreError> {
     let (mut other, name, hash) =
         (decode::<ErasureRow>(stored)?, &row.stream, &row.summary.stream_hash);
+    let before = other.summary.remainders.clone();
     for remainder in &mut other.summary.remainders {
         remainder.name = row.masked(&remainder.name);
         remainder.detail = remainder.detail.replace(&format!("{name:?}"), &format!("{hash:?}"));
     }
-    buffer.save(key, &other);
+    if row.namespace.is_empty() || row.namespace == other.namespace {
+        buffer.save(key, &other);
+    } else if other.summary.remainders != before {
+        row.list_records();
+    }
     Ok(())
 }

@@ -4,17 +4,21 @@
 //! A stream whose name is being erased takes no events and no limits, so no stage has to return to
 //! rows that it has passed. Only the audit log still grows, which is why it comes last.
 
+use core::cell::Cell;
+
 use bytes::Bytes;
 
 use super::{
     mentions::{audit_without, contains, outcome_names},
     remainders::{list_objects, list_role, mask_remainders},
-    rows::{ErasureRow, Erasures, Stage},
+    rows::{ErasureRow, Stage},
+    share,
 };
 use crate::{
     core::{Fields, Key, Table, TimerKind, WriteBuffer, miscounted, rows::block::StoredEvent},
     dedup,
     event::{
+        audit::is_of_namespace,
         notices, prefixes,
         span::{Span, spans},
         stream::{StreamRow, load_stream, save_stream, stream_key},
@@ -127,8 +131,20 @@ fn visit(
 /// Continues to replace the name in the audit log. Returns whether it has reached the end.
 fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool, StoreError> {
     let (name, hash) = (&row.stream, &row.summary.stream_hash);
+    // A prefix such as `shop/` or `order-` names a kind of streams, even if a stream has that name.
+    let may_be_prefix = !buffer.has_level(2) || name.ends_with(char::is_alphanumeric);
+    let (namespace, is_left) = (row.namespace.as_str(), Cell::new(false));
+    plant!(ForeignAuditEventEdited => let namespace = "");
     let edit = |event: &StoredEvent| {
-        let data = audit_without(event.kind(), event.data().unwrap_or_default(), name, hash);
+        let stored = event.data().unwrap_or_default();
+        let without = |prefixes| audit_without((event.kind(), stored), (name, hash), prefixes);
+        let mut data = without(may_be_prefix);
+        if data.is_some() && !namespace.is_empty() {
+            // A tenant changes only its own events, and no prefix: that applies to other streams too.
+            let allowed = without(false).filter(|_| is_of_namespace(stored, namespace));
+            is_left.set(is_left.get() || allowed != data);
+            data = allowed;
+        }
         data.map_or(Edit::Keep, |data| {
             Edit::Replace(Box::new(Event {
                 r#type: event.kind().to_owned(),
@@ -151,6 +167,9 @@ fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool
             row.next_number = span.last;
         }
     }
+    if is_left.get() {
+        row.list_records();
+    }
     if audit != before {
         save_stream(buffer, AUDIT_STREAM, &audit)?;
     }
@@ -172,10 +191,7 @@ fn finish(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<(), Stor
     if stream == StreamRow::default() {
         buffer.delete(stream_key(&name));
     }
-    let mut all = Erasures::load(buffer)?;
-    all.purge += 1;
-    buffer.save(Erasures::key(), &all);
-    row.purge = all.purge;
+    row.purge = share::end_removal(buffer, &row.namespace)?;
     row.summary.set_state(ErasureState::Purging);
     Ok(())
 }

@@ -29,6 +29,12 @@ pub(super) struct Erasures {
     /// The last purge that each member has reported.
     #[prost(btree_map = "uint64, uint64", tag = "5")]
     pub(super) reports: std::collections::BTreeMap<u64, u64>,
+    /// How many of `running` count for namespaces.
+    #[prost(uint64, tag = "6")]
+    pub(super) running_in_namespaces: u64,
+    /// Whether each erasure is in the queue of its share, as from the first one of level 2 on.
+    #[prost(bool, tag = "7")]
+    pub(super) are_queued: bool,
 }
 
 impl Erasures {
@@ -108,6 +114,9 @@ pub(super) struct ErasureRow {
     /// The purge that the erasure waits for; 0 during the removal.
     #[prost(uint64, tag = "9")]
     pub(super) purge: u64,
+    /// The namespace of its user, in whose share it counts; empty without one.
+    #[prost(string, tag = "10")]
+    pub(super) namespace: String,
 }
 
 impl ErasureRow {

@@ -12,7 +12,7 @@ use crate::{
         Record, Require, Requirement, Retry, Table, TimerKind, View, WriteBuffer, decode, done,
         invalid,
         limits::{check_text, too_many},
-        tenant::usage::check_share,
+        tenant::share::check_share,
         text,
     },
     event::{
@@ -62,7 +62,7 @@ impl Command for SetPrefixLimitsRequest {
             rate: Rate::Counted,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
-            streams: &[Mention::AuditObject("SetPrefixLimits"), Mention::Outcome(names_stream)],
+            streams: &[Mention::AuditPrefix("SetPrefixLimits"), Mention::Outcome(names_stream)],
         }
     }
 

@@ -16,7 +16,9 @@ use crate::{
         conditions::{check_expectation, check_expected},
         limits::{LimitsRow, check_change, describe, limits_detail},
         removals,
-        span::{Span, last_version_where, span_at, spans, version_until},
+        span::{
+            Span, last_version_where, span_at, spans, trim_point_without_exempt, version_until,
+        },
         stream::{
             StreamBounds, StreamRow, account, check_stream, check_writable, first_unswept,
             removal_requirement, save_stream, stream_key, unswept_key,
@@ -112,7 +114,7 @@ impl Command for TrimStreamRequest {
             subject: self.stream.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::AuditedRemoval,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[Mention::AuditObject("TrimStream"), Mention::Outcome(names_stream)],
@@ -192,7 +194,7 @@ impl Command for DeleteStreamRequest {
             subject: self.stream.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::AuditedRemoval,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[Mention::AuditObject("DeleteStream"), Mention::Outcome(names_stream)],
@@ -226,7 +228,7 @@ impl Command for DeleteStreamRequest {
         removals::record_deletion(buffer, name, &mut row)?;
         sweep_and_save(buffer, name, row, was_unswept, SWEPT_PER_COMMAND)?;
         removals::record_level_1_position(buffer)?;
-        super::notices::note(buffer, name, last, false);
+        super::notices::note(buffer, name, last, false)?;
         done(DeleteStreamResponse { stream: name.clone(), last_version: last, deleted_count })
     }
 }
@@ -337,6 +339,9 @@ fn trim_point_by_size(
     row: &StreamRow,
     limits: LimitsRow,
 ) -> Result<u64, StoreError> {
+    if row.exempt_count > 0 {
+        return trim_point_without_exempt(buffer, row, (limits.max_count, limits.max_bytes));
+    }
     let mut to = row.trimmed;
     if limits.max_count > 0 {
         to = to.max(row.version.saturating_sub(limits.max_count));

@@ -46,6 +46,12 @@ pub(crate) struct Span {
     /// Set if the ids of the block's events are derived, and have no rows.
     #[prost(uint32, optional, tag = "8")]
     pub(super) id_salt: Option<u32>,
+    /// [`StreamRow::exempt_count`] before the block.
+    #[prost(uint64, tag = "20")]
+    pub(super) exempt_count: u64,
+    /// [`StreamRow::exempt_bytes`] before the block.
+    #[prost(uint64, tag = "21")]
+    pub(super) exempt_bytes: u64,
 }
 
 impl Span {
@@ -149,6 +155,28 @@ pub(crate) fn last_version_where(
         }
     }
     Ok(low)
+}
+
+/// The last version to remove from a stream with exempt events, so that its other events are within
+/// limits of count and bytes; 0 is unlimited. The newest event stays.
+pub(super) fn trim_point_without_exempt(
+    reader: &dyn Reader,
+    stream: &StreamRow,
+    (max_count, max_bytes): (u64, u64),
+) -> Result<u64, StoreError> {
+    let excess = |all: u64, limit: u64| if limit == 0 { 0 } else { all.saturating_sub(limit) };
+    let count = excess(stream.version.saturating_sub(stream.exempt_count), max_count);
+    let bytes = excess(stream.bytes_end.saturating_sub(stream.exempt_bytes), max_bytes);
+    if (count, bytes) == (0, 0) {
+        return Ok(stream.trimmed);
+    }
+    // An event is removed if too few of the counted ones precede it.
+    last_version_where(reader, stream, stream.trimmed, &|span, version| {
+        let bytes_before = span.bytes_through(reader, version - 1)?;
+        Ok(version < stream.version
+            && ((version - 1).saturating_sub(span.exempt_count) < count
+                || bytes_before.saturating_sub(span.exempt_bytes) < bytes))
+    })
 }
 
 /// The last retained version whose position is at most `position`; the last trimmed one if there is none.

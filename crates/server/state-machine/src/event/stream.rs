@@ -4,10 +4,13 @@
 use std::collections::BTreeMap;
 
 use crate::core::{
-    Fields, Key, Requirement, Table, WriteBuffer, invalid,
+    Fields, Key, Requirement, Table, WriteBuffer,
+    access::names::namespace_of,
+    invalid,
     limits::{STREAM_BYTES_MAX, check_text},
     rows::{
         block::{Block, StoredEvent},
+        sizes::{Overhead, STREAM_BYTES},
         write_buffer,
     },
 };
@@ -116,6 +119,13 @@ pub(crate) struct StreamRow {
     /// The stream's version at its last deletion, from level 2 on.
     #[prost(uint64, tag = "33")]
     pub(crate) deleted_version: u64,
+    /// How many of its events, including trimmed ones, the limits of count and bytes ignore: those of
+    /// tenants in `$audit`. Each event of such a stream has a block of its own.
+    #[prost(uint64, tag = "50")]
+    pub(crate) exempt_count: u64,
+    /// The total size of those events, in bytes.
+    #[prost(uint64, tag = "51")]
+    pub(crate) exempt_bytes: u64,
 }
 
 impl StreamRow {
@@ -155,6 +165,12 @@ impl StreamRow {
     pub(crate) fn usage(&self, name: &[u8]) -> u64 {
         let bytes = name.len() as u64 + self.bytes();
         if self.exists() || self.is_limited() { bytes } else { 0 }
+    }
+
+    /// What it counts besides: its row, which outlasts a deletion, and the events that wait for the sweep.
+    pub(crate) fn overhead(&self, name: &[u8]) -> Overhead {
+        let rows = if *self == Self::default() { 0 } else { STREAM_BYTES + name.len() as u64 };
+        Overhead { rows, unswept: self.bytes_stored - self.bytes(), ..Overhead::NONE }
     }
 
     /// Whether rows of removed events are still stored.
@@ -382,6 +398,13 @@ pub(super) fn account(
         return Ok(());
     }
     let (key, name) = (stream_key(name), name.as_bytes());
-    let before = buffer.load::<StreamRow>(&key)?.map(|row| row.usage(name));
+    let before = buffer.load::<StreamRow>(&key)?;
+    let overhead = before.as_ref().map_or(Overhead::NONE, |row| row.overhead(name));
+    buffer.account_overhead(
+        namespace_of(Kind::Stream, name),
+        &key,
+        [overhead, row.overhead(name)],
+    )?;
+    let before = before.map(|row| row.usage(name));
     buffer.account((Kind::Stream, name), &key, before, Some(row.usage(name)))
 }

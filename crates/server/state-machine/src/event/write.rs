@@ -120,6 +120,8 @@ fn append_block(
         event_time_max: stream.event_time_max,
         labels: labels.summary(),
         id_salt,
+        exempt_count: stream.exempt_count,
+        exempt_bytes: stream.exempt_bytes,
     };
     buffer.put(block_key(span.position), row);
     buffer.save(span_key(stream, stream.version), &span);

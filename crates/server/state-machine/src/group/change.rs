@@ -119,6 +119,10 @@ impl Command for SeekRequest {
             return Err(not_found(&self.group).into());
         };
         let through = start(buffer, &old.settings, self.from, self.from_end, self.from_time)? - 1;
+        let held = [old.open_count, old.parked_count, old.swept_count, old.consumer_count];
+        if buffer.has_level(2) && old.through == through && held == [0; 4] {
+            return respond(buffer, old, 0);
+        }
         discard_rows(buffer, &old);
         let dropped_parked_count = old.parked_count;
         // A single consumer stays the only one, because it may still be working.
@@ -131,16 +135,25 @@ impl Command for SeekRequest {
             parked_count: 0,
             swept_count: 0,
             consumer_count: 0,
+            overdraft_after: None,
             ..old
         };
         plant!(SeekKeepsBacklog => let row = GroupRow { backlog: old.backlog, ..row });
+        row.record_payer(buffer);
         buffer.save(group_key(&self.group), &row);
         buffer.counters.counted_position = 0;
-        let is_sweeping = first_unswept(buffer)?.is_some();
-        let (progress, _) =
-            row.progress(buffer, buffer.head.position, is_sweeping, COUNT_WORK_MAX)?;
-        done(SeekResponse { progress: Some(progress), dropped_parked_count })
+        respond(buffer, row, dropped_parked_count)
     }
+}
+
+fn respond(
+    buffer: &WriteBuffer<'_>,
+    row: GroupRow,
+    dropped_parked_count: u64,
+) -> Result<Option<Outcome>, Error> {
+    let is_sweeping = first_unswept(buffer)?.is_some();
+    let (progress, _) = row.progress(buffer, buffer.head.position, is_sweeping, COUNT_WORK_MAX)?;
+    done(SeekResponse { progress: Some(progress), dropped_parked_count })
 }
 
 pub(crate) fn seek_detail(request: &SeekRequest, response: &Answer) -> String {

@@ -13,7 +13,8 @@ use crate::{
         limits::{check_size, check_text, too_many},
         miscounted,
         rows::{tables::last_number, write_buffer},
-        tenant::usage::check_share,
+        tenant::payers,
+        tenant::share::check_share,
     },
     event::{
         filter::{check_filters, require_events},
@@ -130,6 +131,7 @@ impl Command for CreateRequest {
         let through = start(buffer, &settings, self.from, self.from_end, self.from_time)? - 1;
         let id = buffer.entry_number();
         let row = GroupRow { id, settings, through, counted: through, ..GroupRow::default() };
+        row.record_payer(buffer);
         buffer.save(group_key(&row.settings.name), &row);
         buffer.put(input_key(&row.settings), Bytes::new());
         buffer.counters.groups += 1;
@@ -218,7 +220,7 @@ impl Command for DeleteRequest {
             subject: self.group.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -275,15 +277,16 @@ pub(crate) fn sweep(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     let count_max = if buffer.timed { SWEPT_PER_TIMER } else { SWEPT_PER_ENTRY };
     let group = buffer.scan_prefix(Key::of(Table::GroupSweep)).next();
     let (group, _) = group.ok_or_else(|| miscounted("deleted groups"))??;
-    let details = Key::of(Table::GroupDetail).u64(last_number(&group)?);
-    let rows: Result<Vec<_>, _> = buffer.scan_prefix(details).take(count_max).collect();
-    let rows = rows?;
+    let id = last_number(&group)?;
+    let rows = buffer.scan_prefix(Key::of(Table::GroupDetail).u64(id)).take(count_max);
+    let rows = rows.collect::<Result<Vec<_>, _>>()?;
+    for (key, _) in &rows {
+        buffer.delete(key);
+    }
     if rows.len() < count_max {
         buffer.delete(group);
         buffer.counters.deleted_groups -= 1;
-    }
-    for (key, _) in rows {
-        buffer.delete(key);
+        payers::forget(buffer, Table::GroupDetail, id)?;
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use crate::{
         Error, Fields, Key, Table, WriteBuffer,
         limits::{check_size, too_many},
         rows::write_buffer::load,
+        tenant::share::check_share_of,
         text,
     },
     kafka::rows::store,
@@ -95,10 +96,13 @@ pub(super) fn commit(
 ) -> Result<bool, Error> {
     let mut row: OffsetsRow = buffer.load(&offsets_key(topic, group))?.unwrap_or_default();
     if row.partitions.is_empty() {
-        let count = buffer.scan_prefix(offsets_key(topic, "")).count() + 1;
+        let groups = names(buffer, offsets_key(topic, ""))?;
+        let count = groups.len() + 1;
         if count > TOPIC_GROUPS_MAX {
             return Err(too_many("the topic's list of groups", count, TOPIC_GROUPS_MAX).into());
         }
+        let groups = groups.iter().map(String::as_str).chain([group]);
+        check_share_of(buffer, (topic, group), ("groups of one topic", TOPIC_GROUPS_MAX), groups)?;
     }
     for Offset { partition, offset, metadata, .. } in offsets {
         row.partitions

@@ -1,9 +1,9 @@
 //! Idempotent producers (KIP-98): each partition remembers the last five batches of a producer, so it
 //! appends none twice and none out of order.
 //!
-//! A partition forgets a producer a day after its last batch, or earlier if the cluster remembers
-//! too many. The rows name a partition by its stream's id and its base. So they need not be deleted
-//! with a topic.
+//! A partition forgets a producer a day after its last batch, or earlier if too many are remembered for
+//! the namespace of its user, or for all other callers. The rows name a partition by its stream's id and
+//! its base. So they need not be deleted with a topic.
 
 use bytes::Bytes;
 
@@ -11,7 +11,9 @@ use crate::{
     core::{
         Command, Disk, Error, Fields, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
         Requirement, Retry, Table, TimerKind, WriteBuffer, done, invalid,
-        rows::tables::last_number, timers::WORK_INTERVAL,
+        rows::tables::last_number,
+        tenant::share::{existing_namespace, prefix_namespace},
+        timers::WORK_INTERVAL,
     },
     kafka::rows::load_stream,
 };
@@ -27,8 +29,8 @@ use quorate_types::{Duration, LogTime, plant};
 const BATCHES_KEPT: usize = 5;
 /// Sequence numbers wrap to 0 after this one.
 const SEQUENCE_MAX: u32 = u32::MAX >> 1;
-/// The maximum number of pairs of a producer and a partition that are remembered. Tests reach it
-/// with few.
+/// The maximum number of pairs of a producer and a partition that are remembered, besides those of
+/// namespaces. Tests reach it with few.
 const REMEMBERED_MAX: u64 = if cfg!(test) { 8 } else { 1_000_000 };
 /// How long an idle producer is remembered: Kafka's default for `producer.id.expiration.ms`.
 const REMEMBERED_FOR: Duration = Duration::from_secs(86_400);
@@ -55,6 +57,9 @@ pub(super) struct ProducerRow {
     /// The producer's time in the queue, in milliseconds of log time; absent until it is stored.
     #[prost(uint64, optional, tag = "3")]
     queued_ms: Option<u64>,
+    /// The namespace in whose queue it is; empty for that of all other callers.
+    #[prost(string, tag = "4")]
+    namespace: String,
 }
 
 impl ProducerRow {
@@ -73,7 +78,7 @@ struct BatchRow {
     base_offset: u64,
 }
 
-/// The statistics of all producers.
+/// The statistics of the producers in one queue.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 struct Totals {
     /// The number of producer rows.
@@ -104,7 +109,7 @@ impl Command for InitProducerRequest {
             subject: &[],
             retry: Retry::WithoutId,
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Control,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -132,16 +137,33 @@ fn producer_key((stream, base): PartitionId, producer: u64) -> Key {
     Key::of(Table::KafkaProducer).u64(stream).u64(base).u64(producer)
 }
 
-fn queue_key(time_ms: u64, producer_key: &[u8]) -> Key {
-    Key::of(Table::KafkaProducerQueue).u64(time_ms).raw(producer_key)
+fn queue_of(namespace: &str) -> Key {
+    match namespace {
+        "" => Key::of(Table::KafkaProducerQueue),
+        name => Key::of(Table::KafkaNamespaceQueue).name(name.as_bytes()),
+    }
 }
 
-fn totals_key() -> Key {
-    Key::of(Table::KafkaProducerTotals)
+fn queue_key(namespace: &str, time_ms: u64, producer_key: &[u8]) -> Key {
+    queue_of(namespace).u64(time_ms).raw(producer_key)
 }
 
-fn totals(buffer: &WriteBuffer<'_>) -> Result<Totals, StoreError> {
-    Ok(buffer.load(&totals_key())?.unwrap_or_default())
+fn totals_key(namespace: &str) -> Key {
+    Key::of(Table::KafkaProducerTotals).raw(namespace.as_bytes())
+}
+
+fn totals(buffer: &WriteBuffer<'_>, namespace: &str) -> Result<Totals, StoreError> {
+    Ok(buffer.load(&totals_key(namespace))?.unwrap_or_default())
+}
+
+/// Whether a partition may have forgotten a producer of the caller.
+fn may_be_forgotten(buffer: &WriteBuffer<'_>, stream: &str, id: u64) -> Result<bool, StoreError> {
+    for namespace in ["", buffer.share_owner(), prefix_namespace(stream).unwrap_or_default()] {
+        if id <= totals(buffer, namespace)?.forgotten {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 pub(super) fn check(batch: &ProducerSequence) -> Result<(), Refusal> {
@@ -188,7 +210,7 @@ pub(super) fn check_sequence(
     // A client sends the missing batch again if there is a gap, and starts anew if its producer is
     // unknown.
     let (_, base) = place;
-    if row.queued_ms.is_none() && (base > 0 || id <= totals(buffer)?.forgotten) {
+    if row.queued_ms.is_none() && (base > 0 || may_be_forgotten(buffer, stream, id)?) {
         let message = format!("the partition does not know producer {id}: start with sequence 0");
         return Err(refusal(Reason::UnknownProducer, message).into());
     }
@@ -258,28 +280,33 @@ pub(super) fn record(
             buffer.save(key, &row);
             return Ok(());
         }
-        Some(queued) => buffer.delete(queue_key(queued, &key)),
-        None => admit(buffer)?,
+        Some(queued) => buffer.delete(queue_key(&row.namespace, queued, &key)),
+        None => {
+            row.namespace = buffer.share_owner().to_owned();
+            admit(buffer, &row.namespace)?;
+        }
     }
     row.queued_ms = Some(now.as_millis());
-    buffer.put(queue_key(now.as_millis(), &key), Bytes::new());
+    buffer.put(queue_key(&row.namespace, now.as_millis(), &key), Bytes::new());
     buffer.save(key, &row);
     Ok(())
 }
 
-/// Counts a new row, and forgets the oldest if there are too many.
-fn admit(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    let mut totals = totals(buffer)?;
-    if totals.count == REMEMBERED_MAX
-        && let Some(oldest) = oldest(buffer, &mut totals)?
+/// Counts a new row, and forgets the oldest of its queue if that has too many.
+fn admit(buffer: &mut WriteBuffer<'_>, namespace: &str) -> Result<(), StoreError> {
+    let mut totals = totals(buffer, namespace)?;
+    let limit = if namespace.is_empty() { REMEMBERED_MAX } else { buffer.config.shares.producers };
+    if totals.count >= limit
+        && let Some(oldest) = oldest(buffer, namespace, &mut totals)?
     {
-        forget(buffer, &mut totals, &oldest)?;
+        forget(buffer, namespace, &mut totals, &oldest)?;
     }
     totals.count += 1;
     if !core::mem::replace(&mut totals.has_timer, true) {
-        buffer.set_timer(due(buffer.now.as_millis()), TimerKind::KafkaProducers, &[]);
+        let due = due(buffer.now.as_millis());
+        buffer.set_timer(due, TimerKind::KafkaProducers, namespace.as_bytes());
     }
-    buffer.save(totals_key(), &totals);
+    buffer.save(totals_key(namespace), &totals);
     Ok(())
 }
 
@@ -287,22 +314,28 @@ fn due(queued_ms: u64) -> LogTime {
     LogTime::from_millis(queued_ms).after(REQUEUE_INTERVAL + REMEMBERED_FOR)
 }
 
-/// The first key of the queue. Its time becomes `oldest_ms`.
-fn oldest(buffer: &WriteBuffer<'_>, totals: &mut Totals) -> Result<Option<Bytes>, StoreError> {
-    let end = Key::of(Table::KafkaProducerQueue).prefix().end;
-    let first =
-        buffer.scan(&queue_key(totals.oldest_ms, &[]), end.as_deref()).next().transpose()?;
-    let Some((key, _)) = first else { return Ok(None) };
-    totals.oldest_ms = Fields::of_key(&key).u64()?;
+/// The first key of a queue. Its time becomes `oldest_ms`.
+fn oldest(
+    buffer: &WriteBuffer<'_>,
+    namespace: &str,
+    totals: &mut Totals,
+) -> Result<Option<Bytes>, StoreError> {
+    let (start, end) =
+        (queue_key(namespace, totals.oldest_ms, &[]), queue_of(namespace).prefix().end);
+    let Some((key, _)) = buffer.scan(&start, end.as_deref()).next().transpose()? else {
+        return Ok(None);
+    };
+    totals.oldest_ms = Fields::of_value(&key[queue_of(namespace).len()..]).u64()?;
     Ok(Some(key))
 }
 
 fn forget(
     buffer: &mut WriteBuffer<'_>,
+    namespace: &str,
     totals: &mut Totals,
     queued: &[u8],
 ) -> Result<(), StoreError> {
-    let mut fields = Fields::of_key(queued);
+    let mut fields = Fields::of_value(&queued[queue_of(namespace).len()..]);
     fields.u64()?;
     buffer.delete(fields.rest());
     buffer.delete(queued);
@@ -312,44 +345,52 @@ fn forget(
     Ok(())
 }
 
-/// Records that a partition may have forgotten any producer that exists now.
-pub(super) fn mark_all_possibly_forgotten(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    let totals = Totals { forgotten: buffer.entry_number(), ..totals(buffer)? };
-    buffer.save(totals_key(), &totals);
+/// Records that the partition with this stream may have forgotten any producer that exists now.
+pub(super) fn mark_all_possibly_forgotten(
+    buffer: &mut WriteBuffer<'_>,
+    stream: &str,
+) -> Result<(), StoreError> {
+    let namespace = existing_namespace(buffer, stream)?.filter(|_| buffer.has_level(2));
+    let namespace = namespace.unwrap_or_default();
+    let totals = Totals { forgotten: buffer.entry_number(), ..totals(buffer, namespace)? };
+    buffer.save(totals_key(namespace), &totals);
     Ok(())
 }
 
-/// Handles the timer of the oldest producer.
+/// Handles the timer of the oldest producer of a queue.
 pub(crate) fn expire_producers(
     buffer: &mut WriteBuffer<'_>,
+    namespace: &str,
     deadline: LogTime,
 ) -> Result<(), StoreError> {
-    buffer.clear_timer(deadline, TimerKind::KafkaProducers, &[]);
-    let (mut totals, mut left) = (totals(buffer)?, FORGOTTEN_PER_TIMER);
+    buffer.clear_timer(deadline, TimerKind::KafkaProducers, namespace.as_bytes());
+    let (mut totals, mut left) = (totals(buffer, namespace)?, FORGOTTEN_PER_TIMER);
     totals.has_timer = false;
-    while let Some(oldest) = oldest(buffer, &mut totals)? {
+    while let Some(oldest) = oldest(buffer, namespace, &mut totals)? {
         let due = due(totals.oldest_ms);
         if left == 0 || due > buffer.now {
-            buffer.set_timer(
-                due.max(buffer.now.after(WORK_INTERVAL)),
-                TimerKind::KafkaProducers,
-                &[],
-            );
+            let due = due.max(buffer.now.after(WORK_INTERVAL));
+            buffer.set_timer(due, TimerKind::KafkaProducers, namespace.as_bytes());
             totals.has_timer = true;
             break;
         }
-        forget(buffer, &mut totals, &oldest)?;
+        forget(buffer, namespace, &mut totals, &oldest)?;
         left -= 1;
     }
-    buffer.save(totals_key(), &totals);
+    buffer.save(totals_key(namespace), &totals);
     Ok(())
 }
 
-/// Compares the number of producers with their rows.
+/// Compares the numbers of producers with their rows.
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
-    let totals = crate::core::rows::write_buffer::load::<Totals>(recount.reader, &totals_key())?;
-    let count = totals.unwrap_or_default().count;
-    recount.equal_rows("producers", count, Key::of(Table::KafkaProducer))?;
-    recount.equal_rows("queued producers", count, Key::of(Table::KafkaProducerQueue))
+    use crate::core::{decode, text};
+
+    let mut all = 0;
+    for (key, row) in recount.rows(totals_key(""))? {
+        let count = decode::<Totals>(row)?.count;
+        recount.equal_rows("queued producers", count, queue_of(&text(&key[1..])?))?;
+        all += count;
+    }
+    recount.equal_rows("producers", all, Key::of(Table::KafkaProducer))
 }

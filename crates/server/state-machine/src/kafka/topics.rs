@@ -145,7 +145,7 @@ impl Command for DeleteTopicRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByNode(&self.request_id),
             disk: Disk::AuditedRemoval,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[Mention::AuditObject("DeleteTopic")],
@@ -187,7 +187,7 @@ impl Command for DeleteRecordsRequest {
             subject: self.topic.as_bytes(),
             retry: Retry::WithoutId,
             disk: Disk::AuditedRemoval,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[Mention::AuditObject("DeleteRecords")],
@@ -297,6 +297,6 @@ pub(crate) fn erase(buffer: &mut WriteBuffer<'_>, stream: &str) -> Result<(), St
     let Some(index) = number.parse().ok().filter(matches_stream) else { return Ok(()) };
     topic.bases[index as usize] = 0;
     store(buffer, name, topic_key(name), (count > 1).then(|| topic.encode_to_vec()))?;
-    producers::mark_all_possibly_forgotten(buffer)?;
+    producers::mark_all_possibly_forgotten(buffer, stream)?;
     offsets::drop_of_topic(buffer, name, Some(index))
 }

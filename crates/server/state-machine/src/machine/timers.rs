@@ -46,12 +46,14 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             }
             TimerKind::KeyCompaction => compact::step(buffer, &name()?, deadline)?,
             TimerKind::Erasure => erasure::continue_erasure(buffer, &key, deadline)?,
+            TimerKind::Purge => erasure::start_delayed_purge(buffer, &key, deadline)?,
             TimerKind::GroupDelivery => group::on_timer(buffer, &name()?, deadline)?,
             TimerKind::GroupCount => group::count(buffer, &name()?, deadline)?,
             TimerKind::QuerySweep => sql::sweep(buffer, &key, deadline)?,
+            TimerKind::QueryResume => sql::resume_waiting(buffer, &name()?, deadline)?,
             TimerKind::NamespaceHistory => history::compact(buffer, &key, deadline)?,
             TimerKind::KeyRetention => kv::retention::on_timer(buffer, &key, deadline)?,
-            TimerKind::DecisionAge => transaction::expire_decisions(buffer, deadline)?,
+            TimerKind::DecisionAge => transaction::expire_decisions(buffer, &name()?, deadline)?,
             TimerKind::DecisionHistory => transaction::expire_history(buffer, &key, deadline)?,
             TimerKind::ShardPass if has_passed => {
                 shard::postpone_pass(buffer, &name()?)?;
@@ -61,7 +63,7 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
                 shard::run_pass(buffer, &name()?)?;
             }
             TimerKind::ShardDeadline => shard::on_timer(buffer, &name()?)?,
-            TimerKind::KafkaProducers => kafka::expire_producers(buffer, deadline)?,
+            TimerKind::KafkaProducers => kafka::expire_producers(buffer, &name()?, deadline)?,
             TimerKind::KafkaGroup => {
                 kafka::expire_group(buffer, &name()?, deadline)?;
             }

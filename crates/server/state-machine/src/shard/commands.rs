@@ -18,7 +18,10 @@ use crate::{
         invalid,
         limits::{check_text, too_many},
         rows::keyspace,
-        tenant::usage::{self, check_share},
+        tenant::{
+            share::{check_share, check_share_of},
+            usage,
+        },
     },
     discovery::instance_key,
     lock, session,
@@ -125,6 +128,13 @@ fn create(buffer: &mut WriteBuffer<'_>, set: &ShardSet) -> Result<(), Error> {
         return Err(limit(&whose, SERVICE_SETS_MAX, "shard sets", "delete one").into());
     }
     sets.names.push(name.clone());
+    let names = sets.names.iter().map(String::as_str);
+    check_share_of(
+        buffer,
+        (service, name),
+        ("shard sets of one service", SERVICE_SETS_MAX),
+        names,
+    )?;
     sets.save(buffer, service.as_bytes());
     let shards = set.shard_count;
     Control { shards, unowned: shards.into(), ..Control::default() }.save(buffer, name);
@@ -143,7 +153,7 @@ impl Command for DeleteRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -209,7 +219,7 @@ impl Command for JoinRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::UsesReserve,
-            rate: Rate::Free,
+            rate: Rate::Control,
             quota: QuotaCheck::ChecksItself,
             precheck: Precheck::None,
             streams: &[],
@@ -302,7 +312,7 @@ impl Command for ReportRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::UsesReserve,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],

@@ -4,7 +4,7 @@
 
 use crate::{
     Keyspace, View,
-    auth::counting,
+    auth::{counting, overhead},
     core::{
         Fields, Key, Table, decode,
         rows::{
@@ -39,7 +39,9 @@ impl View {
         kafka::recount(&recount)?;
         lock::recount(&recount)?;
         transaction::recount(&recount)?;
-        counting::recount(&recount)
+        crate::erasure::recount(&recount)?;
+        overhead::compare_sizes(&recount)?;
+        counting::recount(&recount, counters.format >= 2)
     }
 }
 

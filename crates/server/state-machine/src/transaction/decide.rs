@@ -6,19 +6,23 @@
 
 use crate::{
     core::{
-        CHECKED, Command, Disk, Error, Names, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record,
-        Require, RequiredAccess, Requirement, Requires, Retry, WriteBuffer,
+        CHECKED, Command, Disk, Error, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record,
+        Require, Requirement, Requires, Retry, WriteBuffer,
         audit::key_text,
         done, invalid,
         limits::{check_size, too_many},
-        tenant::resolve::rights_of,
+        tenant::{
+            audit,
+            share::{Shared, prefix_namespace},
+        },
     },
     kv::{audit::range_deletions, txn::only_reads},
+    session::SessionRow,
     transaction::rows::{require_owner, resource_requirement},
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},
-    command::v1::{Actor, Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
+    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     group::v1::Settlement,
     kv::v1::request_op::Request,
     status::reason_name,
@@ -30,11 +34,13 @@ use quorate_store::StoreError;
 use quorate_types::{TransactionId, plant};
 
 use super::{
+    access::{is_excluded, may_abort},
     id_state::{IdState, not_found},
     retention,
     rows::{
-        BRANCHES_MAX, DecisionRow, check_name, check_resource, decision_key, encode_branch,
-        parse_id, registered, resource_key, unfinished_of,
+        BRANCHES_MAX, DecisionRow, ReportRow, check_name, check_resource, decision_key,
+        encode_branch, encode_id, history_key, parse_id, registered, report_key, resource_key,
+        unfinished_of,
     },
     write,
 };
@@ -45,7 +51,7 @@ impl Command for CommitRequest {
             subject: self.transaction_id.as_bytes(),
             retry: Retry::WithoutId,
             disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
+            rate: if self.branches.is_empty() { Rate::Counted } else { Rate::Commit },
             quota: QuotaCheck::Enforced,
             precheck: self
                 .keys
@@ -110,13 +116,13 @@ impl Command for CommitRequest {
         if id_state.is_foreign(buffer.rights.as_deref()) {
             return Err(not_found(id).into());
         }
-        let user = match &id_state {
-            IdState::Undecided(session) => Some(session.user),
+        let session = match &id_state {
+            IdState::Undecided(session) => Some(session.clone()),
             _ => None,
         };
-        plant!(CommitWithoutSession if matches!(id_state, IdState::SessionEnded) => let user = Some(buffer.requester().user));
-        if let Some(user) = user {
-            let row = match commit(buffer, id, self) {
+        plant!(CommitWithoutSession if matches!(id_state, IdState::SessionEnded) => let session = Some(Default::default()));
+        if let Some(session) = session {
+            let row = match commit(buffer, (id, &session), self) {
                 Err(Error::Refused(refusal)) if refusal.reason() != Reason::TooLarge => {
                     aborted(reason_name(refusal.reason()), &refusal.message)
                 }
@@ -126,7 +132,7 @@ impl Command for CommitRequest {
                 plant!(FailedConditionRefused => return Err(failed_condition(row.reason).into()));
                 buffer.rollback();
             }
-            id_state = store(buffer, id, DecisionRow { user, ..row });
+            id_state = store(buffer, (id, &session), row)?;
         }
         done(CommitResponse { transaction: Some(id_state.describe(id, &buffer.head, None)) })
     }
@@ -136,10 +142,11 @@ impl Command for CommitRequest {
 /// the caller must undo the unit of work.
 fn commit(
     buffer: &mut WriteBuffer<'_>,
-    id: TransactionId,
+    (id, session): (TransactionId, &SessionRow),
     request: &CommitRequest,
 ) -> Result<DecisionRow, Error> {
-    let mut row = DecisionRow::default();
+    let (mut row, namespace) = (DecisionRow::default(), owner_of(buffer, session));
+    retention::check_histories(buffer, namespace, id)?;
     for branch in &request.branches {
         let (resource, number) = (branch.resource.as_ref().expect(CHECKED), branch.number);
         let (name, mut known) = (&resource.name, registered(buffer, resource)?);
@@ -149,6 +156,16 @@ fn commit(
                 "resource {name:?} has {limit} unfinished branches, the limit: check that a resolver \
                  reaches it"
             );
+            return Ok(aborted("TOO_MANY_UNFINISHED", &reason));
+        }
+        if is_excluded(buffer, session, name)? {
+            let reason = format!(
+                "its session was opened before its user could write resource {name:?}: use a new one"
+            );
+            // Clients replace their session after this cause.
+            return Ok(aborted("FORGOTTEN", &reason));
+        }
+        if let Some(reason) = count_branch(buffer, namespace, (name, known.unfinished))? {
             return Ok(aborted("TOO_MANY_UNFINISHED", &reason));
         }
         known.unfinished += 1;
@@ -170,6 +187,34 @@ fn commit(
     Ok(row)
 }
 
+/// The namespace in whose shares the transactions of a session count; empty without one.
+fn owner_of<'a>(buffer: &WriteBuffer<'_>, session: &'a SessionRow) -> &'a str {
+    if buffer.has_level(2) { &session.namespace } else { "" }
+}
+
+/// Counts an unfinished branch for a namespace, or returns why it may have no more. In a resource
+/// outside of it, it may have as many as it leaves free.
+fn count_branch(
+    buffer: &mut WriteBuffer<'_>,
+    namespace: &str,
+    (resource, unfinished): (&str, u32),
+) -> Result<Option<String>, StoreError> {
+    if namespace.is_empty() {
+        return Ok(None);
+    }
+    let (own, all) = (Shared::Branches.count(buffer, namespace)?, u64::from(unfinished));
+    let is_shared = prefix_namespace(resource) != Some(namespace);
+    if own >= buffer.config.shares.unfinished
+        || (is_shared && own.min(all) + all >= u64::from(buffer.config.unfinished_max))
+    {
+        return Ok(Some(format!(
+            "namespace {namespace:?} has {own} unfinished branches, its share: check that resolvers \
+             reach its resources"
+        )));
+    }
+    Shared::Branches.add(buffer, namespace, 1).map(|()| None)
+}
+
 impl Command for AbortRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
@@ -178,7 +223,7 @@ impl Command for AbortRequest {
             // An abort releases locks in databases, so it is accepted while disk space is short.
             // But each abort adds a row.
             disk: Disk::UsesReserve,
-            rate: Rate::Free,
+            rate: Rate::Abort { by_resolver: !self.resource.is_empty() },
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -203,6 +248,21 @@ impl Command for AbortRequest {
         if self.resource.is_empty() { Ok(()) } else { check_name(&self.resource) }
     }
 
+    /// Each abort stores a row, and only a resolver's report shows that a transaction has prepared.
+    /// Otherwise only a session's first decision passes beyond the rate: sessions have a rate too.
+    fn frees(&self, buffer: &WriteBuffer<'_>) -> Result<Option<bool>, Error> {
+        let id = parse_id(&self.transaction_id).expect(CHECKED);
+        let report: ReportRow = buffer.load(&report_key(&self.resource))?.unwrap_or_default();
+        let is_reported =
+            report.branches.iter().any(|seen| seen.branch.starts_with(&encode_id(id)));
+        let [first, last] =
+            [0, u64::MAX].map(|number| decision_key(TransactionId { number, ..id }));
+        let is_first = buffer.scan(&first, Some(&last[..])).next().transpose()?.is_none()
+            && buffer.get(&history_key(id))?.is_none();
+        // A trial run decides the rest, such as whether the transaction is the caller's.
+        Ok((!is_reported && !is_first).then_some(false))
+    }
+
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         if is_intervention(buffer, self)? {
             let reason = key_text(self.reason.as_bytes());
@@ -212,7 +272,7 @@ impl Command for AbortRequest {
         let id = parse_id(&self.transaction_id).expect(CHECKED);
         let mut id_state = IdState::of_assigned(buffer, id, buffer.entry_number())?;
         if id_state.is_foreign(buffer.rights.as_deref())
-            && !may_use(buffer, &id_state, &self.resource)?
+            && !may_abort(buffer, (id, &id_state), &self.resource)?
         {
             return Err(not_found(id).into());
         }
@@ -222,36 +282,15 @@ impl Command for AbortRequest {
             } else {
                 self.reason.as_str()
             };
-            let row = DecisionRow { user: session.user, ..aborted("REQUESTED", reason) };
-            id_state = store(buffer, id, row);
+            if buffer.intervention.is_some() {
+                // One session has 2^48 numbers to abort. A resolver tries again in its next round.
+                audit::check_pace(buffer)?;
+            }
+            id_state = store(buffer, (id, session), aborted("REQUESTED", reason))?;
         }
         let transaction = id_state.describe(id, &buffer.head, buffer.rights.as_deref());
         done(AbortResponse { transaction: Some(transaction) })
     }
-}
-
-/// Whether a transaction has a branch in a resource, or may get one. Nothing shows where an undecided
-/// one has prepared, so the grants of its user decide.
-fn may_use(
-    buffer: &WriteBuffer<'_>,
-    id_state: &IdState,
-    resource: &str,
-) -> Result<bool, StoreError> {
-    if resource.is_empty() {
-        return Ok(false);
-    }
-    if let IdState::Decided(row) = id_state
-        && row
-            .branches
-            .iter()
-            .flat_map(|branch| &branch.resource)
-            .any(|named| named.name == resource)
-    {
-        return Ok(true);
-    }
-    let user = Actor { user_id: id_state.user().unwrap_or_default(), credential_id: 0 };
-    let wanted = RequiredAccess::new(Access::Write, Kind::Resource, Names::exact(resource));
-    Ok(rights_of(buffer, &buffer.head, user)?.allows(&wanted))
 }
 
 /// Whether a checked request, if it succeeds, aborts a transaction of another user.
@@ -290,13 +329,18 @@ fn aborted(cause: &str, reason: &str) -> DecisionRow {
     }
 }
 
-fn store(buffer: &mut WriteBuffer<'_>, id: TransactionId, mut row: DecisionRow) -> IdState {
-    row.time_ms = buffer.now.as_millis();
+fn store(
+    buffer: &mut WriteBuffer<'_>,
+    (id, session): (TransactionId, &SessionRow),
+    mut row: DecisionRow,
+) -> Result<IdState, StoreError> {
+    (row.user, row.time_ms) = (session.user, buffer.now.as_millis());
+    row.namespace = owner_of(buffer, session).to_owned();
     buffer.save(decision_key(id), &row);
     buffer.counters.decisions.commits += u64::from(row.is_committed());
     buffer.counters.decisions.aborts += u64::from(!row.is_committed());
     if row.is_finished() {
-        retention::finished(buffer, id, &row);
+        retention::finished(buffer, id, &row)?;
     }
-    IdState::Decided(row)
+    Ok(IdState::Decided(row))
 }

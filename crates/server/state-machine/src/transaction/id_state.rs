@@ -15,7 +15,7 @@ use quorate_proto::{
     auth::v1::Kind,
     command::v1::{Reason, Refusal},
     refusal,
-    transaction::v1::{State, Transaction},
+    transaction::v1::{Resource, State, Transaction},
 };
 use quorate_store::{Reader, StoreError};
 use quorate_types::{LogTime, TransactionId, plant};
@@ -84,6 +84,12 @@ impl IdState {
             Self::OtherCluster | Self::Dropped { .. } => State::Unknown,
             Self::Undecided(_) => State::Undecided,
         }
+    }
+
+    /// The number and the resource of each branch that its commit has listed.
+    pub(super) fn resources(&self) -> impl Iterator<Item = (u32, &Resource)> {
+        let branches = if let Self::Decided(row) = self { &row.branches[..] } else { &[] };
+        branches.iter().filter_map(|branch| Some((branch.number, branch.resource.as_ref()?)))
     }
 
     /// The transaction's user, if that is known.

@@ -3,8 +3,10 @@
 //! A transaction belongs to a session and has no row until it is decided (`decide.rs`). The branches
 //! of a commit wait for their end in each resource (`resources.rs`). A finished decision is dropped
 //! later, but its number stays (`retention.rs`), so that nothing that may have committed counts as
-//! aborted. `id_state.rs` alone derives the state of an id from all this.
+//! aborted. `id_state.rs` alone derives the state of an id from all this, and `access.rs` what other
+//! users may do with it.
 
+mod access;
 mod decide;
 mod id_state;
 mod read;

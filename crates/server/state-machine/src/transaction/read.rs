@@ -17,15 +17,16 @@ use crate::{
 use quorate_proto::{
     auth::v1::Kind,
     transaction::v1::{
-        Branch, BranchId, BranchInDoubt, DescribeRequest, DescribeResponse, ListRequest,
+        BranchId, BranchInDoubt, DescribeRequest, DescribeResponse, ListRequest,
         ListResourcesRequest, ListResourcesResponse, ListResponse, ResolveRequest, ResolveResponse,
-        Resource, ResourceStatus, State, Verdict,
+        Resource, ResourceStatus, State,
     },
 };
 use quorate_store::StoreError;
-use quorate_types::{KeyRange, LogTime, plant};
+use quorate_types::{KeyRange, LogTime};
 
 use super::{
+    access::Verdicts,
     id_state::{IdState, not_found, to_time_of_day},
     rows::{
         BATCH_MAX, BranchKey, ReportRow, ResourceRow, check_name, check_resource, decode_branch,
@@ -76,23 +77,10 @@ impl View {
         let reader = self.reader().as_ref();
         let resource = check_resource(request.resource.as_ref())?;
         let branches = parse_branches(&request.branches, BATCH_MAX)?;
-        let resource = registered(reader, resource)?;
-        let mut response = ResolveResponse::default();
-        for (id, number) in branches {
-            // The id identifies the database, even if it has been registered under another name since.
-            let is_same_database = |branch: &Branch| {
-                branch.number == number
-                    && branch.resource.iter().any(|named| named.resource_id == resource.id)
-            };
-            let id_state = IdState::of(reader, id)?;
-            let is_listed = matches!(&id_state, IdState::Decided(row) if row.branches.iter().any(is_same_database));
-            plant!(UnlistedBranchCommitted => let is_listed = true);
-            response.push_verdicts(match id_state.state() {
-                State::Committed if is_listed => Verdict::Commit,
-                State::Committed | State::Aborted => Verdict::Rollback,
-                State::Undecided => Verdict::Wait,
-                State::Unknown | State::Unspecified => Verdict::Unknown,
-            });
+        let row = registered(reader, resource)?;
+        let (mut response, mut verdicts) = (ResolveResponse::default(), Verdicts::new(self));
+        for branch in branches {
+            response.push_verdicts(verdicts.of((&resource.name, &row), branch)?.0);
         }
         Ok(response)
     }
@@ -144,6 +132,7 @@ impl View {
         let read_time = Some(head.time_of_day().to_timestamp());
         let (mut response, mut token) =
             (ListResponse { read_time, ..ListResponse::default() }, String::new());
+        let mut verdicts = Verdicts::new(self);
         for resource in self.resources(range) {
             let (name, row) = resource?;
             let after = last.filter(|(last, _)| *last == name).map(|(_, branch)| branch);
@@ -158,7 +147,7 @@ impl View {
                 let state = if unfinished {
                     State::Committed
                 } else {
-                    IdState::of(self.reader().as_ref(), id)?.state()
+                    verdicts.of((&name, &row), (id, number))?.1
                 };
                 response.branches.push(BranchInDoubt {
                     resource: name.clone(),

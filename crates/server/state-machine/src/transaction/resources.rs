@@ -10,8 +10,11 @@ use bytes::Bytes;
 use crate::{
     core::{
         CHECKED, Command, Disk, Error, Fields, Names, Policy, Precheck, QuotaCheck, Rate, Record,
-        Require, RequiredAccess, Requirement, Retry, WriteBuffer, done, limits::too_many,
-        miscounted, tenant::usage::check_share, text,
+        Require, RequiredAccess, Requirement, Retry, WriteBuffer, done,
+        limits::too_many,
+        miscounted,
+        tenant::share::{Shared, check_share},
+        text,
     },
     transaction::rows::resource_requirement,
 };
@@ -99,7 +102,7 @@ impl Command for DeleteResourceRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -153,7 +156,7 @@ impl Command for FinishRequest {
             subject: name_of(self.resources.first().and_then(|first| first.resource.as_ref())),
             retry: Retry::WithoutId,
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -230,8 +233,9 @@ fn finish(
         count += 1;
         buffer.delete(unfinished_of(name).raw(&encode_branch((id, number))));
         buffer.save(key, &row);
+        Shared::Branches.add(buffer, &row.namespace, -1)?;
         if row.is_finished() {
-            retention::finished(buffer, id, &row);
+            retention::finished(buffer, id, &row)?;
         }
     }
     if count > 0 {
@@ -248,7 +252,7 @@ impl Command for ReportRequest {
             subject: name_of(self.resource.as_ref()),
             retry: Retry::WithoutId,
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Control,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -289,16 +293,27 @@ impl Command for ReportRequest {
     }
 }
 
-/// Compares the number of each resource's unfinished branches with their rows.
+/// Compares the numbers of unfinished branches, and the shares of namespaces, with their rows.
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
-    use crate::core::rows::write_buffer::{decode, text};
+    use super::rows::HistoryRow;
+    use crate::core::{Key, Table, decode, tenant::share};
 
     for (key, row) in recount.rows(resource_key(""))? {
         let (name, count) = (text(&key[1..])?, decode::<ResourceRow>(row)?.unfinished.into());
         recount.equal_rows(&format!("the branches in {name:?}"), count, unfinished_of(&name))?;
     }
-    Ok(())
+    let (mut branches, mut histories) = (Vec::new(), Vec::new());
+    for (_, row) in recount.rows(Key::of(Table::Decision))? {
+        let row: DecisionRow = decode(row)?;
+        let unfinished = row.branches.iter().filter(|branch| !branch.finished);
+        branches.extend(unfinished.map(|_| row.namespace.clone()));
+    }
+    for (_, row) in recount.rows(Key::of(Table::DecisionHistory))? {
+        histories.push(decode::<HistoryRow>(row)?.namespace);
+    }
+    let counted = vec![(Shared::Branches, branches), (Shared::DecisionHistories, histories)];
+    share::recount(recount, &[Shared::Decisions], counted)
 }
 
 fn name_of(resource: Option<&Resource>) -> &[u8] {

@@ -51,6 +51,9 @@ pub(super) struct DecisionRow {
     pub(super) first_position: u64,
     #[prost(uint64, tag = "8")]
     pub(super) last_position: u64,
+    /// The namespace of its session, in whose share it counts; empty without one, and at level 1.
+    #[prost(string, tag = "9")]
+    pub(super) namespace: String,
 }
 
 impl DecisionRow {
@@ -78,6 +81,9 @@ pub(super) struct HistoryRow {
     /// Whether the session had ended at the last check, and the row has not changed since.
     #[prost(bool, tag = "4")]
     pub(super) is_idle: bool,
+    /// The namespace in whose share it counts; empty without one.
+    #[prost(string, tag = "5")]
+    pub(super) namespace: String,
 }
 
 /// A range of numbers, with both ends.

@@ -1,10 +1,48 @@
 //! How many audit events a command must have.
 
+use super::model::READABLE;
 use quorate_proto::{
     NODE_SERVICE,
     command::v1::{command::Op, outcome::Result as Done},
+    event::v1::DescribeStreamRequest,
+    group::v1::{DescribeRequest, SeekRequest, UpdateRequest},
     kv::v1::{TxnRequest, TxnResponse, request_op::Request, response_op::Response},
 };
+use quorate_state_machine::{View, catch_refusal};
+
+/// What readers see of the thing that a command sets, if it can succeed without a change. From level 2
+/// on it needs its event only if this changes.
+pub(super) fn setting(op: &Op, view: &View) -> Option<String> {
+    let head = view.head().expect(READABLE);
+    Some(match op {
+        Op::SetAuthMode(_) => format!("{:?}", head.auth.mode),
+        Op::SetTimeOffset(_) => format!("{:?}", head.time_offset),
+        Op::Compact(_) | Op::SkipRevisions(_) => format!("{:?}", (head.compact_revision, head.kv)),
+        Op::SetRetention(_) => format!("{:?}", view.retention().expect(READABLE).retention),
+        Op::UpdateUser(_) => format!("{:?}", view.users(&Default::default())),
+        Op::UpdateRole(_) => format!("{:?}", view.roles(&Default::default())),
+        Op::UpdateNamespace(_) => {
+            let all = view.namespaces(&Default::default()).expect(READABLE).namespaces;
+            format!("{:?}", Vec::from_iter(all.iter().map(|namespace| namespace.quotas)))
+        }
+        Op::RemoveMember(_) | Op::PromoteMember(_) | Op::SetPriority(_) => {
+            format!("{:?}", Vec::from_iter(view.roster().expect(READABLE).members()))
+        }
+        Op::SetInstanceState(_) => format!("{:?}", view.instances()),
+        Op::SetPrefixLimits(_) => format!("{:?}", view.prefix_limits(&Default::default())),
+        Op::SetStreamLimits(set) => {
+            let request =
+                DescribeStreamRequest { stream: set.stream.clone(), ..Default::default() };
+            let found = catch_refusal(view.describe_stream(&request)).expect(READABLE);
+            format!("{:?}", found.ok().and_then(|found| found.stream?.limits))
+        }
+        Op::UpdateGroup(UpdateRequest { group, .. }) | Op::SeekGroup(SeekRequest { group, .. }) => {
+            let request = DescribeRequest { group: group.clone(), ..Default::default() };
+            format!("{:?}", catch_refusal(view.describe_group(&request)).expect(READABLE))
+        }
+        _ => return None,
+    })
+}
 
 /// The number of events of a command that took effect. `intervenes` is whether an administrator ends
 /// a session or a grant of another user, or anyone its transaction.

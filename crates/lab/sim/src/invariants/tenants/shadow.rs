@@ -108,6 +108,8 @@ struct Case {
     intervenes: bool,
     /// Whether no timer and no leftover work runs in its entry.
     is_alone: bool,
+    /// What it may set to the same value, as it was before.
+    setting: Option<String>,
 }
 
 impl Case {
@@ -237,8 +239,10 @@ impl Tenants {
             denial: None,
             is_retry: false,
             intervenes: false,
+            setting: None,
             is_alone: next_timer.is_none_or(|due| due > now.after(WORK_INTERVAL)),
         };
+        case.setting = audit::setting(&case.op, &view);
         case.is_retry = match &case.op {
             Op::InitAuth(request) => self.permissions.token_of(request.secret.as_ref()).is_some(),
             Op::RecoverAdmin(request) => {
@@ -445,7 +449,11 @@ impl Tenants {
             serde_json::from_slice::<serde_json::Value>(data)
                 .is_ok_and(|record| record["user"] == user)
         };
-        let holds = audited.len() == count.unwrap_or(0)
+        let may_be_repeated = applied.feature_level >= 2
+            && case.setting.is_some()
+            && (!case.is_alone || case.setting == audit::setting(&case.op, &view));
+        let holds = (audited.len() == count.unwrap_or(0)
+            || (may_be_repeated && audited.is_empty()))
             && audited.iter().all(|event| names_user(event.data()));
         case.require(holds, "audit-once", || format!("needs {count:?} of {user}, not {audited:?}"))
     }
@@ -457,7 +465,10 @@ impl Tenants {
         for Namespace { name, quotas, usage, .. } in all.into_iter().filter(|row| !row.counting) {
             let (usage, quotas) = (usage.unwrap_or_default(), quotas.unwrap_or_default());
             let counted = rows::recount(&view, &name, &self.objects);
-            if usage != counted {
+            // The search across features checks the overhead, which readers cannot see.
+            let data =
+                Usage { bytes: usage.bytes - usage.overhead_bytes, overhead_bytes: 0, ..usage };
+            if data != counted {
                 let op = case.map(|case| &case.op);
                 let message = format!("{name} counts {usage:?} and has {counted:?} after {op:?}");
                 return Err(Broken::new("usage-equals-recount", message));
@@ -465,7 +476,11 @@ impl Tenants {
             let adds = |case: &&Case| case.is_alone && policy(&case.op).needs_space();
             if let (Some(case), Some(old)) = (case.filter(adds), before.remove(&name)) {
                 let fits = |old, new, quota| new <= old || quota == 0 || new <= quota;
-                let holds = fits(old.bytes, usage.bytes, quotas.bytes())
+                // The outcome of a numbered request and the retry of an acquire may add a few bytes.
+                let may_exceed = policy(&case.op).request_id().contains(':')
+                    || matches!(case.op, Op::Acquire(_));
+                let bytes = |of: Usage| of.bytes - if may_exceed { of.overhead_bytes } else { 0 };
+                let holds = fits(bytes(old), bytes(usage), quotas.bytes())
                     && fits(old.keys, usage.keys, quotas.keys())
                     && fits(old.sessions, usage.sessions, quotas.sessions());
                 case.require(holds, "quota-holds", || format!("led to {usage:?} of {quotas:?}"))?;

@@ -183,8 +183,9 @@ impl Streams {
         if noticed.is_empty() && step.applied.head.notices == count {
             return Ok(());
         }
-        let found =
-            catch_refusal(step.view.notices(1, count + 1)).expect(READABLE).unwrap_or_default();
+        let found = catch_refusal(step.view.notices(&Default::default(), 1, count + 1))
+            .expect(READABLE)
+            .unwrap_or_default();
         let is_same = |(deletion, (name, version, redacted)): (&Deletion, &(String, u64, bool))| {
             let may_be_erased = self.all.get(name).is_some_and(|stream| stream.is_name_erased);
             (deletion.version, deletion.redacted) == (*version, *redacted)

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::core::rows::{
     effect::Keyspace,
+    sizes::Overhead,
     tables::{Fields, Key, Table},
     write_buffer::load,
 };
@@ -97,6 +98,7 @@ pub(crate) struct NamespaceRow {
     pub(crate) number: u32,
     #[prost(message, required, tag = "2")]
     pub(crate) quotas: Quotas,
+    /// Its bytes are only those of data.
     #[prost(message, required, tag = "3")]
     pub(crate) usage: Usage,
     /// While older data is counted: `usage` has only the rows before this key.
@@ -106,6 +108,20 @@ pub(crate) struct NamespaceRow {
     pub(crate) kv_history: History,
     #[prost(message, required, tag = "6")]
     pub(crate) coordination_history: History,
+    /// The bytes of its recent audit events, as of `audited_ms` in log time (`audit.rs`).
+    #[prost(uint64, tag = "30")]
+    pub(crate) audit_bytes: u64,
+    #[prost(uint64, tag = "31")]
+    pub(crate) audited_ms: u64,
+    /// From level 2 on.
+    #[prost(message, optional, tag = "20")]
+    pub(crate) overhead: Option<Overhead>,
+    /// Whether `counted_to` applies only to `overhead`, because level 1 has counted the rest.
+    #[prost(bool, tag = "21")]
+    pub(crate) is_recounting: bool,
+    /// Paused queries resume once this many bytes are free; 0 if none waits (`sql/quota.rs`).
+    #[prost(uint64, tag = "22")]
+    pub(crate) awaited_bytes: u64,
 }
 
 /// At most how many bytes of a namespace's replaced versions one history keeps (`history.rs`).
@@ -137,11 +153,25 @@ impl NamespaceRow {
         load(reader, &namespace_key(name))
     }
 
+    /// The usage with the overhead, which is what the quotas limit.
+    pub(crate) fn total(&self) -> Usage {
+        let overhead_bytes = self.overhead.unwrap_or_default().counted();
+        Usage { bytes: self.usage.bytes + overhead_bytes, overhead_bytes, ..self.usage }
+    }
+
+    /// How many more bytes the quota allows.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        match self.quotas.bytes() {
+            0 => u64::MAX,
+            quota => quota.saturating_sub(self.total().bytes),
+        }
+    }
+
     pub(crate) fn describe(&self, name: &str) -> Namespace {
         Namespace {
             name: name.to_owned(),
             quotas: Some(self.quotas),
-            usage: Some(self.usage),
+            usage: Some(self.total()),
             counting: self.counted_to.is_some(),
         }
     }

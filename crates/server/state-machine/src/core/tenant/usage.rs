@@ -9,20 +9,26 @@ use crate::core::{
     error::Error,
     rows::{
         head::HISTORIES,
+        sizes::{Overhead, REPLACED_BYTES},
         tables::miscounted,
-        write_buffer::{Growth, WriteBuffer, text},
+        write_buffer::{WriteBuffer, growth::Growth, text},
     },
     tenant::{
-        history,
+        audit, history,
         rows::{NamespaceRow, namespace_key},
     },
+    timers::TimerKind,
 };
 use quorate_proto::{
-    auth::v1::Kind,
+    auth::v1::{Kind, Usage},
     command::v1::{Reason, Refusal},
     refusal,
 };
 use quorate_store::{Reader, StoreError};
+use quorate_types::Duration;
+
+/// How long after bytes are freed the paused queries resume, in log time. More may be freed meanwhile.
+const RESUME_DELAY: Duration = Duration::from_secs(1);
 
 impl WriteBuffer<'_> {
     /// Reports that a counted row has changed its size; `None` is a missing row.
@@ -37,11 +43,8 @@ impl WriteBuffer<'_> {
         if self.counters.namespaces == 0 || before == after {
             return Ok(());
         }
-        if self.counters.counting_namespaces > 0 {
-            let counted_to = NamespaceRow::load(self, namespace)?.and_then(|row| row.counted_to);
-            if counted_to.is_some_and(|key| *row >= *key) {
-                return Ok(());
-            }
+        if self.not_counted_yet(namespace, row)?.is_some_and(|counting| !counting.is_recounting) {
+            return Ok(());
         }
         let growth = self.growth.entry(namespace.to_vec()).or_default();
         growth.bytes += after.unwrap_or(0).cast_signed() - before.unwrap_or(0).cast_signed();
@@ -51,11 +54,50 @@ impl WriteBuffer<'_> {
         Ok(())
     }
 
+    /// Reports the overhead of a row before and after a change.
+    pub(crate) fn account_overhead(
+        &mut self,
+        namespace: Option<&[u8]>,
+        row: &[u8],
+        [before, after]: [Overhead; 2],
+    ) -> Result<(), StoreError> {
+        let Some(namespace) = namespace else { return Ok(()) };
+        if before == after
+            || !self.counts_overhead()
+            || self.not_counted_yet(namespace, row)?.is_some()
+        {
+            return Ok(());
+        }
+        let growth = self.growth.entry(namespace.to_vec()).or_default();
+        growth.added = growth.added.plus(after.minus(before));
+        growth.removed = growth.removed.plus(before.minus(after));
+        Ok(())
+    }
+
+    /// The namespace, if the count of its older rows has yet to reach this one.
+    fn not_counted_yet(
+        &self,
+        namespace: &[u8],
+        row: &[u8],
+    ) -> Result<Option<NamespaceRow>, StoreError> {
+        if self.counters.counting_namespaces == 0 {
+            return Ok(None);
+        }
+        let found = NamespaceRow::load(self, namespace)?;
+        Ok(found.filter(|found| found.counted_to.as_ref().is_some_and(|key| *row >= **key)))
+    }
+
+    /// How many more bytes the quota of a name's namespace allows. Level 1 never asks.
+    pub(crate) fn free_bytes(&self, name: &str) -> Result<u64, StoreError> {
+        if self.counts_overhead() { free_bytes(self, name) } else { Ok(u64::MAX) }
+    }
+
     /// Reports that a version of a row has been replaced, and stays in the history.
     pub(crate) fn account_history(&mut self, kind: Kind, name: &[u8], bytes: u32) {
         if let Some(namespace) = namespace_of(kind, name).filter(|_| self.counters.namespaces > 0) {
+            let bytes = u64::from(bytes) + if self.has_level(2) { REPLACED_BYTES } else { 0 };
             let growth = self.growth.entry(namespace.to_vec()).or_default();
-            growth.replaced[usize::from(kind == Kind::Key)] += u64::from(bytes);
+            growth.replaced[usize::from(kind == Kind::Key)] += bytes;
         }
     }
 
@@ -71,24 +113,25 @@ impl WriteBuffer<'_> {
 
 /// Writes the reported changes. Returns the refusal for the first that has grown beyond a quota.
 pub(crate) fn settle(buffer: &mut WriteBuffer<'_>) -> Result<Option<Refusal>, StoreError> {
+    buffer.counting_error.take().map_or(Ok(()), Err)?;
     let mut exceeded = None;
-    while let Some((name, Growth { bytes, keys, sessions, replaced })) = buffer.growth.pop_first() {
+    while let Some((name, growth)) = buffer.growth.pop_first() {
+        let Growth { bytes, keys, sessions, replaced, added, removed } = growth;
+        buffer.has_freed |= bytes < 0 || removed != Overhead::NONE;
         let Some(mut row) = NamespaceRow::load(buffer, &name)? else { continue };
-        let (usage, quotas) = (&mut row.usage, row.quotas);
-        for (what, used, growth, quota) in [
-            ("bytes", &mut usage.bytes, bytes, quotas.bytes()),
-            ("keys", &mut usage.keys, keys, quotas.keys()),
-            ("sessions", &mut usage.sessions, sessions, quotas.sessions()),
+        let (before, usage) = (row.total(), &mut row.usage);
+        for (what, used, growth) in [
+            ("bytes", &mut usage.bytes, bytes),
+            ("keys", &mut usage.keys, keys),
+            ("sessions", &mut usage.sessions, sessions),
         ] {
             *used = used.checked_add_signed(growth).ok_or_else(|| miscounted(what))?;
-            if growth > 0 && quota > 0 && *used > quota && exceeded.is_none() {
-                let name = text(&name)?;
-                let message = format!(
-                    "namespace {name:?} would have {used} {what}, and its quota is {quota}: free \
-                     some, or raise the quota with `quorate namespace update`"
-                );
-                exceeded = Some(quota_exceeded(&name, what, quota, message));
-            }
+        }
+        if added != removed {
+            row.overhead = Some(row.overhead.unwrap_or_default().plus(added).minus(removed));
+        }
+        if exceeded.is_none() {
+            exceeded = check_growth(buffer, (&name, &row), before)?;
         }
         for (keyspace, bytes) in HISTORIES.into_iter().zip(replaced).filter(|(_, bytes)| *bytes > 0)
         {
@@ -101,9 +144,61 @@ pub(crate) fn settle(buffer: &mut WriteBuffer<'_>) -> Result<Option<Refusal>, St
                 exceeded.get_or_insert(quota_exceeded(&name, "history", limit, message));
             }
         }
-        buffer.save(namespace_key(&name), &row);
+        save_namespace(buffer, &name, &mut row);
     }
     Ok(exceeded)
+}
+
+/// The refusal for the first usage that has grown and is beyond its quota.
+fn check_growth(
+    buffer: &WriteBuffer<'_>,
+    (name, row): (&[u8], &NamespaceRow),
+    before: Usage,
+) -> Result<Option<Refusal>, StoreError> {
+    let (after, quotas) = (row.total(), row.quotas);
+    let all = [
+        ("bytes", before.bytes, after.bytes, quotas.bytes()),
+        ("keys", before.keys, after.keys, quotas.keys()),
+        ("sessions", before.sessions, after.sessions, quotas.sessions()),
+    ];
+    let found = all.into_iter().find(|&(_, old, used, quota)| quota > 0 && used > old.max(quota));
+    let Some((what, old, used, quota)) = found else {
+        let has_grown = after.bytes > before.bytes;
+        return Ok(
+            audit::refusal_at(audit::Use::Overdrawn, buffer, name, row).filter(|_| has_grown)
+        );
+    };
+    // A paused query stores the message, so that of level 1 must stay.
+    let (name, is_detailed) = (text(name)?, what == "bytes" && buffer.has_level(2));
+    let mut detail = String::new();
+    if is_detailed && after.overhead_bytes > used / 4 {
+        detail = format!(
+            " ({} are overhead, such as indexes, parked events, checkpoints and deleted streams that \
+             are not erased)",
+            after.overhead_bytes
+        );
+    }
+    let message = format!(
+        "namespace {name:?} would have {used} {what}{detail}, and its quota is {quota}: free some, or \
+         raise the quota with `quorate namespace update`"
+    );
+    let refusal = quota_exceeded(&name, what, quota, message);
+    Ok(Some(if is_detailed { refusal.with("needed", used - old) } else { refusal }))
+}
+
+/// Stores a namespace whose usage or quotas have changed.
+pub(crate) fn save_namespace(buffer: &mut WriteBuffer<'_>, name: &[u8], row: &mut NamespaceRow) {
+    if row.awaited_bytes > 0 && row.awaited_bytes <= row.free_bytes() {
+        row.awaited_bytes = 0;
+        buffer.set_timer(buffer.now.after(RESUME_DELAY), TimerKind::QueryResume, name);
+    }
+    buffer.save(namespace_key(name), row);
+}
+
+/// How many more bytes the quota of a name's namespace allows.
+pub(crate) fn free_bytes(reader: &dyn Reader, name: &str) -> Result<u64, StoreError> {
+    let Some(namespace) = namespace_of(Kind::Cluster, name.as_bytes()) else { return Ok(u64::MAX) };
+    Ok(NamespaceRow::load(reader, namespace)?.map_or(u64::MAX, |row| row.free_bytes()))
 }
 
 /// The same, but fails with that refusal.
@@ -114,30 +209,4 @@ pub(crate) fn enforce(buffer: &mut WriteBuffer<'_>) -> Result<(), Error> {
 pub(crate) fn quota_exceeded(namespace: &str, quota: &str, limit: u64, message: String) -> Refusal {
     let refusal = refusal(Reason::QuotaExceeded, message);
     refusal.with("namespace", namespace).with("quota", quota).with("limit", limit)
-}
-
-/// Checks that a new object leaves other namespaces their share of a cluster-wide limit: a
-/// namespace may use at most as much as then remains free. `sizes` has all objects with their
-/// names, the new one too.
-pub(crate) fn check_share<'a>(
-    reader: &dyn Reader,
-    name: &str,
-    (what, limit): (&str, usize),
-    sizes: impl Iterator<Item = (&'a str, usize)>,
-) -> Result<(), Error> {
-    let of = |name: &'_ str| namespace_of(Kind::Cluster, name.as_bytes()).map(<[u8]>::to_vec);
-    let Some(namespace) = of(name) else { return Ok(()) };
-    let (mut own, mut all) = (0, 0);
-    for (other, size) in sizes {
-        all += size;
-        own += if of(other).as_ref() == Some(&namespace) { size } else { 0 };
-    }
-    if own + all <= limit || NamespaceRow::load(reader, &namespace)?.is_none() {
-        return Ok(());
-    }
-    let namespace = text(&namespace)?;
-    let message = format!(
-        "namespace {namespace:?} has used its share of the cluster's {limit} {what}: delete some"
-    );
-    Err(quota_exceeded(&namespace, what, limit as u64, message).into())
 }

@@ -31,6 +31,13 @@ impl Overlay {
         self.keys.clear();
     }
 
+    /// The key of each change since the mark, oldest first, with the change that it replaced.
+    pub(super) fn since_mark(&self) -> impl Iterator<Item = (&[u8], Option<Option<Bytes>>)> {
+        let ends = self.undo.iter().skip(1).map(|(start, _)| *start).chain([self.keys.len()]);
+        let changes = self.undo.iter().zip(ends);
+        changes.map(|((start, replaced), end)| (&self.keys[*start..end], replaced.clone()))
+    }
+
     /// Undoes the changes since the mark.
     pub(super) fn undo(&mut self) {
         while let Some((start, replaced)) = self.undo.pop() {
