@@ -23,6 +23,7 @@ use quorate_proto::cluster::v1::{AddMemberRequest, RemoveMemberRequest, ReplaceM
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    accounts,
     certificate::{self, Kept},
     manifests::Manifests,
     names::{APPLIED, CA, CA_KEY, ISSUED, MEMBER, NEXT_TOKEN, OPERATOR, TOKEN},
@@ -103,6 +104,11 @@ impl<'a> Actor<'a> {
                 let request = ReplaceMemberRequest { node_id: id, ..Default::default() };
                 nodes?.client.cluster().replace_member(request).await?;
             }
+            Action::CreateIssuer(ref new) => accounts::create(&nodes?.client, new.clone()).await?,
+            Action::UpdateIssuer(ref new) => accounts::update(&nodes?.client, new.clone()).await?,
+            Action::DeleteIssuer => accounts::delete(&nodes?.client).await?,
+            Action::Bind(ref bindings) => accounts::bind(&nodes?.client, bindings).await?,
+            Action::Unbind(ref binding) => accounts::unbind(&nodes?.client, binding).await?,
         }
         Ok(())
     }

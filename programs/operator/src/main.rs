@@ -3,6 +3,7 @@
 //! Each round observes one `QuorateCluster`, asks `quorate-operator-plan` what to do, and carries out
 //! at most one action. This program makes no decision itself, and remembers nothing between rounds.
 
+mod accounts;
 mod act;
 mod certificate;
 mod errors;

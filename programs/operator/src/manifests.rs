@@ -6,6 +6,7 @@
 use quorate_operator_plan::{Backup, Kind, Listener, Object, Record, Restore, Spec, Template};
 use serde_json::{Value, json};
 
+use crate::accounts::api_origin;
 use crate::names::{
     ADMIN_PORT, CA, CERTIFICATE, CLIENT_PORT, CLUSTER, FOUNDING, IMAGE, KEY, Names, PEER_PORT,
     RECORD, REVISION, TOKEN, VERSION,
@@ -16,6 +17,7 @@ const DATA: &str = "/var/lib/quorate";
 const SETTINGS: &str = "/etc/quorate/settings";
 const TLS: &str = "/etc/quorate/tls";
 const ADMIN: &str = "/etc/quorate/admin";
+const ACCOUNT: &str = "/etc/quorate/account";
 const BACKUPS: &str = "/backups";
 
 /// The user and group of the images.
@@ -154,6 +156,9 @@ impl Manifests<'_> {
             };
             flags.push(format!("--{name}-advertise={advertised}:{port}"));
         }
+        if template.service_accounts.is_some() {
+            flags.push(format!("--issuer-credentials={}={ACCOUNT}/{TOKEN}", api_origin()));
+        }
         flags.extend(template.flags().expect("the settings were checked"));
         flags
     }
@@ -173,6 +178,10 @@ impl Manifests<'_> {
             ("tls", TLS, secret(&tls, &[CERTIFICATE, KEY, CA])),
         ];
         volumes.extend(founding.then(|| ("admin", ADMIN, secret(&names.admin(), &[TOKEN]))));
+        // The API server gives its keys only to a caller with a token of its own audience.
+        let token =
+            json!({ "projected": { "sources": [{ "serviceAccountToken": { "path": TOKEN } }] } });
+        volumes.extend(template.service_accounts.is_some().then_some(("account", ACCOUNT, token)));
         // The founder verifies the backup in a temporary file beside it.
         volumes.extend(restore.map(|restore| ("backups", BACKUPS, claim(&restore.claim_name))));
         let mut pod = self.pod(template, image, self.node_flags(template), volumes);

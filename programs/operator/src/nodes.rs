@@ -7,7 +7,10 @@ use quorate_client::{Client, ClientBuilder, Error, Tls, Token};
 use quorate_operator_plan::{Cluster, Member, MemberState, Node, Tokens, View, digest};
 use quorate_proto::{auth::v1 as auth, cluster::v1 as pb};
 
-use crate::names::{CLIENT_PORT, Names};
+use crate::{
+    accounts,
+    names::{CLIENT_PORT, Names},
+};
 
 /// The time limit of a call. It exceeds the time that a node waits for the status of the others.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -37,9 +40,10 @@ impl Nodes {
 
     pub async fn ask(&self, names: &Names) -> Cluster {
         let (cluster, auth) = (self.client.cluster(), self.client.auth());
-        let (members, caller) = tokio::join!(
+        let (members, caller, trust) = tokio::join!(
             cluster.members(pb::ListMembersRequest::default()),
             auth.status(auth::StatusRequest::default()),
+            accounts::trust(&self.client),
         );
         if let Some(error) = members.as_ref().err().filter(|error| error.is_denied()) {
             return Cluster::Denied(error.to_string());
@@ -64,6 +68,9 @@ impl Nodes {
                 .collect(),
             members: members.ok().map(|list| list.members.iter().filter_map(member).collect()),
             tokens: caller.ok().and_then(|caller| caller.user).map(|user| self.tokens(&user)),
+            trust: trust
+                .map(|found| found.map(Box::new))
+                .map_err(|error| format!("{error:#}").into()),
         })
     }
 

@@ -17,6 +17,8 @@ use quorate_operator_plan::{self as plan, Cluster, Kind, Observed, Spec, digest}
 use serde::Deserialize;
 
 use crate::{
+    accounts,
+    errors::describe,
     names::{
         APPLIED, CA, CERTIFICATE, CLUSTER, FOUNDING, IMAGE, ISSUED, KEY, MEMBER, NEXT_TOKEN, Names,
         RECORD, RENEW, REVISION, TOKEN, VERSION,
@@ -46,6 +48,7 @@ pub struct Snapshot {
     pub claims: BTreeMap<u32, PersistentVolumeClaim>,
     pub tls: Option<Secret>,
     pub admin: Option<Secret>,
+    api_server: Result<plan::Issuer, String>,
 }
 
 impl Snapshot {
@@ -77,6 +80,12 @@ impl Snapshot {
             secrets.get_opt(&tls),
             secrets.get_opt(&admin),
         )?;
+        let api_server = if spec.as_ref().is_ok_and(|spec| spec.template.service_accounts.is_some())
+        {
+            accounts::discover(&client, &names.namespace).await.map_err(|error| describe(&error))
+        } else {
+            Err("the specification has no serviceAccounts".to_owned())
+        };
         let claim_index = |name: String| names.index_of_pod(name.strip_prefix("data-")?);
         Ok(Self {
             objects: objects.into_iter().flatten().collect(),
@@ -91,6 +100,7 @@ impl Snapshot {
             spec,
             tls,
             admin,
+            api_server,
         })
     }
 
@@ -177,6 +187,7 @@ impl Snapshot {
                 given: !names.has_labelled(&secret.metadata),
                 owned: names.owns(&secret.metadata),
             }),
+            api_server: self.api_server.clone(),
             cluster,
         })
     }

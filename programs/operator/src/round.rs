@@ -125,7 +125,13 @@ async fn round(cached: &Watched, context: &Context) -> Result<Duration> {
                     None => ("ActionFailed".to_owned(), message),
                 };
                 status.set("Degraded", true, &reason, &message);
-                if matches!(action, Action::Expand { .. } | Action::Own { .. }) {
+                if matches!(
+                    action,
+                    Action::Expand { .. }
+                        | Action::Own { .. }
+                        | Action::CreateIssuer(_)
+                        | Action::Bind(_)
+                ) {
                     pause = PAUSE_IDLE;
                 }
             }

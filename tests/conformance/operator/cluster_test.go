@@ -164,13 +164,18 @@ func (c qc) admin(t *testing.T) map[string][]byte {
 // start runs the command line with what a user has: the Service and the administrator's Secret. The function that it
 // returns waits for the output.
 func (c qc) start(t *testing.T, args ...string) (*standin.Process, func() ([]byte, error)) {
+	return c.startAs(t, string(c.admin(t)["token"]), args...)
+}
+
+// startAs is start with another token.
+func (c qc) startAs(t *testing.T, token string, args ...string) (*standin.Process, func() ([]byte, error)) {
 	admin, ca := c.admin(t), filepath.Join(t.TempDir(), "ca.crt")
 	require.NoError(t, os.WriteFile(ca, admin["ca.crt"], 0o600))
 	var output, messages bytes.Buffer
 	process, err := c.kubelet.Run(standin.Sandbox{
 		Image: release, Args: args, Options: []string{"--ro-bind", ca, "/ca.crt"}, Stdout: &output, Stderr: &messages,
 		Env: []string{
-			"QUORATE_ENDPOINTS=" + c.name + ".team.svc:7401", "QUORATE_TLS_CA=/ca.crt", "QUORATE_TOKEN=" + string(admin["token"]),
+			"QUORATE_ENDPOINTS=" + c.name + ".team.svc:7401", "QUORATE_TLS_CA=/ca.crt", "QUORATE_TOKEN=" + token,
 			"QUORATE_TIMEOUT=30s", "QUORATE_OUTPUT=json",
 		},
 	})

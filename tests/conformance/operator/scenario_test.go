@@ -29,7 +29,7 @@ var (
 	underLoad = []step{
 		{"grow", grow}, {"lose-volume", loseVolume}, {"delete-claim", deleteClaim}, {"setting", rollSetting}, {"renew", renew},
 		{"shrink", shrink}, {"restart-operator", restartOperator}, {"backup", backUpAndRestore}, {"missing-image", missImage},
-		{"single", runAlone}, {"delete-pods", deletePods}, {"expand", expand},
+		{"single", runAlone}, {"delete-pods", deletePods}, {"expand", expand}, {"accounts", trustAccounts},
 		// This follows the backup, because only `quorate node` plays the next release. `quorate backup` refuses its level.
 		{"upgrade", upgrade}, {"invalid", refuseInvalid}, {"lose-quorum", loseQuorum},
 	}
@@ -204,6 +204,25 @@ func rollSetting(t *testing.T, c qc) {
 	type port struct{ Port int }
 	service := get[struct{ Spec struct{ Ports []port } }](t, c.world, core+"services/"+c.name)
 	require.ElementsMatch(t, []port{{7401}, {7431}, {7441}, {7461}, {7471}, {7481}}, service.Spec.Ports)
+}
+
+// trustAccounts logs in with the token of a service account, until its binding is removed.
+func trustAccounts(t *testing.T, c qc) {
+	ask[any](t, c, "namespace", "create", "pods")
+	c.must(t, "POST", core+"serviceaccounts", `{"metadata": {"name": "web"}}`)
+	var request struct{ Status struct{ Token string } }
+	require.NoError(t, c.Call("POST", core+"serviceaccounts/web/token", `{"spec": {"audiences": ["shop"]}}`, &request))
+	put := func() error {
+		_, wait := c.startAs(t, request.Status.Token, "kv", "put", "pods/key", "value")
+		_, err := wait()
+		return err
+	}
+	c.roll(t, `"serviceAccounts": {"audience": "shop", "bindings": [{"namespace": "team", "name": "web", "roles": ["pods/writer"]}]}`)
+	await(t, "the service account writes", put)
+	require.Empty(t, pods(c.record(func() { c.change(t, `"serviceAccounts": {"bindings": []}`) }), standin.Stopping))
+	require.ErrorContains(t, put(), "exit code")
+	c.roll(t, `"serviceAccounts": null`)
+	require.Empty(t, ask[struct{ Issuers []any }](t, c, "issuer", "list").Issuers)
 }
 
 // missImage checks that a rollout stops at the first pod that does not start, and that it can be undone.

@@ -122,6 +122,41 @@ spec:
                       type: string
                       maxLength: 253
                       pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'
+                serviceAccounts:
+                  description: Accepts the tokens of Kubernetes' service accounts. Adding or removing this field restarts the pods.
+                  type: object
+                  required: [audience]
+                  properties:
+                    audience:
+                      description: The audience that a token must have. Use one of its own for each cluster.
+                      type: string
+                      minLength: 1
+                      maxLength: 253
+                    bindings:
+                      description: The roles of service accounts. Others get nothing.
+                      type: array
+                      maxItems: 100
+                      items:
+                        type: object
+                        required: [namespace, roles]
+                        properties:
+                          namespace:
+                            description: The namespace of the service account in Kubernetes.
+                            type: string
+                            maxLength: 63
+                            pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'
+                          name:
+                            description: Its name. Without one, the binding applies to all of the namespace.
+                            type: string
+                            maxLength: 253
+                            pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'
+                          roles:
+                            description: Its roles in Quorate, which must exist.
+                            type: array
+                            x-kubernetes-list-type: set
+                            minItems: 1
+                            maxItems: 32
+                            items: { type: string, maxLength: 256 }
                 backup:
                   description: Scheduled backups.
                   type: object

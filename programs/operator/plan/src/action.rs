@@ -5,7 +5,10 @@
 
 use serde::Serialize;
 
-use crate::{Backup, Certificate, Listener, Record, Restore, Template, observed::Kind};
+use crate::{
+    Backup, Certificate, Listener, Record, Restore, Template,
+    observed::{Binding, Issuer, Kind},
+};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
@@ -51,6 +54,12 @@ pub enum Action {
     ReplaceMember {
         id: u64,
     },
+    CreateIssuer(Issuer),
+    UpdateIssuer(Issuer),
+    DeleteIssuer,
+    /// One write for each binding, so that a refused one holds up no other.
+    Bind(Vec<Binding>),
+    Unbind(Binding),
 }
 
 /// An object that outlives the resource by default.

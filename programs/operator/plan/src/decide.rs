@@ -5,7 +5,8 @@
 
 use crate::{
     Action, Certificate, Cluster, Kind, Object, Observed, Record, Retained, Spec, Status, Step,
-    WhenDeleted, bytes, digest, members::Members, next::Next, record::FOUNDER, status::Fault,
+    WhenDeleted, accounts, bytes, digest, members::Members, next::Next, record::FOUNDER,
+    status::Fault,
 };
 
 /// The validity of a token that the operator registers: the longest that a cluster grants. A backup
@@ -66,7 +67,16 @@ impl Round<'_> {
             return next;
         }
         // These need no quorum. A larger volume may even bring it back.
-        let Some(last) = self.expand().or_else(|| self.ownership(true)) else { return next };
+        let Some(last) = self.expand().or_else(|| self.ownership(true)) else {
+            // After a rollout, each node has the credential with which it fetches the keys.
+            let is_idle = members.is_some() && next.step.is_none();
+            let wanted = self.spec.template.service_accounts.as_ref().filter(|_| is_idle);
+            let Some(last) = wanted.and_then(|wanted| accounts::grant(self.seen, wanted)) else {
+                return next;
+            };
+            let fault = next.fault.or_else(|| members?.fault()).or(last.fault);
+            return Next { fault, ..last };
+        };
         let step = next.step.filter(|step| *step == Step::Founding).or(last.step);
         Next { step, fault: next.fault, ..last }
     }
@@ -249,7 +259,11 @@ impl Round<'_> {
     }
 
     fn with_quorum(&self, members: &Members<'_>) -> Next {
-        if let Some(next) = self.token().or_else(|| self.client_service(members)) {
+        let withdrawal =
+            accounts::withdraw(self.seen, self.spec.template.service_accounts.as_ref());
+        if let Some(next) =
+            withdrawal.or_else(|| self.token()).or_else(|| self.client_service(members))
+        {
             return next;
         }
         match members.next(self.spec) {

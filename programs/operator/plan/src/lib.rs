@@ -4,6 +4,7 @@
 //! memory and reads no clock, so a crash between two rounds loses nothing. It never talks to
 //! Kubernetes or to a node. `docs/decisions/0048-the-operator.md` explains the design.
 
+mod accounts;
 mod action;
 mod decide;
 mod learn;
@@ -15,14 +16,18 @@ mod report;
 mod spec;
 mod status;
 
+pub use accounts::ISSUER;
 pub use action::{Action, Object, Retained};
 pub use decide::{TOKEN_VALIDITY_SECONDS, decide};
 pub use observed::{
-    Admin, Certificate, Claim, Cluster, Existing, Kind, Member, Node, Observed, Pod, Tls, Tokens,
-    View,
+    Admin, Binding, Certificate, Claim, Cluster, Existing, Issuer, Kind, Match, Member, Node,
+    Observed, Pod, Tls, Tokens, Trust, View,
 };
 pub use record::{Record, Seat};
-pub use spec::{Backup, Listener, Restore, Spec, Storage, Template, Version, WhenDeleted, bytes};
+pub use spec::{
+    Account, Backup, Listener, Restore, ServiceAccounts, Spec, Storage, Template, Version,
+    WhenDeleted, bytes,
+};
 pub use status::{Condition, MemberState, MemberStatus, Status, Step};
 
 /// A hash of the JSON form of `value`. Objects store it, so it must stay the same in every release.

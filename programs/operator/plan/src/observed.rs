@@ -3,7 +3,7 @@
 //! An *index* is the number in the name of a pod and of its claim. It is unrelated to member ids.
 //! Times are seconds since 1970.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +36,8 @@ pub struct Observed {
     pub claims: BTreeMap<u32, Claim>,
     pub tls: Option<Tls>,
     pub admin: Option<Admin>,
+    /// The issuer of service accounts' tokens, without audiences; or why it is unknown.
+    pub api_server: Result<Issuer, String>,
     pub cluster: Cluster,
 }
 
@@ -140,6 +142,41 @@ pub struct View {
     pub members: Option<Vec<Member>>,
     /// `None` if the cluster has not named the token's user.
     pub tokens: Option<Tokens>,
+    /// The operator's issuer, if the cluster has it; or why that is unknown.
+    pub trust: Result<Option<Box<Trust>>, Box<str>>,
+}
+
+/// The operator's issuer in a cluster.
+#[derive(Clone, Debug)]
+pub struct Trust {
+    pub issuer: Issuer,
+    pub bindings: Vec<Binding>,
+    /// Why the last fetch of its keys has failed.
+    pub refresh_error: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Issuer {
+    pub url: String,
+    pub jwks_url: String,
+    /// In PEM, without white space around it.
+    pub ca: String,
+    pub audiences: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Binding {
+    pub kind: Match,
+    pub subject: String,
+    pub roles: BTreeSet<String>,
+}
+
+/// What the subject of a binding is. Only an administrator binds a group.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Match {
+    Subject,
+    Prefix,
+    Group,
 }
 
 /// What a node reports about itself.

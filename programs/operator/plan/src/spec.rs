@@ -2,7 +2,10 @@
 //!
 //! The schema in the chart documents the fields, and refuses most of these mistakes earlier.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -54,6 +57,42 @@ pub struct Template {
     pub tolerations: Value,
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub image_pull_secrets: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service_accounts: Option<ServiceAccounts>,
+}
+
+/// The service accounts whose tokens the cluster accepts. Pods depend only on its presence, so its
+/// fields are no part of the revision.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub struct ServiceAccounts {
+    #[serde(skip_serializing)]
+    pub audience: String,
+    #[serde(default, skip_serializing)]
+    pub bindings: Vec<Account>,
+}
+
+/// A service account, or all of a namespace, with its roles in the cluster.
+#[derive(Clone, Debug, Deserialize, PartialEq)]
+pub struct Account {
+    pub namespace: String,
+    pub name: Option<String>,
+    pub roles: BTreeSet<String>,
+}
+
+impl ServiceAccounts {
+    /// Two entries for one account would overwrite each other in every round.
+    fn check(&self) -> Result<(), String> {
+        let mut seen = BTreeSet::new();
+        for Account { namespace, name, .. } in &self.bindings {
+            let name = name.as_deref().unwrap_or_default();
+            if !seen.insert((namespace, name)) {
+                return Err(format!(
+                    "serviceAccounts.bindings has {namespace}/{name} twice; merge their roles"
+                ));
+            }
+        }
+        Ok(())
+    }
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -125,6 +164,7 @@ impl Spec {
             return Err(format!("backup.schedule is {schedule:?}; these months have no such day"));
         }
         self.validity_seconds()?;
+        self.template.service_accounts.as_ref().map_or(Ok(()), ServiceAccounts::check)?;
         self.template.flags().map(drop)
     }
 

@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a broken model should panic")]
 
+mod accounts;
 mod mistakes;
 mod operator;
 mod schema;
@@ -47,7 +48,8 @@ impl World {
     fn is_converged(&self) -> bool {
         let (size, template) = (self.size() as usize, self.template());
         let is_done = |member| {
-            self.pod_of(member).is_some_and(|pod| pod.template == template && !pod.founding)
+            self.pod_of(member)
+                .is_some_and(|pod| pod.template.revision() == template.revision() && !pod.founding)
         };
         let counts = [
             self.members().len(),

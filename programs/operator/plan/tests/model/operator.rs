@@ -101,6 +101,7 @@ impl World {
                 given: false,
                 owned: admin.owned,
             }),
+            api_server: Ok(plan::Issuer { url: self.issuer_url.to_owned(), ..Default::default() }),
             cluster: self.ask(),
         }
     }
@@ -137,6 +138,11 @@ impl World {
             leader: cluster.leader,
             nodes,
             members: self.has_quorum().then(|| cluster.members.clone()),
+            trust: if self.has_quorum() {
+                Ok(self.trust.clone().map(Box::new))
+            } else {
+                Err("no quorum".into())
+            },
             tokens: self.has_quorum().then(|| Tokens {
                 expires: is_labelled.then_some(expires),
                 knows_next: admin.next.is_some_and(|next| cluster.tokens.contains_key(&next)),
@@ -210,6 +216,28 @@ impl World {
                 {
                     pod.terminating = true;
                 }
+            }
+            Action::CreateIssuer(issuer) => {
+                self.trust.get_or_insert(plan::Trust {
+                    issuer,
+                    bindings: Vec::new(),
+                    refresh_error: None,
+                });
+            }
+            Action::UpdateIssuer(issuer) => {
+                let old = &mut self.trust.as_mut().unwrap().issuer;
+                *old = plan::Issuer { url: old.url.clone(), ..issuer };
+            }
+            Action::DeleteIssuer => self.trust = None,
+            Action::Bind(all) => {
+                let bindings = &mut self.trust.as_mut().unwrap().bindings;
+                for new in all.into_iter().filter(|new| !new.roles.contains("missing")) {
+                    bindings.retain(|old| old.subject != new.subject);
+                    bindings.push(new);
+                }
+            }
+            Action::Unbind(old) => {
+                self.trust.as_mut().unwrap().bindings.retain(|other| *other != old)
             }
             call if self.has_quorum() => self.call(&call),
             _ => {}
@@ -293,6 +321,11 @@ impl World {
                     "replaced a node that is only down"
                 );
                 assert!(self.has_quorum(), "replaced without a quorum");
+            }
+            Action::CreateIssuer(_) => {
+                let can_fetch =
+                    self.pods.values().all(|pod| pod.template.service_accounts.is_some());
+                assert!(can_fetch, "a node has no credential for the keys");
             }
             Action::AddMember { .. } => assert!(self.has_quorum(), "grew without a quorum"),
             Action::Own { owned: true, .. } => {

@@ -34,6 +34,9 @@ pub struct World {
     pub cluster: Option<Cluster>,
     /// Whether clients have ever had a Service.
     pub served: bool,
+    /// The issuer of Kubernetes, and the operator's issuer in the cluster.
+    pub issuer_url: &'static str,
+    pub trust: Option<plan::Trust>,
 }
 
 pub struct Pod {
@@ -114,6 +117,8 @@ impl World {
             broken: BTreeSet::new(),
             cluster: None,
             served: false,
+            issuer_url: "https://kubernetes.default.svc",
+            trust: None,
         }
     }
 
