@@ -86,7 +86,10 @@ async fn json_takes_the_way_of_grpc_with_its_credentials_metrics_limits_and_drai
 
     let mut native = Vec::new();
     eventually("the client port to use up the connections", async || {
-        native.push(TcpStream::connect(cluster.endpoint(1)).await.unwrap());
+        // Connections that have not authenticated would make way.
+        let client = cluster.client_at(1);
+        let _refused = timeout(LIMIT / 60, client.kv().get("a")).await;
+        native.push(client);
         Http::connect(&cluster).await.is_none().then_some(())
     })
     .await;

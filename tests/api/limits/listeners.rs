@@ -187,6 +187,21 @@ async fn connections_to_all_listeners_leave_descriptors_for_the_log_and_for_prob
 }
 
 #[tokio::test]
+async fn a_client_authenticates_also_its_connections_to_standby_nodes() {
+    let cluster = Cluster::builder(3).auth().start().await;
+    let client = cluster.client();
+    client.kv().get("a").await.expect("it is served");
+    for id in cluster.ids() {
+        eventually("all connections of the node to authenticate", async || {
+            let page = metrics(cluster.admin_address(id)).await;
+            let is_zero = |name| page.contains(&format!("quorate_{name}{{listener=\"client\"}} 0"));
+            (is_zero("unauthenticated_connections") && !is_zero("connections_open")).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
 async fn a_channel_with_several_addresses_is_served() {
     let cluster = Cluster::builder(1).program(PROGRAM).start().await;
     let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {

@@ -193,6 +193,28 @@ async fn stalled_subscribers_on_many_connections_stay_within_the_limit_and_are_c
 }
 
 #[tokio::test]
+async fn a_stream_behind_unread_streams_of_its_connection_ends_with_a_reason() {
+    use quorate::pb::event::v1::{AppendRequest, Event, SubscribeRequest};
+
+    let cluster = Cluster::builder(1).program(PROGRAM).settings("buffer_memory = '64MiB'");
+    let cluster = settle(cluster.start().await).await;
+    let event =
+        Event { r#type: "T".into(), data: Some(vec![7; 900_000].into()), ..Event::default() };
+    let append = AppendRequest { stream: "s".into(), events: vec![event], ..Default::default() };
+    cluster.client().events().append(append).await.expect("appended");
+    let subscribe = framed(&SubscribeRequest { stream: "s".into(), from: 1, ..Default::default() });
+    let ((requests, _connection), mut unread) = (closed_window(&cluster).await, Vec::new());
+    let open = async || send(&requests, "event.v1.EventService/Subscribe", &subscribe, true).await;
+    eventually("the connection to have its share", async || {
+        unread.push(open().await);
+        (buffered(&cluster).await >= 16 << 20).then_some(())
+    })
+    .await;
+    let ended = tokio::time::timeout(crate::LIMIT, code(open().await.0)).await;
+    assert_eq!(ended.expect("it does not stay silent").as_deref(), Some("8"));
+}
+
+#[tokio::test]
 async fn requests_that_are_only_announced_keep_no_other_caller_out() {
     let cluster = one().await;
     let put =

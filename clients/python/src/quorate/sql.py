@@ -169,7 +169,8 @@ class _Query:
 
     def _survives(self, error: QuorateError) -> bool:
         # A query that has filled its node's memory would fill that of each other node in turn.
-        return bool(self._request.resume_token) and error.code != StatusCode.RESOURCE_EXHAUSTED
+        is_too_large = error.code == StatusCode.RESOURCE_EXHAUSTED and "stream" not in error.metadata
+        return bool(self._request.resume_token) and not is_too_large
 
 
 def _row(change: pb.sql.Row, converters: dict[str, _Convert]) -> Row:

@@ -4,6 +4,7 @@
 //! no authority of a URI, so h2 resets the stream, and no setting changes that. A node never reads
 //! the authority. This module follows the frames (RFC 9113 §4.1) and header fields (RFC 7541 §6)
 //! just far enough to find it. It rejects nothing and changes no length: h2 still validates all.
+//! It also counts the frames, and the header block that h2 keeps until it is complete.
 
 /// The length of the client's preface.
 const PREFACE_BYTES: usize = 24;
@@ -11,6 +12,7 @@ const FRAME_HEAD_BYTES: usize = 9;
 
 const HEADERS: u8 = 0x1;
 const CONTINUATION: u8 = 0x9;
+const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
@@ -35,6 +37,8 @@ pub(crate) struct AuthorityMask {
     block: usize,
     padding: usize,
     field: Field,
+    /// The bytes of the frames of the last header block, unless it has ended.
+    continued: usize,
 }
 
 impl Default for AuthorityMask {
@@ -47,13 +51,20 @@ impl Default for AuthorityMask {
             block: 0,
             padding: 0,
             field: Field::START,
+            continued: 0,
         }
     }
 }
 
 impl AuthorityMask {
-    /// Processes the next bytes of the connection.
-    pub(crate) fn apply(&mut self, mut bytes: &mut [u8]) {
+    /// The bytes of a header block that continues in a later frame.
+    pub(crate) const fn unfinished_bytes(&self) -> usize {
+        self.continued
+    }
+
+    /// Processes the next bytes of the connection, and returns how many frames begin in them.
+    pub(crate) fn apply(&mut self, mut bytes: &mut [u8]) -> usize {
+        let mut frames = 0;
         while let Some(&first) = bytes.first() {
             let available = bytes.len();
             let take = |left: &mut usize| {
@@ -79,16 +90,26 @@ impl AuthorityMask {
                 self.head_bytes = (self.head_bytes + 1) % FRAME_HEAD_BYTES;
                 if self.head_bytes == 0 {
                     self.begin_frame();
+                    frames += 1;
                 }
                 1
             };
             bytes = &mut bytes[count..];
         }
+        if self.block == 0 && self.head_bytes == 0 && self.head[4] & END_HEADERS != 0 {
+            self.continued = 0;
+        }
+        frames
     }
 
     fn begin_frame(&mut self) {
         let [high, middle, low, kind, flags, ..] = self.head;
         let mut length = u32::from_be_bytes([0, high, middle, low]) as usize;
+        self.continued = match kind {
+            HEADERS => length,
+            CONTINUATION => self.continued + length,
+            _ => 0,
+        };
         match kind {
             HEADERS => {
                 self.awaits_padding = flags & PADDED != 0 && length > 0;
@@ -257,7 +278,10 @@ mod tests {
         for read_bytes in [1, 2, 7, 100, usize::MAX] {
             let (mut bytes, mut mask) =
                 (connection(b"a:1,b:2", b"12345"), AuthorityMask::default());
-            bytes.chunks_mut(read_bytes).for_each(|read| mask.apply(read));
+            for read in bytes.chunks_mut(read_bytes) {
+                mask.apply(read);
+            }
+            assert_eq!(mask.unfinished_bytes(), 0);
             assert!(bytes == connection(b"XXXXXXX", b"\xfc\xfc\xff\x7f\xf9"), "{read_bytes}");
         }
     }

@@ -68,6 +68,10 @@ impl Resource {
 /// The number of resources.
 const RESOURCES: usize = Resource::Statements as usize + 1;
 
+/// How often a byte in a buffer counts against a budget. A growing buffer doubles its capacity, and
+/// the allocator keeps its smaller predecessors for a while.
+pub(crate) const BUFFER_WEIGHT: usize = 3;
+
 /// The budgets of connections that have not authenticated, in the order in which they give up
 /// their sockets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +85,14 @@ pub(crate) enum Class {
 
 /// The value that follows those of [`Class`].
 const AUTHENTICATED: u8 = Class::Guest as u8 + 1;
+
+/// The most bytes up to which a connection that has not authenticated can take memory for requests. A
+/// guest also needs it to read its responses.
+const UNKNOWN_BYTES_MAX: usize = 256 << 10;
+const GUEST_BYTES_MAX: usize = 4 << 20;
+
+/// The most state of all calls that an unknown caller may ever make on a connection to the peer port.
+const PEER_CALL_BYTES_MAX: usize = 1 << 20;
 
 /// The phases of a connection after the first.
 const EXPIRED: u8 = 1;
@@ -242,9 +254,21 @@ impl Caller {
         self.0.is_restricted.store(is_restricted, Relaxed);
     }
 
-    /// Counts the state of a call on a listener for peers, whose server reports no memory.
+    /// Counts the state of a call on a listener for peers, whose server reports no memory. That
+    /// closes a connection that has made many calls and has not authenticated.
     pub fn count_call(&self, bytes: usize) {
-        self.0.call_bytes.fetch_add(bytes, Relaxed);
+        if !self.is_budgeted() {
+            return;
+        }
+        if self.0.call_bytes.fetch_add(bytes, Relaxed) >= PEER_CALL_BYTES_MAX {
+            self.close();
+        }
+        self.wake();
+    }
+
+    /// The limit for the requests of a connection in a budget.
+    pub(crate) fn request_bytes_max(&self) -> Option<usize> {
+        Some(if self.class()? == Class::Guest { GUEST_BYTES_MAX } else { UNKNOWN_BYTES_MAX })
     }
 
     pub(crate) fn call_bytes(&self) -> usize {
@@ -322,6 +346,6 @@ impl Caller {
 
     /// The bytes that count against the connection's budget.
     pub(crate) fn budgeted_bytes(&self) -> usize {
-        self.amount(Resource::State) + self.amount(Resource::UnauthenticatedBytes)
+        self.amount(Resource::State) + BUFFER_WEIGHT * self.amount(Resource::UnauthenticatedBytes)
     }
 }

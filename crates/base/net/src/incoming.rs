@@ -1,7 +1,6 @@
-//! Accepts the connections of a listener, with limits on their number and on the duration of the
-//! handshake.
+//! Accepts the connections of a listener into its pool, with a limit on the duration of the handshake.
 //!
-//! A handshake never blocks accepting the next connection, and counts in the limit from its first
+//! A handshake never blocks accepting the next connection, and counts in the pool from its first
 //! packet. Handshakes take turns with the other tasks, so a burst of them delays only handshakes.
 //! Rejected connections are counted, and logged at a limited rate. In plaintext, a connection is
 //! the socket itself behind one match.
@@ -17,7 +16,7 @@ use std::{
 
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf},
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::{Semaphore, mpsc},
     time::{Instant, sleep_until, timeout_at},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
@@ -31,13 +30,23 @@ use crate::{
     first_bytes::FirstBytes,
     gather::{Gather, Writer},
     listener::ListenerShared,
+    pool::SWEEP_INTERVAL,
+    slot::{Received, Slot, TURN_BYTES_MAX},
     x509::Fields,
 };
-use quorate_runtime::tcp::{TcpListener, TcpStream, keep_alive};
+use quorate_runtime::tcp::{TcpListener, TcpStream, keep_alive, set_backlog};
 use quorate_types::Duration;
 
 /// The maximum number of accepted connections in the queue.
 const READY_MAX: usize = 128;
+
+/// The connections that the system queues. If the queue is full, a client tries again only after a
+/// second, and in a flood it is then full again.
+const BACKLOG: u16 = 4_096;
+
+/// The time for each connection for which another makes way. So a flood cannot displace a client
+/// faster than it can log in.
+const EVICTION_INTERVAL: Duration = Duration::from_micros(200);
 
 /// The delay after the system could not accept a connection because there are no file descriptors
 /// left.
@@ -67,31 +76,24 @@ const TLS_DEMANDED: &[u8] =
 /// listener, but not the accepted connections.
 #[must_use]
 pub fn incoming(listener: TcpListener, options: ListenOptions) -> Incoming {
-    let permits = Arc::new(Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)));
-    Incoming::start(listener, options, permits)
+    // This fails only on a closed socket.
+    let _gone = set_backlog(&listener, BACKLOG);
+    let (pool, (sender, ready)) = (Arc::clone(&options.pool), mpsc::channel(READY_MAX));
+    let accept = tokio::spawn(accept(listener, Arc::new(ListenerShared::new(options)), sender));
+    let sweep = tokio::spawn(async move {
+        loop {
+            sleep_until(Instant::now() + SWEEP_INTERVAL).await;
+            pool.sweep();
+        }
+    });
+    Incoming { ready, _tasks: [accept, sweep].map(AbortOnDropHandle::new) }
 }
 
 /// The accepted connections of a listener.
 #[derive(Debug)]
 pub struct Incoming {
     ready: mpsc::Receiver<Connection>,
-    permits: Arc<Semaphore>,
-    _task: AbortOnDropHandle<()>,
-}
-
-impl Incoming {
-    fn start(listener: TcpListener, options: ListenOptions, permits: Arc<Semaphore>) -> Self {
-        let (sender, ready) = mpsc::channel(READY_MAX);
-        let shared = Arc::new(ListenerShared::new(options));
-        let task = tokio::spawn(accept(listener, shared, Arc::clone(&permits), sender));
-        Self { ready, permits, _task: AbortOnDropHandle::new(task) }
-    }
-
-    /// Accepts the connections of another listener, which count against the limit of this one.
-    #[must_use]
-    pub fn sibling(&self, listener: TcpListener, options: ListenOptions) -> Self {
-        Self::start(listener, options, Arc::clone(&self.permits))
-    }
+    _tasks: [AbortOnDropHandle<()>; 2],
 }
 
 impl Stream for Incoming {
@@ -108,10 +110,14 @@ impl Stream for Incoming {
 async fn accept(
     listener: TcpListener,
     shared: Arc<ListenerShared>,
-    permits: Arc<Semaphore>,
     sender: mpsc::Sender<Connection>,
 ) {
+    let pool = &shared.options.pool;
+    let (mut evictions, mut due) = (0, Instant::now());
     loop {
+        if std::mem::replace(&mut evictions, pool.evictions()) != evictions {
+            due = pace(&shared, due).await;
+        }
         let (tcp, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) if is_connection_error(&error) => continue,
@@ -124,18 +130,17 @@ async fn accept(
                 continue;
             }
         };
-        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
+        let Some(socket) = pool.socket().await else {
             shared.full(from);
             continue;
         };
-        let open = ConnectionSlot::new(&shared, permit);
+        let slot = Slot::new(&shared.options, from, socket);
         // This fails only on a closed socket.
         let _gone = tcp.set_nodelay(true);
         match &shared.options.tls {
             None => {
                 let first = Some(FirstBytes::new(&shared, from, true));
-                let caller = Caller::in_plaintext(from.ip());
-                let connection = Connection::new(Io::Plain(tcp), caller, first, open);
+                let connection = Connection::new(Io::Plain(tcp), first, slot);
                 if sender.send(connection).await.is_err() {
                     return;
                 }
@@ -144,13 +149,34 @@ async fn accept(
                 let acceptor = TlsAcceptor::from(tls.server_at(shared.options.listener));
                 let (shared, sender) = (Arc::clone(&shared), sender.clone());
                 tokio::spawn(async move {
-                    if let Some(connection) = handshake(&shared, acceptor, tcp, from, open).await {
+                    let caller = slot.caller.clone();
+                    let connection = tokio::select! {
+                        biased;
+                        () = caller.closed() => None,
+                        connection = handshake(&shared, acceptor, tcp, from, slot) => connection,
+                    };
+                    if let Some(connection) = connection {
                         let _ended = sender.send(connection).await;
                     }
                 });
             }
         }
     }
+}
+
+/// Delays accepting while connections make way, and returns when the next one is due. New
+/// connections wait in the system's queue meanwhile, where they take no memory of the node.
+async fn pace(shared: &ListenerShared, due: Instant) -> Instant {
+    shared.options.pool.freeing.caught_up().await;
+    // The handshakes that have begun continue first.
+    drop(shared.handshake_steps.acquire().await);
+    let burst = (shared.options.pool.budget.connections / 32).clamp(8, 128) as u32;
+    let now = Instant::now();
+    let due = due.max(now) + EVICTION_INTERVAL;
+    if due > now + EVICTION_INTERVAL * burst {
+        sleep_until(due).await;
+    }
+    due
 }
 
 fn is_connection_error(error: &io::Error) -> bool {
@@ -168,7 +194,7 @@ async fn handshake(
     acceptor: TlsAcceptor,
     tcp: TcpStream,
     from: SocketAddr,
-    open: ConnectionSlot,
+    slot: Slot,
 ) -> Option<Connection> {
     let deadline = shared.deadline();
     let mut first = [0; 1];
@@ -196,10 +222,11 @@ async fn handshake(
             let first = Some(FirstBytes::new(shared, from, false));
             // After the handshake, rustls has a certificate only if it has verified it.
             let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            let names = certificate.map(|der| Fields::parse(der).map(|fields| fields.identities));
-            let caller =
-                Caller::with_tls(from.ip(), names.map(|names| names.unwrap_or_default().into()));
-            Some(Connection::new(Io::Tls(Box::new(stream)), caller, first, open))
+            if let Some(der) = certificate {
+                let names = Fields::parse(der).map(|fields| fields.identities);
+                slot.set_identities(names.unwrap_or_default().into());
+            }
+            Some(Connection::new(Io::Tls(Box::new(stream)), first, slot))
         }
         Ok(Err((error, tcp))) => {
             shared.refuse(from, Fault::of_handshake(&error, true), &error.to_string());
@@ -246,26 +273,6 @@ async fn close_lingering(mut tcp: TcpStream, message: &[u8]) {
     let _reported = timeout_at(Instant::now() + LINGER_TIMEOUT, reported).await;
 }
 
-/// The slot of a connection, from its first packet to its end.
-#[derive(Debug)]
-struct ConnectionSlot {
-    shared: Arc<ListenerShared>,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl ConnectionSlot {
-    fn new(shared: &Arc<ListenerShared>, permit: OwnedSemaphorePermit) -> Self {
-        shared.options.meter.opened(shared.options.listener);
-        Self { shared: Arc::clone(shared), _permit: permit }
-    }
-}
-
-impl Drop for ConnectionSlot {
-    fn drop(&mut self) {
-        self.shared.options.meter.closed(self.shared.options.listener);
-    }
-}
-
 /// An accepted connection.
 #[derive(Debug)]
 pub struct Connection {
@@ -273,10 +280,9 @@ pub struct Connection {
     first: Option<Box<FirstBytes>>,
     /// What [`Connection::starts_http2`] has read. The next read returns it.
     sniffed: Vec<u8>,
-    caller: Caller,
     gather: Option<Gather>,
     authority: Option<AuthorityMask>,
-    _open: ConnectionSlot,
+    slot: Slot,
 }
 
 #[derive(Debug)]
@@ -285,12 +291,39 @@ enum Io {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
+impl Io {
+    fn poll_read(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self {
+            Self::Plain(tcp) => Pin::new(tcp).poll_read(context, buffer),
+            Self::Tls(tls) => Pin::new(tls.as_mut()).poll_read(context, buffer),
+        }
+    }
+
+    /// Reads for a connection that has not authenticated.
+    fn poll_read_turn(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let count = buffer.remaining().min(TURN_BYTES_MAX);
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(count));
+        ready!(self.poll_read(context, &mut part))?;
+        let count = part.filled().len();
+        buffer.advance(count);
+        Poll::Ready(Ok(()))
+    }
+}
+
 /// Associates requests with their connection.
 impl Connected for Connection {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
-        self.caller.clone()
+        self.caller().clone()
     }
 }
 
@@ -301,6 +334,7 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        this.slot.check(context)?;
         let before = buffer.filled().len();
         if !this.sniffed.is_empty() {
             let count = this.sniffed.len().min(buffer.remaining());
@@ -310,9 +344,11 @@ impl AsyncRead for Connection {
             }
             return Poll::Ready(Ok(()));
         }
-        let polled = match &mut this.io {
-            Io::Plain(tcp) => Pin::new(tcp).poll_read(context, buffer),
-            Io::Tls(tls) => Pin::new(tls.as_mut()).poll_read(context, buffer),
+        let polled = if this.slot.caller.is_budgeted() {
+            ready!(this.slot.poll_turn(context));
+            this.io.poll_read_turn(context, buffer)
+        } else {
+            this.io.poll_read(context, buffer)
         };
         if let (Poll::Pending, Some(gather)) = (&polled, &mut this.gather) {
             gather.count_turn();
@@ -331,22 +367,26 @@ impl AsyncRead for Connection {
                 }
             }
         }
+        let bytes = &mut buffer.filled_mut()[before..];
+        let mut received = Received { bytes: bytes.len(), ..Received::default() };
         if let Some(authority) = &mut this.authority {
-            authority.apply(&mut buffer.filled_mut()[before..]);
+            received.frames = authority.apply(bytes);
+            received.header_bytes = authority.unfinished_bytes();
         }
+        this.slot.record_read(context, received);
         polled
     }
 }
 
 impl Connection {
-    fn new(io: Io, caller: Caller, first: Option<Box<FirstBytes>>, open: ConnectionSlot) -> Self {
-        Self { io, first, sniffed: Vec::new(), caller, gather: None, authority: None, _open: open }
+    const fn new(io: Io, first: Option<Box<FirstBytes>>, slot: Slot) -> Self {
+        Self { io, first, sniffed: Vec::new(), gather: None, authority: None, slot }
     }
 
     /// What is known about the other side.
     #[must_use]
     pub const fn caller(&self) -> &Caller {
-        &self.caller
+        &self.slot.caller
     }
 
     /// Waits for the first bytes, and returns whether they begin HTTP/2. Only before the first read.
@@ -401,10 +441,13 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut().writer() {
+        let this = self.get_mut();
+        this.slot.check(context)?;
+        let written = match this.writer() {
             (io, Some(gather)) => gather.poll_write(io, context, &[io::IoSlice::new(bytes)]),
             (io, None) => io.poll_write(context, bytes),
-        }
+        };
+        this.slot.record_write(written)
     }
 
     fn poll_write_vectored(
@@ -412,10 +455,13 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut().writer() {
+        let this = self.get_mut();
+        this.slot.check(context)?;
+        let written = match this.writer() {
             (io, Some(gather)) => gather.poll_write(io, context, parts),
             (io, None) => io.poll_write_vectored(context, parts),
-        }
+        };
+        this.slot.record_write(written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -426,14 +472,19 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut().writer() {
+        let this = self.get_mut();
+        this.slot.check(context)?;
+        let written = match this.writer() {
             (io, Some(gather)) => gather.poll_flush(io, context),
             (io, None) => io.poll_flush(context),
-        }
+        };
+        this.slot.record_write(written)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let (mut io, gather) = self.get_mut().writer();
+        let this = self.get_mut();
+        this.slot.check(context)?;
+        let (mut io, gather) = this.writer();
         if let Some(gather) = gather {
             ready!(gather.poll_drain(io.as_mut(), context))?;
         }

@@ -9,6 +9,8 @@ pub struct ConnectionLimits {
     pub connections_max: usize,
     /// The number of connections from peers.
     pub peer_connections_max: usize,
+    /// The memory for the connections of clients that have not authenticated, in bytes.
+    pub unauthenticated_bytes_max: usize,
     /// The number of concurrent calls on one connection.
     pub streams_per_connection_max: u32,
     /// The size of a call's headers, in bytes.

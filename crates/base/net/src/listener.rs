@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use tokio::{sync::Semaphore, time::Instant};
 
-use crate::{Fault, Meter, Tls};
+use crate::{Fault, Meter, Pool, Tls};
 use quorate_resilience::log_limit::LogLimit;
 use quorate_runtime::Clock;
 use quorate_types::Duration;
@@ -25,8 +25,8 @@ const HANDSHAKE_STEPS_MAX: usize = 2;
 pub struct ListenOptions {
     /// The listener's name in logs and metrics: `client`, `etcd`, `peer`, `admin` or `web`.
     pub listener: &'static str,
-    /// The maximum number of connections; more are accepted and closed immediately.
-    pub connections_max: usize,
+    /// Limits the connections, together with those of other listeners in the same pool.
+    pub pool: Arc<Pool>,
     /// The time limit for a handshake, and for the first bytes after it.
     pub handshake_timeout: Duration,
     /// Its certificates; without them it uses plaintext.
@@ -79,7 +79,7 @@ impl ListenerShared {
         let listener = self.options.listener;
         self.options.meter.refused(listener);
         if let Some(left_out) = self.may_log() {
-            let most = self.options.connections_max;
+            let most = self.options.pool.connections_max;
             tracing::warn!(listener, %from, most, left_out, "connection refused, too many are open");
         }
     }

@@ -13,6 +13,12 @@ pub trait Meter: fmt::Debug + Send + Sync {
     /// A connection was closed immediately because too many were open.
     fn refused(&self, listener: &'static str);
 
+    /// A connection has entered a budget of unauthenticated callers, or has left it.
+    fn budgeted(&self, _listener: &'static str, _has_entered: bool) {}
+
+    /// The node ends a connection; `reason` is `evicted`, `login_timeout` or `stalled`.
+    fn ended(&self, _listener: &'static str, _reason: &'static str) {}
+
     /// A connection was rejected before its first request; `reason` is
     /// [`Fault::name`](crate::Fault::name).
     fn handshake_failed(&self, listener: &'static str, reason: &'static str);

@@ -22,7 +22,7 @@ use tokio::{
 use crate::{
     Caller, ConnectionLimits, ConnectionMemory, Meter,
     budget::{Budget, Size, Source},
-    caller::Class,
+    caller::{BUFFER_WEIGHT, Class},
     freeing::Freeing,
     stall::Stalls,
 };
@@ -45,9 +45,9 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The reserve for connections that have asked for the node's health.
 const PROBES_MAX: Size = Size { connections: 64, bytes: 4 << 20 };
 
-/// The memory for connections to the peer port that are not known to be peers. It fits the largest
+/// The memory for connections to the peer port that are not known to be peers. It fits the first
 /// message of a peer.
-const PEER_BYTES_MAX: usize = 16 << 20;
+const PEER_BYTES_MAX: usize = BUFFER_WEIGHT * (8 << 20);
 
 /// The memory for each connection of a listener without credentials, on average.
 const PUBLIC_BYTES_EACH: usize = 64 << 10;

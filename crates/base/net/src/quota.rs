@@ -242,6 +242,13 @@ impl Share {
     /// # Errors
     /// As [`Share::take`].
     pub fn cover(&self, held: &mut Option<Permit>, amount: usize) -> Result<(), Full> {
+        let more = amount.saturating_sub(held.as_ref().map_or(0, Permit::amount));
+        if let Some(limit) = self.caller.as_ref().and_then(Caller::request_bytes_max)
+            && more > 0
+            && self.own() + more > limit
+        {
+            return Err(Full::Connection { limit });
+        }
         match held {
             Some(held) if held.amount >= amount => {}
             Some(held) if self.has_issued(held) => held.grow(amount - held.amount)?,

@@ -30,7 +30,10 @@ pub(crate) const TURN_BYTES_MAX: usize = 4 << 10;
 const TURN_OPERATIONS: usize = 128;
 
 /// What h2 keeps until the connection ends for each frame that arrives in the same read.
-const FRAME_BYTES: usize = 1 << 10;
+const FRAME_BYTES: usize = 512;
+
+/// The same for a frame on the peer port, which may start a task before its call is counted.
+const PEER_FRAME_BYTES: usize = 2 << 10;
 
 /// The size of an empty frame.
 const FRAME_HEAD_BYTES: usize = 9;
@@ -150,7 +153,7 @@ impl Slot {
         if is_budgeted && self.pool.audience == Audience::Peers {
             // tonic's server does not report what it holds, so it may hold all that it has read.
             let frames = self.received_bytes.min(TURN_BYTES_MAX) / FRAME_HEAD_BYTES;
-            bytes += self.received_bytes + frames * FRAME_BYTES;
+            bytes += self.received_bytes + frames * PEER_FRAME_BYTES;
             bytes += self.caller.call_bytes();
         } else if is_budgeted {
             bytes += self.frames_max * FRAME_BYTES;

@@ -2,6 +2,7 @@
 //! each side learns about a refusal.
 
 mod callers;
+mod pools;
 mod reload;
 
 use std::{fs, net::SocketAddr, path::Path, sync::Arc};
@@ -19,7 +20,7 @@ use tokio::{
 use tokio_stream::StreamExt as _;
 use tower::Service as _;
 
-use super::{Dial, Fault, ListenOptions, Tls, TlsFiles, incoming};
+use super::{Dial, Fault, ListenOptions, Pool, Tls, TlsFiles, incoming};
 use quorate_runtime::tcp::TcpListener;
 use quorate_types::Duration;
 
@@ -70,7 +71,7 @@ async fn listen(tls: Option<Arc<Tls>>) -> SocketAddr {
     let address = listener.local_addr().expect("bound");
     let options = ListenOptions {
         listener: "peer",
-        connections_max: 8,
+        pool: Pool::without_budget(8),
         handshake_timeout: Duration::from_secs(20),
         tls,
         meter: Arc::new(()),

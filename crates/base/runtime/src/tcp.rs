@@ -29,6 +29,16 @@ pub fn keep_alive(tcp: &TcpStream, idle: Duration, interval: Duration) -> io::Re
     SockRef::from(tcp).set_tcp_keepalive(&probes)
 }
 
+/// Sets how many connections the system queues for a listener, as far as it allows.
+///
+/// # Errors
+/// If the socket is closed.
+pub fn set_backlog(listener: &TcpListener, connections: u16) -> io::Result<()> {
+    #[cfg(feature = "simulated")]
+    let TcpListener::Real(listener) = listener else { return Ok(()) };
+    SockRef::from(listener).listen(connections.into())
+}
+
 /// Connects without TLS.
 ///
 /// # Errors

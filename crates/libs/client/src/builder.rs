@@ -397,13 +397,12 @@ impl ClientBuilder {
             connect = connect.tls(config);
         }
         let credential = self.token.map(Credential::new).transpose()?.map(Arc::new);
-        let balance = match credential.clone() {
-            Some(credential) => {
-                let connect = Connector { inner: connect, credential, has_tls };
-                endpoints.iter().try_for_each(|endpoint| connect.check(endpoint))?;
-                self.balance.connect(connect)
-            }
-            None => self.balance.connect(connect),
+        let balance = if credential.is_some() || has_tls {
+            let connect = Connector { inner: connect, credential: credential.clone(), has_tls };
+            endpoints.iter().try_for_each(|endpoint| connect.check(endpoint))?;
+            self.balance.connect(connect)
+        } else {
+            self.balance.connect(connect)
         };
         let router = Arc::new(Router::new(endpoints, balance));
         let following = self.discover.then(|| Arc::new(RegistryWatch::new(follow_registry)));

@@ -26,6 +26,7 @@ use crate::{
 };
 use quorate_api::{AdmittedCall, Kind, Memory, Refusal, Ticket, deadline_exceeded};
 use quorate_net::Permit;
+use quorate_proto::status::to_refusal;
 use quorate_resilience::layers::{BoxFuture, Due, deadline};
 use quorate_types::lock;
 
@@ -78,21 +79,20 @@ impl Buffers {
     }
 }
 
-/// Waits for memory for a stream's next message. A stream is delayed, while a unary response is
-/// refused.
+/// Waits for memory for a stream's next message. A stream is delayed for some seconds, while a unary
+/// response is refused.
 #[derive(Default)]
-struct MemoryWait(Option<BoxFuture<()>>);
+struct MemoryWait(Option<BoxFuture<Result<(), Refusal>>>);
 
 impl MemoryWait {
-    fn poll(&mut self, buffers: &Buffers, context: &mut Context<'_>) -> Poll<()> {
+    fn poll(&mut self, buffers: &Buffers, context: &mut Context<'_>) -> Poll<Result<(), Refusal>> {
         if self.0.is_none() {
             self.0 = buffers.memory.back_pressure().map(|wait| Box::pin(wait) as _);
         }
-        if let Some(wait) = &mut self.0 {
-            ready!(wait.as_mut().poll(context));
-        }
+        let Some(wait) = &mut self.0 else { return Poll::Ready(Ok(())) };
+        let waited = ready!(wait.as_mut().poll(context));
         self.0 = None;
-        Poll::Ready(())
+        Poll::Ready(waited)
     }
 }
 
@@ -134,7 +134,12 @@ impl Incoming {
     /// The next whole messages; `None` at the end.
     fn poll_messages(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         while let Some(body) = &mut self.body {
-            let Some(frame) = ready!(Pin::new(body).poll_frame(context)).transpose()? else {
+            let frame = ready!(Pin::new(body).poll_frame(context)).transpose();
+            let translate = |status: Status| match to_refusal(&status) {
+                Some(refusal) => self.protocol.body_error(refusal),
+                None => status,
+            };
+            let Some(frame) = frame.map_err(translate)? else {
                 self.body = None;
                 break;
             };
@@ -241,8 +246,10 @@ impl Outgoing {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if let Some(buffers) = &self.buffers {
-            ready!(self.wait.poll(buffers, context));
+        if let Some(buffers) = &self.buffers
+            && let Err(refusal) = ready!(self.wait.poll(buffers, context))
+        {
+            return Poll::Ready(Some(trailers(self.protocol, refusal)));
         }
         let frame = match self.body.poll_frame(context) {
             Poll::Ready(frame) => frame,
@@ -313,7 +320,9 @@ impl HttpBody for ChunkedBody {
             let data = match this.next.take() {
                 Some(data) => data,
                 None => {
-                    ready!(this.wait.poll(&this.buffers, context));
+                    if let Err(refusal) = ready!(this.wait.poll(&this.buffers, context)) {
+                        return Poll::Ready(Some(trailers(this.buffers.protocol, refusal)));
+                    }
                     match ready!(Pin::new(&mut this.body).poll_frame(context)) {
                         Some(Ok(frame)) => match frame.into_data() {
                             Ok(data) => data,

@@ -6,9 +6,11 @@
 //! This crate has no service and names no front end, and never reaches the replica.
 
 mod buffers;
+mod http2;
 mod leader;
 mod listener;
 mod protocol;
+mod request_body;
 mod requests;
 mod responses;
 mod router;
@@ -21,13 +23,13 @@ mod tests;
 
 pub use buffers::counted;
 pub use leader::LeaderHint;
-pub use listener::{Gate, Handler, Listener};
+pub use listener::{Gate, Listener};
 pub use protocol::{Protocol, broken, too_large};
 pub use requests::{
     Reporters, Requests,
     plain::{Serve, http_code},
 };
 pub use responses::{Responses, streamed};
-pub use router::{ResponseFuture, Services, parts};
+pub use router::{Handler, ResponseFuture, Services, parts};
 pub use shape::{NATIVE_PROTOS, PREFIX_BYTES, Protos, scanned};
 pub use spans::Spans;

@@ -1,32 +1,26 @@
 //! Serves the connections of a listener for clients: HTTP/2, and HTTP/1.1 if the protocol has it.
 //!
-//! It uses hyper without tonic's server, whose layers repeat what ours do, at a cost for each call.
-//! The flow-control windows are large and fixed, not adaptive: h2 closes a connection with many
-//! small unread frames, and its limit for them is a share of the connection's window.
+//! It does not use tonic's server, whose layers repeat what ours do, at a cost for each call. A
+//! connection that has not authenticated in time ends as at a stop, so that its client loses no call.
 
-use std::{
-    convert::Infallible,
-    fmt,
-    pin::{Pin, pin},
-    sync::Arc,
-};
+use std::{convert::Infallible, pin::pin, sync::Arc};
 
 use http::{Request, Response};
-use hyper::server::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::body::Body;
 
-use crate::router::ResponseFuture;
+use crate::{
+    http2,
+    router::{Handler, ResponseFuture},
+};
 use quorate_api::Admission;
 use quorate_health::{Health, Snapshot};
 use quorate_net::{Caller, Connection, ConnectionLimits, Incoming};
 use quorate_types::Duration;
-
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
 /// How long a connection with HTTP/1.1 may take for the head of its next request. Clients usually
 /// close idle ones earlier, so that none is closed under a request that was just sent.
@@ -34,15 +28,6 @@ const REQUEST_HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The smallest buffer for HTTP/1.1 that hyper accepts, in bytes.
 const BUFFER_BYTES_MIN: u32 = 8 << 10;
-
-/// Answers the requests of a listener.
-pub trait Handler: fmt::Debug + Send + Sync + 'static {
-    /// Whether clients may also use HTTP/1.1.
-    fn has_http1(&self) -> bool;
-
-    /// Answers a request. Its deadline counts from this call.
-    fn call(&self, connection: Caller, request: Request<Body>) -> ResponseFuture;
-}
 
 /// Closes a listener's connections, and each new one, while a check fails or the node drains.
 ///
@@ -80,7 +65,7 @@ pub struct Listener {
     pub stop: CancellationToken,
     /// Closes each connection in the same way, for a time.
     pub gate: Option<Gate>,
-    /// Reports the connections that keep memory and read nothing.
+    /// Counts the memory of the connections.
     pub admission: Admission,
 }
 
@@ -111,21 +96,9 @@ impl Listener {
                 }
                 let server = current.get_or_insert_with(|| {
                     let (handler, stop) = (Arc::clone(&handler), stop.child_token());
-                    Arc::new(Server { handler, limits, stop })
+                    Arc::new(Server { handler, limits, admission: admission.clone(), stop })
                 });
-                let stalled = admission.stalled(connection.caller());
-                let served = Arc::clone(server).serve(connection);
-                connections.spawn(async move {
-                    tokio::select! {
-                        biased;
-                        served = served => if let Err(error) = served {
-                            tracing::debug!(%error, "a client's connection broke");
-                        },
-                        () = stalled => {
-                            tracing::warn!("closing a connection that keeps memory and reads nothing");
-                        }
-                    }
-                });
+                connections.spawn(Arc::clone(server).serve(connection));
             }
             // This closes the socket, so that new clients try another node.
             drop(incoming);
@@ -139,41 +112,47 @@ impl Listener {
 struct Server {
     handler: Arc<dyn Handler>,
     limits: ConnectionLimits,
+    admission: Admission,
     stop: CancellationToken,
 }
 
 impl Server {
-    async fn serve(self: Arc<Self>, mut connection: Connection) -> hyper::Result<()> {
+    async fn serve(self: Arc<Self>, mut connection: Connection) {
         let mut is_http2 = true;
         if self.handler.has_http1() {
             let sniffed = self.stop.run_until_cancelled(connection.starts_http2()).await;
-            let Some(Ok(sniffed)) = sniffed else { return Ok(()) };
+            let Some(Ok(sniffed)) = sniffed else { return };
             is_http2 = sniffed;
         }
-        let service = ConnectionService(connection.caller().clone(), Arc::clone(&self.handler));
-        if is_http2 {
-            let io = TokioIo::new(connection.gathering().ignoring_authority());
-            let served = self.http2().serve_connection(io, service);
-            return until_closed(served, |served| served.graceful_shutdown(), &self.stop).await;
+        let caller = connection.caller().clone();
+        let stop = self.stop.run_until_cancelled(caller.expired());
+        let served = if is_http2 {
+            let limits = (&self.limits, &self.admission);
+            let served = http2::serve(connection, &*self.handler, limits, stop);
+            served.await.map_err(|error| error.to_string())
+        } else {
+            self.serve_http1(connection, stop).await.map_err(|error| error.to_string())
+        };
+        if let Err(error) = served {
+            tracing::debug!(error, "a client's connection broke");
         }
-        // HTTP/1.1 has no pings, and an idle watch of a client that has vanished must end.
-        connection.keep_alive(&self.limits);
-        let served = self.http1().serve_connection(TokioIo::new(connection), service);
-        until_closed(served, |connection| connection.graceful_shutdown(), &self.stop).await
     }
 
-    fn http2(&self) -> http2::Builder<TokioExecutor> {
-        let mut server = http2::Builder::new(TokioExecutor::new());
-        server
-            .timer(TokioTimer::new())
-            .auto_date_header(false)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_concurrent_streams(self.limits.streams_per_connection_max)
-            .max_header_list_size(self.limits.header_bytes_max)
-            .keep_alive_interval(self.limits.keepalive_interval)
-            .keep_alive_timeout(self.limits.keepalive_timeout);
-        server
+    /// Serves a connection. After `stop`, it ends with its current response.
+    async fn serve_http1(&self, connection: Connection, stop: impl Future) -> hyper::Result<()> {
+        let caller = connection.caller().clone();
+        let state = self.admission.connection_memory().state(&caller);
+        let _head = state.count(self.limits.header_bytes_max as usize);
+        // HTTP/1.1 has no pings, and an idle watch of a client that has vanished must end.
+        connection.keep_alive(&self.limits);
+        let service = ConnectionService(caller, Arc::clone(&self.handler));
+        let mut served = pin!(self.http1().serve_connection(TokioIo::new(connection), service));
+        tokio::select! {
+            biased;
+            ended = served.as_mut() => return ended,
+            _ = stop => served.as_mut().graceful_shutdown(),
+        }
+        served.await
     }
 
     fn http1(&self) -> http1::Builder {
@@ -186,20 +165,6 @@ impl Server {
             .writev(true);
         server
     }
-}
-
-/// Runs a connection, and shuts it down at `stop`.
-async fn until_closed<C: Future>(
-    served: C,
-    shut_down: fn(Pin<&mut C>),
-    stop: &CancellationToken,
-) -> C::Output {
-    let mut served = pin!(served);
-    if let Some(ended) = stop.run_until_cancelled(served.as_mut()).await {
-        return ended;
-    }
-    shut_down(served.as_mut());
-    served.await
 }
 
 /// The service of one connection.

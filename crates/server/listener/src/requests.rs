@@ -137,6 +137,10 @@ impl Requests {
         let operation = measured.method;
         let authorization = (protocol.credential)(request.headers());
         let principal = Principal::of(authorization.map(HeaderValue::as_bytes), &connection);
+        if let Some(api) = &self.api {
+            // So the first calls of a user count as a user's, and a token counts on a public call.
+            api.recognize(&principal, &connection);
+        }
         let guest = request.extensions().get::<Principal>();
         let admitted = self.admission.admit(Arrival {
             operation,

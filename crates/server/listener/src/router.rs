@@ -10,15 +10,25 @@ use tonic::{Status, body::Body, codegen::BoxFuture, server::NamedService};
 use tower::Service;
 
 use quorate_api::Call;
+use quorate_net::Caller;
 
 /// The future of a response, as generated servers return it.
 pub type ResponseFuture = BoxFuture<Response<Body>, Infallible>;
 
-type Handler = Box<dyn Fn(Request<Body>) -> ResponseFuture + Send + Sync>;
+/// Answers the requests of a listener.
+pub trait Handler: fmt::Debug + Send + Sync + 'static {
+    /// Whether clients may also use HTTP/1.1.
+    fn has_http1(&self) -> bool;
+
+    /// Answers a request. Its deadline counts from this call.
+    fn call(&self, connection: Caller, request: Request<Body>) -> ResponseFuture;
+}
+
+type ServiceFn = Box<dyn Fn(Request<Body>) -> ResponseFuture + Send + Sync>;
 
 /// The services of a listener, by their names.
 #[derive(Default)]
-pub struct Services(Vec<(&'static str, Handler)>);
+pub struct Services(Vec<(&'static str, ServiceFn)>);
 
 impl Services {
     /// Adds a generated server, which is always ready.

@@ -18,6 +18,8 @@ const REASONS: [&str; 4] = ["plaintext", "no_certificate", "unknown_ca", "expire
 pub(super) struct Connections {
     pub(super) open: Family<ListenerLabel, Gauge>,
     pub(super) refused: Family<ListenerLabel, Counter>,
+    pub(super) unauthenticated: Family<ListenerLabel, Gauge>,
+    pub(super) closed: Family<FailureLabel, Counter>,
     pub(super) tls_failures: Family<FailureLabel, Counter>,
     pub(super) tls_reloads: Family<ReloadLabel, Counter>,
     pub(super) tls_expiry: Family<FileLabel, Gauge>,
@@ -52,6 +54,8 @@ impl Connections {
         for listener in LISTENERS {
             drop(self.open.get_or_create(&ListenerLabel { listener }));
             drop(self.refused.get_or_create(&ListenerLabel { listener }));
+            drop(self.unauthenticated.get_or_create(&ListenerLabel { listener }));
+            drop(self.closed.get_or_create(&FailureLabel { listener, reason: "evicted" }));
             for reason in REASONS {
                 drop(self.tls_failures.get_or_create(&FailureLabel { listener, reason }));
             }
@@ -64,6 +68,16 @@ impl Connections {
             "connections_refused",
             "Connections closed immediately because too many were open",
             self.refused.clone(),
+        );
+        registry.register(
+            "unauthenticated_connections",
+            "Open connections in a budget of unauthenticated callers",
+            self.unauthenticated.clone(),
+        );
+        registry.register(
+            "connections_closed",
+            "Connections that the node has ended, by reason",
+            self.closed.clone(),
         );
         registry.register(
             "tls_handshake_failures",

@@ -12,6 +12,7 @@ use crate::{
     responses::{AppendResult, Kind},
     shared::TransportShared,
 };
+use quorate_net::Caller;
 use quorate_proto::raft::v1::{AppendEntriesRequest, ForwardRequest, ForwardResponse, Identity};
 use quorate_replica::wire::raft as wire;
 use quorate_types::NodeId;
@@ -21,11 +22,11 @@ use quorate_types::NodeId;
 pub(crate) const RESPONSES_MAX: usize = 4096;
 
 /// Reads one stream of appends or heartbeats until it ends. `named` is the node that opened it
-/// according to its metadata; only the lab uses it.
+/// according to its metadata.
 pub(crate) async fn appends(
     shared: Arc<TransportShared>,
     inbox: Arc<dyn Inbox>,
-    named: Option<NodeId>,
+    (named, connection): (Option<NodeId>, Caller),
     mut requests: Streaming<AppendEntriesRequest>,
     responses: mpsc::Sender<AppendResult>,
 ) {
@@ -37,6 +38,7 @@ pub(crate) async fn appends(
             return;
         }
     };
+    connection.authenticate();
     if shared.rejects(from, Flow::From) {
         return;
     }

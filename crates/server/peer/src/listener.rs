@@ -6,7 +6,7 @@ use tonic::{body::Body, service::Routes};
 use tower::util::MapRequestLayer;
 
 use crate::channel::server_builder;
-use quorate_net::{ConnectionLimits, ListenOptions};
+use quorate_net::{Caller, ConnectionLimits, ListenOptions, call_bytes};
 use quorate_runtime::tcp::TcpListener;
 
 /// What the listener serves.
@@ -28,7 +28,16 @@ pub fn serve(
     stop: CancellationToken,
 ) -> JoinHandle<()> {
     let mut server = server_builder()
-        .layer(MapRequestLayer::new(scan))
+        .layer(MapRequestLayer::new(move |mut request: http::Request<Body>| {
+            if let Some(caller) = request.extensions().get::<Caller>() {
+                caller.count_call(call_bytes(request.uri().path()));
+                if caller.is_closed() {
+                    // No service must work for a connection that has ended.
+                    *request.uri_mut() = http::Uri::default();
+                }
+            }
+            scan(request)
+        }))
         .max_concurrent_streams(limits.streams_per_connection_max)
         .http2_max_header_list_size(limits.header_bytes_max);
     let incoming = quorate_net::incoming(listener, options);

@@ -12,6 +12,7 @@ use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, warn};
 
+use quorate_net::Caller;
 use quorate_proto::raft::v1::{
     AppendEntriesRequest, AppendEntriesResponse, CheckFounderRequest, CheckFounderResponse,
     ForwardRequest, ForwardResponse, HandshakeRequest, HandshakeResponse, Identity,
@@ -64,6 +65,14 @@ impl PeerService {
         self.shared.directory.identity(NodeId::new(to.map_or(0, |to| to.from_node)))
     }
 
+    /// Authenticates the connection of a request with the identity of a member.
+    fn recognize<T>(&self, request: &Request<T>, identity: Option<&Identity>) {
+        let connection = connection(request);
+        if connection.is_budgeted() && self.shared.directory.check(identity).is_ok() {
+            connection.authenticate();
+        }
+    }
+
     async fn vote(
         &self,
         inbox: &Arc<dyn Inbox>,
@@ -112,6 +121,11 @@ impl PeerService {
     }
 }
 
+/// The connection of a request. It leaves the budget of unknown callers when it names a member.
+fn connection<T>(request: &Request<T>) -> Caller {
+    request.extensions().get().cloned().unwrap_or_default()
+}
+
 /// The status for a peer that the lab has cut off.
 fn cut() -> Status {
     Status::unavailable("the lab cut the link")
@@ -141,9 +155,13 @@ impl RaftService for PeerService {
         let shared = Arc::clone(&self.shared);
         let named = request.metadata().get(NODE_METADATA);
         let named = named.and_then(|id| id.to_str().ok()?.parse().ok()).map(NodeId::new);
-        let requests = request.into_inner();
+        let (connection, requests) = (connection(&request), request.into_inner());
         let directory = Arc::clone(&shared.directory);
-        let reader = inbound::appends(shared, inbox, named, requests, sender.clone());
+        // The stream of a follower has no message until it leads.
+        if named.is_some_and(|named| directory.peers().contains_key(&named)) {
+            connection.authenticate();
+        }
+        let reader = inbound::appends(shared, inbox, (named, connection), requests, sender.clone());
         self.shared.tasks.spawn(members::run_until_removed(directory, named, sender, reader));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
@@ -155,8 +173,8 @@ impl RaftService for PeerService {
         let inbox = self.inbox()?;
         let (sender, responses) = mpsc::channel(receive::RESPONSES_MAX);
         let shared = Arc::clone(&self.shared);
-        let chunks = request.into_inner();
-        self.shared.tasks.spawn(receive::receive(shared, inbox, chunks, sender));
+        let (connection, chunks) = (connection(&request), request.into_inner());
+        self.shared.tasks.spawn(receive::receive(shared, inbox, connection, chunks, sender));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 
@@ -176,6 +194,7 @@ impl RaftService for PeerService {
         request: Request<SummarizeStateRequest>,
     ) -> Result<Response<SummarizeStateResponse>, Status> {
         let inbox = self.inbox()?;
+        self.recognize(&request, request.get_ref().identity.as_ref());
         // After a restart, the state changes until the log is applied. The sender asks again.
         let status = inbox.status();
         let has_stopped = inbox.node().is_some_and(|node| node.apply_failure().is_some());
@@ -215,6 +234,7 @@ impl RaftService for PeerService {
         &self,
         request: Request<HandshakeRequest>,
     ) -> Result<Response<HandshakeResponse>, Status> {
+        self.recognize(&request, request.get_ref().identity.as_ref());
         let directory = &self.shared.directory;
         let request = request.into_inner();
         let (me, identity) = (directory.node_id, request.identity.unwrap_or_default());
@@ -278,13 +298,14 @@ impl RaftService for PeerService {
         request: Request<Streaming<ForwardRequest>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         let inbox = self.inbox()?;
-        let mut requests = request.into_inner();
+        let (connection, mut requests) = (connection(&request), request.into_inner());
         let first = inbound::next(&self.shared, None, &mut requests).await.unwrap_or_default();
         let from = self
             .shared
             .directory
             .check(first.identity.as_ref())
             .map_err(Status::failed_precondition)?;
+        connection.authenticate();
         if self.shared.rejects(from, Flow::From) {
             return Err(cut());
         }
@@ -326,6 +347,7 @@ impl RaftService for PeerService {
         &self,
         request: Request<ServeReadRequest>,
     ) -> Result<Response<ServeReadResponse>, Status> {
+        self.recognize(&request, request.get_ref().identity.as_ref());
         let (shared, request) = (&self.shared, request.into_inner());
         let checked = shared.directory.check(request.identity.as_ref());
         let from = checked.map_err(Status::failed_precondition)?;

@@ -1,9 +1,12 @@
-//! Binds the listeners, and assembles what the one for peers serves.
+//! Binds the listeners, gives each its pool of connections, and assembles what the one for peers
+//! serves.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Arc};
 
-use crate::Error;
+use crate::{Error, admin, discovery};
+use quorate_api::Api;
 use quorate_health::Health;
+use quorate_net::{ConnectionLimits, ListenOptions, Pool, Tls};
 use quorate_peer::{PeerRoutes, PeerTransport};
 use quorate_runtime::tcp::TcpListener;
 
@@ -16,6 +19,29 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr
     let listener = TcpListener::bind(address).await.map_err(refuse)?;
     let bound = listener.local_addr().map_err(refuse)?;
     Ok((listener, bound))
+}
+
+/// The options of the listeners for clients, peers, administration and DNS, with the certificates of
+/// the first three. The adapters share the pool of the first.
+pub(crate) fn options(
+    limits: &ConnectionLimits,
+    api: &Api,
+    [client, peer, admin]: [&Option<Arc<Tls>>; 3],
+) -> [ListenOptions; 4] {
+    let memory = api.admission().connection_memory();
+    let options = |listener, pool, tls: &Option<Arc<Tls>>| ListenOptions {
+        listener,
+        pool,
+        handshake_timeout: limits.handshake_timeout,
+        tls: tls.clone(),
+        meter: Arc::new(api.metrics().clone()),
+    };
+    [
+        options("client", Pool::for_clients(limits, memory), client),
+        options("peer", Pool::for_peers(limits.peer_connections_max, memory), peer),
+        options("admin", Pool::for_anyone(admin::CONNECTIONS_MAX, memory), admin),
+        options("dns", Pool::for_anyone(discovery::DNS_CONNECTIONS_MAX, memory), &None),
+    ]
 }
 
 /// The routes for peers, with health and reflection. The health service only reports that the

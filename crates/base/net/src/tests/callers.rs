@@ -11,7 +11,7 @@ use tokio_stream::StreamExt as _;
 
 use super::Place;
 use crate::{
-    Caller, ListenOptions, Tls, client_config, incoming,
+    Caller, ListenOptions, Pool, Tls, client_config, incoming,
     x509::{Fields, IDENTITIES_MAX},
 };
 use quorate_runtime::tcp::TcpListener;
@@ -40,7 +40,7 @@ async fn connect(place: &Place, tls: &Arc<Tls>, own: Option<&(String, String)>) 
     let address = listener.local_addr().unwrap();
     let options = ListenOptions {
         listener: "client",
-        connections_max: 8,
+        pool: Pool::without_budget(8),
         handshake_timeout: Duration::from_secs(20),
         tls: Some(Arc::clone(tls)),
         meter: Arc::new(()),

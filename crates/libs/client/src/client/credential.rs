@@ -7,7 +7,7 @@ use std::{
     fmt,
     future::ready,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
 use http::{HeaderName, HeaderValue, Request, Response, header::AUTHORIZATION};
@@ -19,6 +19,9 @@ use quorate_balance::{CallError, Connect, Connection, Endpoint, Http2Connector};
 use quorate_net::Token;
 use quorate_resilience::layers::{BoxError, BoxFuture};
 use quorate_types::Duration;
+
+/// When a new connection shows its credential by itself. Short commands have ended by then.
+const INTRODUCTION_DELAY: Duration = Duration::from_millis(250);
 
 /// How often a token is read while calls succeed.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
@@ -149,11 +152,11 @@ fn header(token: &Token) -> HeaderValue {
     header
 }
 
-/// Opens connections whose requests have the token.
+/// Opens connections that show a credential: the token on each request, or a certificate.
 #[derive(Debug)]
 pub(crate) struct Connector {
     pub(crate) inner: Http2Connector,
-    pub(crate) credential: Arc<Credential>,
+    pub(crate) credential: Option<Arc<Credential>>,
     pub(crate) has_tls: bool,
 }
 
@@ -179,23 +182,42 @@ impl Connect for Connector {
         if let Err(error) = self.check(endpoint) {
             return Box::pin(ready(Err(error.into())));
         }
-        let (connecting, credential) = (self.inner.connect(endpoint), Arc::clone(&self.credential));
+        let (connecting, credential) = (self.inner.connect(endpoint), self.credential.clone());
         Box::pin(async move {
             let inner = connecting.await?;
-            Ok(Arc::new(Authenticated { inner, credential }) as Arc<dyn Connection>)
+            let connection = Arc::new(Authenticated { inner, credential });
+            tokio::spawn(introduce(Arc::downgrade(&connection)));
+            Ok(connection as Arc<dyn Connection>)
         })
+    }
+}
+
+/// Shows the credential with a health check. A connection to a standby node may get no other call, and a
+/// node closes those that have not authenticated.
+async fn introduce(connection: Weak<Authenticated>) {
+    sleep_until(Instant::now() + INTRODUCTION_DELAY).await;
+    let request = Request::post("/grpc.health.v1.Health/Check")
+        .header("content-type", "application/grpc")
+        .header("te", "trailers")
+        // An empty message.
+        .body(Body::new("\0".repeat(5)))
+        .expect("it is well formed");
+    if let Some(answer) = connection.upgrade().map(|connection| connection.call(request)) {
+        let _ignored = tokio::time::timeout(RENEWAL_WAIT, answer).await;
     }
 }
 
 struct Authenticated {
     inner: Arc<dyn Connection>,
-    credential: Arc<Credential>,
+    credential: Option<Arc<Credential>>,
 }
 
 impl Connection for Authenticated {
     fn call(&self, mut request: Request<Body>) -> BoxFuture<Result<Response<Body>, CallError>> {
-        if !request.headers().contains_key(AUTHORIZATION) {
-            let current = self.credential.current(READ_INTERVAL);
+        if let Some(credential) = &self.credential
+            && !request.headers().contains_key(AUTHORIZATION)
+        {
+            let current = credential.current(READ_INTERVAL);
             let name = if current.is_jwt { JWT_HEADER } else { AUTHORIZATION };
             request.headers_mut().insert(name, current.header.clone());
         }

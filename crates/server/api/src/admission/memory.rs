@@ -15,9 +15,13 @@ use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
+use quorate_replica::streaming::starved;
 
 /// By how much the permit of a growing response is raised at once.
 const READ_STEP_BYTES: usize = 64 << 10;
+
+/// The size of the largest message on a connection that has not authenticated, in bytes.
+const UNAUTHENTICATED_MESSAGE_BYTES_MAX: usize = 128 << 10;
 
 /// The memory quotas that apply to a call.
 #[derive(Clone, Debug)]
@@ -55,7 +59,10 @@ impl Memory {
     /// The size of the largest message that may be decoded, in bytes.
     #[must_use]
     pub fn message_bytes_max(&self) -> usize {
-        self.quotas.message_bytes_max
+        match self.connection.as_ref().is_some_and(Caller::is_budgeted) {
+            true => self.quotas.message_bytes_max.min(UNAUTHENTICATED_MESSAGE_BYTES_MAX),
+            false => self.quotas.message_bytes_max,
+        }
     }
 
     /// Makes `held` cover a request of this many bytes. Call it before they are allocated.
@@ -64,14 +71,7 @@ impl Memory {
     /// `OVERLOADED` if a quota is used up.
     pub fn hold_request(&self, held: &mut Option<Permit>, bytes: usize) -> Result<(), Refusal> {
         let refused = |full| self.quotas.refuse_bytes(full, self.operation, bytes, false);
-        match held {
-            None => *held = Some(self.share().take(bytes).map_err(refused)?),
-            Some(held) if held.amount() < bytes => {
-                held.grow(bytes - held.amount()).map_err(refused)?
-            }
-            Some(_) => {}
-        }
-        Ok(())
+        self.share().cover(held, bytes).map_err(refused)
     }
 
     /// Makes `held` cover a response that is being read and has grown to this many bytes.
@@ -121,15 +121,27 @@ impl Memory {
         })
     }
 
-    /// What a stream must wait for before it takes its next response; `None` if there is memory.
+    /// What a stream must wait for before it takes its next response; `None` if there is memory. If
+    /// the wait takes too long, it fails with the refusal that ends the stream.
     #[must_use]
-    pub fn back_pressure(&self) -> Option<impl Future<Output = ()> + Send + use<>> {
+    pub fn back_pressure(
+        &self,
+    ) -> Option<impl Future<Output = Result<(), Refusal>> + Send + use<>> {
         // Renewals are small, and delaying them would let sessions expire.
         if self.operation.kind != Kind::Stream || self.operation.class == Class::Sessions {
             return None;
         }
         let share = self.share();
-        share.is_full().then_some(async move { drop(share.wait(1).await) })
+        share.is_full().then(|| {
+            let (share, quotas) = (share.for_stream(), Arc::clone(&self.quotas));
+            async move {
+                tokio::select! {
+                    biased;
+                    () = share.starved() => Err(starved(&quotas.metrics)),
+                    _permit = share.wait(1) => Ok(()),
+                }
+            }
+        })
     }
 
     fn share(&self) -> Share {

@@ -292,7 +292,9 @@ impl Watches {
 /// stream, because clients resume after that but not after a cancellation.
 fn cancel_reason(refusal: Refusal) -> Result<String, Status> {
     use Reason::{InvalidArgument, Overloaded, PermissionDenied, TooLarge};
-    if !matches!(refusal.reason(), InvalidArgument | Overloaded | PermissionDenied | TooLarge) {
+    if !matches!(refusal.reason(), InvalidArgument | Overloaded | PermissionDenied | TooLarge)
+        || refusal.metadata.contains_key("stream")
+    {
         return Err(status(refusal));
     }
     let status = status(refusal);

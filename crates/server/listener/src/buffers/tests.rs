@@ -187,6 +187,15 @@ async fn where_there_is_no_memory_answers_are_refused_and_streams_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stream_that_gets_no_memory_ends_with_a_reason() {
+    let node = Node::new();
+    let _others = node.admission.connection_memory().bytes(None).count(1 << 20);
+    let ended = status(next(&mut node.answer(WATCH, 10)).await);
+    assert_eq!(reason(&ended), Some(Reason::Overloaded));
+    assert!(ended.message().contains("--buffer-memory"), "{}", ended.message());
+}
+
+#[tokio::test(start_paused = true)]
 async fn reflection_ends_at_a_deadline_and_a_watch_of_the_health_does_not() {
     struct Never;
 

@@ -15,7 +15,12 @@ use crate::{buffers::counted, protocol::too_large};
 use quorate_api::{Api, Arrival, Call, Memory, Principal, Refusal};
 use quorate_metrics::traced;
 use quorate_net::{Caller, Permit};
-use quorate_proto::{TRACEPARENT, command::v1::Reason, refusal, status::code};
+use quorate_proto::{
+    TRACEPARENT,
+    command::v1::Reason,
+    refusal,
+    status::{code, to_refusal},
+};
 use quorate_resilience::layers::{BoxFuture, timeout_in};
 
 /// Answers an authenticated call whose body has arrived.
@@ -84,7 +89,9 @@ async fn read(mut body: Body, memory: &Memory) -> Result<(Bytes, Option<Permit>)
     }
     let (mut whole, mut held) = (Vec::new(), None);
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-        let cut = |_| refusal(Reason::InvalidArgument, "the body of the request is incomplete");
+        let incomplete =
+            || refusal(Reason::InvalidArgument, "the body of the request is incomplete");
+        let cut = |status: tonic::Status| to_refusal(&status).unwrap_or_else(incomplete);
         // The trailers of a request are ignored.
         let data = frame.map_err(cut)?.into_data().unwrap_or_default();
         let bytes = whole.len() + data.len();

@@ -10,7 +10,7 @@ use std::{
 use tokio::time::sleep_until;
 
 use super::*;
-use quorate_net::{ListenOptions, incoming};
+use quorate_net::{ConnectionMemory, ListenOptions, Pool, incoming};
 use quorate_replica::{Peer as Known, SnapshotSource};
 use quorate_runtime::tcp;
 
@@ -49,7 +49,7 @@ impl Part {
         let listener = tcp::TcpListener::bind(([0, 0, 0, 0], PORT).into()).await?;
         let options = ListenOptions {
             listener: "peer",
-            connections_max: 100,
+            pool: Pool::for_peers(100, &ConnectionMemory::unlimited()),
             handshake_timeout: Duration::from_secs(5),
             tls: None,
             meter: Arc::new(()),

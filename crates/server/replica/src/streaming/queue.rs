@@ -48,6 +48,18 @@ impl<R> Queue<R> {
         self.sender.closed().await;
     }
 
+    /// Waits until the stream has waited too long for memory, although its reader has taken all.
+    pub(super) async fn starved(&self) {
+        let Some(memory) = &self.memory else { return core::future::pending().await };
+        loop {
+            memory.starved().await;
+            // The producer has reserved one slot.
+            if self.sender.capacity() + 1 >= self.sender.max_capacity() {
+                return;
+            }
+        }
+    }
+
     /// Waits for a slot.
     ///
     /// # Errors

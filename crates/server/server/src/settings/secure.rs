@@ -85,6 +85,10 @@ impl Config {
         if self.peer_connections_max == 0 {
             return refuse("--peer-connections-max", "must be at least 1");
         }
+        let unauthenticated_bytes_max = match usize::try_from(self.unauthenticated_memory) {
+            Ok(bytes) if (4 << 20..=1 << 40).contains(&self.unauthenticated_memory) => bytes,
+            _ => return refuse("--unauthenticated-memory", "must be between 4 MiB and 1024 GiB"),
+        };
         if self.streams_per_connection_max == 0 {
             return refuse("--streams-per-connection-max", "must be at least 1");
         }
@@ -111,6 +115,7 @@ impl Config {
         Ok(ConnectionLimits {
             connections_max: self.connections_max,
             peer_connections_max: self.peer_connections_max,
+            unauthenticated_bytes_max,
             streams_per_connection_max: self.streams_per_connection_max,
             header_bytes_max: self.header_bytes_max,
             handshake_timeout: self.handshake_timeout,

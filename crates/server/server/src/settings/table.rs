@@ -238,7 +238,7 @@ settings! {
     ///
     /// At least 4 MiB.
     #[serde(deserialize_with = "bytes_text")]
-    unauthenticated_memory: u64 = "24MiB", bytes();
+    unauthenticated_memory: u64 = "16MiB", bytes();
     /// Maximum number of peer connections; more are closed.
     ///
     /// At least 1.

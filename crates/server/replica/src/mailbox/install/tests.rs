@@ -86,9 +86,8 @@ fn entries(last: u64) -> Vec<Entry> {
         };
         let command = LogCommand {
             version: COMMAND_VERSION,
-            actor: None,
-            origin: None,
             op: Some(Op::Put(request)),
+            ..LogCommand::default()
         };
         Entry {
             index: LogIndex::new(index),
