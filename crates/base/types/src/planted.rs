@@ -281,8 +281,6 @@ pub enum Planted {
     DeletionNotAudited,
     /// The last administrator can be removed.
     LastAdministratorRemoved,
-    /// A JWT stays valid after its issuer has lost the key that signed it.
-    RemovedKeyAccepted,
     /// The deletion of a user leaves its bindings, which a later user of that name inherits.
     BindingOutlivesUser,
     /// An incremental snapshot keeps the old users and credentials.

@@ -13,6 +13,7 @@ mod error;
 #[cfg(test)]
 mod fuzz;
 mod health;
+mod issuer_keys;
 mod join;
 mod listeners;
 mod log_time;

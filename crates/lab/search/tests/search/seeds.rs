@@ -13,6 +13,10 @@ use quorate_types::{Planted, Planting};
 /// Enough for each command to be accepted.
 const FIXED_SEEDS: u64 = 40;
 
+/// Random commands of these kinds seldom free anything. `tests/cluster/permissions/rates.rs` has them.
+const RARELY_FREEING: [&str; 5] =
+    ["settle", "settle_parked", "update_role", "update_user", "write"];
+
 pub(crate) fn number_from(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text}: not a number")))
@@ -60,7 +64,7 @@ fn no_sequence_of_commands_violates_an_invariant_and_each_command_is_accepted() 
     println!("{seeds} seeds, new ones from {first}: {applied} commands, {share} % accepted");
     println!("{erasures} erasures were followed by a search for the name");
     assert!(erasures > 0);
-    freed.retain(|_, count| *count == 0);
+    freed.retain(|name, count| *count == 0 && !RARELY_FREEING.contains(name));
     assert_eq!(freed, Freed::new(), "a rate would refuse these, because they never free anything");
     assert_eq!(tables.missing(), [""; 0], "correct the declaration, or extend `explore.rs`");
     assert_eq!(
@@ -72,6 +76,7 @@ fn no_sequence_of_commands_violates_an_invariant_and_each_command_is_accepted() 
 
 /// The first failure of the seeds from 0 on, after shrinking.
 fn first_failure(options: Options) -> (Log, Failure) {
+    let options = Options { tries_freeing: false, ..options };
     let mut explorations = (0..1_000).map(|seed| explore(seed, options));
     let found = explorations.find_map(|found| Some((found.log, found.result.err()?)));
     let (log, failure) = found.expect("the search finds the bug");
@@ -86,6 +91,15 @@ fn the_bug_of_release_0_1_is_found_and_shrunk_to_a_few_commands() {
     assert!(log.command_count() <= 12 && text.contains("erase_stream"), "{text}");
 }
 
+/// Its log is not shrunk, which takes long for a rule that is checked at the end.
+#[test]
+fn a_binding_that_outlives_its_user_is_found() {
+    let _planted = Planting::of(Planted::BindingOutlivesUser);
+    let options = Options { tries_freeing: false, ..Options::default() };
+    let failure = (0..1_000).find_map(|seed| explore(seed, options).result.err());
+    assert_eq!(failure.expect("the search finds the bug").rule, "bindings-name-what-exists");
+}
+
 #[test]
 fn each_invariant_finds_a_planted_bug() {
     for (bug, rule) in [
@@ -93,7 +107,6 @@ fn each_invariant_finds_a_planted_bug() {
         (Planted::ReplacedValueCounted, "counters-equal-rows"),
         (Planted::DeletedRowStaysCounted, "counters-equal-rows"),
         (Planted::ConsumerNotCounted, "counters-equal-rows"),
-        (Planted::BindingOutlivesUser, "bindings-name-what-exists"),
         (Planted::ErasureKeepsOutcomes, "erased-name-is-gone"),
     ] {
         let _planted = Planting::of(bug);

@@ -1,15 +1,11 @@
 //! What a node does for permissions besides authorizing calls: the first token, warnings about an
-//! open cluster, the keys of issuers, and recovery after a lost token.
+//! open cluster, and recovery after a lost token.
 
-mod keys;
-#[cfg(test)]
-mod keys_tests;
 mod recovery;
 mod start;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use keys::KeyFetcher;
 pub use recovery::request_recovery;
 pub(crate) use recovery::serve_recoveries;
 pub(crate) use start::{read_first_token, secure, warn_if_exposed};

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use super::{Config, ConfigError, error::refuse, secure::PeerTls};
-use crate::{Adapter, auth::KeyFetcher, discovery::DiscoverySettings};
+use crate::{Adapter, discovery::DiscoverySettings, issuer_keys::KeyFetcher};
 use quorate_api::{Limits, sql::SqlLimits};
 use quorate_net::ConnectionLimits;
 use quorate_net::TlsFiles;

@@ -1,11 +1,11 @@
 //! What a node adds to a command on an issuer, and checks of it, before it proposes it.
 
-use crate::node::invalid;
 use quorate_jwt::{Address, hash, read_keys};
 use quorate_net::{ProbeTrust, probe_config};
 use quorate_proto::{
     auth::v1::PublicKey,
-    command::v1::{CreateIssuer, Refusal, UpdateIssuer, command::Op},
+    command::v1::{CreateIssuer, Reason, Refusal, UpdateIssuer, command::Op},
+    refusal,
 };
 
 /// Replaces a given key set by its public keys, so that nothing else of it enters the log.
@@ -47,4 +47,8 @@ fn check(jwks: String, jwks_url: Option<&str>, ca: &str) -> Result<Vec<PublicKey
         }
         (_, Some(_)) => Err(invalid("set only one of `jwks` and `jwks_url`")),
     }
+}
+
+fn invalid(message: impl Into<String>) -> Refusal {
+    refusal(Reason::InvalidArgument, message)
 }

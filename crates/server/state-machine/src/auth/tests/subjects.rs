@@ -17,7 +17,6 @@ use quorate_proto::{
     },
 };
 use quorate_raft::Payload;
-use quorate_types::{Planted, Planting};
 
 fn keys(fingerprints: &[u64]) -> Vec<PublicKey> {
     let key = |&fingerprint: &u64| PublicKey { fingerprint, ..PublicKey::default() };
@@ -146,8 +145,6 @@ fn a_command_with_a_jwt_is_authorized_again_when_it_is_applied() {
         try_put(&mut h, &jwt)
     };
     assert_eq!(changes.map(|(change, _)| after(change)), changes.map(|(_, expected)| expected));
-    let _planted = Planting::of(Planted::RemovedKeyAccepted);
-    assert_eq!(after(changes[4].0), "OK");
 }
 
 #[test]

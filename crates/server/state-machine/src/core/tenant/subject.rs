@@ -23,7 +23,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Duration, LogTime, plant};
+use quorate_types::{Duration, LogTime};
 
 /// The maximum number of roles that the bindings of one token give together.
 const SUBJECT_ROLES_MAX: usize = 64;
@@ -73,7 +73,6 @@ impl IssuerRow {
             return jwt.issuer_epoch >= self.created;
         }
         let has_key = self.issuer.keys.iter().any(|key| key.fingerprint == jwt.key_fingerprint);
-        plant!(RemovedKeyAccepted => let has_key = true);
         has_key && jwt.issuer_epoch == self.epoch
     }
 }

@@ -148,3 +148,6 @@ async fn exchange(
         status => Err(format!("HTTP {status}").into()),
     }
 }
+
+#[cfg(test)]
+mod tests;
