@@ -48,6 +48,9 @@ pub enum EventsCommand {
     Streams {
         #[command(flatten)]
         prefix: Prefix,
+        /// List the deleted streams instead, whose names are kept until they are erased
+        #[arg(long)]
+        deleted: bool,
         /// Read the local state of the node that answers, which may be stale
         #[arg(long)]
         stale: bool,
@@ -171,7 +174,15 @@ impl EventsCommand {
             Self::Append(args) => append(context, args).await,
             Self::Read(args) => read(context, args).await,
             Self::Subscribe(args) => subscribe(context, args).await,
-            Self::Streams { prefix, stale } => streams(context, prefix, stale).await,
+            Self::Streams { prefix, deleted, stale } => {
+                let request = ListStreamsRequest {
+                    prefix: prefix.text(),
+                    deleted,
+                    stale,
+                    ..Default::default()
+                };
+                streams(context, request).await
+            }
             Self::Describe { stream, stale } => describe(context, stream, stale).await,
             Self::Groups(command) => command.run(context).await,
             Self::Consume(args) => consume(context, args).await,
@@ -251,8 +262,7 @@ fn lines(events: &[RecordedEvent]) -> Shown {
     Shown::Lines(events.iter().map(lines::render).collect())
 }
 
-async fn streams(context: &Context, prefix: Prefix, stale: bool) -> Result<(), Error> {
-    let request = ListStreamsRequest { prefix: prefix.text(), stale, ..Default::default() };
+async fn streams(context: &Context, request: ListStreamsRequest) -> Result<(), Error> {
     // The removals serve projections, and are no part of this command's output.
     let all = ListStreamsResponse { removals: None, ..context.client.all_pages(request).await? };
     context.show.answer(&all, |all| table(&all.streams).into())

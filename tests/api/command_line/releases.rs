@@ -65,3 +65,43 @@ async fn a_data_directory_on_which_release_0_1_crashed_starts_with_all_its_data(
     );
     Shell::new(&[client]).ok(&script).await;
 }
+
+/// `tenant.sh` beside the fixture shows what it has. The state machine's tests choose each order of the count and the deletions.
+#[tokio::test]
+async fn a_namespace_of_release_0_1_is_recounted_while_its_rows_are_deleted_and_loses_nothing() {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.1.0/tenant.tar.gz");
+    let base = free_base_port();
+    let [client, peer] = [1, 11].map(|offset| format!("127.0.0.1:{}", base + offset));
+    let script = format!(
+        r#"tar -xzf '{}'
+        export QUORATE_TOKEN_FILE=admin.token
+        level() {{ printf '[node]\nfeature_level_max = %s\n' $1 >new.toml && mv new.toml node.toml; }}
+        level 1
+        quorate node --config node.toml --data-dir data --listen {client} --peer-listen {peer} --admin-listen 127.0.0.1:0 2>node.log &
+        has() {{ until quorate "${{@:2}}" 2>&1 | tr -s ' \n' ' ' | grep -- "$1"; do sleep 0.1; done; }}
+        has 'shop [0-9.]*KiB of 1MiB 6000 of' namespace list
+        level 2
+        (until grep -q 'feature level raised' node.log; do sleep 0.01; done
+            quorate events groups delete shop/1 --drop-parked & one=$!
+            quorate kv delete --prefix shop/k1 & other=$!
+            quorate events groups delete shop/4 --drop-parked
+            wait $one && wait $other
+            quorate kv delete --prefix shop/k6)
+        has 'shop [23][0-9.]*MiB of 1MiB 4000 of' namespace list
+        {{ quorate kv put shop/new x || true; }} 2>&1 | grep 'its quota is 1048576'
+        test "$(quorate events groups parked shop/2 | grep -c 'x\{{1000\}}')" = 1000
+        has '"n":1000' events read shop/out
+
+        quorate sql -e 'DROP QUERY `shop/out`; DROP SOURCE `shop/numbers`'
+        for group in shop/2 shop/3; do quorate events groups delete $group --drop-parked; done
+        for stream in shop/in shop/out; do quorate events delete $stream --all; done
+        quorate kv delete --prefix shop/
+        has 'shop 312B of 1MiB 0 of' namespace list
+        has 'shop/gone .*shop/in .*shop/out ' events list --deleted
+        for stream in shop/gone shop/in shop/out; do quorate events erase $stream; done
+        has 'shop 0B of 1MiB' namespace list
+        has 'intact state' cluster scrub"#,
+        fixture.display()
+    );
+    Shell::new(&[client]).ok(&script).await;
+}

@@ -14,6 +14,7 @@
 //! position of each in memory, so that a new request needs no search in the store. Each user has ids
 //! of its own, and each namespace an order of its own (`windows.rs`).
 
+pub(crate) mod quota;
 pub(crate) mod windows;
 
 use std::collections::BTreeMap;
@@ -43,7 +44,7 @@ use quorate_types::{Duration, LogTime, plant};
 /// The shortest time for which a UUID is remembered, in log time, unless too many others arrive.
 pub(crate) const REQUEST_WINDOW: Duration = Duration::from_secs(600);
 
-/// An outcome of up to this many bytes is always kept.
+/// An outcome of up to this many bytes is kept, unless its namespace has no space (`quota.rs`).
 const OUTCOME_BYTES_SMALL: u64 = 1 << 10;
 
 /// The largest outcome that is kept, in bytes.
@@ -191,7 +192,7 @@ pub(crate) fn remember(
     let Ok(id) = RequestId::parse(request_id) else { return Ok(()) };
     forget(buffer, requester.user, request_id)?;
     let mut window = Window::load(buffer, requester.window)?;
-    let outcome = Some(retry_outcome(buffer, &window, id, outcome));
+    let outcome = Some(retry_outcome(buffer, &window, id, outcome)?);
     let mut row = RequestRow { fingerprint, outcome, ..RequestRow::default() };
     match id {
         RequestId::Uuid(uuid) => {
@@ -223,7 +224,7 @@ fn retry_outcome(
     window: &Window,
     id: RequestId,
     outcome: &Outcome,
-) -> Outcome {
+) -> Result<Outcome, StoreError> {
     let bytes = outcome.encoded_len() as u64;
     let left = match id {
         // A namespace may use at most as many bytes as it leaves free.
@@ -232,15 +233,16 @@ fn retry_outcome(
         }
         RequestId::Sequence { .. } => OUTCOME_BYTES_MAX,
     };
-    if bytes <= OUTCOME_BYTES_SMALL || bytes <= OUTCOME_BYTES_MAX.min(left) {
-        return outcome.clone();
+    let fits = bytes <= OUTCOME_BYTES_SMALL || bytes <= OUTCOME_BYTES_MAX.min(left);
+    if fits && quota::keeps(buffer, (id, window.bytes), (outcome, bytes))? {
+        return Ok(outcome.clone());
     }
     let revision = buffer.head.kv_revision();
     let message = format!(
         "this request was carried out before, at revision {revision}, and its result of {bytes} \
          bytes was too large to keep: read the state"
     );
-    refusal(Reason::ResultNotKept, message).with("revision", revision).into()
+    Ok(refusal(Reason::ResultNotKept, message).with("revision", revision).into())
 }
 
 /// Forgets a request whose effect was undone, such as a grant that no client received.

@@ -1,27 +1,27 @@
-//! Counts the data that a new namespace already has, a part in each entry.
+//! Counts the rows that a namespace already has, a part in each entry: all of them when it is created,
+//! and their overhead when the cluster reaches level 2.
 //!
 //! Meanwhile, a change counts only if its row is behind that count (`core/tenant/usage.rs`).
 
 use bytes::Bytes;
 
 use crate::{
+    auth::overhead::{Counted, payer},
     core::{
         Fields, Key, Keyspace, Table, WriteBuffer,
         access::names::namespace_of,
         decode, miscounted,
-        rows::{
-            keyspace::{Current, current_key},
-            tables::{Quota, Size},
+        rows::{keyspace::current_key, sizes::Size},
+        tenant::{
+            payers,
+            rows::{NamespaceRow, namespace_key, user_key},
         },
-        tenant::rows::{NamespaceRow, namespace_key},
         text,
     },
-    event::stream::StreamRow,
+    group,
+    sql::roster,
 };
-use quorate_proto::{
-    ELECTION_PREFIX, SHARD_PREFIX,
-    auth::v1::{Kind, Usage},
-};
+use quorate_proto::{ELECTION_PREFIX, SHARD_PREFIX, auth::v1::Kind};
 use quorate_store::{Reader, StoreError};
 use quorate_types::KeyRange;
 
@@ -30,6 +30,12 @@ const COUNTED_PER_ENTRY: usize = 64;
 
 /// How many older rows are counted when a namespace is created, and by an entry for pending work.
 const COUNTED_PER_TIMER: usize = 2_048;
+
+/// From level 2 on, this many bytes of a row count as one more row.
+const BYTES_PER_ROW: usize = 4_096;
+
+/// The length of a table's byte with an id.
+const ID_KEY_BYTES: usize = 9;
 
 /// The row that lists a namespace while its older data is counted.
 pub(crate) fn counting_key(name: &str) -> Key {
@@ -47,7 +53,7 @@ pub(crate) fn continue_counting(buffer: &mut WriteBuffer<'_>) -> Result<(), Stor
     let row = NamespaceRow::load(buffer, name.as_bytes())?;
     let mut row = row.ok_or_else(|| miscounted("namespaces"))?;
     let rows_max = if buffer.timed { COUNTED_PER_TIMER } else { COUNTED_PER_ENTRY };
-    count(buffer, &name, &mut row, rows_max)?;
+    count(buffer, (&name, &mut row), rows_max, buffer.has_level(2))?;
     if row.counted_to.is_none() {
         buffer.delete(key);
         buffer.counters.counting_namespaces -= 1;
@@ -62,7 +68,7 @@ pub(crate) fn start_counting(
     name: &str,
     row: &mut NamespaceRow,
 ) -> Result<(), StoreError> {
-    count(buffer, name, row, COUNTED_PER_TIMER)?;
+    count(buffer, (name, row), COUNTED_PER_TIMER, buffer.has_level(2))?;
     if row.counted_to.is_some() {
         buffer.put(counting_key(name), Bytes::new());
         buffer.counters.counting_namespaces += 1;
@@ -70,86 +76,147 @@ pub(crate) fn start_counting(
     Ok(())
 }
 
-/// Adds the next rows to the usage, in the order of their keys.
-fn count(
-    reader: &dyn Reader,
-    name: &str,
-    row: &mut NamespaceRow,
-    mut rows_max: usize,
-) -> Result<(), StoreError> {
-    let from = row.counted_to.take().unwrap_or_default();
-    for (prefix, size) in counted_prefixes(name) {
-        let range = KeyRange::prefix(&prefix);
-        let range = KeyRange { start: range.start.max(from.clone()), ..range };
-        if range.is_empty() {
-            continue;
+/// Starts to count the overhead of all namespaces, in the entry that reaches level 2. The limits of
+/// namespaces, groups and queries bound its work. The quotas limit the data meanwhile, as before.
+pub(crate) fn start_recounts(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    group::quota::record_payers(buffer)?;
+    for query in roster::all(buffer)? {
+        payers::record(buffer, Table::QueryState, query.id, &query.name);
+    }
+    for (key, row) in buffer.scan_prefix(namespace_key(b"")).collect::<Result<Vec<_>, _>>()? {
+        let mut row: NamespaceRow = decode(row)?;
+        row.is_recounting = row.counted_to.replace(Bytes::new()).is_none();
+        if row.is_recounting {
+            buffer.put(counting_key(&text(&key[1..])?), Bytes::new());
+            buffer.counters.counting_namespaces += 1;
+        } else {
+            // One position serves both counts, so an unfinished count of level 1 starts again.
+            (row.usage.bytes, row.usage.keys) = (0, 0);
         }
-        for stored in reader.scan(&range.start, range.end.as_deref()) {
-            let (key, value) = stored?;
-            if rows_max == 0 {
-                row.counted_to = Some(key);
-                return Ok(());
-            }
-            rows_max -= 1;
-            // The locks of a shard set with the namespace's own name have its prefix too.
-            let lock = key.strip_prefix(&[Table::Current as u8, Keyspace::Locks.byte()]);
-            if lock.is_none_or(|lock| namespace_of(Kind::Lock, lock).is_some()) {
-                add(&mut row.usage, size, &key, value)?;
-            }
-        }
+        buffer.save(key, &row);
     }
     Ok(())
 }
 
-/// The prefixes of the rows that count against the bytes of a namespace, in ascending order.
-fn counted_prefixes(namespace: &str) -> Vec<(Bytes, Size)> {
+/// Adds the next rows to the usage, in the order of their keys.
+fn count(
+    reader: &dyn Reader,
+    (name, row): (&str, &mut NamespaceRow),
+    mut rows_max: usize,
+    has_overhead: bool,
+) -> Result<(), StoreError> {
+    let from = row.counted_to.take().unwrap_or_default();
+    for (prefix, counted) in counted_prefixes(name) {
+        let KeyRange { start, end } = KeyRange::prefix(&prefix);
+        let mut next = (has_overhead || counted.has_data).then(|| start.max(from.clone()));
+        while let Some(start) =
+            next.take().filter(|start| end.as_ref().is_none_or(|end| start < end))
+        {
+            for stored in reader.scan(&start, end.as_deref()) {
+                let (key, value) = stored?;
+                // The position never stays at such a row, whose key may have a part of an event.
+                if counted.skips(&key) {
+                    next = KeyRange::prefix(&key[..=ID_KEY_BYTES]).end;
+                    break;
+                }
+                if rows_max == 0 {
+                    row.counted_to = Some(key);
+                    return Ok(());
+                }
+                let more = if has_overhead { value.len() / BYTES_PER_ROW } else { 0 };
+                rows_max = rows_max.saturating_sub(1 + more);
+                if counted.is_by_id
+                    && payer(reader, counted.table, &key)?.is_none_or(|payer| payer != name)
+                {
+                    next = KeyRange::prefix(&key[..ID_KEY_BYTES]).end;
+                    break;
+                }
+                add(reader, row, (counted, has_overhead), (key, value))?;
+            }
+        }
+    }
+    row.is_recounting = false;
+    Ok(())
+}
+
+/// The prefixes of the rows that may count against the bytes of a namespace, in ascending order.
+fn counted_prefixes(namespace: &str) -> Vec<(Bytes, Counted)> {
     let tables = Table::all().filter(|table| *table != Table::Current);
-    let tables = tables.map(|table| (Key::of(table), table.declaration()));
-    let part = |part: Keyspace| (Key::of(Table::Current).u8(part.byte()), part.declaration());
-    // The locks of elections and shards have the namespace after a prefix.
-    let (locks, of_locks) = part(Keyspace::Locks);
-    let nested = [ELECTION_PREFIX, SHARD_PREFIX]
-        .map(|prefix| (locks.clone().raw(prefix.as_bytes()), of_locks));
+    let tables = tables.filter_map(|table| {
+        let start = Key::of(if table == Table::User { Table::UserName } else { table });
+        Some((start, Counted::of(table, table.declaration())?))
+    });
+    let parts = Keyspace::all().filter_map(|part| {
+        let start = Key::of(Table::Current).u8(part.byte());
+        Some((start, Counted::of(Table::Current, part.declaration())?))
+    });
     let mut prefixes = Vec::new();
-    for (start, declaration) in tables.chain(Keyspace::all().map(part)).chain(nested) {
-        if let Quota::Bytes(size) = declaration.quota {
-            prefixes.push((start.raw(namespace.as_bytes()).u8(b'/').bytes(), size));
+    for (start, counted) in tables.chain(parts) {
+        // The locks of elections and shards have the namespace after a prefix.
+        let nested: &[_] =
+            if counted.kind == Kind::Lock { &["", ELECTION_PREFIX, SHARD_PREFIX] } else { &[""] };
+        for prefix in nested {
+            let named = start.clone().raw(prefix.as_bytes()).raw(namespace.as_bytes()).u8(b'/');
+            prefixes.push((if counted.is_by_id { start.clone() } else { named }.bytes(), counted));
         }
     }
     prefixes.sort_by(|(one, _), (other, _)| one.cmp(other));
     prefixes
 }
 
-fn add(usage: &mut Usage, size: Size, key: &[u8], value: Bytes) -> Result<(), StoreError> {
-    usage.keys += u64::from(key.starts_with(&current_key(Keyspace::User, b"")));
-    usage.bytes += match size {
-        Size::Row => (key.len() + value.len()) as u64,
-        Size::Value => value.len() as u64,
-        Size::Stated => Fields::of_value(&value).u64()?,
-        Size::Indexed => u64::from(Current::decode(&value)?.bytes),
-        Size::Stream => decode::<StreamRow>(value)?.usage(&key[1..]),
-    };
+fn add(
+    reader: &dyn Reader,
+    row: &mut NamespaceRow,
+    (counted, has_overhead): (Counted, bool),
+    (mut key, mut value): (Bytes, Bytes),
+) -> Result<(), StoreError> {
+    // The locks of a shard set with the namespace's own name have its prefix too.
+    let name = &key[if counted.size == Size::Indexed { 2 } else { 1 }..];
+    if counted.kind == Kind::Lock && namespace_of(Kind::Lock, name).is_none() {
+        return Ok(());
+    }
+    if counted.size == Size::User {
+        key = user_key(Fields::of_value(&value).u64()?).bytes();
+        value = reader.get(&key)?.ok_or_else(|| miscounted("users"))?;
+    }
+    let (data, overhead) = counted.measure(&key, &value)?;
+    if !row.is_recounting {
+        row.usage.keys += u64::from(key.starts_with(&current_key(Keyspace::User, b"")));
+        row.usage.bytes += data;
+    }
+    if has_overhead {
+        row.overhead = Some(row.overhead.unwrap_or_default().plus(overhead));
+    }
     Ok(())
 }
 
 /// Compares the usage of each namespace with what a new one would count.
 #[cfg(any(test, feature = "simulated"))]
-pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
+pub(crate) fn recount(
+    recount: &crate::core::rows::recount::Recount<'_>,
+    has_overhead: bool,
+) -> Result<(), StoreError> {
     let sessions = recount.rows(Key::of(Table::Session))?.into_iter().map(|(_, row)| decode(row));
     let sessions = sessions.collect::<Result<Vec<crate::session::SessionRow>, _>>()?;
     for (key, row) in recount.rows(namespace_key(b""))? {
-        let (name, stored) = (text(&key[1..])?, decode::<NamespaceRow>(row)?);
+        let (name, mut stored) = (text(&key[1..])?, decode::<NamespaceRow>(row)?);
         let own = sessions.iter().filter(|session| session.namespace == name).count();
         recount.equal(&format!("the sessions of {name:?}"), stored.usage.sessions, own as u64)?;
-        if stored.counted_to.is_none() {
-            let mut new = NamespaceRow::default();
-            count(recount.reader, &name, &mut new, usize::MAX)?;
-            recount.equal(&format!("the keys of {name:?}"), stored.usage.keys, new.usage.keys)?;
-            recount.equal(
-                &format!("the bytes of {name:?}"),
-                stored.usage.bytes,
-                new.usage.bytes,
-            )?;
+        let mut new = NamespaceRow::default();
+        count(recount.reader, (&name, &mut new), usize::MAX, has_overhead)?;
+        // What is counted so far and what is still to count must add up.
+        if stored.counted_to.is_some() {
+            count(recount.reader, (&name, &mut stored), usize::MAX, has_overhead)?;
+        }
+        let [old, counted] = [&stored, &new].map(|row| row.overhead.unwrap_or_default());
+        for (what, stored, counted) in [
+            ("keys", stored.usage.keys, new.usage.keys),
+            ("bytes", stored.usage.bytes, new.usage.bytes),
+            ("overhead", old.rows, counted.rows),
+            ("permissions", old.permissions, counted.permissions),
+            ("unswept events", old.unswept, counted.unswept),
+        ] {
+            recount.equal(&format!("the {what} of {name:?}"), stored, counted)?;
         }
     }
     Ok(())

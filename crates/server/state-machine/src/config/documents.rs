@@ -5,12 +5,16 @@
 //! that, and its result counts only if the schema is still the same (decision 19).
 //!
 //! Versions continue after a deletion, so that an expected version never matches a later document.
+//! A namespace remembers a limited number of deleted names. For the others it keeps only their highest
+//! version, after which all its new documents begin.
 
 use prost::Message as _;
 
 use crate::core::{
     CHECKED, Command, Disk, Error, Key, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record,
-    Require, Requirement, Retry, Table, View, WriteBuffer, catch_refusal, decode, done, invalid,
+    Require, Requirement, Retry, Table, View, WriteBuffer,
+    access::names::namespace_of,
+    catch_refusal, decode, done, invalid,
     limits::{check_size, check_text},
     miscounted,
     rows::{
@@ -18,6 +22,7 @@ use crate::core::{
         page::{page_size, page_start},
         write_buffer::{load, read_number},
     },
+    tenant::rows::NamespaceRow,
 };
 use quorate_proto::{
     auth::v1::Kind,
@@ -36,6 +41,8 @@ use quorate_types::{KeyRange, SessionId, plant, planted_helper};
 
 /// How many versions of a document are kept.
 const VERSIONS_MAX: u64 = 100;
+/// How many deleted names a namespace remembers, from level 2 on.
+const DELETED_NAMES_MAX: usize = 1_000;
 /// The longest name of a document or author, in bytes.
 const NAME_BYTES_MAX: usize = 256;
 /// The longest comment, in bytes.
@@ -190,7 +197,7 @@ impl Command for DeleteRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::AuditedRemoval,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -216,7 +223,7 @@ impl Command for DeleteRequest {
         }
         check_version(&self.name, self.expected_version, newest)?;
         forget_all(buffer, &self.name, newest)?;
-        buffer.put(deleted_key(self.name.as_bytes()), newest.to_be_bytes().to_vec());
+        record_deletion(buffer, self.name.as_bytes(), newest)?;
         let revision = buffer.next_revision(Keyspace::Configs).value();
         buffer.delete_row(Keyspace::Configs, self.name.as_bytes())?;
         done(DeleteResponse { revision })
@@ -243,6 +250,9 @@ impl Draft {
         if same_schema && next.format == current.format && next.content == current.content {
             let Document { version, revision, .. } = current;
             return Ok(PublishResponse { version, revision, unchanged: true });
+        }
+        if current.version == 0 {
+            begin_after_floor(buffer, next.name.as_bytes())?;
         }
         let version = current.version.max(deleted_at(buffer, next.name.as_bytes())?) + 1;
         let revision = buffer.next_revision(Keyspace::Configs).value();
@@ -331,6 +341,47 @@ fn forget_all(buffer: &mut WriteBuffer<'_>, name: &str, newest: u64) -> Result<(
 
 fn deleted_key(name: &[u8]) -> Key {
     Key::of(Table::DocumentDeleted).raw(name)
+}
+
+/// The namespace of a document, if its deleted names are limited, and the row of their highest version.
+fn floor_of<'a>(buffer: &WriteBuffer<'_>, name: &'a [u8]) -> Option<(&'a [u8], Key)> {
+    let namespace = namespace_of(Kind::Document, name).filter(|_| buffer.has_level(2))?;
+    Some((namespace, Key::of(Table::DocumentFloor).raw(namespace)))
+}
+
+/// Keeps the last version of a deleted document.
+fn record_deletion(
+    buffer: &mut WriteBuffer<'_>,
+    name: &[u8],
+    version: u64,
+) -> Result<(), StoreError> {
+    if let Some((namespace, floor)) = floor_of(buffer, name)
+        && NamespaceRow::load(buffer, namespace)?.is_some()
+        && has_all_deleted_names(buffer, namespace)?
+    {
+        let highest = buffer.get(&floor)?.as_deref().map_or(Ok(0), read_number)?.max(version);
+        buffer.put_copy(floor, &highest.to_be_bytes());
+        buffer.delete(deleted_key(name));
+    } else {
+        buffer.put_copy(deleted_key(name), &version.to_be_bytes());
+    }
+    Ok(())
+}
+
+fn has_all_deleted_names(buffer: &WriteBuffer<'_>, namespace: &[u8]) -> Result<bool, StoreError> {
+    let mut names = buffer.scan_prefix(deleted_key(namespace).u8(b'/'));
+    Ok(names.nth(DELETED_NAMES_MAX - 1).transpose()?.is_some())
+}
+
+/// Makes a new document continue after all versions that its name may have had.
+fn begin_after_floor(buffer: &mut WriteBuffer<'_>, name: &[u8]) -> Result<(), StoreError> {
+    if let Some((_, floor)) = floor_of(buffer, name)
+        && let Some(highest) = buffer.get(&floor)?
+        && deleted_at(buffer, name)? == 0
+    {
+        buffer.put(deleted_key(name), highest);
+    }
+    Ok(())
 }
 
 /// The version of a document when it was last deleted; 0 if it was never deleted.

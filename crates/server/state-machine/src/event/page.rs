@@ -128,7 +128,9 @@ impl View {
         ) {
             let (key, value) = row?;
             let row: StreamRow = write_buffer::decode(value)?;
-            if !row.exists() && !row.is_limited() {
+            let is_listed =
+                if request.deleted { row.deleted } else { row.exists() || row.is_limited() };
+            if !is_listed {
                 continue;
             }
             if response.streams.len() == size {

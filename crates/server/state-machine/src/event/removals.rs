@@ -3,12 +3,16 @@
 //! A kind is a prefix of a name that ends with `/`, or with the first `-` after one or after the start:
 //! `shop/order-7-a` has the kinds `shop/` and `shop/order-`. The rows begin at feature level 2. Their keys
 //! are hashes, so they keep no part of an erased name.
+//!
+//! These rows are never deleted, so the kinds of one namespace share a fixed number of them. A shared
+//! row can only make a reader check although nothing of its own kind was removed.
 
 use ring::digest::{SHA256, digest};
 
 use super::{notices, stream::StreamRow};
 use crate::core::{
     Key, Names, Table, View, WriteBuffer,
+    access::names::namespace_of,
     rows::{head, write_buffer},
 };
 use quorate_proto::{
@@ -21,6 +25,9 @@ use quorate_store::StoreError;
 /// removal.
 const KINDS_MAX: usize = 4;
 
+/// How many rows a namespace has for its kinds with the same number of parts.
+const NAMESPACE_KINDS_MAX: u16 = 1_024;
+
 fn kinds(name: &str) -> impl Iterator<Item = &str> {
     let mut has_dash = false;
     let ends = name.match_indices(['/', '-']).filter(move |(_, separator)| {
@@ -31,7 +38,14 @@ fn kinds(name: &str) -> impl Iterator<Item = &str> {
 }
 
 fn key(kind: &str) -> Key {
-    Key::of(Table::Removals).raw(&digest(&SHA256, kind.as_bytes()).as_ref()[..16])
+    let (table, hash) = (Key::of(Table::Removals), digest(&SHA256, kind.as_bytes()));
+    let Some(namespace) = namespace_of(Kind::Stream, kind.as_bytes()) else {
+        return table.raw(&hash.as_ref()[..16]);
+    };
+    // Short kinds are few, and must not share the rows of the many kinds of single objects.
+    let depth = kinds(kind).count() as u8;
+    let slot = u16::from_be_bytes([hash.as_ref()[0], hash.as_ref()[1]]) % NAMESPACE_KINDS_MAX;
+    table.raw(&digest(&SHA256, namespace).as_ref()[..12]).u8(depth).raw(&slot.to_be_bytes())
 }
 
 /// The row for the deletions before level 2, which may have been of any kind.

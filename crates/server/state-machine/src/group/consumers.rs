@@ -2,6 +2,7 @@
 //!
 //! The records only inform an operator: no delivery depends on them. A consumer never leaves a group,
 //! so a new consumer replaces the least recent one once the list is full.
+//! A full namespace records no new consumers.
 
 use std::collections::BTreeMap;
 
@@ -51,6 +52,8 @@ impl Group {
         let mut row = if let Some(row) = buffer.load::<ConsumerRow>(&key)? {
             buffer.delete(order.clone().u64(row.last_entry));
             row
+        } else if buffer.free_bytes(&self.row.settings.name)? == 0 {
+            return Ok(0);
         } else {
             if self.row.consumer_count < CONSUMERS_MAX {
                 self.row.consumer_count += 1;

@@ -21,6 +21,7 @@ use quorate_types::{LogTime, plant};
 
 use super::{
     backlog::{BacklogScan, row_work},
+    quota::{ENTRY_BYTES, entry_bytes},
     rows::{EntryRow, Fetch, Group, List, State, not_found},
     settings::NAME_BYTES_MAX,
 };
@@ -48,7 +49,7 @@ impl Command for FetchRequest {
             subject: self.group.as_bytes(),
             retry: Retry::WithoutId,
             disk: Disk::UsesReserve,
-            rate: Rate::Free,
+            rate: Rate::Control,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -140,13 +141,14 @@ impl Group {
         Ok(chosen)
     }
 
-    /// Admits the next events from the log, as far as the group has space for them.
+    /// Admits the next events from the log, as far as the group and its namespace have space for them.
     fn admit_from_log(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
         count: usize,
     ) -> Result<(), StoreError> {
-        let count = self.row.space().min(count as u64);
+        let mut credit = self.row.credit(buffer)?;
+        let count = self.row.space().min(count as u64).min(credit.div_ceil(ENTRY_BYTES));
         if count == 0 {
             return Ok(());
         }
@@ -167,9 +169,10 @@ impl Group {
                     Strategy::OrderedByKey => event.key().filter(|key| !key.is_empty()),
                     _ => None,
                 };
+                credit = credit.saturating_sub(entry_bytes(key));
                 self.admit(buffer, position.value(), None, key.map(Bytes::copy_from_slice))?;
             }
-            if count + row_work(lookup.read_bytes) >= work_max {
+            if credit == 0 || count + row_work(lookup.read_bytes) >= work_max {
                 scanned.through = place;
                 break;
             }

@@ -13,6 +13,7 @@ mod change;
 mod consumers;
 mod deliver;
 mod erased;
+pub(crate) mod quota;
 mod read;
 #[cfg(any(test, feature = "simulated"))]
 mod recount;

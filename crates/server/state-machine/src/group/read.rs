@@ -109,7 +109,8 @@ impl View {
     /// that they read each event once.
     ///
     /// # Errors
-    /// If the store cannot be read, or the refusal if there is no such group.
+    /// If the store cannot be read, or the refusal if there is no such group, or if parked events and a
+    /// full quota block it.
     pub fn supply(
         &self,
         name: &str,
@@ -130,8 +131,11 @@ impl View {
         if row.space() == 0 {
             return Ok(Availability::Nothing);
         }
+        let admissible = || -> Result<_, Error> {
+            Ok(if row.has_credit(reader)? { Availability::Events } else { Availability::Nothing })
+        };
         if row.backlog > 0 {
-            return Ok(Availability::Events);
+            return admissible();
         }
         let stream = load_stream(reader, &row.settings.stream)?.id;
         if (seen.group, seen.stream) != (row.id, stream) {
@@ -141,7 +145,7 @@ impl View {
         let scan = BacklogScan { after, count_max: 1, work_max: LOOK_WORK_MAX };
         let scanned = scan.over(reader, &row.settings, head.position)?;
         if !scanned.found.is_empty() || scanned.through < scanned.last {
-            return Ok(Availability::Events);
+            return admissible();
         }
         seen.through = scanned.through;
         Ok(Availability::Nothing)

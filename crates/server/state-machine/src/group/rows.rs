@@ -67,6 +67,9 @@ pub(super) struct GroupRow {
     /// How many consumers it remembers.
     #[prost(uint64, tag = "14")]
     pub(super) consumer_count: u64,
+    /// While its namespace is full: the events after this position are held beyond the quota (`quota.rs`).
+    #[prost(uint64, optional, tag = "15")]
+    pub(super) overdraft_after: Option<u64>,
 }
 
 /// The state of an event that is not settled.

@@ -20,6 +20,7 @@ use quorate_types::plant;
 
 use super::{
     deliver::EVENTS_MAX,
+    quota::fit_reason,
     rows::{EntryRow, Group, List, State, not_found},
     settings::NAME_BYTES_MAX,
 };
@@ -46,7 +47,7 @@ impl Command for ExtendRequest {
             subject: self.group.as_bytes(),
             retry: Retry::WithoutId,
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -103,7 +104,7 @@ impl Command for SettleRequest {
             subject: self.group.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: if has_reason { Disk::UsesReserve } else { Disk::Unrestricted },
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -151,13 +152,15 @@ impl Command for SettleRequest {
             return Err(not_found(&self.group).into());
         };
         let mut expired = Vec::new();
+        let has_reason = self.settlements.iter().any(|settlement| !settlement.reason.is_empty());
+        let mut free = if has_reason { buffer.free_bytes(&self.group)? } else { 0 };
         for settlement in &self.settlements {
             let position = settlement.position;
             let Some(entry) = group.unsettled(buffer, position, settlement.delivery_id)? else {
                 expired.push(position);
                 continue;
             };
-            let reason = settlement.reason.clone();
+            let reason = fit_reason(&settlement.reason, &mut free);
             plant!(FailureReasonLost => let reason = entry.reason.clone());
             let entry = EntryRow { unsettled: false, reason, ..entry };
             match settlement.action() {
@@ -187,7 +190,7 @@ impl Command for SettleParkedRequest {
             subject: self.group.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::AuditedRemoval,
-            rate: Rate::Free,
+            rate: if self.action() == ParkedAction::Drop { Rate::Freeing } else { Rate::Control },
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],

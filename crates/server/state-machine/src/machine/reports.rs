@@ -3,9 +3,10 @@
 use core::ops::RangeInclusive;
 
 use crate::{
+    auth::overhead,
     cluster::roster::Roster,
     core::{
-        End, WriteBuffer,
+        End, Table, WriteBuffer,
         rows::write_buffer::{Observer, RemovalObserver},
     },
     erasure, group, lock, shard, sql,
@@ -17,6 +18,16 @@ use quorate_types::{Position, SessionId};
 pub(crate) struct Areas;
 
 impl Observer for Areas {
+    fn row_changing(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        table: Table,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), StoreError> {
+        overhead::count_change(buffer, table, key, value)
+    }
+
     fn waiter_ended(
         &self,
         buffer: &mut WriteBuffer<'_>,

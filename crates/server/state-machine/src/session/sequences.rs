@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::core::{Fields, Key, Table, WriteBuffer};
+use crate::core::{Fields, Key, Table, WriteBuffer, tenant::payers};
 use quorate_store::StoreError;
 use quorate_types::SessionId;
 
@@ -56,6 +56,7 @@ pub(super) fn forget_all(
     }
     if all {
         buffer.delete(low_water_key(session));
+        payers::forget(buffer, Table::Sequence, session.value())?;
     }
     Ok(all)
 }

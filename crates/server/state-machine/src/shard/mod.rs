@@ -18,8 +18,8 @@ mod settings;
 pub(crate) use moves::revoke_all;
 pub(crate) use pass::run_pass;
 pub use read::{ShardCounts, shard_event};
-pub(crate) use rows::find_set;
 pub use rows::shard_rows;
+pub(crate) use rows::{find_set, reserved_bytes};
 pub(crate) use schedule::{follow_instances, grant_ended, on_timer, postpone_pass};
 
 #[cfg(test)]

@@ -20,6 +20,9 @@ use quorate_proto::{
 use quorate_store::{Reader, StoreError};
 use quorate_types::{KeyRange, SessionId};
 
+/// The reserve for a shard without the name of its set, in bytes.
+const SHARD_RESERVE_BYTES: u64 = 192;
+
 /// The kinds of a set's rows. A key is the set's name, a zero byte, this byte, and an id or a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part {
@@ -234,6 +237,13 @@ impl Control {
     pub(super) fn save(self, buffer: &mut WriteBuffer<'_>, set: &str) {
         buffer.save(Self::key(set), &self);
     }
+}
+
+/// What a set with this name and [`Control`] counts against a quota, beside the rows of its shards. No
+/// quota refuses those, so this bounds how far they can exceed it.
+pub(crate) fn reserved_bytes(name: &[u8], control: &[u8]) -> Result<u64, StoreError> {
+    let shards = u64::from(decode::<Control>(control)?.shards);
+    Ok((shards + 1) * (SHARD_RESERVE_BYTES + 2 * name.len() as u64))
 }
 
 /// The names of all sets.

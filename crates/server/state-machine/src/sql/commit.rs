@@ -8,6 +8,7 @@
 use core::ops::Range;
 
 use bytes::Bytes;
+use prost::Message as _;
 
 use super::{inputs::trimmed_key, roster::Roster};
 use crate::core::{
@@ -15,7 +16,9 @@ use crate::core::{
     Requirement, Retry, Table, TimerKind, View, WriteBuffer, done, invalid, miscounted,
     rows::{tables::last_number, write_buffer},
     settings::PlantedPanic,
+    tenant::payers,
 };
+use crate::event::sweep::is_spent;
 use quorate_proto::{
     command::v1::{CommitQuery, Done, Origin, Outcome, Refusal, outcome::Result as Answer},
     event::v1::AppendRequest,
@@ -68,6 +71,9 @@ pub struct QueryRow {
     /// The last position of the log when the query was created.
     #[prost(uint64, tag = "12")]
     pub created_after: u64,
+    /// The namespace whose quota has paused the query, until that has free bytes (`quota.rs`).
+    #[prost(string, tag = "20")]
+    pub(super) awaits: String,
 }
 
 /// A commit whose last part is missing.
@@ -84,6 +90,9 @@ struct Staged {
     /// The sequence number after the commit's last part with output; 0 if there is none.
     #[prost(uint64, tag = "4")]
     output_to: u64,
+    /// The size of that output with its rows, from level 2 on.
+    #[prost(uint64, tag = "5")]
+    output_bytes: u64,
 }
 
 /// A part of a checkpoint.
@@ -107,6 +116,13 @@ impl QueryRow {
 
     pub(super) fn new(options: QueryOptions, created_after: u64) -> Self {
         Self { options, created_after, ..Self::default() }
+    }
+
+    /// Drops the parts of an unfinished commit. Returns at least the bytes that they have counted.
+    pub(super) fn discard_staged(&mut self, buffer: &mut WriteBuffer<'_>, id: u64) -> u64 {
+        let Some(staged) = self.staged.take() else { return 0 };
+        discard(buffer, id, staged.from..self.sequence);
+        staged.bytes + staged.output_bytes + (self.sequence - staged.from) * CHUNK_OVERHEAD_BYTES
     }
 
     /// The row of a query that is in the roster.
@@ -134,7 +150,7 @@ impl Command for CommitQuery {
             subject: &[],
             retry: Retry::WithoutId,
             disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
+            rate: Rate::CountedEarlier,
             quota: QuotaCheck::Enforced,
             precheck: Precheck::None,
             streams: &[],
@@ -222,6 +238,9 @@ fn store(
     if let Some(append) = append.take_if(|_| waits) {
         buffer.save(output_key(id, sequence), &append);
         staged.output_to = sequence + 1;
+        if buffer.has_level(2) {
+            staged.output_bytes += append.encoded_len() as u64 + 2 * CHUNK_OVERHEAD_BYTES;
+        }
     }
     let Some(progress) = part.progress.clone() else {
         row.staged = Some(staged);
@@ -258,7 +277,16 @@ pub(super) fn remove(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreE
     discard(buffer, id, row.chain_from..row.sequence);
     buffer.delete(query_key(id));
     buffer.delete(trimmed_key(id));
-    Ok(())
+    forget_payer(buffer, id)
+}
+
+/// Forgets the namespace of a dropped query after its last chunk.
+fn forget_payer(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError> {
+    if buffer.get(&query_key(id))?.is_some() {
+        return Ok(());
+    }
+    let first = buffer.scan_prefix(Key::of(Table::QueryState).u64(id)).next().transpose()?;
+    if first.is_some() { Ok(()) } else { payers::forget(buffer, Table::QueryState, id) }
 }
 
 /// Schedules the deletion of the chunks with these sequence numbers.
@@ -282,13 +310,18 @@ pub(crate) fn sweep(
     buffer.clear_timer(deadline, TimerKind::QuerySweep, key);
     let mut fields = Fields::of_value(key);
     let (id, from, to) = (fields.u64()?, fields.u64()?, fields.u64()?);
-    let rest = to.min(from.saturating_add(SWEPT_PER_TIMER));
-    for sequence in from..rest {
-        buffer.delete(state_key(id, sequence));
-        buffer.delete(output_key(id, sequence));
+    let mut rest = from;
+    while rest < to.min(from.saturating_add(SWEPT_PER_TIMER)) {
+        // The count of a namespace's usage reads each chunk that is deleted.
+        if rest > from && buffer.counts_overhead() && is_spent(buffer) {
+            break;
+        }
+        buffer.delete(state_key(id, rest));
+        buffer.delete(output_key(id, rest));
+        rest += 1;
     }
     discard(buffer, id, rest..to);
-    Ok(())
+    forget_payer(buffer, id)
 }
 
 impl View {

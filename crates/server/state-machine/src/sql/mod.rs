@@ -7,6 +7,7 @@
 mod catalog;
 mod commit;
 pub(crate) mod inputs;
+mod quota;
 pub(crate) mod roster;
 mod status;
 #[cfg(test)]
@@ -15,6 +16,7 @@ mod tests;
 pub use catalog::{MEMBERS_MAX, SQL_BYTES_MAX, definition_not_found, kind_name};
 pub use commit::QueryRow;
 pub(crate) use commit::sweep;
+pub(crate) use quota::resume_waiting;
 pub use roster::{Assignment, OFFER_TTL, QueryShare};
 pub use status::REASON_BYTES_MAX;
 pub(crate) use status::pause_if_refused;

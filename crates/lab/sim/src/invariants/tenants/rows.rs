@@ -128,5 +128,6 @@ pub(super) fn recount(view: &View, namespace: &str, objects: &Objects) -> Usage 
     }
     let sessions =
         objects.sessions.values().filter(|session| session.namespace.as_deref() == Some(namespace));
-    Usage { bytes: all.iter().sum::<usize>() as u64, keys, sessions: sessions.count() as u64 }
+    let bytes = all.iter().sum::<usize>() as u64;
+    Usage { bytes, keys, sessions: sessions.count() as u64, overhead_bytes: 0 }
 }

@@ -9,9 +9,11 @@
 use bytes::{Buf as _, Bytes};
 use prost::Message as _;
 
+use crate::core::access::names::namespace_of;
 use crate::core::rows::{
     effect::{Change, ChangeKind, Keyspace},
-    tables::{Declaration, Fields, Key, Owner, Quota, Size, Table, miscounted},
+    sizes::{Overhead, Size},
+    tables::{Declaration, Fields, Key, Owner, Quota, Table, miscounted},
     write_buffer::{WriteBuffer, decode},
 };
 use quorate_proto::kv::v1::KeyValue;
@@ -158,6 +160,11 @@ impl Current {
 
     pub(crate) const fn binding(&self) -> Binding {
         Binding { session: self.session, lease_id: self.lease_id }
+    }
+
+    /// What the row counts against a quota beside `bytes`.
+    pub(crate) fn overhead(&self, key: &[u8]) -> Overhead {
+        Overhead::of_indexed(key, !self.session.is_zero())
     }
 
     /// The row without its value.
@@ -411,6 +418,9 @@ impl WriteBuffer<'_> {
         if quota != Quota::Bytes(Size::Indexed) {
             return Ok(());
         }
+        let overhead = [before, after]
+            .map(|row| row.map_or(Overhead::NONE, |row| row.overhead(&row_key[2..])));
+        self.account_overhead(namespace_of(kind, &row_key[2..]), row_key, overhead)?;
         let [before, after] = [before, after].map(|row| row.map(|row| row.bytes.into()));
         plant!(ReplacedValueCounted if after.is_some() => let before = before.and(Some(0)));
         self.account((kind, &row_key[2..]), row_key, before, after)

@@ -12,6 +12,7 @@ pub(crate) mod page;
 pub(crate) mod read;
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) mod recount;
+pub(crate) mod sizes;
 pub(crate) mod tables;
 pub(crate) mod view;
 pub(crate) mod write_buffer;

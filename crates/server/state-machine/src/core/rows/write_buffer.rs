@@ -5,7 +5,7 @@
 //! writes to the store itself.
 
 mod difference;
-pub(crate) mod growth;
+mod growth;
 mod overlay;
 pub(crate) mod timers;
 mod touched;
@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use prost::Message;
 
-use self::{growth::Growth, overlay::Overlay, touched::Touched};
+use self::{overlay::Overlay, touched::Touched};
 use crate::core::{
     access::rights::{AuthHead, Rights},
     audit::Record,
@@ -27,6 +27,7 @@ use crate::core::{
         block::StoredEvent,
         effect::{End, Keyspace},
         head::{self, Counters, Head, KvHead},
+        sizes::Growth,
         tables::{Fields, Key, Table},
     },
     settings::MachineConfig,

@@ -9,9 +9,9 @@ use crate::core::{
     error::Error,
     rows::{
         head::HISTORIES,
-        sizes::{Overhead, REPLACED_BYTES},
+        sizes::{Growth, Overhead, REPLACED_BYTES},
         tables::miscounted,
-        write_buffer::{WriteBuffer, growth::Growth, text},
+        write_buffer::{WriteBuffer, text},
     },
     tenant::{
         audit, history,

@@ -244,7 +244,7 @@ fn streams_are_listed_in_pages() {
             prefix: prefix.into(),
             page_size: 2,
             page_token: page_token.into(),
-            stale: false,
+            ..Default::default()
         };
         let page = h.view().streams(&request).unwrap();
         let names: Vec<_> = page.streams.into_iter().map(|stream| stream.name).collect();

@@ -1,0 +1,65 @@
+//! What the quota of a namespace allows its remembered requests, from level 2 on.
+//!
+//! A tenant cannot delete the outcomes of UUIDs, so they have a share as large as the quota. Those of
+//! sequence numbers count against the quota itself.
+
+use crate::core::{
+    Error, WriteBuffer,
+    request_id::RequestId,
+    tenant::{rows::NamespaceRow, usage::quota_exceeded},
+};
+use quorate_proto::command::v1::{Outcome, outcome::Result as Answer};
+use quorate_store::StoreError;
+
+/// An outcome of up to this many bytes is kept at any usage.
+const ALWAYS_KEPT_BYTES: u64 = 256;
+
+/// The share of the outcomes of UUIDs for smaller quotas, in bytes.
+const WINDOW_BYTES_MIN: u64 = 1 << 20;
+
+/// How far a sequence may be ahead of its low-water mark at any usage.
+const ALWAYS_OPEN_SEQUENCES: u64 = 16;
+
+/// The namespace of the caller.
+fn home<'a>(buffer: &'a WriteBuffer<'_>) -> Result<Option<(&'a str, NamespaceRow)>, StoreError> {
+    let home = buffer.rights.as_ref().and_then(|rights| rights.home());
+    let Some(home) = home.filter(|_| buffer.counts_overhead()) else { return Ok(None) };
+    Ok(NamespaceRow::load(buffer, home.name.as_bytes())?.map(|row| (&*home.name, row)))
+}
+
+/// Whether an outcome of this many bytes may be kept, in a window that has `window_bytes`.
+pub(super) fn keeps(
+    buffer: &WriteBuffer<'_>,
+    (id, window_bytes): (RequestId, u64),
+    (outcome, bytes): (&Outcome, u64),
+) -> Result<bool, StoreError> {
+    // A holder needs its token to release the lock.
+    if bytes <= ALWAYS_KEPT_BYTES || matches!(outcome.result, Some(Answer::Acquire(_))) {
+        return Ok(true);
+    }
+    let Some((_, row)) = home(buffer)? else { return Ok(true) };
+    Ok(match (id, row.quotas.bytes()) {
+        (_, 0) => true,
+        (RequestId::Uuid(_), quota) => window_bytes + bytes <= quota.max(WINDOW_BYTES_MIN),
+        (RequestId::Sequence { .. }, _) => bytes <= row.free_bytes(),
+    })
+}
+
+/// Refuses an executed command that has freed nothing, if a full namespace would have to remember it
+/// beside many others of its session.
+pub(crate) fn check_sequence(buffer: &WriteBuffer<'_>, request_id: &str) -> Result<(), Error> {
+    if !buffer.has_freed
+        && request_id.contains(':')
+        && let Ok(RequestId::Sequence { sequence, low_water, .. }) = RequestId::parse(request_id)
+        && sequence - low_water >= ALWAYS_OPEN_SEQUENCES
+        && let Some((name, row)) = home(buffer)?.filter(|(_, row)| row.free_bytes() == 0)
+    {
+        let quota = row.quotas.bytes();
+        let message = format!(
+            "namespace {name:?} has used its quota of {quota} bytes, so a session keeps only \
+             {ALWAYS_OPEN_SEQUENCES} outcomes: raise the low-water mark of the request id, or free some bytes"
+        );
+        return Err(quota_exceeded(name, "bytes", quota, message).into());
+    }
+    Ok(())
+}
