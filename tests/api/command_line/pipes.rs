@@ -141,6 +141,8 @@ fn walk(
         if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
             let flag = arg.get_long().map(|long| format!("--{long}")).unwrap_or_default();
             named.push(format!("quorate {path}{flag} -"));
+        } else if names.iter().any(|name| name.contains('=')) {
+            // In a pair such as ORIGIN=FILE, a dash is only a name.
         } else if names.iter().any(|name| name.contains("FILE") || name.contains("DIR")) {
             piped.insert(format!("{path}{}", arg.get_id()));
         }
