@@ -20,15 +20,22 @@ use quorate_proto::{
 use quorate_raft::Entry;
 use quorate_state_machine::{Applied, ApplyError};
 
+const FREEING_RULE: &str = "freeing-is-not-refused";
+
 /// Applies a whole log.
 ///
 /// # Errors
 /// The first violated invariant.
 pub fn check(log: &Log) -> Result<(), Failure> {
+    check_for(log, FREEING_RULE)
+}
+
+/// The same, but it omits slow checks that cannot violate this rule.
+pub(crate) fn check_for(log: &Log, rule: &str) -> Result<(), Failure> {
     if let Some(attack) = log.attack {
         return oracle::check(log, attack);
     }
-    let mut checker = Checker::new(log);
+    let mut checker = Checker::new(log, rule == FREEING_RULE);
     for step in &log.steps {
         checker.follow(step)?;
     }
@@ -49,11 +56,12 @@ pub(crate) struct Checker {
     /// After how many erasures the state was searched for the name.
     pub(crate) erasures_checked: u64,
     pub(crate) tables: Coverage,
-    pub(crate) freed: Freed,
+    /// `None` if commands are not tried above the quotas.
+    pub(crate) freed: Option<Freed>,
 }
 
 impl Checker {
-    pub(crate) fn new(log: &Log) -> Self {
+    pub(crate) fn new(log: &Log, tries_freeing: bool) -> Self {
         let (leader, follower) = (Member::new(log.config()), Member::new(log.config()));
         Self {
             leader,
@@ -64,7 +72,7 @@ impl Checker {
             last_erasure: 0,
             erasures_checked: 0,
             tables: Coverage::default(),
-            freed: Freed::new(),
+            freed: tries_freeing.then(Freed::new),
         }
     }
 
@@ -76,8 +84,8 @@ impl Checker {
         if step.sends_snapshot {
             self.follower = self.require("snapshot-continues", |checker| checker.leader.copy())?;
         }
-        self.require("freeing-is-not-refused", |checker| {
-            freeing::check(&checker.leader, step, &mut checker.freed)
+        self.require(FREEING_RULE, |Self { leader, freed, .. }| {
+            freed.as_mut().map_or(Ok(()), |freed| freeing::check(leader, step, freed))
         })?;
         let (entry, applied) =
             self.require("entry-applies", |checker| checker.leader.follow(step))?;

@@ -22,17 +22,24 @@ use crate::{
     tables::Coverage,
 };
 use quorate_proto::{
+    ELECTION_PREFIX,
     auth::v1::{
         CreateNamespaceRequest, CreateTokenRequest, CreateUserRequest, InitRequest, Mode, Quotas,
         Secret, UpdateNamespaceRequest,
     },
     cluster::v1::MemberState,
-    command::v1::{Actor, Command, FoundCluster, Origin, RegisterMember, command::Op, outcome},
+    command::v1::{
+        Actor, AssignQueries, Command, CommitQuery, CreateDefinition, FoundCluster, Origin,
+        QueryStreams, RegisterMember, command::Op, outcome,
+    },
     discovery::v1::RegisterRequest,
+    election::v1::ProclaimRequest,
     event::v1::{AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event},
     kv::v1::PutRequest,
+    lock::v1::AcquireRequest,
     session::v1::OpenSessionRequest,
     shard::v1::{DefineRequest, JoinRequest, ShardSet},
+    sql::v1::{Definition, ObjectKind},
 };
 use quorate_state_machine::{Applied, COMMAND_VERSION, FEATURE_LEVEL, Requirement, Requires as _};
 use quorate_types::Rng;
@@ -97,17 +104,19 @@ pub struct Options {
     /// Whether it panics like release 0.1.0 if the output of a query is refused. The generator does
     /// not know that.
     pub has_old_bug: bool,
+    /// Whether commands that free something are also tried above all quotas, which takes time.
+    pub tries_freeing: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { level: FEATURE_LEVEL, has_old_bug: false }
+        Self { level: FEATURE_LEVEL, has_old_bug: false, tries_freeing: true }
     }
 }
 
 /// Makes and checks the log of a seed.
 #[must_use]
-pub fn explore(seed: u64, Options { level, has_old_bug }: Options) -> Exploration {
+pub fn explore(seed: u64, Options { level, has_old_bug, tries_freeing }: Options) -> Exploration {
     let mut rng = Rng::new(seed);
     let log = Log { scale: pick(&mut rng, &[0, 0, 1, 2, 8]), has_old_bug, ..Log::default() };
     let operations = || OPERATIONS.iter().filter(|operation| operation.level <= level);
@@ -126,7 +135,7 @@ pub fn explore(seed: u64, Options { level, has_old_bug }: Options) -> Exploratio
         operations().zip(weights).flat_map(|(op, weight)| core::iter::repeat_n(op, weight));
     let weighted = weighted.collect();
     let mut explorer = Explorer {
-        checker: Checker::new(&log),
+        checker: Checker::new(&log, tries_freeing),
         generator: Generator::new(Schema::native(), rng.stream("requests")),
         counts: Counts(operations().map(|operation| (&*operation.name, (0, 0))).collect()),
         pace: pick(&mut rng, &[2, 10, 10, 40]),
@@ -145,7 +154,7 @@ pub fn explore(seed: u64, Options { level, has_old_bug }: Options) -> Exploratio
         counts,
         erasures_checked: checker.erasures_checked,
         tables: checker.tables,
-        freed: checker.freed,
+        freed: checker.freed.unwrap_or_default(),
         result,
     }
 }
@@ -190,6 +199,9 @@ impl Explorer {
         if chance(&mut self.rng, 30) {
             self.create_shards()?;
         }
+        if chance(&mut self.rng.stream("query"), 10) {
+            self.erase_output_of_query()?;
+        }
         for _ in 0..pick(&mut self.rng, &[300, 600, 1_500]) {
             let step = self.next_step();
             match self.rng.below(1_000) {
@@ -204,6 +216,7 @@ impl Explorer {
                 }
             }
         }
+        self.elect()?;
         self.erase_personal_stream()?;
         self.checker.finish()
     }
@@ -311,6 +324,45 @@ impl Explorer {
             self.follow(Step { elapsed_ms: 1_000, ..Step::default() })?;
         }
         Ok(())
+    }
+
+    /// Starts a query with an owner, and an erasure of its output, which seldom meet by chance.
+    fn erase_output_of_query(&mut self) -> Result<(), Failure> {
+        let (name, stream) = (NAMES[1].to_owned(), NAMES[0].to_owned());
+        let definition = Definition { name, kind: ObjectKind::Query.into(), ..Default::default() };
+        self.propose_own(Op::CreateDefinition(CreateDefinition {
+            definition: Some(definition),
+            streams: Some(QueryStreams { output: stream.clone(), ..QueryStreams::default() }),
+            ..Default::default()
+        }))?;
+        self.propose_own(Op::AssignQueries(AssignQueries { node_id: 1, ..Default::default() }))?;
+        self.append([stream.clone()].into_iter())?;
+        self.erase(stream)?;
+        // The owner commits more often than time passes.
+        let commit = operation_of(&Op::CommitQuery(CommitQuery::default()));
+        let all = core::mem::replace(&mut self.weighted, vec![commit]);
+        let commits = Vec::from_iter((0..3).map(|_| self.generate()));
+        self.weighted = all;
+        commits.into_iter().try_for_each(|commit| self.propose(Step::default(), commit))
+    }
+
+    fn erase(&mut self, stream: String) -> Result<(), Failure> {
+        let deletion = DeleteStreamRequest { stream: stream.clone(), ..Default::default() };
+        self.propose_own(Op::DeleteStream(deletion))?;
+        self.propose_own(Op::EraseStream(EraseStreamRequest { stream, ..Default::default() }))
+    }
+
+    /// Wins an election and proclaims a value. Random commands seldom have the right token for that.
+    fn elect(&mut self) -> Result<(), Failure> {
+        let name = NAMES[0].to_owned();
+        let lock = format!("{ELECTION_PREFIX}{name}");
+        self.propose_own(Op::Acquire(AcquireRequest { name: lock, ..Default::default() }))?;
+        let fencing_token = self.checker.leader.machine.head().revision.value();
+        self.propose_own(Op::Proclaim(ProclaimRequest {
+            name,
+            fencing_token,
+            ..Default::default()
+        }))
     }
 
     /// Appends an event to each of these streams.
@@ -441,10 +493,7 @@ impl Explorer {
 
     /// Erases it as its guide says. Most random erasures meet a command that stores the name again.
     fn erase_personal_stream(&mut self) -> Result<(), Failure> {
-        let stream = PERSONAL_STREAM.to_owned();
-        let deletion = DeleteStreamRequest { stream: stream.clone(), ..Default::default() };
-        self.propose_own(Op::DeleteStream(deletion))?;
-        self.propose_own(Op::EraseStream(EraseStreamRequest { stream, ..Default::default() }))?;
+        self.erase(PERSONAL_STREAM.to_owned())?;
         for _ in 0..ERASURE_STEPS_MAX {
             self.follow(Step { elapsed_ms: 10, ..Step::default() })?;
             if !self.checker.follows_erasure() {

@@ -1,7 +1,7 @@
 //! Checks the commands that no quota or rate may refuse: deletions, releases, renewals,
 //! acknowledgements and aborts.
 //!
-//! Beyond its rate, a node proposes such a command only if `View::frees` says so. So that must be true
+//! Beyond its rate, a node proposes such a command only if `View::frees` is true. So it must be true
 //! for each of them at times, and false once the command has done its work.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -83,6 +83,8 @@ fn may_free_again(op: &Op) -> bool {
     match op {
         Op::Extend(_) | Op::CommitOffsets(_) | Op::BreakLock(_) | Op::SettleParked(_) => true,
         Op::DeleteTopic(_) | Op::Txn(_) | Op::Write(_) | Op::LimitedDeletion(_) => true,
+        // An administrator finds the lease of the next user.
+        Op::CloseSession(request) => request.lease_id != 0,
         // It finds its own event there.
         _ => policy(op).subject == AUDIT_STREAM.as_bytes(),
     }

@@ -1,6 +1,6 @@
 //! One state machine that follows a log, and the hash of what it answers.
 
-use std::sync::Arc;
+use std::{fmt::Display, sync::Arc};
 
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -18,6 +18,23 @@ use quorate_store::Store as _;
 
 /// Why a member cannot continue.
 pub(crate) type Error = Box<dyn core::error::Error>;
+
+/// A violated invariant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// The name of the invariant.
+    pub rule: &'static str,
+    /// What was found.
+    pub detail: String,
+    /// The index of the entry after which it was found.
+    pub index: usize,
+}
+
+impl Failure {
+    pub(crate) fn new(rule: &'static str, detail: impl Display, index: usize) -> Self {
+        Self { rule, detail: detail.to_string(), index }
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Member {

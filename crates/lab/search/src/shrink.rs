@@ -2,28 +2,27 @@
 //!
 //! Ids are derived from the indexes of entries, so a removed command leaves an empty entry behind.
 
-use crate::{
-    check::{Failure, check},
-    log::{Log, Step},
-};
+use crate::{check::check_for, log::Log, member::Failure};
 
 /// A smaller log that violates the same rule, and its failure. Removing any one step from it ends the
 /// failure.
 #[must_use]
 pub fn shrink(mut log: Log, mut failure: Failure) -> (Log, Failure) {
     log.steps.truncate(failure.index);
+    let kept = log.attack.map_or(0, |attack| attack.setup as usize);
     let mut chunk = log.steps.len().div_ceil(2);
     while chunk > 0 {
-        let used = (0..log.steps.len()).rev().filter(|at| log.steps[*at] != emptied(&log, *at));
+        let used =
+            (kept..log.steps.len()).rev().filter(|at| log.steps[*at] != log.steps[*at].emptied());
         let used: Vec<usize> = used.collect();
         let mut has_shrunk = false;
         for removed in used.chunks(chunk) {
             let mut smaller = log.clone();
             for &at in removed.iter().filter(|at| **at < log.steps.len()) {
-                smaller.steps[at] = emptied(&log, at);
+                smaller.steps[at] = log.steps[at].emptied();
             }
             if smaller != log
-                && let Err(found) = check(&smaller)
+                && let Err(found) = check_for(&smaller, failure.rule)
                 && found.rule == failure.rule
             {
                 smaller.steps.truncate(found.index);
@@ -33,9 +32,4 @@ pub fn shrink(mut log: Log, mut failure: Failure) -> (Log, Failure) {
         chunk = if chunk == 1 && has_shrunk { 1 } else { chunk / 2 };
     }
     (log, failure)
-}
-
-/// The empty entry at the time of a step.
-fn emptied(log: &Log, at: usize) -> Step {
-    Step { elapsed_ms: log.steps[at].elapsed_ms, ..Step::default() }
 }

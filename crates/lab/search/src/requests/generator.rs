@@ -267,7 +267,7 @@ fn presence(message: &Message, field: &Field, fact: Option<&Fact>, depth: u32) -
     }
 }
 
-fn put_number(field: u32, number: u64, encoded: &mut Vec<u8>) {
+pub(super) fn put_number(field: u32, number: u64, encoded: &mut Vec<u8>) {
     encode_key(field, WireType::Varint, encoded);
     encode_varint(number, encoded);
 }

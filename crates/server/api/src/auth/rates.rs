@@ -1,12 +1,13 @@
-//! The writes per second of each namespace on this node, as token buckets.
+//! Charges each command of a caller to a namespace, on this node (`buckets.rs`).
 //!
-//! A bucket holds the writes of one second. A request passes while tokens are left, and may make
-//! the balance negative, so a batch is never too large and the average holds.
+//! A name counts for its namespace. A name of none, and a command without names, count for the
+//! caller's namespace. A caller without one has no quota, unless it may write nothing at all.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
 use tokio::time::Instant;
 
+use super::buckets::{Buckets, Meter, Source};
 use quorate_proto::{
     auth::v1::{Access, Kind, Namespace},
     command::v1::{Reason, Refusal, command::Op},
@@ -19,22 +20,26 @@ use quorate_types::{Duration, lock};
 /// A change of permissions counts as this many writes, because all open calls are authorized again.
 const PERMISSION_CHANGE_WRITES: f64 = 50.0;
 
-/// The buckets of a node.
+/// The rate of all users together that have no namespace and may write nothing. They can still send
+/// commands that need no grant, such as the end of a session.
+const READERS_PER_SECOND: u64 = 100;
+
+/// The name of their account, which no namespace can have.
+const READERS: &[u8] = b"/";
+
+/// The rates of a node.
 #[derive(Debug, Default)]
-pub(crate) struct Rates(Mutex<Buckets>);
+pub(crate) struct Rates(Mutex<Accounts>);
 
 #[derive(Debug, Default)]
-struct Buckets {
+struct Accounts {
     /// The version of the permissions that the rates are from.
     version: u64,
-    limited: BTreeMap<Vec<u8>, Bucket>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Bucket {
-    per_second: f64,
-    left: f64,
-    at: Instant,
+    /// For each namespace, its position in `limited`; `None` if it is unlimited.
+    positions: BTreeMap<Vec<u8>, Option<usize>>,
+    limited: Vec<(String, Buckets)>,
+    /// What the current request costs each account. It is kept to save an allocation.
+    costs: Vec<(usize, f64)>,
 }
 
 /// A request that must wait.
@@ -44,57 +49,147 @@ pub(crate) struct RateLimited {
     pub(crate) until: Instant,
 }
 
-impl Bucket {
-    /// Refills the bucket, and returns how long a request must wait.
-    fn wait(&mut self, now: Instant) -> Duration {
-        let refill = now.saturating_duration_since(self.at).as_secs_f64() * self.per_second;
-        (self.left, self.at) = (self.per_second.min(self.left + refill), now);
-        Duration::from_secs_f64((1.0 - self.left).max(0.0) / self.per_second)
+/// A request, with the way in which it is counted.
+#[derive(Clone, Copy)]
+struct Charge<'a> {
+    request: &'a dyn Requires,
+    meter: Meter,
+    counts_locks: bool,
+    /// The account for what belongs to no namespace.
+    home: Option<&'a [u8]>,
+}
+
+impl<'a> Charge<'a> {
+    /// `None` if the command is not counted here. Only the rate of writes applies to an administrator,
+    /// so that a tenant cannot keep it from intervening.
+    fn of(op: &'a Op, rate: Rate, home: Option<&'a [u8]>, is_administrator: bool) -> Option<Self> {
+        let meter = match rate {
+            Rate::CountedEarlier => return None,
+            Rate::Counted | Rate::CountedWithLocks => Meter::Write(Source::Objects),
+            Rate::Commit => Meter::Commit,
+            _ if is_administrator => return None,
+            Rate::Abort { by_resolver: false } => Meter::Abort,
+            Rate::Abort { by_resolver: true } => Meter::ResolverAbort,
+            Rate::Control => Meter::Control,
+            Rate::Erasure => Meter::Erasure,
+            Rate::Freeing => Meter::Freeing,
+        };
+        let counts_locks = !matches!(rate, Rate::Counted | Rate::Commit);
+        Some(Self { request: op, meter, counts_locks, home })
     }
 }
 
-impl Buckets {
+fn home_of(rights: &Rights) -> Option<&[u8]> {
+    let is_reader = || rights.is_restricted() && !rights.may_write_anything();
+    rights.home().map(|home| home.name.as_bytes()).or_else(|| is_reader().then_some(READERS))
+}
+
+impl Accounts {
     fn configure(&mut self, namespaces: Vec<Namespace>, now: Instant) {
-        let bucket = |namespace: Namespace| {
-            let per_second = namespace.quotas?.writes_per_second.filter(|rate| *rate > 0)? as f64;
-            let full = Bucket { per_second, left: per_second, at: now };
-            let old = self.limited.get(namespace.name.as_bytes());
-            let old = old.filter(|old| old.per_second == per_second);
-            Some((namespace.name.into_bytes(), *old.unwrap_or(&full)))
-        };
-        self.limited = namespaces.into_iter().filter_map(bucket).collect();
+        let rates = namespaces
+            .into_iter()
+            .map(|row| (row.name, row.quotas.unwrap_or_default().writes_per_second()));
+        let readers = (String::from_utf8_lossy(READERS).into_owned(), READERS_PER_SECOND);
+        let mut old: BTreeMap<String, Buckets> = self.limited.drain(..).collect();
+        self.positions.clear();
+        for (name, rate) in rates.chain([readers]) {
+            self.positions.insert(name.clone().into(), (rate > 0).then_some(self.limited.len()));
+            if rate > 0 {
+                let kept = old.remove(&name).filter(|old| old.writes_per_second() == rate);
+                self.limited.push((name, kept.unwrap_or_else(|| Buckets::new(rate, now))));
+            }
+        }
     }
 
-    /// Takes all writes of a request, or none. `writes` reports each with its namespace.
-    fn take(
-        &mut self,
-        now: Instant,
-        writes: impl Fn(&mut dyn FnMut(&[u8], f64)),
-    ) -> Option<RateLimited> {
-        let mut limited = None;
-        writes(&mut |name, _| {
-            let Some(bucket) = self.limited.get_mut(name).filter(|_| limited.is_none()) else {
-                return;
-            };
-            let wait = bucket.wait(now);
-            if !wait.is_zero() {
-                let (name, limit) = (String::from_utf8_lossy(name), bucket.per_second);
-                let message = format!(
-                    "namespace {name:?} has used its {limit} writes per second: wait {wait:.1?}, or \
-                     raise the quota with `quorate namespace update`"
-                );
-                let refusal = refusal(Reason::RateLimited, message).with("namespace", name);
-                let refusal = refusal.with("quota", "writes_per_second").with("limit", limit);
-                limited = Some(RateLimited { refusal, until: now + wait });
+    /// Fills `costs`, and returns the meter.
+    fn price(&mut self, Charge { request, mut meter, counts_locks, home }: Charge<'_>) -> Meter {
+        let Self { positions, costs, .. } = self;
+        let (mut is_charged, mut is_change) = (false, false);
+        let is_per_name = matches!(meter, Meter::Write(_) | Meter::Commit);
+        costs.clear();
+        let mut add = |namespace: Option<&[u8]>, count: f64| {
+            let named = namespace.and_then(|name| positions.get(name));
+            let Some(&Some(account)) = named.or_else(|| positions.get(home?)) else { return };
+            match costs.iter_mut().find(|(known, _)| *known == account) {
+                Some((_, sum)) if is_per_name => *sum += count,
+                Some(_) => {}
+                None => costs.push((account, count)),
             }
+        };
+        request.requires(&mut |requirement| {
+            let (kind, namespace, count) = match &requirement {
+                // The remaining requirements are the grants that the change concerns.
+                _ if is_change => return,
+                Requirement::Grant(grant)
+                    if grant.access != Access::Read
+                        && grant.kind != Kind::Cluster
+                        && (grant.kind != Kind::Lock || counts_locks) =>
+                {
+                    (grant.kind, namespace_of(grant.kind, grant.names.first()), 1.0)
+                }
+                Requirement::Partitions { access, topic, writes, .. }
+                    if *access != Access::Read =>
+                {
+                    let namespace = namespace_of(Kind::Stream, topic.as_bytes());
+                    (Kind::Stream, namespace, (*writes).max(1) as f64)
+                }
+                Requirement::AnyMode => {
+                    is_change = true;
+                    (Kind::Cluster, None, PERMISSION_CHANGE_WRITES)
+                }
+                _ => return,
+            };
+            match (meter, kind) {
+                (Meter::Write(Source::Objects), Kind::Key) => meter = Meter::Write(Source::Keys),
+                (Meter::Write(Source::Objects), Kind::Stream) => {
+                    meter = Meter::Write(Source::Events);
+                }
+                _ => {}
+            }
+            is_charged = true;
+            add(namespace, count);
         });
-        if limited.is_none() {
-            writes(&mut |name, count| {
-                self.limited.get_mut(name).into_iter().for_each(|bucket| bucket.left -= count)
-            });
+        if !is_charged {
+            add(None, 1.0);
         }
-        limited
+        meter
     }
+
+    /// Takes all tokens of a request, or none.
+    fn take(&mut self, charge: Charge<'_>, now: impl FnOnce() -> Instant) -> Option<RateLimited> {
+        let meter = self.price(charge);
+        let now = self.costs.first().map(|_| now())?;
+        for &(account, count) in &self.costs {
+            let (name, buckets) = &mut self.limited[account];
+            let wait = buckets.wait(meter, count, now);
+            if !wait.is_zero() {
+                let refusal = rate_limited(name, buckets, meter, wait);
+                return Some(RateLimited { refusal, until: now + wait });
+            }
+        }
+        for &(account, count) in &self.costs {
+            self.limited[account].1.take(meter, count);
+        }
+        None
+    }
+}
+
+fn rate_limited(name: &str, buckets: &Buckets, meter: Meter, wait: Duration) -> Refusal {
+    let (limit, unit) = (buckets.per_second(meter), meter.unit());
+    let futile = if meter == Meter::Freeing { ", and this one would change nothing" } else { "" };
+    if name.as_bytes() == READERS {
+        let message = format!(
+            "the users without a namespace or a grant to write have used their {limit} calls per \
+             second: wait {wait:.1?}"
+        );
+        return refusal(Reason::RateLimited, message).with("limit", limit);
+    }
+    let message = format!(
+        "namespace {name:?} has used its {limit} {unit} per second{futile}: wait {wait:.1?}, or raise \
+         its writes per second with `quorate namespace update`"
+    );
+    let refusal = refusal(Reason::RateLimited, message).with("namespace", name);
+    refusal.with("quota", "writes_per_second").with("limit", buckets.writes_per_second())
 }
 
 impl Rates {
@@ -106,84 +201,146 @@ impl Rates {
         op: &Op,
         rate: Rate,
     ) -> Result<Option<RateLimited>, Refusal> {
-        match rate {
-            Rate::Free | Rate::CountedEarlier => Ok(None),
-            Rate::Counted | Rate::CountedWithLocks if rights.head().version == 0 => Ok(None),
-            Rate::Counted => self.take(node, rights, op, false),
-            Rate::CountedWithLocks => self.take(node, rights, op, true),
+        match Charge::of(op, rate, home_of(rights), rights.is_administrator()) {
+            Some(charge) => self.charge(node, rights, charge),
+            None => Ok(None),
         }
     }
 
-    /// Counts one write for each name that a request writes.
-    pub(crate) fn take(
+    /// Counts one write for each name of a batch whose caller waits in this node if it is limited.
+    pub(crate) fn admit_batch(
         &self,
         node: &Handle,
         rights: &Rights,
         request: &dyn Requires,
-        counts_locks: bool,
     ) -> Result<Option<RateLimited>, Refusal> {
-        let mut buckets = lock(&self.0);
-        if buckets.version < rights.head().version {
-            let all = node.view().namespaces(&Default::default()).map_err(to_refusal)?;
-            buckets.configure(all.namespaces, Instant::now());
-            buckets.version = rights.head().version;
-        }
-        if buckets.limited.is_empty() {
+        let (meter, home) = (Meter::Write(Source::Waiting), home_of(rights));
+        self.charge(node, rights, Charge { request, meter, counts_locks: false, home })
+    }
+
+    /// Counts a command that this node proposes for the first of these names that is in a namespace.
+    /// Returns when it may be proposed, if that is later.
+    pub(crate) fn reserve(
+        &self,
+        node: &Handle,
+        names: &[&str],
+    ) -> Result<Option<Instant>, Refusal> {
+        let version = node.view().auth_version().map_err(to_refusal)?;
+        self.with_accounts(node, version, |accounts| {
+            let namespaces =
+                names.iter().filter_map(|name| namespace_of(Kind::Cluster, name.as_bytes()));
+            let account = (*namespaces.filter_map(|name| accounts.positions.get(name)).next()?)?;
+            let (buckets, now) = (&mut accounts.limited[account].1, Instant::now());
+            let wait = buckets.wait(Meter::Background, 1.0, now);
+            buckets.take(Meter::Background, 1.0);
+            (!wait.is_zero()).then(|| now + wait)
+        })
+    }
+
+    fn charge(
+        &self,
+        node: &Handle,
+        rights: &Rights,
+        charge: Charge<'_>,
+    ) -> Result<Option<RateLimited>, Refusal> {
+        self.with_accounts(node, rights.head().version, |accounts| {
+            let has_limits = accounts.limited.len() > 1 || charge.home == Some(READERS);
+            has_limits.then(|| accounts.take(charge, Instant::now)).flatten()
+        })
+    }
+
+    /// Uses the accounts of at least this version of the permissions. Without users there are none.
+    fn with_accounts<T>(
+        &self,
+        node: &Handle,
+        version: u64,
+        action: impl FnOnce(&mut Accounts) -> Option<T>,
+    ) -> Result<Option<T>, Refusal> {
+        if version == 0 {
             return Ok(None);
         }
-        let home = rights.home().map(|home| home.name.as_bytes());
-        Ok(buckets.take(Instant::now(), |write| {
-            let mut is_change = false;
-            request.requires(&mut |requirement| match requirement {
-                // The remaining requirements are the grants that the change concerns.
-                _ if is_change => {}
-                Requirement::Grant(grant)
-                    if grant.access != Access::Read && grant.kind != Kind::Cluster =>
-                {
-                    let namespace = namespace_of(grant.kind, grant.names.first());
-                    let is_counted =
-                        (grant.kind != Kind::Lock || counts_locks) && grant.names.is_exact();
-                    namespace.filter(|_| is_counted).into_iter().for_each(|name| write(name, 1.0));
-                }
-                Requirement::Partitions { topic, writes, .. } => {
-                    let namespace = namespace_of(Kind::Stream, topic.as_bytes());
-                    namespace.into_iter().for_each(|name| write(name, writes as f64));
-                }
-                Requirement::AnyWrite => home.into_iter().for_each(|name| write(name, 1.0)),
-                Requirement::AnyMode => {
-                    is_change = true;
-                    home.into_iter().for_each(|name| write(name, PERMISSION_CHANGE_WRITES));
-                }
-                _ => {}
-            });
-        }))
+        let mut accounts = lock(&self.0);
+        if accounts.version < version {
+            let all = node.view().namespaces(&Default::default()).map_err(to_refusal)?;
+            accounts.configure(all.namespaces, Instant::now());
+            accounts.version = version;
+        }
+        Ok(action(&mut accounts))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::auth::v1::Quotas;
+    use quorate_proto::{
+        auth::v1::Quotas,
+        event::v1::{AppendRequest, Event, SetPrefixLimitsRequest},
+    };
+    use quorate_state_machine::policy;
 
-    #[test]
-    fn a_namespace_gets_its_rate_on_average_and_takes_nothing_from_others() {
-        let namespace = |name: &str, rate| Namespace {
+    fn namespaces(rate: u64) -> Vec<Namespace> {
+        let namespace = |(name, rate): (&str, u64)| Namespace {
             name: name.to_owned(),
             quotas: Some(Quotas { writes_per_second: Some(rate), ..Quotas::default() }),
             ..Namespace::default()
         };
-        let (mut buckets, now) = (Buckets::default(), Instant::now());
-        let all = vec![namespace("a", 10), namespace("b", 10), namespace("free", 0)];
-        buckets.configure(all.clone(), now);
-        assert!(buckets.take(now, |write| write(b"a", 29.0)).is_none(), "a batch may leave a debt");
-        buckets.configure(all, now);
-        let both = |write: &mut dyn FnMut(&[u8], f64)| {
-            [b"b", b"a"].into_iter().for_each(|name| write(name, 10.0))
-        };
-        let limited = buckets.take(now, both).expect("the debt is kept");
+        [("a", rate), ("b", rate), ("free", 0)].map(namespace).into()
+    }
+
+    fn accounts(rate: u64, now: Instant) -> Accounts {
+        let mut accounts = Accounts::default();
+        accounts.configure(namespaces(rate), now);
+        accounts
+    }
+
+    fn offer(accounts: &mut Accounts, op: &Op, home: &str, now: Instant) -> Option<RateLimited> {
+        let charge = Charge::of(op, policy(op).rate, Some(home.as_bytes()), false)?;
+        accounts.take(charge, || now)
+    }
+
+    fn append(streams: &[(&str, usize)]) -> Op {
+        let event = |stream: &str| Event { stream: stream.to_owned(), ..Event::default() };
+        let events = streams.iter().flat_map(|(stream, count)| vec![event(stream); *count]);
+        Op::Append(AppendRequest { events: events.collect(), ..AppendRequest::default() })
+    }
+
+    #[test]
+    fn a_namespace_gets_its_rate_on_average_and_takes_nothing_from_others() {
+        let now = Instant::now();
+        let accounts = &mut accounts(10, now);
+        let batch = append(&[("a/x", 29)]);
+        assert!(offer(accounts, &batch, "b", now).is_none(), "a batch may leave a debt");
+        accounts.configure(namespaces(10), now);
+        let both = append(&[("b/x", 20), ("a/x", 20)]);
+        let limited = offer(accounts, &both, "b", now).expect("the debt is kept");
         assert_eq!((limited.until - now).as_secs(), 2);
-        assert!(buckets.take(now, |write| write(b"b", 1.0)).is_none(), "a refusal takes nothing");
-        assert!(buckets.take(now, |write| write(b"free", 1e9)).is_none());
-        assert!(buckets.take(limited.until, |write| write(b"a", 1.0)).is_none());
+        let other = append(&[("b/x", 20)]);
+        assert!(offer(accounts, &other, "b", now).is_none(), "a refusal takes nothing");
+        assert!((0..9).all(|_| offer(accounts, &append(&[("free/x", 99)]), "a", now).is_none()));
+        assert!(offer(accounts, &batch, "b", limited.until).is_none());
+    }
+
+    #[test]
+    fn each_command_of_a_tenant_counts_against_a_rate_of_its_namespace() {
+        let prefix = |prefix: &str| {
+            let prefix = prefix.to_owned();
+            Op::SetPrefixLimits(SetPrefixLimitsRequest { prefix, ..Default::default() })
+        };
+        let named = [prefix("a/"), prefix("a"), append(&[("none/x", 1)]), append(&[("x", 1)])];
+        for op in Op::all().chain(named) {
+            let now = Instant::now();
+            let accounts = &mut accounts(1, now);
+            // Put streams and Kafka's batches pass `admit_batch`, and the other two `reserve`.
+            let is_counted_earlier = matches!(
+                op,
+                Op::PutBatch(_) | Op::Produce(_) | Op::CommitQuery(_) | Op::SaveKafkaGroup(_)
+            );
+            for home in ["a", "/"] {
+                let limited = (0..200).find_map(|_| offer(accounts, &op, home, now));
+                assert_eq!(limited.is_none(), is_counted_earlier, "{op:?} of {home}");
+            }
+            let is_of_a = matches!(&op, Op::SetPrefixLimits(rule) if rule.prefix == "a/");
+            assert_eq!(offer(accounts, &op, "b", now).is_some(), is_of_a, "{op:?}");
+        }
     }
 }

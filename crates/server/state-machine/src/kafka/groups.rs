@@ -34,7 +34,7 @@ use quorate_types::{Duration, LogTime, plant};
 
 /// The largest encoded size of a group, in bytes.
 pub const GROUP_BYTES_MAX: usize = 2 << 20;
-/// Up to this size, a group can rebalance although its namespace has used its quota.
+/// Up to this size of a group or of its offsets, it can rebalance and commit beyond the quota.
 const GROUP_BYTES_FREE: usize = 16 << 10;
 /// The maximum number of offsets of one commit.
 const OFFSETS_MAX: usize = 10_000;
@@ -66,7 +66,7 @@ impl Command for SaveGroupRequest {
             retry: Retry::ByClient(&self.request_id),
             // Consumers must be able to continue, so that their records can be deleted.
             disk: Disk::UsesReserve,
-            rate: Rate::Free,
+            rate: Rate::CountedEarlier,
             quota: QuotaCheck::ChecksItself,
             precheck: Precheck::None,
             streams: &[],
@@ -116,7 +116,7 @@ impl Command for DeleteGroupRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByNode(&self.request_id),
             disk: Disk::AuditedRemoval,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -161,7 +161,7 @@ impl Command for CommitOffsetsRequest {
             subject: self.group.as_bytes(),
             retry: Retry::ByNode(&self.request_id),
             disk: Disk::UsesReserve,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::ChecksItself,
             precheck: Precheck::None,
             streams: &[],
@@ -211,7 +211,7 @@ impl Command for CommitOffsetsRequest {
                 _ => unknown.push(index),
             }
         }
-        let mut has_grown = false;
+        let (is_new, mut has_grown) = (row.revision == 0, false);
         for (topic, (_, known)) in by_topic.iter().filter(|(_, (_, known))| !known.is_empty()) {
             has_grown |= offsets::commit(buffer, (&self.group, topic), known)?;
         }
@@ -223,7 +223,13 @@ impl Command for CommitOffsetsRequest {
         }
         if has_grown {
             offsets::check_group(buffer, &self.group)?;
-            usage::enforce(buffer)?;
+            // A first commit in a topic is an acknowledgement too.
+            if is_new
+                || !buffer.has_level(2)
+                || offsets::bytes_of(buffer, &self.group)? > GROUP_BYTES_FREE
+            {
+                usage::enforce(buffer)?;
+            }
         }
         done(CommitOffsetsResponse { unknown })
     }

@@ -44,7 +44,7 @@ impl Command for CompactRequest {
             subject: &[],
             retry: Retry::ByNode(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],

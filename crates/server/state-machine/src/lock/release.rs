@@ -42,7 +42,7 @@ impl Command for ReleaseRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -84,7 +84,7 @@ impl Command for CancelAcquire {
             subject: self.name.as_bytes(),
             retry: Retry::WithoutId,
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Control,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -140,6 +140,18 @@ fn received_by(
     Ok(None)
 }
 
+/// The grants that a break ends.
+fn broken_by(buffer: &WriteBuffer<'_>, request: &BreakRequest) -> Result<Vec<Hold>, StoreError> {
+    let (name, token) = (&request.name, request.fencing_token);
+    plant!(BreakIgnoresToken => let token = 0);
+    let mut broken: Vec<Hold> = match token {
+        0 => holds::all(buffer, name)?.collect::<Result<_, _>>()?,
+        token => holds::find(buffer, name, token)?.into_iter().collect(),
+    };
+    broken.retain(|hold| request.skip_delay || hold.delay_end().is_none());
+    Ok(broken)
+}
+
 /// Revokes a lock from one holder or from all, or ends their lock delays.
 impl Command for BreakRequest {
     fn policy(&self) -> Policy<'_> {
@@ -147,7 +159,7 @@ impl Command for BreakRequest {
             subject: self.name.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -168,15 +180,14 @@ impl Command for BreakRequest {
         check_text("operator", &self.operator, 0, OWNER_BYTES_MAX)
     }
 
+    /// A trial run would log a break that has not happened.
+    fn frees(&self, buffer: &WriteBuffer<'_>) -> Result<Option<bool>, Error> {
+        Ok(Some(!broken_by(buffer, self)?.is_empty()))
+    }
+
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
-        let token = self.fencing_token;
-        plant!(BreakIgnoresToken => let token = 0);
-        let mut broken: Vec<Hold> = match token {
-            0 => holds::all(buffer, name)?.collect::<Result<_, _>>()?,
-            token => holds::find(buffer, name, token)?.into_iter().collect(),
-        };
-        broken.retain(|hold| self.skip_delay || hold.delay_end().is_none());
+        let broken = broken_by(buffer, self)?;
         let Some(oldest) = broken.first() else {
             return Err(wrong_token(buffer, name, self.fencing_token)?.into());
         };

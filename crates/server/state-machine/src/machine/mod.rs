@@ -13,6 +13,7 @@ pub(crate) mod reports;
 pub(crate) mod restore;
 mod timers;
 pub(crate) mod trace;
+mod trial;
 
 pub use apply::{ApplyError, Machine};
 pub use failure::ApplyFailure;

@@ -53,7 +53,7 @@ impl Command for CloseSessionRequest {
             subject: &[],
             retry: Retry::ByNode(&self.request_id),
             disk: Disk::Unrestricted,
-            rate: Rate::Free,
+            rate: Rate::Freeing,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],

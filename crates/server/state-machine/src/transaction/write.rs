@@ -33,7 +33,7 @@ impl Command for WriteRequest {
             subject: self.events.as_ref().map_or(&[], |events| events.stream.as_bytes()),
             retry: Retry::ByClient(&self.request_id),
             disk,
-            rate: if disk == Disk::NeedsSpace { Rate::Counted } else { Rate::Free },
+            rate: if disk == Disk::NeedsSpace { Rate::Counted } else { Rate::Freeing },
             quota: if disk == Disk::NeedsSpace { QuotaCheck::Enforced } else { QuotaCheck::Exempt },
             precheck: self
                 .keys

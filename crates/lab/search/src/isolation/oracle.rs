@@ -1,0 +1,93 @@
+//! Applies a log twice: as it is, and with empty entries in place of its attack.
+//!
+//! What the victim and the administrator have stored must be the same in both states, and each later
+//! command of theirs must have the same outcome, except for the numbers that all tenants share.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+
+use super::{HOSTILE, contains};
+use crate::{
+    log::{Attack, Log, Step},
+    member::{Error, Failure, Member},
+    requests::Schema,
+    store::State,
+};
+use quorate_proto::command::v1::{Outcome, outcome};
+use quorate_state_machine::{Quota, Table};
+
+const OUTCOME: &str = "quorate.command.v1.Outcome";
+
+/// The fields with these words in their names count the work of all tenants.
+const SHARED_NUMBERS: [&str; 6] =
+    ["revision", "position", "fencing_token", "erasure_id", "registration_id", "token_id"];
+
+/// Checks a log that may have lost steps at its end.
+pub(crate) fn check(log: &Log, attack: Attack) -> Result<(), Failure> {
+    let steps = &log.steps;
+    let [first, end] = [attack.first, attack.end].map(|at| steps.len().min(at as usize));
+    let applies = |index| move |error: Error| Failure::new("entry-applies", error, index);
+    let mut attacked = Member::new(log.config());
+    for (index, step) in (1..).zip(&steps[..first]) {
+        attacked.follow(step).map_err(applies(index))?;
+    }
+    let (before, mut spared) = (attacked.state(), attacked.fork().map_err(applies(first))?);
+    for (index, step) in (first + 1..).zip(&steps[first..end]) {
+        attacked.follow(step).map_err(applies(index))?;
+        spared.follow(&step.emptied()).map_err(applies(index))?;
+    }
+    compare_rows(&before, &spared.state(), &attacked.state())
+        .map_err(|error| Failure::new("others-keep-their-rows", error, end))?;
+    for (index, step) in (end + 1..).zip(&steps[end..]) {
+        let expected = outcome_on(&spared, step).map_err(applies(index))?;
+        // A command that guesses a number may be refused only without the attack.
+        if step.command.is_empty() || matches!(expected.result, Some(outcome::Result::Refusal(_))) {
+            continue;
+        }
+        let found = outcome_on(&attacked, step).map_err(applies(index))?;
+        if without_shared_numbers(&found) != without_shared_numbers(&expected) {
+            let [found, expected] =
+                [found, expected].map(|of| Schema::native().show(OUTCOME, &of.encode_to_vec()));
+            let detail = format!("it gets {found}, and without the attack {expected}");
+            return Err(Failure::new("others-keep-their-outcomes", detail, index));
+        }
+    }
+    Ok(())
+}
+
+/// The hostile tenants have stored nothing before their attack. So each row of that time is another's,
+/// unless it is shared, and must stay as it would have.
+fn compare_rows(before: &State, spared: &State, attacked: &State) -> Result<(), String> {
+    let mut first_of_table = BTreeMap::new();
+    for (key, row) in before.rows.iter().filter(|(key, row)| spared.rows.get(*key) == Some(row)) {
+        let found = attacked.rows.get(key);
+        if found == Some(row) {
+            continue;
+        }
+        let table = Table::all().find(|table| *table as u8 == key[0]).expect("it is declared");
+        let is_shared = match table {
+            Table::Namespace | Table::Timer => false,
+            Table::Stream => contains(key, quorate_proto::AUDIT_STREAM),
+            Table::QueryRoster => true,
+            _ => table.declaration().quota == Quota::Exempt,
+        };
+        if !is_shared && !HOSTILE.iter().any(|tenant| contains(key, tenant)) {
+            let fault = || format!("the row {key:?} of {table:?} was {row:?}, and is {found:?}\n");
+            first_of_table.entry(table).or_insert_with(fault);
+        }
+    }
+    if first_of_table.is_empty() { Ok(()) } else { Err(first_of_table.into_values().collect()) }
+}
+
+/// The outcome of a step on a copy of the state; it is empty if the caller waits.
+fn outcome_on(member: &Member, step: &Step) -> Result<Outcome, Error> {
+    let (_, applied) = member.fork()?.follow(step)?;
+    Ok(Outcome { result: step.result(&applied).cloned() })
+}
+
+fn without_shared_numbers(outcome: &Outcome) -> Vec<u8> {
+    Schema::native().rewrite(OUTCOME, &outcome.encode_to_vec(), &mut |field, value| {
+        (!SHARED_NUMBERS.iter().any(|word| field.contains(word))).then_some(value)
+    })
+}

@@ -1,0 +1,51 @@
+//! Tries a command on a view, with the code that applies it, to see whether it would free something.
+//!
+//! A node asks this about a deletion, release, renewal or acknowledgement beyond its namespace's rate.
+//! Nothing is stored, and the answer never influences the state.
+
+use std::sync::Arc;
+
+use crate::{
+    core::{
+        Error, Rights, View, WriteBuffer, catch_refusal, command, request_id::Requests, rows::head,
+        settings::MachineConfig,
+    },
+    machine::{failure, reports::Areas},
+};
+use quorate_proto::command::v1::{Origin, command::Op};
+use quorate_raft::{Entry, Payload};
+use quorate_store::StoreError;
+use quorate_types::{Duration, LogTime};
+
+impl View {
+    /// Whether a valid command of this caller would change the state, if it were the
+    /// next entry at the log time `now`. Its audit event and its remembered outcome do not count.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn frees(&self, op: &Op, rights: Arc<Rights>, now: LogTime) -> Result<bool, StoreError> {
+        // A command that panics must not reach the log for that reason.
+        let tried = failure::catch(|| catch_refusal(self.try_command(op, rights, now)));
+        Ok(tried.unwrap_or(Ok(Ok(false)))?.unwrap_or(false))
+    }
+
+    fn try_command(&self, op: &Op, rights: Arc<Rights>, now: LogTime) -> Result<bool, Error> {
+        let (config, reader) = (MachineConfig::default(), self.reader().as_ref());
+        let (before, counters) = head::load(reader)?;
+        let state = (before.clone(), counters);
+        let mut buffer = WriteBuffer::new(reader, &config, &Areas, state, Requests::default());
+        // A renewal must move its deadline, also if this node's clock is behind.
+        let time = now.max(before.time).after(Duration::from_millis(1));
+        let (index, term) = (before.index.next(), before.term);
+        buffer.enter(&Entry { index, term, time, payload: Payload::Noop });
+        buffer.begin();
+        buffer.rights = Some(rights);
+        let command = command::of(op);
+        if let Some(frees) = command.frees(&buffer)? {
+            return Ok(frees);
+        }
+        command.apply(&mut buffer, &Origin::default())?;
+        buffer.budget.check(0)?;
+        Ok(buffer.has_changed()?)
+    }
+}
