@@ -30,4 +30,7 @@ pub enum Error {
         "not a token, which is `qt_` and 43 to 128 letters, digits, `-` or `_`, or a JWT of at most 16 KiB"
     )]
     NotAToken,
+    /// A text has this around its token.
+    #[error("not a token: remove {0}")]
+    WrappedToken(&'static str),
 }

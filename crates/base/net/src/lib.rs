@@ -5,8 +5,7 @@
 //! time and memory of those that have not authenticated; [`Dial`] opens outgoing connections. This
 //! crate does not depend on gRPC methods or Raft.
 
-mod authority;
-mod budget;
+mod accept;
 mod bundle;
 mod caller;
 mod client_config;
@@ -17,21 +16,13 @@ mod expiry;
 mod fair;
 mod fault;
 mod files;
-mod first_bytes;
-mod freeing;
-mod gather;
-mod incoming;
 mod limits;
-mod listener;
 mod memory;
 mod meter;
-mod pool;
 mod probing;
 mod quota;
 pub mod scram;
 mod shares;
-mod slot;
-mod stall;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -39,6 +30,7 @@ mod token;
 mod validity;
 mod x509;
 
+pub use accept::{Connection, Incoming, ListenOptions, Pool, incoming};
 pub use caller::{Caller, Resource};
 pub use client_config::{ClientPem, client_config, read_client_files};
 pub use denials::{Denial, DenialKind, DenialLog};
@@ -47,12 +39,9 @@ pub use error::Error;
 pub use fair::{FairPermit, FairSemaphore};
 pub use fault::Fault;
 pub use files::TlsFiles;
-pub use incoming::{Connection, Incoming, incoming};
 pub use limits::ConnectionLimits;
-pub use listener::ListenOptions;
 pub use memory::{ConnectionMemory, call_bytes};
 pub use meter::Meter;
-pub use pool::Pool;
 pub use probing::{ProbeTrust, probe_config};
 pub use quota::{Full, Permit, Quota, Share};
 pub use shares::{Shares, Tenant};

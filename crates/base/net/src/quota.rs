@@ -3,7 +3,7 @@
 //!
 //! A connection can use at most a quarter, and at most as much as it leaves free. So however many
 //! connections are greedy, something is left for the next one. A connection that waits for bytes
-//! gets a first part up to a ceiling; there, `stall.rs` finds the connections to close. Taking and
+//! gets a first part up to a ceiling; there, `accept/stall.rs` finds the connections to close. Taking and
 //! releasing cost a few atomic additions. Calls without a connection, such as those of the node
 //! itself and of its peers, are only counted. Each quota is also divided among tenants (`shares.rs`).
 

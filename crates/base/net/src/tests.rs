@@ -234,7 +234,7 @@ async fn other_tasks_run_between_the_steps_of_a_burst_of_handshakes() {
             steps.fetch_add(1, Relaxed);
             std::future::pending::<()>().await;
         };
-        tokio::spawn(async move { incoming::poll_throttled(&turns, handshake).await });
+        tokio::spawn(async move { crate::accept::poll_throttled(&turns, handshake).await });
     }
     let other = async move {
         while let before @ ..1_000 = steps.load(Relaxed) {

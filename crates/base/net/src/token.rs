@@ -83,6 +83,12 @@ impl FromStr for Token {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let text = text.trim();
+        if text.starts_with(['"', '\'']) {
+            return Err(Error::WrappedToken("the quotes around it"));
+        }
+        if text.get(..7).is_some_and(|start| start.eq_ignore_ascii_case("bearer ")) {
+            return Err(Error::WrappedToken("the word `Bearer` before it"));
+        }
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         let rest = text.strip_prefix(PREFIX).unwrap_or_default();
         let is_own = LENGTHS.contains(&rest.len()) && rest.bytes().all(is_allowed);
@@ -129,6 +135,11 @@ mod tests {
         let jwt = format!("eyJhbGciOiJFUzI1NiJ9.{}.c2ln", "e".repeat(12_000));
         assert!(read(&format!("{jwt}\n")).is_ok_and(|read| read.is_jwt() && read.expose() == jwt));
         assert!(!token.is_jwt());
+        for (wrapped, mistake) in
+            [(format!("Bearer {jwt}"), "`Bearer`"), (format!("{text:?}"), "quotes")]
+        {
+            assert!(read(&wrapped).is_err_and(|error| error.to_string().contains(mistake)));
+        }
         let (twice, long) = (format!("{text}\n{text}"), jwt.clone() + &"e".repeat(5_000));
         for damaged in ["", &text[..40], &text[3..], &twice, &jwt[..900], &long, "a.b.c.d"] {
             let error = read(damaged).expect_err("it is no token");

@@ -5,6 +5,8 @@
 //! applied or on the view of the read. A request that it denies is authorized again here, after
 //! catching up, so that a new token or grant works at once on every node.
 
+mod connections;
+
 use std::{
     net::IpAddr,
     sync::{Arc, Mutex},
@@ -145,6 +147,18 @@ impl Api {
         let message = "the password is a token of another user";
         let denial = refusal(Reason::Unauthenticated, message);
         Err(self.auth.refused(rights.user(), call.label(), denial))
+    }
+
+    /// Whether a login with this token would get `TOKEN_NOT_CHECKED` now. It reports no denial.
+    #[must_use]
+    pub fn is_unchecked(&self, token: &str, connection: &Caller) -> bool {
+        let principal @ Principal::Jwt(_) = Principal::of_token(token.as_bytes(), Some(connection))
+        else {
+            return false;
+        };
+        let rights = self.auth.rights(&self.node.view(), &principal, None);
+        let checked = rights.and_then(|rights| rights.authenticate(self.auth.now(&rights)));
+        checked.is_err_and(|refusal| refusal.reason() == Reason::TokenNotChecked)
     }
 
     /// Checks a proof of SCRAM against the tokens of `user`, whatever the mode is. Returns the principal
@@ -309,6 +323,7 @@ impl Api {
             what: call.label(),
             request: Box::new(request),
             allowed: Mutex::new(rights),
+            is_open: false.into(),
         }
     }
 

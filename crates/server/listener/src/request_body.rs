@@ -1,6 +1,6 @@
 //! The body of a request over HTTP/2, with what has arrived and its handler has not read.
 //!
-//! h2 would keep those bytes where nothing counts them, and each small frame would keep the whole
+//! h2 would keep those bytes uncounted, and each small frame would keep the whole
 //! buffer into which it was read. So the call's task moves them here at once. The client's window
 //! opens only when the handler reads, as before.
 

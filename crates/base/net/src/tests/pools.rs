@@ -103,6 +103,31 @@ async fn the_bytes_of_a_stranger_take_nothing_from_users_and_close_it_before_sma
     assert_eq!([small.is_closed(), large.is_closed()], [false, true]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_users_is_queued_and_displaces_nobody_and_strangers_delay_it_only_briefly() {
+    let (pool, _) = clients(256, true);
+    let mut users = Vec::new();
+    for id in 0..2_000 {
+        pool.wait_for_logins().await;
+        let (pool, user) = (Arc::clone(&pool), add(&pool, |_| {}));
+        users.push(tokio::spawn(async move {
+            tokio::time::sleep_until(Instant::now() + Duration::from_millis(100)).await;
+            user.authenticate();
+            pool.update(id);
+            user.is_closed()
+        }));
+    }
+    for user in users {
+        assert!(!user.await.unwrap());
+    }
+    let start = Instant::now();
+    for _ in 0..2_000 {
+        pool.wait_for_logins().await;
+        add(&pool, |_| {});
+    }
+    assert!(start.elapsed() < Duration::from_secs(2) && pool.evictions() > 0);
+}
+
 async fn connect(address: SocketAddr, accepted: &mut Incoming) -> (TcpStream, Connection) {
     let client = TcpStream::connect(address).await.unwrap();
     let next = timeout(LIMIT, accepted.next()).await.expect("it is accepted");

@@ -2,7 +2,6 @@
 
 pub(crate) mod authorizer;
 mod buckets;
-mod connections;
 pub(crate) mod denials;
 pub(crate) mod guard;
 pub(crate) mod jwt;

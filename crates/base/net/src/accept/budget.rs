@@ -79,6 +79,11 @@ impl Budget {
             && own.bytes + bytes <= self.max.bytes / SOURCE_SHARE_DIVISOR
     }
 
+    /// Whether the first calls of its connections could exceed it. A large token triples their bytes.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.connections.len() > self.max.connections / 2 || self.bytes > self.max.bytes / 3
+    }
+
     pub(crate) fn is_exceeded(&self) -> bool {
         self.connections.len() > self.max.connections || self.bytes > self.max.bytes
     }

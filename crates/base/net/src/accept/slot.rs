@@ -10,7 +10,8 @@ use std::{
 
 use tokio::{sync::OwnedSemaphorePermit, task::coop};
 
-use crate::{Caller, ListenOptions, Permit, Pool, caller::Class, pool::Audience};
+use super::{listener::ListenOptions, pool::Audience, pool::Pool};
+use crate::{Caller, Permit, caller::Class};
 
 /// The memory of an idle connection: its task, and its buffers for reading and writing.
 const CONNECTION_BYTES: usize = 32 << 10;

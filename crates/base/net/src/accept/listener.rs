@@ -5,7 +5,8 @@ use std::{net::SocketAddr, sync::Arc};
 
 use tokio::{sync::Semaphore, time::Instant};
 
-use crate::{Fault, Meter, Pool, Tls};
+use super::pool::Pool;
+use crate::{Fault, Meter, Tls};
 use quorate_resilience::log_limit::LogLimit;
 use quorate_runtime::Clock;
 use quorate_types::Duration;

@@ -13,7 +13,8 @@ use std::{
 
 use tokio::time::Sleep;
 
-use crate::{Fault, listener::ListenerShared};
+use super::listener::ListenerShared;
+use crate::Fault;
 
 /// The length of the HTTP/2 preface.
 const PREFACE_BYTES: usize = 24;

@@ -16,15 +16,17 @@ use std::{
 
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 
-use crate::{
-    Caller, ConnectionLimits, ConnectionMemory, Meter,
+use super::{
     budget::{Budget, Size, Source},
-    caller::{BUFFER_WEIGHT, Class},
     freeing::Freeing,
     stall::Stalls,
+};
+use crate::{
+    Caller, ConnectionLimits, ConnectionMemory, Meter,
+    caller::{BUFFER_WEIGHT, Class},
 };
 use quorate_resilience::log_limit::LogLimit;
 use quorate_runtime::Clock;
@@ -41,6 +43,13 @@ const CLOSE_GRACE: Duration = Duration::from_secs(2);
 
 /// How long a new connection waits for the socket of the one that makes way.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long new connections wait for the logins of earlier ones: at first, and in addition for each login
+/// and each sweep without a crowd. So callers that never log in delay others by a tenth of the time.
+const QUEUE_TIME_MAX: Duration = Duration::from_secs(1);
+const QUEUE_TIME_PER_LOGIN: Duration = Duration::from_millis(10);
+const QUEUE_TIME_PER_SWEEP: Duration = Duration::from_millis(100);
+const QUEUE_STEP: Duration = Duration::from_millis(5);
 
 /// The reserve for connections that have asked for the node's health.
 const PROBES_MAX: Size = Size { connections: 64, bytes: 4 << 20 };
@@ -92,6 +101,8 @@ struct State {
     budgets: [Budget; 3],
     /// Each with whether its quota is for connections in a budget.
     stalls: [(Stalls, bool); 3],
+    /// How much longer new connections may wait for logins.
+    queue_time: Duration,
     next_id: u64,
     swept_at: Instant,
 }
@@ -154,6 +165,7 @@ impl Pool {
             members: BTreeMap::new(),
             budgets: [budget, probes, budget].map(Budget::new),
             stalls: quotas.map(|(quota, is_budgeted)| (Stalls::new(quota), is_budgeted)),
+            queue_time: QUEUE_TIME_MAX,
             next_id: 0,
             swept_at: Instant::now(),
         };
@@ -170,6 +182,21 @@ impl Pool {
             clock: Clock::start(),
             lines: LogLimit::new(1, 5),
         }
+    }
+
+    /// Leaves new clients in the system's queue while the budget is crowded and logins succeed. Otherwise
+    /// a burst of users would displace each other.
+    pub(crate) async fn wait_for_logins(&self) {
+        while self.audience == Audience::Clients && self.take_queue_step() {
+            sleep_until(Instant::now() + QUEUE_STEP).await;
+        }
+    }
+
+    fn take_queue_step(&self) -> bool {
+        let mut state = lock(&self.state);
+        let left = state.queue_time.checked_sub(QUEUE_STEP).filter(|_| state.is_crowded());
+        state.queue_time = left.unwrap_or(state.queue_time);
+        left.is_some()
     }
 
     /// The permit for one more socket; `None` if all are taken and no connection can make way.
@@ -252,6 +279,9 @@ impl Pool {
             return;
         }
         state.swept_at = now;
+        if !state.is_crowded() {
+            state.add_queue_time(QUEUE_TIME_PER_SWEEP);
+        }
         let is_restricted = self.is_restricted();
         let mut budgeted = Vec::new();
         for (id, member) in &mut state.members {
@@ -348,6 +378,14 @@ impl Pool {
 }
 
 impl State {
+    fn is_crowded(&self) -> bool {
+        self.budgets[Class::Unknown as usize].is_crowded()
+    }
+
+    fn add_queue_time(&mut self, time: Duration) {
+        self.queue_time = QUEUE_TIME_MAX.min(self.queue_time + time);
+    }
+
     /// Puts a connection, with its current bytes, into the budget of its current class.
     fn classify(&mut self, id: u64) {
         let Some(member) = self.members.get_mut(&id) else { return };
@@ -367,7 +405,11 @@ impl State {
         if let Some(class) = class {
             self.budgets[class as usize].insert(id, member.source, bytes);
         }
+        let has_logged_in = member.class.is_some() && member.caller.is_authenticated();
         member.set_class(class);
+        if has_logged_in {
+            self.add_queue_time(QUEUE_TIME_PER_LOGIN);
+        }
     }
 
     /// Returns the bytes that the connection had in its budget.

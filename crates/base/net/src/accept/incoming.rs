@@ -24,16 +24,16 @@ use tokio_stream::Stream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::Connected;
 
-use crate::{
-    Caller, ConnectionLimits, Fault, ListenOptions,
+use super::{
     authority::AuthorityMask,
     first_bytes::FirstBytes,
     gather::{Gather, Writer},
+    listener::ListenOptions,
     listener::ListenerShared,
     pool::SWEEP_INTERVAL,
     slot::{Received, Slot, TURN_BYTES_MAX},
-    x509::Fields,
 };
+use crate::{Caller, ConnectionLimits, Fault, x509::Fields};
 use quorate_runtime::tcp::{TcpListener, TcpStream, keep_alive, set_backlog};
 use quorate_types::Duration;
 
@@ -118,6 +118,7 @@ async fn accept(
         if std::mem::replace(&mut evictions, pool.evictions()) != evictions {
             due = pace(&shared, due).await;
         }
+        pool.wait_for_logins().await;
         let (tcp, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) if is_connection_error(&error) => continue,
