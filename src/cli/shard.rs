@@ -336,11 +336,11 @@ fn locate(context: &Context, found: &DescribeResponse, key: &str) -> Result<(), 
 
 async fn watch(context: &Context, set: String) -> Result<(), Error> {
     let mut watch = context.client.shards().watch(set);
-    let mut is_first = true;
+    let mut breaks = 0;
     loop {
         let update = watch.next().await?;
         let (revision, caught_up) = (update.revision.value(), update.is_snapshot);
-        if caught_up && !std::mem::take(&mut is_first) {
+        if caught_up && std::mem::replace(&mut breaks, watch.breaks()) < watch.breaks() {
             say("connection lost, resumed with a new snapshot");
         }
         let response =

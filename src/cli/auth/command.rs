@@ -6,7 +6,7 @@ use tonic::Code;
 use crate::cli::{
     Error, Globals,
     auth::{
-        common::{Names, joined, one_of},
+        common::{Names, about_user, joined, one_of},
         recover::recover,
         token::{self, Expiry},
     },
@@ -43,7 +43,7 @@ pub enum AuthCommand {
     },
     /// Show the mode, and the user of your credential
     #[command(
-        alias = "whoami",
+        visible_alias = "whoami",
         after_help = "Example:\n  quorate auth status --token-file web.token"
     )]
     Status {
@@ -134,7 +134,8 @@ async fn init(context: &Context, mode: Mode, expiry: &Expiry) -> Result<(), Erro
 
 async fn can(context: &Context, request: CanRequest) -> Result<u8, Error> {
     let wanted = request.wanted.clone().unwrap_or_default();
-    let answer = context.client.auth().can(request).await?;
+    let user = request.user.clone();
+    let answer = context.client.auth().can(request).await.map_err(|why| about_user(&user, why))?;
     let shown = context.show.answer(&answer, |answer| match &answer.grant {
         Some(grant) if answer.allowed => format!("yes: role {} has {grant}", answer.role).into(),
         _ if answer.allowed => "yes: several grants together cover it".to_owned().into(),

@@ -4,6 +4,7 @@ use clap::{
     Args,
     builder::{PossibleValuesParser, TypedValueParser},
 };
+use tonic::Code;
 
 use crate::cli::{Error, common::NameOrPrefix, output::optional};
 use quorate_proto::auth::v1::{Access, Grant, Kind};
@@ -39,6 +40,21 @@ pub(super) fn one_of<T: Copy + Send + Sync + 'static>(
 pub(super) fn not_found(what: &str, name: &str) -> Error {
     let message = format!("{what} {name:?} does not exist, or you do not manage it");
     Error::Call(tonic::Status::not_found(message).into())
+}
+
+/// Explains the refusal of a user's name that has the form `ISSUER:SUBJECT`, as logs show it.
+pub(super) fn about_user(name: &str, error: impl Into<Error>) -> Error {
+    let error = error.into();
+    let is_about_name = matches!(&error, Error::Call(call)
+        if matches!(call.code(), Code::NotFound | Code::InvalidArgument)
+            && call.message().contains("user \""));
+    let Some((issuer, _)) = name.split_once(':').filter(|_| is_about_name) else { return error };
+    let what = format!("{name:?} is not a user; such a name logs in through the issuer {issuer:?}");
+    let hint = format!(
+        "`quorate issuer bindings {issuer}` shows the roles. Remove a person at the provider; the \
+         last JWT works until it expires, but `quorate issuer unbind` ends a binding at once"
+    );
+    Error::with_hint(what, hint).exiting_with(Some(error.exit_code()))
 }
 
 /// Names in one cell of a table.

@@ -213,9 +213,7 @@ impl IssuerCommand {
             Self::Bind { issuer, tokens, role: roles, user } => {
                 let binding =
                     Binding { roles, user: user.unwrap_or_default(), ..tokens.of(issuer) };
-                let request = SetBindingRequest { binding: Some(binding), ..Default::default() };
-                let answer = auth.set_binding(request).await?;
-                show.answer(&answer, |answer| bindings(answer.binding.as_slice()))
+                bind(context, binding).await
             }
             Self::Unbind { issuer, tokens } => {
                 let binding = tokens.of(issuer);
@@ -231,6 +229,32 @@ impl IssuerCommand {
             }
         }
     }
+}
+
+/// Sets a binding, and reports what the earlier one gave and this one does not.
+async fn bind(context: &Context, new: Binding) -> Result<(), Error> {
+    let request = ListBindingsRequest { issuer: new.issuer.clone(), ..Default::default() };
+    let earlier = match context.client.all_pages(request).await {
+        Err(error) if error.is_outage() => return Err(error.into()),
+        // The change itself explains a refusal better.
+        listed => listed.unwrap_or_default().bindings,
+    };
+    let request = SetBindingRequest { binding: Some(new.clone()), ..Default::default() };
+    let answer = context.client.auth().set_binding(request).await?;
+    let is_same = |old: &Binding| old.r#match == new.r#match && old.name == new.name;
+    if let Some(Binding { mut roles, user, .. }) = earlier.into_iter().find(is_same) {
+        roles.retain(|role| !new.roles.contains(role));
+        if !roles.is_empty() {
+            say(&format!("replaced {}; repeat --role to keep a role", joined(&roles)));
+        } else if !user.is_empty() && user != new.user {
+            say(&format!("replaced the roles of user {user}"));
+        }
+    }
+    if new.name.contains('*') {
+        say("warning: `*` is no wildcard, and matches only itself; for many subjects use \
+             --subject-prefix without it");
+    }
+    context.show.answer(&answer, |answer| bindings(answer.binding.as_slice()))
 }
 
 fn creation(given: UpdateIssuerRequest, url: String, claim: Option<String>) -> CreateIssuerRequest {
@@ -287,8 +311,11 @@ fn problem(issuer: &Issuer) -> Option<(String, String)> {
         return Some((format!("the keys of issuer {name} have not arrived yet"), hint));
     }
     let what = format!("cannot fetch the keys of issuer {name}: {}", printable(refresh_error));
-    let hint = "the cluster keeps trying; `quorate issuer update` changes the address and the CA";
-    (!refresh_error.is_empty()).then(|| (what, hint.to_owned()))
+    let hint = format!(
+        "the cluster keeps trying; `quorate issuer update` changes --jwks-url and --ca-file. If \
+         --url is wrong, run `quorate issuer delete {name}` and create it again"
+    );
+    (!refresh_error.is_empty()).then_some((what, hint))
 }
 
 fn summary(verb: &str, issuer: &Issuer) -> Shown {

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error,
-    auth::common::{joined, not_found},
+    auth::common::{about_user, joined, not_found},
     common::Prefix,
     context::Context,
     output::{Shown, Table, fields, optional, time},
@@ -100,20 +100,23 @@ impl UserCommand {
             }
             Self::Update { name, added, remove_role, remove_uri, remove_dns } => {
                 let request = UpdateUserRequest {
-                    name,
+                    name: name.clone(),
                     add_roles: added.role,
                     remove_roles: remove_role,
                     add_identities: [added.uri, added.dns].concat(),
                     remove_identities: [remove_uri, remove_dns].concat(),
                     request_id: String::new(),
                 };
-                let answer = auth.update_user(request).await?;
+                let answer =
+                    auth.update_user(request).await.map_err(|why| about_user(&name, why))?;
                 show.answer(&answer, |answer| table(answer.user.as_slice()))
             }
             Self::Delete { name } => {
                 let done = format!("deleted user {name}");
-                let request = DeleteUserRequest { name, ..Default::default() };
-                show.answer(&auth.delete_user(request).await?, |_| done.into())
+                let request = DeleteUserRequest { name: name.clone(), ..Default::default() };
+                let answer =
+                    auth.delete_user(request).await.map_err(|why| about_user(&name, why))?;
+                show.answer(&answer, |_| done.into())
             }
             Self::List(prefix) => {
                 let users = list(context, &prefix.text()).await?;
@@ -132,7 +135,7 @@ pub(super) async fn list(context: &Context, prefix: &str) -> Result<Vec<User>, E
 
 pub(super) async fn find(context: &Context, name: &str) -> Result<User, Error> {
     let found = list(context, name).await?.into_iter().find(|user| user.name == name);
-    found.ok_or_else(|| not_found("user", name))
+    found.ok_or_else(|| about_user(name, not_found("user", name)))
 }
 
 fn table(users: &[User]) -> Shown {

@@ -224,7 +224,9 @@ impl Watchdog {
                     let report = report?.ok_or_else(|| io::Error::other("it was killed"))?;
                     match serde_json::from_str(&report)? {
                         Report::Overdue => {
-                            report_loss(held.take(), "it was not renewed in time");
+                            let last = held.and_then(LockGuard::renewal_error);
+                            let reason = quorate_client::LostReason::Lapsed { last };
+                            report_loss(held.take(), &reason.to_string());
                         }
                         report => {
                             if let Some(ending) = self.take(report, &name) {

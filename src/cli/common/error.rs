@@ -209,11 +209,21 @@ fn hint_of(error: &client::Error) -> Option<String> {
         (Some(Reason::Unauthenticated), _) if error.fact("token") == Some("expired") => {
             "get a new JWT from its issuer; a running command reads --token-file again, but not QUORATE_TOKEN"
         }
+        (Some(Reason::Unauthenticated), _) if error.fact("token") == Some("unbound") => {
+            "an administrator sees what is bound with `quorate issuer bindings ISSUER`"
+        }
+        (Some(Reason::Unauthenticated), _) if error.message().starts_with("the JWT ") => {
+            "an administrator sees the accepted issuers and audiences with `quorate issuer list`"
+        }
+        (Some(Reason::Unauthenticated), _) if error.fact("token") == Some("absent") => {
+            "pass a token with --token-file FILE or in QUORATE_TOKEN; ./quorate-data/admin.token is \
+             the default only without --endpoints and QUORATE_ENDPOINTS"
+        }
         (Some(Reason::Unauthenticated), _) => {
-            "pass a valid token with --token-file FILE or in QUORATE_TOKEN; see `quorate auth status`"
+            "pass a valid token with --token-file FILE or in QUORATE_TOKEN"
         }
         (Some(Reason::QuotaExceeded | Reason::RateLimited), _) => {
-            "`quorate namespace list` shows the quotas, and `quorate namespace update` changes them"
+            "delete data or wait, or ask an administrator to run `quorate namespace update`"
         }
         (None, Code::Unavailable) if error.is_slow_connection() => {
             "the node or the network is slow or drops packets; increase --timeout, or choose \

@@ -37,16 +37,24 @@ async fn an_administrator_manages_issuers_and_their_callers_see_their_rights() {
     for (caller, command, code, text) in [
         (admin, "issuer add company --url $URL --audience other", 0, "it has 1 key"),
         (ada, "kv put shop/a 1", 80, "another audience"),
-        (admin, "issuer update company --audience quorate --groups-claim teams", 0, "updated"),
+        (ada, "auth whoami", 80, "quorate issuer list"),
+        (admin, "issuer update company --audience quorate", 0, "updated"),
+        (ada, "auth whoami", 80, "--groups-claim"),
+        (admin, "issuer update company --groups-claim teams", 0, "updated"),
+        (ada, "auth whoami", 80, "400 groups"),
         (admin, "issuer bind company --group $TEAM", 2, "--role"),
-        (admin, "issuer bind company --group $TEAM --role shop/writer", 0, "shop/writer"),
+        (admin, "issuer bind company --group $TEAM --role shop/reader", 0, "shop/reader"),
+        (admin, "issuer bind company --group $TEAM --role shop/writer", 0, "replaced shop/reader"),
+        (admin, "issuer bind company --subject 'ci:*' --role shop/reader", 0, "no wildcard"),
         (admin, "issuer bind company --subject-prefix ci: --user admin", 0, "subject-prefix"),
         (admin, "issuer bindings company", 0, "team-000000000000399"),
         (ada, "kv put shop/a 1", 0, "revision"),
         (ada, "auth whoami", 0, "subject      ada"),
         (ada, "auth can - write key shop/a", 0, "yes: role shop/writer"),
         (ada, "auth can - write key bank/a", 71, "no"),
-        (ada, "issuer list", 71, "administrator"),
+        (ada, "issuer list", 71, "ask an administrator"),
+        (admin, "user delete company:ada", 67, "at the provider"),
+        (admin, "auth can company:ada read key shop/a", 69, "issuer bindings company"),
         ("old", "kv put shop/a 1", 80, "get a new JWT"),
         ("$(cat ada.id.jwt)", "status", 2, "not the token"),
         (admin, "issuer update company --jwks-url $URL/none", 0, "warning: cannot fetch"),
@@ -153,6 +161,10 @@ async fn run_across_tokens(shell: &Shell, issuer: &TestIssuer) {
     prints(&loader, "loaded 1 key").await;
     prints(&second, "second\n").await;
     assert!(second.output().ends_with("first\nsecond\n"), "{}", second.output());
+
+    for reader in &readers {
+        assert!(!reader.output().contains("connection lost"), "{}", reader.output());
+    }
 
     issuer.rotate();
     outlive_a_token(shell).await;

@@ -104,7 +104,7 @@ impl Shards {
     /// interruption it continues at another node, with a new snapshot.
     pub fn watch(&self, set: impl Into<String>) -> ShardWatch {
         let stream = Resuming::new(self.client.clone(), WatchRequest { name: set.into() });
-        ShardWatch { stream, breaks: 0, snapshot: Some(Vec::new()) }
+        ShardWatch { stream, reopenings: 0, snapshot: Some(Vec::new()) }
     }
 }
 
@@ -125,12 +125,18 @@ pub struct ShardUpdate {
 pub struct ShardWatch {
     stream: Resuming<WatchRequest>,
     /// The interruptions that were noticed.
-    breaks: u64,
+    reopenings: u64,
     /// The beginning of a snapshot, until the stream has caught up.
     snapshot: Option<Vec<ShardEvent>>,
 }
 
 impl ShardWatch {
+    /// As [`Resuming::breaks`].
+    #[must_use]
+    pub const fn breaks(&self) -> u64 {
+        self.stream.breaks()
+    }
+
     /// The next update; the first is a snapshot. Cancel-safe.
     ///
     /// # Errors
@@ -139,7 +145,8 @@ impl ShardWatch {
         loop {
             let response = self.stream.next().await?;
             let response = response.ok_or_else(|| Error::broken("the watch has ended"))?;
-            if mem::replace(&mut self.breaks, self.stream.breaks()) != self.stream.breaks() {
+            let reopenings = self.stream.reopenings();
+            if mem::replace(&mut self.reopenings, reopenings) != reopenings {
                 self.snapshot = Some(Vec::new());
             }
             let WatchResponse { mut events, revision, caught_up, .. } = response;

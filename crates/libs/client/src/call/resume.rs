@@ -106,6 +106,8 @@ pub struct Resuming<Q: Resume> {
     /// Whether the stream was connected before.
     opened: bool,
     breaks: u64,
+    /// How often it was resumed because its JWT had expired.
+    renewals: u64,
 }
 
 enum StreamState<R> {
@@ -126,7 +128,14 @@ type Broken = (Arc<str>, Instant, Error);
 
 impl<Q: Resume> Resuming<Q> {
     pub(crate) const fn new(client: Client, request: Q) -> Self {
-        Self { client, request, state: StreamState::Disconnected, opened: false, breaks: 0 }
+        Self {
+            client,
+            request,
+            state: StreamState::Disconnected,
+            opened: false,
+            breaks: 0,
+            renewals: 0,
+        }
     }
 
     /// Takes over a stream that was opened at this address.
@@ -143,6 +152,7 @@ impl<Q: Resume> Resuming<Q> {
             state: StreamState::Connected(Box::new(connected)),
             opened: true,
             breaks: 0,
+            renewals: 0,
         }
     }
 
@@ -157,10 +167,15 @@ impl<Q: Resume> Resuming<Q> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await.transpose()
     }
 
-    /// How often the stream was interrupted and resumed.
+    /// How often the stream was interrupted and resumed. A change to the next JWT does not count.
     #[must_use]
     pub const fn breaks(&self) -> u64 {
         self.breaks
+    }
+
+    /// How often the stream was opened again, for any reason.
+    pub(crate) const fn reopenings(&self) -> u64 {
+        self.breaks + self.renewals
     }
 
     fn connect(&mut self, broken: Option<Broken>) {
@@ -182,7 +197,11 @@ impl<Q: Resume> Resuming<Q> {
             self.state = StreamState::Ended;
             return Err(broken.2);
         }
-        self.breaks += 1;
+        if error.fact("token") == Some("expired") {
+            self.renewals += 1;
+        } else {
+            self.breaks += 1;
+        }
         self.connect(Some(broken));
         Ok(())
     }

@@ -121,6 +121,10 @@ impl Claim {
         self.clock.at(self.lease.borrow().valid_until(self.clock.now()))
     }
 
+    pub(crate) fn renewal_error(&self) -> Option<Error> {
+        self.lease.borrow().renewal_error()
+    }
+
     pub(crate) fn loss(&self) -> Option<LostReason> {
         self.lease.borrow().loss(self.clock.now())
     }

@@ -142,6 +142,11 @@ impl Lease {
         }
     }
 
+    /// The error of the last renewal, unless that was confirmed.
+    pub(crate) fn renewal_error(&self) -> Option<Error> {
+        self.last.clone()
+    }
+
     /// When the lease is lost if nothing is confirmed until then.
     pub(crate) const fn ends_at(&self) -> Instant {
         match self.state {

@@ -291,6 +291,12 @@ impl LockGuard {
         self.kept.claim().valid_until()
     }
 
+    /// The error of the last renewal, unless that was confirmed. The lock may still be held.
+    #[must_use]
+    pub fn renewal_error(&self) -> Option<Error> {
+        self.kept.claim().renewal_error()
+    }
+
     /// Resolves with the reason when the lock can no longer be claimed: a renewal was refused,
     /// none was confirmed until [`LockGuard::valid_until`], or the guard was released or dropped.
     ///

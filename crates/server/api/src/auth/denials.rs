@@ -14,11 +14,15 @@ pub(crate) struct Label {
     pub(crate) from: Option<IpAddr>,
     /// For a login, the name that the client has sent.
     pub(crate) login: Option<Subject>,
+    /// Whether the client has sent a JWT, which names the user in place of the login.
+    pub(crate) has_jwt: bool,
+    /// Whether it is a stream or a waiting call that was allowed until now.
+    pub(crate) is_open: bool,
 }
 
 impl Label {
     pub(crate) const fn new(call: &'static str, from: Option<IpAddr>) -> Self {
-        Self { call, from, login: None }
+        Self { call, from, login: None, has_jwt: false, is_open: false }
     }
 }
 
@@ -43,14 +47,25 @@ impl Denials {
             Reason::RateLimited => "rate",
             _ => return,
         };
+        let Label { call, from, login, has_jwt, is_open } = label;
+        // Each JWT expires, and its client continues with the next one.
+        if is_open && denial.metadata.get("token").is_some_and(|why| why == "expired") {
+            tracing::debug!(user, call, "an open call has ended with its JWT");
+            return;
+        }
         metrics.record_denial(kind, is_enforced);
-        let Label { call, from, login } = label;
         let login = login.map(|name| name.to_text());
         let (kind, user) = match &login {
+            Some(_) if has_jwt => (DenialKind::Login, user),
             Some(name) => (DenialKind::Login, name.as_str()),
             None if is_enforced => (DenialKind::Enforced, user),
             None => (DenialKind::Observed, user),
         };
-        self.0.log(Denial { kind, user, from, call, reason: &denial.message });
+        // With the time to wait, the log would not recognize a repetition.
+        let reason = match denial.message.rsplit_once(": wait ") {
+            Some((cause, _)) if denial.reason() == Reason::RateLimited => cause,
+            _ => denial.message.as_str(),
+        };
+        self.0.log(Denial { kind, user, from, call, reason });
     }
 }

@@ -1,7 +1,10 @@
 //! Authorizes an open stream or a waiting call again when permissions change or its token expires.
 
 use core::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use tokio::time::{Instant, sleep_until};
 
@@ -25,6 +28,8 @@ pub(crate) struct CallGuard {
     pub(crate) request: Box<dyn Requires + Send + Sync>,
     /// The rights with which the call was last allowed.
     pub(crate) allowed: Mutex<Option<Arc<Rights>>>,
+    /// Whether this guard has allowed the call before.
+    pub(crate) is_open: AtomicBool,
 }
 
 impl CallGuard {
@@ -43,9 +48,11 @@ impl CallGuard {
         let valid_for = left(&rights);
         if !is_same || valid_for.is_some_and(|span| span.is_zero()) {
             let authorization = authorizer.authorize(&view, &rights, &**request)?;
-            authorizer.enforce(&rights, authorization, *what)?;
+            let what = Label { is_open: self.is_open.load(Relaxed), ..*what };
+            authorizer.enforce(&rights, authorization, what)?;
             *allowed = Some(rights);
         }
+        self.is_open.store(true, Relaxed);
         Ok(valid_for)
     }
 

@@ -57,7 +57,8 @@ pub(crate) fn refusal_at(
     let name = String::from_utf8_lossy(name);
     let message = format!(
         "namespace {name:?} has caused {used} bytes of audit events, and its share is {share} a day: \
-         wait {minutes} min, or raise its quota of bytes with `quorate namespace update`"
+         wait {minutes} min, or ask an administrator to raise its quota of bytes with \
+         `quorate namespace update`"
     );
     let refusal = refusal(Reason::QuotaExceeded, message).with("namespace", name);
     Some(refusal.with("quota", "audit").with("limit", share))
