@@ -37,7 +37,7 @@ async fn send_unread(
         sockets.push(attack(&target.listener("client").port, HOME, &script, token).await);
         counted = target.metric("quorate_buffered_bytes").max(counted);
     }
-    (target.memory("VmHWM") - initial, counted)
+    (target.memory("VmHWM").saturating_sub(initial), counted)
 }
 
 #[tokio::test]
@@ -54,7 +54,7 @@ async fn requests_that_no_handler_reads_are_counted_and_bounded_also_for_users()
     for (has_permissions, paths) in cases {
         let builder = Cluster::builder(1).settings(SMALL_MEMORY);
         let target = Target::start(if has_permissions { builder.auth() } else { builder }).await;
-        let token = if has_permissions { Some(target.user("nobody", &[]).await) } else { None };
+        let token = if has_permissions { Some(target.user("idle", &[]).await) } else { None };
         let (growth, counted) = send_unread(&target, paths, token.as_ref()).await;
         let case =
             format!("{paths:?}, permissions {has_permissions}: {growth} bytes, {counted} counted");

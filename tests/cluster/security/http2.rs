@@ -64,15 +64,15 @@ fn literal(name: &str, value: &str) -> Vec<u8> {
 impl Http2 {
     /// A connection whose streams each accept `window` bytes of responses.
     pub(super) fn new(socket: Socket, window: u32) -> Self {
-        let mut this = Self {
+        let mut client = Self {
             socket: BufReader::with_capacity(1 << 10, socket),
             unsent: b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
             window: DEFAULT_WINDOW.into(),
             stream_window: DEFAULT_WINDOW.into(),
             streams: BTreeMap::new(),
         };
-        this.frame(SETTINGS, 0, 0, &[&[0, 4][..], &window.to_be_bytes()].concat());
-        this
+        client.frame(SETTINGS, 0, 0, &[&[0, 4][..], &window.to_be_bytes()].concat());
+        client
     }
 
     pub(super) fn into_socket(self) -> Socket {

@@ -108,7 +108,8 @@ async fn run_matrix(builder: ClusterBuilder) {
                 row += " |";
                 continue;
             }
-            let growth = withstand(&target, &[(listener, attack)], size).await - initial;
+            let growth =
+                withstand(&target, &[(listener, attack)], size).await.saturating_sub(initial);
             row += &format!(" {} |", growth.div_ceil(MIB));
             too_large.extend((growth > GROWTH_MAX).then_some((listener.name, attack)));
             if is_full_size() {
@@ -140,7 +141,7 @@ async fn so_it_does_under_all_attacks_on_all_listeners_at_once() {
         let (target, initial) = start(if has_tls { builder.tls() } else { builder }, size).await;
         let on_each = |attack| target.listeners.iter().map(move |listener| (listener, attack));
         let attacks = Vec::from_iter(Attack::ALL.into_iter().flat_map(on_each));
-        let growth = withstand(&target, &attacks, size).await - initial;
+        let growth = withstand(&target, &attacks, size).await.saturating_sub(initial);
         println!("All at once, {size} connections, TLS {has_tls}: {} MiB", growth.div_ceil(MIB));
         assert!(growth <= GROWTH_MAX, "the node has grown by {growth} bytes");
     }

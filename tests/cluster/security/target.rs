@@ -51,14 +51,14 @@ impl Target {
         let builder = builder.program(program).etcd().kafka().xds().flagd().http();
         let cluster = builder.flags(["--dns-listen", "127.0.0.1:0"]).start().await;
         let admin = Token::from_file(&cluster.token_file());
-        let mut this = Self {
+        let mut target = Self {
             cluster,
             listeners: Vec::new(),
             admin: admin.as_ref().map_or_else(|_| Token::generate(), Token::clone),
             tenant: Token::generate(),
         };
-        this.listeners = this.listeners_of(1);
-        let client = this.cluster.client();
+        target.listeners = target.listeners_of(1);
+        let client = target.cluster.client();
         let (name, content) = ("flags/default".into(), r#"{"flags":{}}"#.into());
         let flags =
             PublishRequest { name, content, format: Format::Json.into(), ..Default::default() };
@@ -66,12 +66,12 @@ impl Target {
         if admin.is_ok() {
             let shop = CreateNamespaceRequest { name: "shop".into(), ..Default::default() };
             client.auth().create_namespace(shop).await.expect("a namespace");
-            this.tenant = this.user("shop/web", &["shop/writer"]).await;
+            target.tenant = target.user("shop/web", &["shop/writer"]).await;
             // These make two listeners serve callers without a credential.
-            this.user("dns", &["admin"]).await;
-            this.user("flagd-anonymous", &["admin"]).await;
+            target.user("dns", &["admin"]).await;
+            target.user("flagd-anonymous", &["admin"]).await;
         }
-        this
+        target
     }
 
     pub(super) fn listeners_of(&self, id: u64) -> Vec<Listener> {
