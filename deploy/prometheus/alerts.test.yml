@@ -417,6 +417,19 @@ tests:
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateCertificateExpiring", cluster="a", instance="n1", listener="peer", file="certificate"}' }
 
+  - name: the keys of an issuer cannot be fetched, once briefly and then for long
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x20 }
+      - { series: 'quorate_issuers_failing{job="quorate", cluster="a", instance="n1"}', values: 0 1 0x2 1x12 0x2 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 14m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateIssuerFailing", cluster="a"}' }
+      - { expr: *firing, eval_time: 19m, exp_samples: [] }
+
   - name: a settings file stays invalid
     interval: 1m
     input_series:

@@ -222,6 +222,14 @@ groups:
           summary: 'The {{ $labels.file }} of the {{ $labels.listener }} listener of {{ $labels.instance }} expires within 2 days, or has expired.'
           runbook_url: docs/operations/runbook.md#quoratecertificateexpiring
 
+      - alert: QuorateIssuerFailing
+        expr: max by (job, cluster) (quorate_issuers_failing) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} cannot fetch the keys of {{ $value }} of its issuers.'
+          runbook_url: docs/operations/runbook.md#quorateissuerfailing
+
       - alert: QuorateSettingsInvalid
         expr: quorate_settings_rejected == 1
         for: 5m

@@ -223,4 +223,12 @@ async fn a_jwt_is_renewed_on_its_connection_only_by_its_subject_and_ends_it_at_i
     let lifetime = bear(&mut renewed, &long).await[3].as_u64().unwrap();
     assert!((3_000_000..=3_601_000).contains(&lifetime), "{lifetime}");
     assert_eq!(renewed.produce("t", &Batch::plain(1)).await, json!([0, 0]));
+
+    // On a stalled machine, one fetch may take longer than a refusal is delayed.
+    eventually("a first login with a new key", async || {
+        let mut kafka = connect(&cluster).await;
+        issuer.rotate();
+        (bear(&mut kafka, &issuer.token("pod:a", hour)).await[2] == "").then_some(())
+    })
+    .await;
 }

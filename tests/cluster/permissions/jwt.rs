@@ -36,6 +36,7 @@ async fn a_jwt_is_accepted_exactly_while_it_is_valid_and_bound() {
         open_calls_end_at_the_expiry_and_with_the_binding(&world);
         a_persistent_query_runs_until_its_creator_is_unbound(&world);
         a_forwarded_read_keeps_its_subject(&world);
+        a_node_with_a_wrong_clock_checks_tokens_by_that_of_the_majority(&world);
         a_flood_of_wrong_signatures_is_limited_and_locks_out_no_valid_token(&world);
     }
 }
@@ -123,6 +124,9 @@ async fn a_wrong_jwt_is_unauthenticated_and_the_log_says_why(world: &World) {
         world.logs(world.follower, why).await;
         assert!(!world.tenants.cluster.log(world.follower).contains(&token[token.len() - 40..]));
     }
+    for user in ["\"(unverified) wrong:shop:web\"", "\"wrong:shopping:web\""] {
+        world.logs(world.follower, user).await;
+    }
     for wrong in [
         "url:'https://a'",
         "url:'http://example.org' audiences:'a'",
@@ -165,6 +169,13 @@ async fn an_issuer_that_fails_keeps_its_keys_and_a_removed_key_ends_its_streams(
     let mut watch = caller.open("kv/Watch", parse("kv/Watch", READ));
     assert_eq!(watch.until(|answer| !answer.messages.is_empty()).await.reason, "");
     issuer.rotate();
+    let (early, before) = (world.with(&issuer.token("shop:new", HOUR)), issuer.fetches());
+    eventually("more failures", async || {
+        let answer = early.gets("TOKEN_NOT_CHECKED", "kv/Range", READ).await;
+        assert!(answer.error.contains("has failed") && !answer.error.contains(issuer.url()));
+        (issuer.fetches() > before + 3).then_some(())
+    })
+    .await;
     issuer.respond(None);
     all_end(vec![watch], "UNAUTHENTICATED").await;
     assert!(error().await.is_null());
@@ -280,6 +291,29 @@ async fn a_forwarded_read_keeps_its_subject(world: &World) {
     .await;
 }
 
+async fn a_node_with_a_wrong_clock_checks_tokens_by_that_of_the_majority(world: &World) {
+    let World { tenants: Tenants { cluster, admin, .. }, follower, .. } = world;
+    let (issuer, admin) =
+        (world.issuer("clocks", "").await, admin.at(&cluster.endpoint(*follower)));
+    let mut claims = issuer.claims("shop:web", Duration::ZERO);
+    claims["nbf"] = claims["exp"].clone();
+    let expired = world.with(&issuer.sign(&claims));
+    claims["exp"] = issuer.claims("shop:web", HOUR)["exp"].take();
+    // Faults add up: two hours ahead, and then two hours behind.
+    for hours in [2, -4] {
+        let fault = format!("fault<clock_offset_ms:{}> lease<seconds:120>", hours * 3_600_000);
+        admin.ok("lab/AddNodeFault", &fault).await;
+        let valid = world.with(&issuer.sign(&claims));
+        eventually("the majority's time", async || {
+            let refusal = expired.call("kv/Range", READ).await.error;
+            let is_expired = refusal.contains("expired") && refusal.contains("the node's time is");
+            (is_expired && valid.call("kv/Range", READ).await.reason == "OK").then_some(())
+        })
+        .await;
+    }
+    admin.ok("lab/ClearNodeFaults", "").await;
+}
+
 async fn a_flood_of_wrong_signatures_is_limited_and_locks_out_no_valid_token(world: &World) {
     let (issuer, stranger) = (world.issuer("flooded", "").await, TestIssuer::start());
     let header = json!({"alg": "ES256", "kid": issuer.key_id()});
@@ -297,6 +331,12 @@ async fn a_flood_of_wrong_signatures_is_limited_and_locks_out_no_valid_token(wor
         caller.with(Some(&first)).gets("UNAUTHENTICATED", "kv/Range", READ).await;
     }
     assert_eq!((checks("ok").await, checks("failed").await), (before.0, before.1 + 1));
+    // With P-384, a slow machine reaches the limit too.
+    let key = json!({"keys": [{"kty": "EC", "crv": "P-384", "x": "AQ", "y": "AQ"}]});
+    let url = stranger.url();
+    let request = format!("name:'costly' url:'{url}' audiences:'{AUDIENCE}' jwks:'{key}'");
+    world.tenants.admin.ok("auth/CreateIssuer", &request).await;
+    let forge = || stranger.sign_with_header(&json!({"alg": "ES384"}), &stranger.claims("s", HOUR));
     eventually("the limit", async || {
         let flood =
             (0..25).map(|_| async { caller.with(Some(&forge())).call("kv/Range", READ).await });

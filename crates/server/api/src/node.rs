@@ -11,7 +11,10 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     activity::Activity,
     admission::{Admission, Drain},
-    auth::{authorizer::Authorizer, rates::Rates},
+    auth::{
+        authorizer::Authorizer,
+        rates::{RateLimited, Rates},
+    },
     blocking_reads::Reads,
     call::Call,
     fetch_locks::FetchLocks,
@@ -24,20 +27,23 @@ use crate::{
 use quorate_metrics::{Metrics, Subject};
 use quorate_net::FairSemaphore;
 use quorate_proto::{
-    command::v1::{Reason, Refusal, command, outcome},
+    command::v1::{Outcome, Reason, Refusal, command, outcome},
     config::v1::EffectiveResponse,
     discovery::v1::Probe,
     refusal,
 };
 use quorate_replica::{Directory, Handle, Needs, streaming::StreamScope, to_refusal};
 use quorate_state_machine::{
-    self as machine, Authorization, Disk, Keyspace, Policy, Requires, Rights, View,
+    self as machine, Authorization, Disk, Keyspace, Policy, Rate, Requires, Rights, View,
 };
 use quorate_store::StoreError;
 use quorate_types::{Duration, NodeId, Revision, SessionId};
 
 /// How many backups a node streams at once.
 pub(crate) const BACKUPS_MAX: usize = 2;
+
+/// The longest delay of a commit or an erasure that its rate may not refuse.
+const RATE_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// Decides which probes an instance may ask for.
 pub trait ProbePolicy: fmt::Debug + Send + Sync + 'static {
@@ -176,19 +182,60 @@ impl Api {
         {
             self.node.admit_reserve()?;
         }
-        if let Some(limited) = self.rates.admit(&self.node, rights, &op, rate)?
-            && !(rate.spares_freeing() && Box::pin(self.frees(&op, rights, call)).await?)
-        {
-            return Err(denied(limited.refusal));
-        }
+        let recalled = match self.rates.admit(&self.node, rights, &op, rate)? {
+            Some(limited) => {
+                Box::pin(self.beyond_rate(&op, limited, rights, call)).await.map_err(denied)?
+            }
+            None => None,
+        };
         set_trace_subject(subject);
         let caller = Some((&**rights, call.address()));
-        let outcome = self.node.propose_as(caller, op, call.deadline).await;
+        let outcome = match recalled {
+            Some(outcome) => Ok(outcome),
+            None => self.node.propose_as(caller, op, call.deadline).await,
+        };
         match outcome.map_err(|refusal| self.refused(refusal))?.result {
             Some(outcome::Result::Refusal(refusal)) => Err(denied(refusal)),
             Some(result) => Ok(result),
             None => Err(refusal(Reason::Internal, "the state machine returned no result")),
         }
+    }
+
+    /// Refuses a command beyond its rate, unless it ends or frees something. Returns when it may be
+    /// proposed, or with its outcome if it is a retry: that needs no entry in the log.
+    async fn beyond_rate(
+        &self,
+        op: &command::Op,
+        RateLimited { refusal, until }: RateLimited,
+        rights: &Arc<Rights>,
+        call: &Call,
+    ) -> Result<Option<Outcome>, Refusal> {
+        let rate = machine::policy(op).rate;
+        if rate.spares_freeing() || rate == Rate::Erasure {
+            if !self.frees(op, rights, call).await? {
+                // The state is current now.
+                let (op, rights) = (op.clone(), Arc::clone(rights));
+                let recall = move |view: &View| view.recall(&op, rights).map_err(to_refusal);
+                let recalled = self.reads.run(call.tenant, self.node.view(), recall).await?;
+                return recalled.map(Some).ok_or(refusal);
+            }
+        } else if rate != (Rate::Commit { has_writes: false }) {
+            return Err(refusal);
+        }
+        if rate == (Rate::Abort { by_resolver: true }) {
+            self.rates.overdraw(&self.node, rights, op, rate)?;
+        } else if !rate.spares_freeing() {
+            let now = Instant::now();
+            let left =
+                call.deadline.map_or(Duration::MAX, |end| end.saturating_duration_since(now));
+            let latest = now + RATE_DELAY_MAX.min(left / 4);
+            // A longer debt would only refuse other calls.
+            if until <= latest {
+                self.rates.overdraw(&self.node, rights, op, rate)?;
+            }
+            tokio::time::sleep_until(until.min(latest)).await;
+        }
+        Ok(None)
     }
 
     /// Whether a command would free something. Only a current state can show that it would not.
@@ -201,7 +248,7 @@ impl Api {
         for stale in [true, false] {
             let view = self.view(stale, call).await?;
             let (op, rights) = (op.clone(), Arc::clone(rights));
-            let now = rights.log_time(self.node.wall());
+            let now = rights.log_time(self.auth.jwts.clock.read(self.node.wall()));
             let trial = move |view: &View| view.frees(&op, rights, now).map_err(to_refusal);
             if self.reads.run(call.tenant, view, trial).await? {
                 return Ok(true);

@@ -16,5 +16,10 @@ pub(crate) fn refused(fault: impl core::fmt::Display) -> Refusal {
 /// A text from outside, cut and escaped for messages and logs.
 #[must_use]
 pub fn quoted(text: &str) -> String {
-    format!("{:?}", &text[..text.floor_char_boundary(QUOTED_BYTES_MAX)])
+    format!("{:?}", cut(text))
+}
+
+/// The beginning of a text from outside.
+pub(crate) fn cut(text: &str) -> &str {
+    &text[..text.floor_char_boundary(QUOTED_BYTES_MAX)]
 }

@@ -1,10 +1,13 @@
 //! Reads a JSON Web Key Set (RFC 7517), and keeps only the public keys that can verify signatures.
 
+use core::ops::RangeInclusive;
+
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::Algorithm;
 use ring::digest::{Context, SHA256};
 use serde_json::Value;
 
+use crate::fault::quoted;
 use quorate_proto::auth::v1::PublicKey;
 
 /// The largest key set or document of discovery, in bytes.
@@ -13,6 +16,9 @@ pub const DOCUMENT_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of keys in a set, and of bytes in the id of one.
 const KEYS_MAX: usize = 64;
 const KEY_ID_BYTES_MAX: usize = 256;
+
+/// For how many skipped keys the reason is reported.
+const SKIPPED_MAX: usize = 4;
 
 /// The only algorithms, each with the type of its keys. None has a shared secret.
 pub(crate) const ALGORITHMS: [(&str, Algorithm, &str); 9] = [
@@ -27,56 +33,83 @@ pub(crate) const ALGORITHMS: [(&str, Algorithm, &str); 9] = [
     ("EdDSA", Algorithm::EdDSA, "Ed25519"),
 ];
 
-/// The usable keys of a set, in an order that does not depend on that of the set. Others are skipped
-/// (RFC 7517 §5).
+/// What a key set has.
+#[derive(Debug, PartialEq)]
+pub struct KeySet {
+    /// The usable keys, in an order that does not depend on that of the set.
+    pub keys: Vec<PublicKey>,
+    /// Why the first of the others were skipped (RFC 7517 §5); empty if none was.
+    pub skipped: String,
+}
+
+/// Reads a key set.
 ///
 /// # Errors
 /// If the set is malformed or too large, has a private key, or has no usable key.
-pub fn read_keys(set: &[u8]) -> Result<Vec<PublicKey>, String> {
+pub fn read_keys(set: &[u8]) -> Result<KeySet, String> {
     if set.len() > DOCUMENT_BYTES_MAX {
         return Err(format!("the key set has more than {DOCUMENT_BYTES_MAX} bytes"));
     }
     let set: Value = serde_json::from_slice(set).unwrap_or_default();
     let all = set["keys"].as_array().ok_or("the key set is not JSON with a list `keys`")?;
-    if all.iter().any(|key| key.get("d").or(key.get("k")).is_some()) {
+    // Some libraries write each field that a key lacks as `null` or as an empty text.
+    if all.iter().flat_map(|key| [&key["d"], &key["k"]]).any(|part| !part.is_null() && part != "") {
         return Err("the key set has a private or shared key: use only public keys".into());
     }
-    let mut keys: Vec<_> = all.iter().filter_map(read_key).collect();
+    let (mut keys, mut skipped) = (Vec::new(), Vec::new());
+    for key in all {
+        match read_key(key) {
+            Ok(key) => keys.push(key),
+            Err(fault) if skipped.len() < SKIPPED_MAX => {
+                let id = quoted(key["kid"].as_str().unwrap_or_default());
+                skipped.push(format!("key {id} {fault}"));
+            }
+            Err(_) => {}
+        }
+    }
     keys.sort_by(|a, b| (&a.key_id, a.fingerprint).cmp(&(&b.key_id, b.fingerprint)));
     keys.dedup();
+    let skipped = skipped.join("; ");
     match keys.len() {
-        0 => Err("the key set has no key for signatures of the types RSA (2,048 to 8,192 bits), \
-                  P-256, P-384 or Ed25519"
-            .into()),
-        1..=KEYS_MAX => Ok(keys),
+        0 if all.is_empty() => Err("the key set has no key".into()),
+        0 => Err(format!("the key set has no key for signatures: {skipped}")),
+        1..=KEYS_MAX => Ok(KeySet { keys, skipped }),
         count => Err(format!("the key set has {count} keys; the limit is {KEYS_MAX}")),
     }
 }
 
-fn read_key(key: &Value) -> Option<PublicKey> {
+/// A key, or why it is not usable; that continues the words "the key".
+fn read_key(key: &Value) -> Result<PublicKey, String> {
     let text = |name: &str| key[name].as_str().unwrap_or_default();
-    let bytes = |name: &str| URL_SAFE_NO_PAD.decode(text(name).trim_end_matches('=')).ok();
-    // Some issuers write integers with a leading zero.
-    let integer = |name: &str| -> Option<Vec<u8>> {
-        Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect())
-    };
-    let point = || Some([vec![4], bytes("x")?, bytes("y")?].concat());
-    let (key_type, material, exponent, lengths) = match (text("kty"), text("crv")) {
-        ("RSA", _) => ("RSA", integer("n")?, integer("e")?, 256..=1_024),
-        ("EC", "P-256") => ("P-256", point()?, Vec::new(), 65..=65),
-        ("EC", "P-384") => ("P-384", point()?, Vec::new(), 97..=97),
-        ("OKP", "Ed25519") => ("Ed25519", bytes("x")?, Vec::new(), 32..=32),
-        _ => return None,
-    };
     let (key_id, algorithm) = (text("kid"), text("alg"));
-    let operations = key["key_ops"].as_array();
-    let is_usable = lengths.contains(&material.len())
-        && exponent.len() <= 8
-        && key_id.len() <= KEY_ID_BYTES_MAX
-        && ["", "sig"].contains(&text("use"))
-        && operations.is_none_or(|operations| operations.iter().any(|name| name == "verify"))
-        && ALGORITHMS.iter().any(|row| row.2 == key_type && ["", row.0].contains(&algorithm));
-    is_usable.then(|| PublicKey {
+    if !["", "sig"].contains(&text("use")) {
+        return Err(format!("has the `use` {}, not \"sig\"", quoted(text("use"))));
+    }
+    let operations = key["key_ops"].as_array().filter(|operations| !operations.is_empty());
+    if operations.is_some_and(|operations| operations.iter().all(|name| name != "verify")) {
+        return Err("has `key_ops` without \"verify\"".into());
+    }
+    if key_id.len() > KEY_ID_BYTES_MAX {
+        return Err(format!("has an id of more than {KEY_ID_BYTES_MAX} bytes"));
+    }
+    let point = |size| -> Result<_, String> {
+        Ok([vec![4], coordinate(key, "x", size)?, coordinate(key, "y", size)?].concat())
+    };
+    let (key_type, material, exponent) = match (text("kty"), text("crv")) {
+        ("RSA", _) => ("RSA", integer(key, "n", 256..=1_024)?, integer(key, "e", 1..=8)?),
+        ("EC", "P-256") => ("P-256", point(32)?, Vec::new()),
+        ("EC", "P-384") => ("P-384", point(48)?, Vec::new()),
+        ("OKP", "Ed25519") => ("Ed25519", sized(bytes(key, "x")?, "x", 32..=32)?, Vec::new()),
+        (kind, curve) => {
+            let name = quoted(format!("{kind} {curve}").trim_end());
+            return Err(format!("has the type {name}, not RSA, P-256, P-384 or Ed25519"));
+        }
+    };
+    if !ALGORITHMS.iter().any(|row| row.2 == key_type && ["", row.0].contains(&algorithm)) {
+        let name = quoted(algorithm);
+        return Err(format!("has the `alg` {name}, which is not allowed for {key_type}"));
+    }
+    Ok(PublicKey {
         fingerprint: hash(&[key_id.as_bytes(), algorithm.as_bytes(), &material, &exponent]),
         key_id: key_id.to_owned(),
         key_type: key_type.to_owned(),
@@ -84,6 +117,42 @@ fn read_key(key: &Value) -> Option<PublicKey> {
         material: material.into(),
         exponent: exponent.into(),
     })
+}
+
+/// A field in either alphabet of base64, with or without padding and line breaks.
+fn bytes(key: &Value, name: &str) -> Result<Vec<u8>, String> {
+    let text = key[name].as_str().ok_or_else(|| format!("has no `{name}`"))?;
+    let text = text.replace('+', "-").replace('/', "_").replace(['=', '\r', '\n'], "");
+    URL_SAFE_NO_PAD.decode(text).map_err(|_| format!("has an `{name}` that is not base64"))
+}
+
+/// An integer without the leading zeros that some issuers write.
+fn integer(key: &Value, name: &str, sizes: RangeInclusive<usize>) -> Result<Vec<u8>, String> {
+    sized(bytes(key, name)?.into_iter().skip_while(|byte| *byte == 0).collect(), name, sizes)
+}
+
+/// An integer of a fixed size, whose leading zeros some issuers omit.
+fn coordinate(key: &Value, name: &str, size: usize) -> Result<Vec<u8>, String> {
+    let digits = integer(key, name, 1..=size)?;
+    Ok([vec![0; size - digits.len()], digits].concat())
+}
+
+fn sized(bytes: Vec<u8>, name: &str, sizes: RangeInclusive<usize>) -> Result<Vec<u8>, String> {
+    if sizes.contains(&bytes.len()) {
+        return Ok(bytes);
+    }
+    let [bits, min, max] = [bytes.len(), *sizes.start(), *sizes.end()].map(|size| 8 * size);
+    Err(format!("has an `{name}` of {bits} bits, not {min} to {max}"))
+}
+
+/// The estimated processor time of one check with a key in a release build, in microseconds.
+#[must_use]
+pub fn check_micros(key: &PublicKey) -> u32 {
+    match &*key.key_type {
+        "RSA" => 40 * (key.material.len().div_ceil(256) as u32).pow(2),
+        "P-384" => 900,
+        _ => 80,
+    }
 }
 
 /// The first 64 bits of the SHA-256 hash of some fields.

@@ -15,5 +15,5 @@ mod token;
 
 pub use address::Address;
 pub use fault::quoted;
-pub use keys::{DOCUMENT_BYTES_MAX, hash, read_keys};
-pub use token::{Claims, Jwt, TOKEN_BYTES_MAX, is_jwt};
+pub use keys::{DOCUMENT_BYTES_MAX, KeySet, check_micros, hash, read_keys};
+pub use token::{Claims, Jwt, TOKEN_BYTES_MAX, claimed_caller, is_jwt};

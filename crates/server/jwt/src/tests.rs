@@ -1,10 +1,13 @@
 //! Each kind of wrong token, key set and address. OpenSSL has signed the tokens in `vectors.txt`.
 
-use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use base64::{
+    Engine as _,
+    engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD},
+};
 use serde_json::{Value, json};
 
 use crate::{
-    Address, Claims, Jwt, read_keys,
+    Address, Claims, Jwt, claimed_caller, read_keys,
     testing::{AUDIENCE, TestIssuer},
 };
 use quorate_proto::{auth::v1::Issuer, command::v1::Reason};
@@ -18,7 +21,7 @@ fn issuer(jwks: &str) -> Issuer {
         audiences: vec![AUDIENCE.into()],
         subject_claim: "sub".into(),
         groups_claim: "groups".into(),
-        keys: read_keys(jwks.as_bytes()).unwrap(),
+        keys: read_keys(jwks.as_bytes()).unwrap().keys,
         ..Issuer::default()
     }
 }
@@ -137,22 +140,48 @@ fn a_key_set_keeps_only_public_keys_for_signatures_in_a_fixed_order() {
         key
     };
     let short = URL_SAFE_NO_PAD.encode([0xff; 128]);
-    for (field, value) in [
-        ("use", json!("enc")),
-        ("key_ops", json!(["encrypt"])),
-        ("alg", json!("RSA-OAEP")),
-        ("alg", json!("ES256")),
-        ("n", json!(short)),
-        ("kty", json!("new")),
+    for (field, value, why) in [
+        ("use", json!("enc"), "`use` \"enc\""),
+        ("key_ops", json!(["encrypt"]), "`key_ops`"),
+        ("alg", json!("RSA-OAEP"), "`alg` \"RSA-OAEP\""),
+        ("alg", json!("ES256"), "`alg` \"ES256\""),
+        ("n", json!(short), "1024 bits"),
+        ("n", json!("?"), "`n` that is not base64"),
+        ("e", json!(null), "no `e`"),
+        ("kty", json!("new"), "type \"new\""),
     ] {
         let key = rsa_with(field, value);
-        assert!(read(vec![key.clone()]).unwrap_err().contains("has no key"), "{field}");
-        assert_eq!(read(vec![key, all[1].clone()]).unwrap().len(), 1);
+        assert!(read(vec![key.clone()]).unwrap_err().contains(why), "{why}");
+        let set = read(vec![key, all[1].clone()]).unwrap();
+        assert!(set.keys.len() == 1 && set.skipped.contains(why), "{set:?}");
+    }
+    let modulus = URL_SAFE_NO_PAD.decode(all[0]["n"].as_str().unwrap()).unwrap();
+    for (field, value) in [
+        ("d", json!(null)),
+        ("k", json!("")),
+        ("key_ops", json!([])),
+        ("n", json!(STANDARD.encode(&modulus))),
+        ("n", json!(URL_SAFE.encode([&[0][..], &modulus[..]].concat()))),
+    ] {
+        assert_eq!(read(vec![rsa_with(field, value)]), read(vec![all[0].clone()]), "{field}");
     }
     assert!(read(vec![rsa_with("d", json!("AQAB"))]).unwrap_err().contains("private"));
     let many = (0..65).map(|number| rsa_with("kid", json!(number.to_string())));
     assert!(read(many.collect()).unwrap_err().contains("65 keys"));
     assert!(read_keys(b"<html>").is_err());
+}
+
+#[test]
+fn the_caller_of_a_refused_token_is_named_within_bounds_and_as_unverified() {
+    let signer = TestIssuer::start();
+    let known = Issuer { name: "co".into(), ..issuer(&signer.jwks()) };
+    let claimed = |changes: Value| {
+        let token = signer.sign_with_header(&json!({"alg": "none"}), &claims_with(&changes));
+        claimed_caller(token.as_bytes(), [&known].into_iter())
+    };
+    assert_eq!(claimed(json!({"sub": "a\nb"})), "(unverified) co:a?b");
+    assert_eq!(claimed(json!({"iss": "https://other"})), "(unverified) https://other:s");
+    assert!(claimed(json!({"iss": "é".repeat(999), "sub": "x".repeat(999)})).len() < 300);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use crate::{
-    fault::{quoted, refused},
+    fault::{cut, quoted, refused},
     keys::ALGORITHMS,
     provider,
 };
@@ -35,6 +35,25 @@ const TIME_MAX_MS: u64 = 253_402_300_799_000;
 #[must_use]
 pub fn is_jwt(token: &[u8]) -> bool {
     !token.starts_with(b"qt_") && token.contains(&b'.')
+}
+
+/// The caller that a refused token names, for the log: `(unverified) ISSUER:SUBJECT`. An issuer that is
+/// not registered has its URL there. Empty if the token has no claims.
+pub fn claimed_caller<'a>(token: &[u8], mut issuers: impl Iterator<Item = &'a Issuer>) -> String {
+    let Some(claims) = token.split(|byte| *byte == b'.').nth(1).and_then(object) else {
+        return String::new();
+    };
+    let url = claims["iss"].as_str().unwrap_or_default();
+    let issuer = issuers.find(|issuer| issuer.url == url);
+    let (name, claim) = issuer.map_or((url, "sub"), |known| (&*known.name, &*known.subject_claim));
+    let subject = find(&claims, claim).and_then(Value::as_str).unwrap_or_default();
+    format!("(unverified) {}:{}", cut(name), cut(subject)).replace(char::is_control, "?")
+}
+
+/// The header or the claims of a token.
+fn object(part: &[u8]) -> Option<Value> {
+    let json = URL_SAFE_NO_PAD.decode(part).ok()?;
+    serde_json::from_slice(&json).ok().filter(Value::is_object)
 }
 
 /// What a token says about its caller. It is not true before the signature is checked.
@@ -67,11 +86,7 @@ impl<'a> Jwt<'a> {
             return Err(refused(format_args!("has more than {TOKEN_BYTES_MAX} bytes")));
         }
         let malformed = || refused("is malformed: it needs a header, claims and a signature");
-        let object = |part: &[u8]| {
-            let json = URL_SAFE_NO_PAD.decode(part).ok();
-            let value = json.and_then(|json| serde_json::from_slice::<Value>(&json).ok());
-            value.filter(Value::is_object).ok_or_else(malformed)
-        };
+        let object = |part: &[u8]| object(part).ok_or_else(malformed);
         let mut parts = text.split(|byte| *byte == b'.');
         let (Some(header), Some(claims), signature, None) =
             (parts.next(), parts.next(), parts.next(), parts.next())
@@ -128,7 +143,9 @@ impl<'a> Jwt<'a> {
         }
         if let Some(start) = self.time("nbf")?.filter(|start| *start > now.after(CLOCK_SKEW)) {
             let at = start.to_timestamp();
-            return Err(refused(format_args!("is not yet valid, but from {at}: check the clocks")));
+            let refusal =
+                refused(format_args!("is not yet valid, but from {at}: check the clocks"));
+            return Err(refusal.with("token", "early"));
         }
         let is_name = |name: &&str| {
             (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)

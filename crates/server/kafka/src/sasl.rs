@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use tokio::time::{Instant, sleep_until};
 
 use crate::{
     codec::{Decoded, Malformed, Reader, Writer},
@@ -38,6 +39,10 @@ const MECHANISMS: [(&str, Mechanism); 4] = [
 
 /// The size of the longest message of an exchange, in bytes.
 const MESSAGE_BYTES_MAX: usize = Token::BYTES_MAX + (4 << 10);
+
+/// The pauses after which a JWT that cannot be checked yet is checked again, in milliseconds. SASL has no
+/// retryable status, and some clients give up at a closed connection. A broker delays a failure too.
+const UNCHECKED_PAUSES_MS: [u64; 5] = [20, 40, 60, 80, 100];
 
 /// The answer to a bearer token that is refused (RFC 7628 §3.2.2).
 const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
@@ -212,6 +217,12 @@ impl Login {
         user: Option<&str>,
         token: &str,
     ) -> Result<Principal, Refusal> {
+        for pause in UNCHECKED_PAUSES_MS {
+            if !context.api.is_unchecked(token, &context.caller) {
+                break;
+            }
+            sleep_until(Instant::now() + Duration::from_millis(pause)).await;
+        }
         let login = context.api.log_in(user, token, context.call()?).await?;
         if *self.user_id.get_or_insert(login.user_id) != login.user_id {
             let message = "the new token is of another user or subject: open another connection";

@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::codegen::StdError;
 
 use quorate_api::{KeySource, Pending};
-use quorate_jwt::{Address, DOCUMENT_BYTES_MAX, TOKEN_BYTES_MAX, quoted, read_keys};
+use quorate_jwt::{Address, DOCUMENT_BYTES_MAX, KeySet, TOKEN_BYTES_MAX, quoted, read_keys};
 use quorate_net::{ProbeTrust, probe_config};
 use quorate_proto::auth::v1::{Issuer, PublicKey};
 use quorate_types::Duration;
@@ -56,7 +56,11 @@ impl KeyFetcher {
             "" => self.discover(issuer).await?,
             url => url.to_owned(),
         };
-        read_keys(&self.get(&url, &issuer.ca).await?)
+        let KeySet { keys, skipped } = read_keys(&self.get(&url, &issuer.ca).await?)?;
+        if !skipped.is_empty() {
+            tracing::info!(issuer = issuer.name, skipped, "skipped keys of an issuer");
+        }
+        Ok(keys)
     }
 
     /// The address of an issuer's keys (OpenID Connect Discovery 1.0, §4).

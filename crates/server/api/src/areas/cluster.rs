@@ -195,12 +195,7 @@ impl Api {
         for _ in 0..REPAIRS_MAX {
             let view = self.view(false, &call).await?;
             let head = view.head().map_err(to_refusal)?;
-            let nodes = self.nodes(call.deadline).await;
-            let clock = |id: NodeId| {
-                let node = nodes.iter().find(|node| node.node_id == id.value());
-                let clock = node.and_then(|node| node.clock);
-                clock.map_or(LogTime::ZERO, LogTime::from_timestamp)
-            };
+            let clock = self.clocks(call.deadline).await;
             let Some(repair) = machine::repair(&head, clock)? else { break };
             lead += Duration::from_millis(repair.offset_ms.saturating_sub(repair.expected_ms));
             self.propose(Op::SetTimeOffset(repair), &call).await?;
@@ -219,6 +214,18 @@ impl Api {
             return Ok(());
         }
         self.propose(Op::RecordCall(RecordCall { call: Some(recorded) }), call).await.map(drop)
+    }
+
+    /// Asks all nodes for their wall clocks. That of a node that does not respond is zero.
+    pub(crate) async fn clocks(
+        &self,
+        deadline: Option<Instant>,
+    ) -> impl Fn(NodeId) -> LogTime + use<> {
+        let nodes = self.nodes(deadline).await;
+        move |id: NodeId| {
+            let node = nodes.iter().find(|node| node.node_id == id.value());
+            node.and_then(|node| node.clock).map_or(LogTime::ZERO, LogTime::from_timestamp)
+        }
     }
 
     /// The status of every node, ordered by id.

@@ -80,9 +80,11 @@ impl Authorizer {
         Ok(rights)
     }
 
-    /// The log time by this node's clock. Log time does not advance while the cluster is idle.
+    /// The log time by this node's clock, unless that is known to be wrong. Log time does not advance while the cluster is idle.
     pub(crate) fn now(&self, rights: &Rights) -> LogTime {
-        rights.expires().map_or(LogTime::ZERO, |_| rights.log_time(self.node.wall()))
+        rights
+            .expires()
+            .map_or(LogTime::ZERO, |_| rights.log_time(self.jwts.clock.read(self.node.wall())))
     }
 
     pub(crate) fn authorize(
@@ -101,13 +103,36 @@ impl Authorizer {
         authorization: Authorization,
         what: Label,
     ) -> Result<(), Refusal> {
+        let caller = || match rights.jwt_caller() {
+            Some(caller) => (caller, Label { has_jwt: true, ..what }),
+            None => (rights.user(), what),
+        };
         match authorization {
             Authorization::Allowed => Ok(()),
             Authorization::Observed(denial) => {
-                self.denials.report(self.node.metrics(), (rights.user(), what), &denial, false);
+                self.denials.report(self.node.metrics(), caller(), &denial, false);
                 Ok(())
             }
-            Authorization::Denied(denial) => Err(self.refused(rights.user(), what, denial)),
+            Authorization::Denied(mut denial) => {
+                // The usual advice, which level 1 fixes, would make the caller an administrator.
+                if let Some(grant) = denial.metadata.get("grant")
+                    && grant.starts_with("admin cluster ")
+                {
+                    let user = rights.user();
+                    denial.message =
+                        format!("user {user:?} lacks the grant {grant}: ask an administrator");
+                }
+                self.denials.report(self.node.metrics(), caller(), &denial, true);
+                // Only now, because the log would not recognize a repetition with another time.
+                if matches!(
+                    denial.metadata.get("token").map(String::as_str),
+                    Some("expired" | "early")
+                ) {
+                    let now = self.jwts.clock.read(self.node.wall()).to_timestamp();
+                    denial.message = format!("{}; the node's time is {now}", denial.message);
+                }
+                Err(denial)
+            }
         }
     }
 

@@ -34,6 +34,18 @@ impl Head {
     pub fn time_of_day(&self) -> LogTime {
         self.time.before(self.time_offset)
     }
+
+    /// The time on which the clocks of a majority agree. `clock` returns a node's wall clock, zero if
+    /// unknown.
+    pub fn agreed_time(&self, clock: impl Fn(NodeId) -> LogTime) -> Option<LogTime> {
+        let time = quorum::reached(&self.membership, &clock).unwrap_or_default();
+        let agrees = |node| {
+            let shown = clock(node);
+            shown != LogTime::ZERO && shown.since(time).max(time.since(shown)) <= CLOCKS_DIFFER_MAX
+        };
+        let vote = quorum::vote_result(&self.membership, |node| Some(agrees(node)));
+        (vote == VoteResult::Won).then_some(time)
+    }
 }
 
 impl WriteBuffer<'_> {
@@ -52,16 +64,11 @@ pub fn repair(
     head: &Head,
     clock: impl Fn(NodeId) -> LogTime,
 ) -> Result<Option<SetTimeOffset>, Refusal> {
-    let clocks = quorum::reached(&head.membership, &clock).unwrap_or_default();
-    let agrees = |node| {
-        let shown = clock(node);
-        shown != LogTime::ZERO && shown.since(clocks).max(clocks.since(shown)) <= CLOCKS_DIFFER_MAX
-    };
-    if quorum::vote_result(&head.membership, |node| Some(agrees(node))) != VoteResult::Won {
+    let Some(clocks) = head.agreed_time(clock) else {
         let message = "the clocks of no majority of the nodes agree within 10 s: set them right \
                         first, `quorate status -o json` shows them";
         return Err(refusal(Reason::ClocksDiffer, message));
-    }
+    };
     let lead = head.time_of_day().since(clocks);
     Ok((lead >= LEAD_MIN).then(|| SetTimeOffset {
         expected_ms: duration::millis(head.time_offset),

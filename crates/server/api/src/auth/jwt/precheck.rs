@@ -1,6 +1,6 @@
 //! What a node adds to a command on an issuer, and checks of it, before it proposes it.
 
-use quorate_jwt::{Address, hash, read_keys};
+use quorate_jwt::{Address, KeySet, hash, read_keys};
 use quorate_net::{ProbeTrust, probe_config};
 use quorate_proto::{
     auth::v1::PublicKey,
@@ -43,7 +43,12 @@ fn check(jwks: String, jwks_url: Option<&str>, ca: &str) -> Result<Vec<PublicKey
             .map(|_| Vec::new())
             .map_err(|fault| invalid(format!("`jwks_url`: {fault}"))),
         (_, None) => {
-            read_keys(jwks.as_bytes()).map_err(|fault| invalid(format!("`jwks`: {fault}")))
+            let KeySet { keys, skipped } =
+                read_keys(jwks.as_bytes()).map_err(|fault| invalid(format!("`jwks`: {fault}")))?;
+            if !skipped.is_empty() {
+                tracing::info!(skipped, "skipped keys of an issuer");
+            }
+            Ok(keys)
         }
         (_, Some(_)) => Err(invalid("set only one of `jwks` and `jwks_url`")),
     }

@@ -1,7 +1,8 @@
 //! Fetches the keys of issuers in the background, and proposes what has changed.
 //!
 //! The leader fetches at each issuer's interval. Any node fetches, at a limited rate, when a token
-//! has a key that it does not know. No call waits for a fetch, and a failure keeps the last keys.
+//! has a key that it does not know. No call waits for a fetch. A failure keeps the last keys, and
+//! proves nothing about an unknown one.
 
 use core::fmt;
 use std::{
@@ -32,6 +33,9 @@ use quorate_types::{Duration, lock};
 const DEMAND_PERIOD: Duration = Duration::from_secs(5);
 /// The pause before a fetch that failed, or that did not find a key, is repeated.
 const REPEAT_PAUSE: Duration = Duration::from_secs(10);
+/// After a failure that follows a success, a node repeats a fetch this often at first. The pause doubles.
+const RETRIES_MAX: u32 = 6;
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// How often a node with issuers looks for fetches that are due.
 const TICK: Duration = Duration::from_millis(500);
 /// How long a refresh waits for the cluster, before and after its fetch.
@@ -65,7 +69,7 @@ struct State {
 #[derive(Debug)]
 struct Schedule {
     begun: u64,
-    /// The last one whose result the state has.
+    /// The last one that has fetched keys, which the state then had.
     finished: u64,
     /// The issuer's revision with that result. A call may still have an older view.
     finished_revision: u64,
@@ -94,6 +98,13 @@ impl Default for Schedule {
 }
 
 impl Schedule {
+    /// The pause before the next retry, if the last refreshes have failed and retries are left.
+    fn retry_pause(&self) -> Option<Duration> {
+        let failures =
+            u32::try_from(self.begun - self.finished).ok().filter(|_| !self.is_running)?;
+        (1..=RETRIES_MAX).contains(&failures).then(|| RETRY_PAUSE_MIN * (1 << (failures - 1)))
+    }
+
     fn has_paused(&self, pause: Duration) -> bool {
         !self.is_running && self.ended.is_none_or(|ended| ended.elapsed() >= pause)
     }
@@ -123,7 +134,7 @@ impl Refreshes {
     }
 
     /// Asks for a key that an issuer lacks. Returns whether a refresh may still find it: none has both
-    /// begun and finished since a token first had this key id.
+    /// begun and succeeded since a token first had this key id.
     pub(super) fn demand(&self, row: &IssuerRow, key_id: &str) -> bool {
         let key = quorate_jwt::hash(&[&row.created.to_be_bytes(), key_id.as_bytes()]);
         let mut state = lock(&self.state);
@@ -161,6 +172,9 @@ impl Refreshes {
                 let (node, source) = (node.clone(), Arc::clone(&source));
                 running.spawn(async move { (issuer, refresh(&node, &*source, issuer).await) });
             }
+            let is_retrying =
+                lock(&self.state).issuers.values().any(|schedule| schedule.retry_pause().is_some());
+            let tick = if is_retrying { RETRY_PAUSE_MIN } else { TICK };
             tokio::select! {
                 Some(ended) = running.join_next() => {
                     let (issuer, finished) = ended.expect("a refresh does not panic");
@@ -168,7 +182,7 @@ impl Refreshes {
                 }
                 _ = changes.changed() => {}
                 () = self.wake.notified() => {}
-                () = sleep_until(Instant::now() + TICK), if !rows.is_empty() => {}
+                () = sleep_until(Instant::now() + tick), if !rows.is_empty() => {}
             }
         }
     }
@@ -185,7 +199,12 @@ impl Refreshes {
             let schedule = state.issuers.entry(row.created).or_default();
             let begins = !schedule.is_running
                 && (is_leader && schedule.is_due(row)
-                    || schedule.is_demanded && schedule.demands.try_take(1, self.now()).is_ok());
+                    || match schedule.retry_pause() {
+                        Some(pause) => schedule.has_paused(pause),
+                        None => {
+                            schedule.is_demanded && schedule.demands.try_take(1, self.now()).is_ok()
+                        }
+                    });
             if begins {
                 (schedule.is_running, schedule.is_demanded) = (true, false);
                 (schedule.begun, schedule.revision) = (schedule.begun + 1, row.revision);
@@ -205,8 +224,8 @@ impl Refreshes {
     }
 }
 
-/// Fetches the keys of the issuer that this entry has created. Returns the issuer's revision if this
-/// node's state then has the result.
+/// Fetches the keys of the issuer that this entry has created. Returns the issuer's revision if that
+/// succeeds, and this node's state then has them.
 async fn refresh(node: &Handle, source: &dyn KeySource, created: u64) -> Option<u64> {
     let deadline = || Some(Instant::now() + CLUSTER_TIMEOUT);
     let find = || node.view().issuer_rows().ok()?.into_iter().find(|row| row.created == created);
@@ -223,11 +242,37 @@ async fn refresh(node: &Handle, source: &dyn KeySource, created: u64) -> Option<
     } else if keys != issuer.keys || !issuer.refresh_error.is_empty() {
         tracing::info!(issuer = name, keys = keys.len(), "fetched the keys of an issuer");
     }
-    let is_stored = |issuer: &Issuer| keys.is_empty() || issuer.keys == keys;
-    if is_stored(&issuer) && issuer.refresh_error == error && !issuer.refreshing {
-        return Some(revision);
+    let is_stored = |issuer: &Issuer| !keys.is_empty() && issuer.keys == keys;
+    let has_no_other_keys = keys.is_empty() || is_stored(&issuer);
+    if has_no_other_keys && issuer.refresh_error == error && !issuer.refreshing {
+        return is_stored(&issuer).then_some(revision);
     }
     let report = ReportIssuerKeys { name, revision, keys: keys.clone(), error };
     node.propose(Op::ReportIssuerKeys(report), deadline()).await.ok()?;
     find().filter(|row| is_stored(&row.issuer)).map(|row| row.revision)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_fetch_is_repeated_soon_and_then_rarely_and_only_a_success_settles_a_key_id() {
+        let (refreshes, rows) = (Refreshes::default(), [IssuerRow::default()]);
+        let mut fetched = Vec::new();
+        for tenths in 0..600 {
+            assert!(refreshes.demand(&rows[0], "new"));
+            for issuer in refreshes.begin_due(&rows, false) {
+                fetched.push(tenths);
+                refreshes.end(issuer, None);
+            }
+            tokio::time::advance(Duration::from_millis(100)).await;
+        }
+        assert_eq!(fetched[..4], [0, 1, 3, 7]);
+        assert!(fetched.len() <= 20, "{fetched:?}");
+        tokio::time::advance(DEMAND_PERIOD).await;
+        assert!(refreshes.demand(&rows[0], "new"));
+        refreshes.end(refreshes.begin_due(&rows, false)[0], Some(0));
+        assert!(!refreshes.demand(&rows[0], "new"));
+    }
 }

@@ -7,13 +7,14 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use crate::auth::{
     jwt::{
+        clock::ClusterClock,
         limits::{Limits, Sender},
         recent::Recent,
         refresh::Refreshes,
     },
     principal::{Bearer, Text, Verified},
 };
-use quorate_jwt::{Claims, Jwt, hash, quoted};
+use quorate_jwt::{Claims, Jwt, check_micros, claimed_caller, hash, quoted};
 use quorate_net::token_sha256;
 use quorate_proto::{
     command::v1::{JwtIdentity, Reason, Refusal},
@@ -42,6 +43,7 @@ pub(crate) struct Verifier {
     issuers: Mutex<(u64, Arc<[IssuerRow]>)>,
     limits: Limits,
     pub(crate) refreshes: Refreshes,
+    pub(crate) clock: ClusterClock,
 }
 
 impl Default for Verifier {
@@ -52,6 +54,7 @@ impl Default for Verifier {
             issuers: Mutex::default(),
             limits: Limits::default(),
             refreshes: Refreshes::default(),
+            clock: ClusterClock::default(),
         }
     }
 }
@@ -60,8 +63,8 @@ impl Default for Verifier {
 struct Attempt<'a> {
     node: &'a Handle,
     sender: Sender,
-    /// How many signatures it has checked.
-    checks: u32,
+    /// The estimated processor time of the signatures that it has checked.
+    micros: u32,
 }
 
 impl Verifier {
@@ -81,8 +84,9 @@ impl Verifier {
         let connection = &bearer.connection;
         let sender =
             Sender { address: connection.address(), has_failed: connection.has_failed_signature() };
-        let mut attempt = Attempt { node, sender, checks: 0 };
-        let rights = match self.verify(&mut attempt, &self.issuers(view)?, &bearer.text.0) {
+        let mut attempt = Attempt { node, sender, micros: 0 };
+        let (issuers, text) = (self.issuers(view)?, &*bearer.text.0);
+        let rights = match self.verify(&mut attempt, &issuers, text) {
             Ok(verified) => {
                 let rights = resolve(verified.clone())?;
                 if rights.is_known() {
@@ -90,10 +94,13 @@ impl Verifier {
                 }
                 rights
             }
-            Err(refusal) => Arc::new(view.rights_of_refused(refusal).map_err(to_refusal)?),
+            Err(refusal) => {
+                let caller = claimed_caller(text, issuers.iter().map(|row| &row.issuer));
+                Arc::new(view.rights_of_refused(refusal, caller).map_err(to_refusal)?)
+            }
         };
-        if !rights.is_known() && attempt.checks > 0 {
-            self.limits.count(sender, attempt.checks, self.refreshes.now());
+        if !rights.is_known() && attempt.micros > 0 {
+            self.limits.count(sender, attempt.micros, self.refreshes.now());
             connection.note_failed_signature();
         }
         Ok(rights)
@@ -142,7 +149,8 @@ impl Verifier {
             );
             return Err(refusal(Reason::Unauthenticated, message));
         };
-        let Claims { subject, groups, expires } = jwt.claims(&row.issuer, attempt.node.wall())?;
+        let now = self.clock.read(attempt.node.wall());
+        let Claims { subject, groups, expires } = jwt.claims(&row.issuer, now)?;
         let sha256 = token_sha256(text);
         let key_fingerprint = self.find_signer(attempt, row, &jwt, sha256)?;
         Ok(Verified::new(JwtIdentity {
@@ -175,7 +183,7 @@ impl Verifier {
                 Some(is_signed) => is_signed,
                 None if self.limits.allows(attempt.sender, self.refreshes.now()) => {
                     let is_signed = jwt.is_signed_with(issuer, key);
-                    attempt.checks += 1;
+                    attempt.micros += check_micros(key);
                     attempt.node.metrics().record_signature_check(is_signed);
                     lock(&self.checks).insert(check, is_signed, 1);
                     is_signed
@@ -192,10 +200,14 @@ impl Verifier {
         }
         let id = quoted(jwt.key_id());
         if !issuer.keys_given && keys.is_empty() && self.refreshes.demand(row, jwt.key_id()) {
-            let message = format!(
-                "the JWT has the unknown key id {id}, and the node is fetching the keys of its \
-                 issuer: try again"
-            );
+            // The error itself may show internal addresses.
+            let state = match issuer.refresh_error.is_empty() {
+                true => "the node is fetching the keys of its issuer",
+                false => {
+                    "the last fetch of its issuer's keys has failed (`quorate issuer list` shows why)"
+                }
+            };
+            let message = format!("the JWT has the unknown key id {id}, and {state}: try again");
             return Err(refusal(Reason::TokenNotChecked, message));
         }
         self.refreshes.suggest(row);

@@ -40,16 +40,17 @@ pub(crate) enum AuthStatus {
     Unknown,
     /// No name in the caller's certificate is bound to a user; the field is the first name.
     Unbound(String),
-    /// The caller's JWT is not accepted. `token` is the value of that key in the refusal's metadata.
-    Refused { reason: Reason, message: String, token: Option<String> },
+    /// The caller's JWT is not accepted. `token` is the value of that key in the refusal's metadata,
+    /// and `caller` is whom the JWT names.
+    Refused { reason: Reason, message: String, token: Option<String>, caller: String },
     /// The caller's credential is known.
     Known,
 }
 
 impl AuthStatus {
-    pub(crate) fn refused(mut refusal: Refusal) -> Self {
+    pub(crate) fn refused(mut refusal: Refusal, caller: String) -> Self {
         let (reason, token) = (refusal.reason(), refusal.metadata.remove("token"));
-        Self::Refused { reason, message: refusal.message, token }
+        Self::Refused { reason, message: refusal.message, token, caller }
     }
 }
 
@@ -131,6 +132,15 @@ impl Rights {
     #[must_use]
     pub fn user(&self) -> &str {
         if self.is_known() { &self.user } else { ANONYMOUS }
+    }
+
+    /// The name of a caller with a JWT, also if that is refused. It is only for the node's log.
+    #[must_use]
+    pub fn jwt_caller(&self) -> Option<&str> {
+        match &self.status {
+            AuthStatus::Refused { caller, .. } => Some(caller.as_str()),
+            _ => self.subject.is_some().then_some(self.user.as_str()),
+        }
     }
 
     /// Whether the credential belongs to a user. The credential may have expired.
@@ -259,7 +269,7 @@ impl Rights {
                 );
                 return Err(refusal(Reason::Unauthenticated, message).with("token", "expired"));
             }
-            (AuthStatus::Refused { reason, message, token }, _) => {
+            (AuthStatus::Refused { reason, message, token, .. }, _) => {
                 let refused = refusal(*reason, message);
                 return Err(token.iter().fold(refused, |refused, why| refused.with("token", why)));
             }

@@ -115,23 +115,30 @@ fn rights_of_jwt(
     jwt: Arc<JwtIdentity>,
 ) -> Result<Rights, StoreError> {
     let mut rights = rights_of(reader, head, Actor::default())?;
+    let JwtIdentity { issuer, subject, .. } = &*jwt;
     let refused = |mut rights: Rights, fault: String, token| {
         let refusal = refusal(Reason::Unauthenticated, format!("the JWT {fault}"));
-        rights.status = AuthStatus::refused(refusal.with("token", token));
+        rights.status =
+            AuthStatus::refused(refusal.with("token", token), format!("{issuer}:{subject}"));
         Ok(rights)
     };
-    let JwtIdentity { issuer, subject, .. } = &*jwt;
-    if !IssuerRow::load(reader, issuer)?.is_some_and(|row| row.accepts(&jwt)) {
+    let Some(row) = IssuerRow::load(reader, issuer)?.filter(|row| row.accepts(&jwt)) else {
         let fault = format!(
             "was verified before issuer {issuer:?} or its keys changed: send a current one"
         );
         return refused(rights, fault, "outdated");
-    }
+    };
     let Bound { user, roles, groups } = Bound::of(reader, &jwt)?;
     if user.is_none() && roles.is_empty() {
+        let (claim, count) = (&row.issuer.groups_claim, jwt.groups.len());
+        let found = match count {
+            0 => format!("it has no groups in the claim {claim:?}; --groups-claim names another"),
+            1 => format!("it has 1 group in the claim {claim:?}"),
+            _ => format!("it has {count} groups in the claim {claim:?}"),
+        };
         let fault = format!(
-            "has the subject {subject:?} of issuer {issuer:?}, and neither that nor a group is bound: \
-             an administrator binds it with `quorate issuer bind`"
+            "has the subject {subject:?} of issuer {issuer:?}, and neither that nor a group is bound \
+             ({found}): an administrator binds it with `quorate issuer bind`"
         );
         return refused(rights, fault, "unbound");
     }
@@ -211,9 +218,13 @@ impl View {
 
     /// The rights of a caller whose JWT this node has refused: none, and that refusal wherever a
     /// credential is required.
-    pub fn rights_of_refused(&self, refusal: Refusal) -> Result<Rights, StoreError> {
+    pub fn rights_of_refused(
+        &self,
+        refusal: Refusal,
+        caller: String,
+    ) -> Result<Rights, StoreError> {
         let mut rights = self.rights_of(Actor::default())?;
-        rights.status = AuthStatus::refused(refusal);
+        rights.status = AuthStatus::refused(refusal, caller);
         Ok(rights)
     }
 }
