@@ -57,6 +57,7 @@ async fn calls_that_free_nothing_are_limited_and_the_others_pass(tenants: &Tenan
     slow.ok("auth/CreateRole", &format!("name:'slow/role' grants{grant}")).await;
     slow.ok("auth/CreateUser", "name:'slow/user' roles:'slow/role'").await;
     slow.ok("kv/Put", "key:'slow/a'").await;
+    slow.ok("event/SetPrefixLimits", "prefix:'slow/p' limits<max_count:9>").await;
     limit(tenants, "slow", 0).await;
     let drain = format!("{instance} state:INSTANCE_STATE_DRAINING");
     flood(&slow, "discovery/SetInstanceState", |_| drain.clone()).await;
@@ -67,6 +68,7 @@ async fn calls_that_free_nothing_are_limited_and_the_others_pass(tenants: &Tenan
         ("event/RedactEvent", "stream:'slow/a' version:1"),
         ("event/TrimStream", "stream:'slow/a' before_version:2"),
         ("event/DeleteStream", "stream:'slow/a'"),
+        ("event/SetPrefixLimits", "prefix:'slow/p' limits<max_count:0>"),
         ("discovery/Deregister", instance),
         ("lock/Release", &lock),
         ("session/CloseSession", &session),
@@ -78,8 +80,13 @@ async fn calls_that_free_nothing_are_limited_and_the_others_pass(tenants: &Tenan
         slow.ok(rpc, request).await;
         flood(&slow, rpc, |_| request.to_owned()).await;
     }
-    for number in 0..30 {
-        slow.ok("kv/DeleteRange", &format!("key:'slow/{number}'")).await;
+    flood(&slow, "event/EraseStream", |_| "stream:'slow/none'".to_owned()).await;
+    slow.ok("event/EraseStream", "stream:'slow/a'").await;
+    for number in (0..30).chain(0..30) {
+        let id = uuid::Uuid::from_u128(number + 1);
+        let deletion = format!("key:'slow/{number}' request_id:'{id}'");
+        let deleted = slow.ok("kv/DeleteRange", &deletion).await["deleted"].to_string();
+        assert_eq!(deleted.trim_matches('"'), "1", "also for the retry");
     }
     tenants.admin.ok("kv/DeleteRange", "key:'slow/none'").await;
     tenants.shop.ok("kv/DeleteRange", "key:'shop/none'").await;
@@ -130,10 +137,16 @@ async fn aborts_are_limited_and_a_prepared_transaction_still_ends(tenants: &Tena
     user.ok("transaction/Abort", &format!("{} resource:'ends/db'", id(quiet, 2))).await;
     let by_resolver = |number| format!("{} resource:'ends/db'", id(noisy, 2 * FLOOD + number));
     flood(&user, "transaction/Abort", by_resolver).await;
-    let prepared = format!("{resource} branches<{}>", id(noisy, 3 * FLOOD));
+    let branch = |number| format!(" branches<{}>", id(noisy, 3 * FLOOD + number));
+    let prepared = format!("{resource}{}", (0..100).map(branch).collect::<String>());
     user.ok("transaction/Report", &prepared).await;
-    user.ok("transaction/Abort", &by_resolver(FLOOD)).await;
-    user.ok("transaction/Commit", &format!("{} branches<{resource}>", id(quiet, 3))).await;
+    for number in 0..100 {
+        user.ok("transaction/Abort", &by_resolver(FLOOD + number)).await;
+    }
+    user.gets("RATE_LIMITED", "transaction/Report", &prepared).await;
+    for number in 3..16 {
+        user.ok("transaction/Commit", &format!("{} branches<{resource}>", id(quiet, number))).await;
+    }
     let finish = format!("resources<{resource} branches<{}>>", id(quiet, 3));
     flood(&user, "kv/DeleteRange", |_| "key:'ends/none'".to_owned()).await;
     assert_eq!(user.ok("transaction/Finish", &finish).await["finished_count"], 1);

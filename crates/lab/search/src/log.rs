@@ -96,6 +96,7 @@ impl Log {
                 erasures_kept: 8,
                 producers: 8,
                 audit_bytes: 10_000,
+                ..Shares::default()
             };
             return MachineConfig { remembered_requests: 600, kept_decisions: 16, shares, ..real };
         }
@@ -117,6 +118,7 @@ impl Log {
                 erasures_kept: 2 + 2 * scale,
                 producers: scale,
                 audit_bytes: 20_000 * scale,
+                ..Shares::default()
             },
             ..real
         }

@@ -64,6 +64,9 @@ const FORGET_STEPS: usize = 4;
 /// writers of its own.
 const AGING_INTERVAL: u64 = 16;
 
+/// How many of a window's newest requests a view searches for a UUID.
+const SEARCHED_MAX: u64 = 10_000;
+
 /// A hash of a command without its origin and request id.
 pub(crate) type Fingerprint = u64;
 
@@ -86,6 +89,15 @@ struct RequestRow {
     #[prost(bytes = "bytes", tag = "5")]
     uuid: Bytes,
     /// The user of the UUID.
+    #[prost(uint64, tag = "6")]
+    user: u64,
+}
+
+/// The fields of a [`RequestRow`] that identify it, so that a search decodes no outcome.
+#[derive(Clone, PartialEq, prost::Message)]
+struct RequestOwner {
+    #[prost(bytes = "bytes", tag = "5")]
+    uuid: Bytes,
     #[prost(uint64, tag = "6")]
     user: u64,
 }
@@ -179,6 +191,31 @@ pub(crate) fn lookup(
         return Err(reused(request_id).into());
     }
     Ok(row.outcome)
+}
+
+/// Like [`lookup`], for the buffer of a view, which lacks the numbers of UUIDs.
+pub(crate) fn search(
+    buffer: &mut WriteBuffer<'_>,
+    request_id: &str,
+    fingerprint: Fingerprint,
+) -> Result<Option<Outcome>, Error> {
+    if let RequestId::Uuid(uuid) = RequestId::parse(request_id)? {
+        let Requester { user, window } = buffer.requester();
+        let window = Window::load(buffer, window)?;
+        let first = window.first.max(window.next.saturating_sub(SEARCHED_MAX));
+        let [start, end] = [window.number(first), window.end()].map(number_key);
+        let mut number = None;
+        for row in buffer.scan(&start, Some(&end[..])) {
+            let (key, row) = row?;
+            let owner: RequestOwner = decode(row)?;
+            if owner.user == user && owner.uuid[..] == uuid.as_bytes()[..] {
+                number = Some(Fields::of_key(&key).u64()?);
+                break;
+            }
+        }
+        buffer.requests.set(RequestKey::new(uuid, user), number);
+    }
+    lookup(buffer, request_id, fingerprint)
 }
 
 /// Remembers the outcome of a request, including that of a parked acquire when it is granted. An

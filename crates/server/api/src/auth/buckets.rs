@@ -24,8 +24,10 @@ const SMALL_BATCH_MAX: f64 = 16.0;
 /// What a write changes, or how it arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
-    /// Locks, sessions, instances and all other objects.
+    /// Documents, instances, permissions and all other objects.
     Objects,
+    /// Locks and sessions.
+    Locks,
     Keys,
     Events,
     /// Kafka's batches and put streams. They wait in the node, and would take each free token first.
@@ -36,7 +38,7 @@ pub(super) enum Source {
 const SIZES: usize = 3;
 const SOURCE_LANES: usize = (Source::Waiting as usize + 1) * SIZES;
 const LANES: usize = SOURCE_LANES + 3;
-const METERS: usize = LANES + 4;
+const METERS: usize = LANES + 5;
 
 /// What a request counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +51,7 @@ pub(super) enum Meter {
     Freeing,
     /// What a node proposes for a namespace.
     Background,
+    Report,
     Erasure,
 }
 
@@ -65,6 +68,7 @@ impl Meter {
             Self::Control => LANES,
             Self::Freeing => LANES + 1,
             Self::Background => LANES + 2,
+            Self::Report => LANES + 3,
             Self::Erasure => METERS - 1,
         }
     }
@@ -75,6 +79,7 @@ impl Meter {
             Self::Write(_) | Self::Commit | Self::Abort | Self::ResolverAbort => "writes",
             Self::Control | Self::Background => "fetches and changes of state",
             Self::Freeing => "deletions, releases and acknowledgements",
+            Self::Report => "reports and aborts of reported transactions",
             Self::Erasure => "erasures",
         }
     }
@@ -211,10 +216,11 @@ mod tests {
             (Source::Events, 1_000.0),
             (Source::Keys, 128.0),
             (Source::Keys, 10.0),
+            (Source::Objects, 2.0),
         ] {
             let results = run(&[
                 (Meter::Write(source), count, 1),
-                (Meter::Write(Source::Objects), 1.0, 10),
+                (Meter::Write(Source::Locks), 1.0, 10),
                 (Meter::Write(Source::Keys), 1.0, 10),
                 (Meter::Commit, 2.0, 20),
                 (Meter::Abort, 1.0, 20),

@@ -65,16 +65,18 @@ impl<'a> Charge<'a> {
     fn of(op: &'a Op, rate: Rate, home: Option<&'a [u8]>, is_administrator: bool) -> Option<Self> {
         let meter = match rate {
             Rate::CountedEarlier => return None,
-            Rate::Counted | Rate::CountedWithLocks => Meter::Write(Source::Objects),
-            Rate::Commit => Meter::Commit,
+            Rate::Counted => Meter::Write(Source::Objects),
+            Rate::CountedWithLocks => Meter::Write(Source::Locks),
+            Rate::Commit { .. } => Meter::Commit,
             _ if is_administrator => return None,
             Rate::Abort { by_resolver: false } => Meter::Abort,
             Rate::Abort { by_resolver: true } => Meter::ResolverAbort,
             Rate::Control => Meter::Control,
+            Rate::Report => Meter::Report,
             Rate::Erasure => Meter::Erasure,
             Rate::Freeing => Meter::Freeing,
         };
-        let counts_locks = !matches!(rate, Rate::Counted | Rate::Commit);
+        let counts_locks = !matches!(rate, Rate::Counted | Rate::Commit { .. });
         Some(Self { request: op, meter, counts_locks, home })
     }
 }
@@ -172,6 +174,19 @@ impl Accounts {
         }
         None
     }
+
+    /// Takes the tokens of a request that passes although there are none.
+    fn overdraw(&mut self, mut charge: Charge<'_>, now: Instant) {
+        if charge.meter == Meter::ResolverAbort {
+            charge.meter = Meter::Report;
+        }
+        let meter = self.price(charge);
+        for &(account, count) in &self.costs {
+            let buckets = &mut self.limited[account].1;
+            buckets.wait(meter, count, now);
+            buckets.take(meter, count);
+        }
+    }
 }
 
 fn rate_limited(name: &str, buckets: &Buckets, meter: Meter, wait: Duration) -> Refusal {
@@ -185,8 +200,8 @@ fn rate_limited(name: &str, buckets: &Buckets, meter: Meter, wait: Duration) -> 
         return refusal(Reason::RateLimited, message).with("limit", limit);
     }
     let message = format!(
-        "namespace {name:?} has used its {limit} {unit} per second{futile}: wait {wait:.1?}, or raise \
-         its writes per second with `quorate namespace update`"
+        "namespace {name:?} has used its {limit} {unit} per second{futile}: wait {wait:.1?}, or ask \
+         an administrator to raise its writes per second with `quorate namespace update`"
     );
     let refusal = refusal(Reason::RateLimited, message).with("namespace", name);
     refusal.with("quota", "writes_per_second").with("limit", buckets.writes_per_second())
@@ -205,6 +220,21 @@ impl Rates {
             Some(charge) => self.charge(node, rights, charge),
             None => Ok(None),
         }
+    }
+
+    /// Counts a command that [`Rates::admit`] has limited, and that passes nevertheless.
+    pub(crate) fn overdraw(
+        &self,
+        node: &Handle,
+        rights: &Rights,
+        op: &Op,
+        rate: Rate,
+    ) -> Result<(), Refusal> {
+        let charge = Charge::of(op, rate, home_of(rights), rights.is_administrator());
+        self.with_accounts(node, rights.head().version, |accounts| {
+            charge.map(|charge| accounts.overdraw(charge, Instant::now()))
+        })?;
+        Ok(())
     }
 
     /// Counts one write for each name of a batch whose caller waits in this node if it is limited.
@@ -275,6 +305,8 @@ mod tests {
     use quorate_proto::{
         auth::v1::Quotas,
         event::v1::{AppendRequest, Event, SetPrefixLimitsRequest},
+        kv::v1::PutRequest,
+        lock::v1::AcquireRequest,
     };
     use quorate_state_machine::policy;
 
@@ -318,6 +350,23 @@ mod tests {
         assert!(offer(accounts, &other, "b", now).is_none(), "a refusal takes nothing");
         assert!((0..9).all(|_| offer(accounts, &append(&[("free/x", 99)]), "a", now).is_none()));
         assert!(offer(accounts, &batch, "b", limited.until).is_none());
+    }
+
+    #[test]
+    fn no_other_command_takes_the_tokens_of_locks_sessions_or_keys() {
+        let put = PutRequest { key: "a/k".into(), ..PutRequest::default() };
+        let acquire = AcquireRequest { name: "a/l".into(), ..AcquireRequest::default() };
+        for spared in [put.into(), acquire.into(), Op::OpenSession(Default::default())] {
+            let now = Instant::now();
+            let accounts = &mut accounts(1, now);
+            let is_other = |op: &Op| {
+                !matches!(op, Op::Put(_) | Op::Acquire(_) | Op::Proclaim(_) | Op::OpenSession(_))
+            };
+            for op in Op::all().filter(is_other) {
+                (0..20).for_each(|_| drop(offer(accounts, &op, "a", now)));
+            }
+            assert!(offer(accounts, &spared, "a", now).is_none(), "{spared:?}");
+        }
     }
 
     #[test]

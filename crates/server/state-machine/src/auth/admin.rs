@@ -1,6 +1,7 @@
 //! What all changes of permissions share: the rules for names, refusals, and the new version.
 
 use core::fmt::Display;
+use std::collections::BTreeSet;
 
 use crate::core::{
     Error, Key, Require, RequiredAccess, Requirement, WriteBuffer,
@@ -128,9 +129,16 @@ pub(crate) fn require_in_any_mode<'a>(requirement: Requirement<'a>, require: Req
     require(requirement);
 }
 
-pub(crate) fn changes_detail<T: Display>(added: &[&Vec<T>], removed: &[&Vec<T>]) -> String {
+/// Lists each change once. No share refuses a removal, so its event must not exceed what it removes.
+pub(crate) fn changes_detail<T: Display>(
+    buffer: &WriteBuffer<'_>,
+    added: &[&Vec<T>],
+    removed: &[&Vec<T>],
+) -> String {
     let removed = removed.iter().copied().flatten().map(|item| format!("-{item}"));
-    list(removed.chain(added.iter().copied().flatten().map(|item| format!("+{item}"))))
+    let all = removed.chain(added.iter().copied().flatten().map(|item| format!("+{item}")));
+    let mut listed = BTreeSet::new();
+    list(all.filter(|change| listed.insert(change.clone()) || !buffer.has_level(2)))
 }
 
 pub(crate) fn token_detail(response: &Answer) -> String {

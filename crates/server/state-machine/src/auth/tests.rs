@@ -1,6 +1,7 @@
 //! Permissions, quotas and the audit log in the state machine. The simulator searches further.
 
 mod features;
+mod freeing;
 mod quotas;
 mod recount;
 

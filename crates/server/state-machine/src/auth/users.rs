@@ -242,11 +242,11 @@ impl Command for CreateUserRequest {
         require_roles(&self.roles, &self.identities, require);
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
         vec![Record::new(
             "CreateUser",
             &self.name,
-            changes_detail(&[&self.roles, &self.identities], &[]),
+            changes_detail(buffer, &[&self.roles, &self.identities], &[]),
         )]
     }
 
@@ -295,12 +295,12 @@ impl Command for UpdateUserRequest {
         require_roles(&self.add_roles, &self.add_identities, require);
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
         let added = [&self.add_roles, &self.add_identities];
         vec![Record::new(
             "UpdateUser",
             &self.name,
-            changes_detail(&added, &[&self.remove_roles, &self.remove_identities]),
+            changes_detail(buffer, &added, &[&self.remove_roles, &self.remove_identities]),
         )]
     }
 

@@ -90,12 +90,15 @@ pub enum Disk {
 pub enum Rate {
     /// One write for each name that its grants let it write. A lock only fences it, and is free.
     Counted,
-    /// The same, but its lock counts too.
+    /// The same, but its lock counts too. Only locks and sessions share its part of the rate.
     CountedWithLocks,
     /// Nothing more: its proposer has waited for the rate before it made the command.
     CountedEarlier,
     /// As `Counted`, but it ends a prepared transaction, so other writes cannot use up its part.
-    Commit,
+    Commit {
+        /// Without keys or events to write, it is delayed beyond the rate, and never refused.
+        has_writes: bool,
+    },
     /// One write with a part of its own, like a commit. Beyond that it is treated as `Freeing`.
     Abort {
         /// Resolvers have a separate part, because they end what clients have left behind.
@@ -103,7 +106,11 @@ pub enum Rate {
     },
     /// The rate of calls that deliver events, or change the state of an existing object.
     Control,
-    /// The rate of erasures, which make every member purge its files.
+    /// The rate of resolvers' reports. A reported transaction can be aborted beyond the rate of aborts,
+    /// so each such abort counts as a report.
+    Report,
+    /// The rate of erasures, which make every member purge its files. Beyond it, one that frees a
+    /// deleted stream is delayed, and the others are refused.
     Erasure,
     /// The rate of deletions, releases, renewals and acknowledgements. Beyond it, the command is
     /// refused only if it would change nothing ([`View::frees`](crate::View::frees)).

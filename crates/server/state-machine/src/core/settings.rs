@@ -71,6 +71,9 @@ pub struct Shares {
     pub producers: u64,
     /// The bytes of audit events per day, if its quota of bytes is smaller.
     pub audit_bytes: u64,
+    /// The bytes of replaced versions in each history, if its quota of bytes is smaller. Ordinary
+    /// updates stay below half of that, so they compact no tenant's history.
+    pub history_bytes: u64,
 }
 
 impl Default for Shares {
@@ -82,6 +85,7 @@ impl Default for Shares {
             erasures_kept: 1_000,
             producers: 100_000,
             audit_bytes: 1 << 20,
+            history_bytes: 64 << 20,
         }
     }
 }

@@ -4,11 +4,11 @@
 //! sequence numbers count against the quota itself.
 
 use crate::core::{
-    Error, WriteBuffer,
+    Error, WriteBuffer, command,
     request_id::RequestId,
     tenant::{rows::NamespaceRow, usage::quota_exceeded},
 };
-use quorate_proto::command::v1::{Outcome, outcome::Result as Answer};
+use quorate_proto::command::v1::{Outcome, command::Op, outcome::Result as Answer};
 use quorate_store::StoreError;
 
 /// An outcome of up to this many bytes is kept at any usage.
@@ -45,9 +45,13 @@ pub(super) fn keeps(
     })
 }
 
-/// Refuses an executed command that has freed nothing, if a full namespace would have to remember it
-/// beside many others of its session.
-pub(crate) fn check_sequence(buffer: &WriteBuffer<'_>, request_id: &str) -> Result<(), Error> {
+/// Whether to remember an executed command. Refuses one that has freed or ended nothing, if a full
+/// namespace would have to remember it beside many others of its session.
+pub(crate) fn admit_sequence(
+    buffer: &WriteBuffer<'_>,
+    op: &Op,
+    request_id: &str,
+) -> Result<bool, Error> {
     if !buffer.has_freed
         && request_id.contains(':')
         && let Ok(RequestId::Sequence { sequence, low_water, .. }) = RequestId::parse(request_id)
@@ -55,11 +59,16 @@ pub(crate) fn check_sequence(buffer: &WriteBuffer<'_>, request_id: &str) -> Resu
         && let Some((name, row)) = home(buffer)?.filter(|(_, row)| row.free_bytes() == 0)
     {
         let quota = row.quotas.bytes();
+        if command::of(op).policy().rate.spares_freeing() && buffer.has_changed()? {
+            // Events can be fetched and settled without end. A repeated settlement changes nothing.
+            let has_space = row.total().bytes / 2 < quota.max(WINDOW_BYTES_MIN);
+            return Ok(has_space || !matches!(op, Op::Settle(_)));
+        }
         let message = format!(
             "namespace {name:?} has used its quota of {quota} bytes, so a session keeps only \
              {ALWAYS_OPEN_SEQUENCES} outcomes: raise the low-water mark of the request id, or free some bytes"
         );
         return Err(quota_exceeded(name, "bytes", quota, message).into());
     }
-    Ok(())
+    Ok(true)
 }

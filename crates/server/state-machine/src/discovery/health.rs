@@ -3,7 +3,7 @@
 use crate::{
     core::{
         Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require, Requirement,
-        Retry, WriteBuffer, done, invalid, limits::check_text,
+        Retry, WriteBuffer, done, invalid, limits::check_text, tenant::usage,
     },
     discovery::{
         instances::{
@@ -85,6 +85,7 @@ impl Command for SetInstanceStateRequest {
         let state =
             if in_maintenance { InstanceState::Maintenance } else { stored_state(self.state()) };
         if stored_state(instance.state()) != state {
+            usage::check_history(buffer, service)?;
             instance.set_state(state);
             update(buffer, &mut instance)?;
         }
@@ -133,6 +134,7 @@ impl Command for SetInstanceHealthRequest {
         }
         let health = stored_health(self.health());
         if instance.checked_health() != health {
+            usage::check_history(buffer, &self.service)?;
             instance.set_checked_health(health);
             instance.health_detail.clone_from(&self.detail);
             update(buffer, &mut instance)?;

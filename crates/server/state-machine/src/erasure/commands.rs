@@ -127,6 +127,12 @@ impl Command for EraseStreamRequest {
         check_stream(&self.stream)
     }
 
+    /// Only its erasure frees the row of a deleted stream.
+    fn frees(&self, buffer: &WriteBuffer<'_>) -> Result<Option<bool>, Error> {
+        let stream = buffer.load::<StreamRow>(&stream_key(&self.stream))?;
+        Ok(Some(stream.is_some_and(|stream| stream.deleted && stream.erasure == 0)))
+    }
+
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (name, stream_hash) = (&self.stream, hash_of(buffer, &self.stream)?);
         let stream = buffer.load::<StreamRow>(&stream_key(name))?;

@@ -156,6 +156,16 @@ pub(crate) fn check_change(change: Option<StreamLimits>) -> Result<(), Refusal> 
     Ok(())
 }
 
+/// Whether a change sets no limit, and only takes some away.
+pub(crate) fn only_removes(change: StreamLimits) -> bool {
+    let StreamLimits { max_age, max_count, max_bytes, compact, compaction_lag, tombstone_age } =
+        change;
+    let mut times = [max_age, compaction_lag, tombstone_age].into_iter().flatten();
+    times.all(|time| time == prost_types::Duration::default())
+        && [max_count, max_bytes].into_iter().flatten().all(|limit| limit == 0)
+        && compact != Some(true)
+}
+
 pub(crate) fn rule_key(prefix: &[u8]) -> Key {
     Key::of(Table::PrefixRule).raw(prefix)
 }

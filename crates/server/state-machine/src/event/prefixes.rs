@@ -16,7 +16,7 @@ use crate::{
         text,
     },
     event::{
-        limits::{LimitsRow, check_change, limits_detail, rule_key},
+        limits::{LimitsRow, check_change, limits_detail, only_removes, rule_key},
         retention::apply_prefix_rule,
         stream::{StreamRow, stream_key},
         sweep::is_spent,
@@ -59,7 +59,7 @@ impl Command for SetPrefixLimitsRequest {
             subject: self.prefix.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
             disk: Disk::UsesReserve,
-            rate: Rate::Counted,
+            rate: if self.limits.is_some_and(only_removes) { Rate::Freeing } else { Rate::Counted },
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[Mention::AuditPrefix("SetPrefixLimits"), Mention::Outcome(names_stream)],

@@ -87,6 +87,7 @@ impl Command for AcquireRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
+        buffer.account_acquire(&self.name);
         Ok(acquire(buffer, call, self)?.map(Outcome::from))
     }
 

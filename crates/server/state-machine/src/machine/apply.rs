@@ -390,8 +390,9 @@ fn decide(
         return replay_outcome(buffer, call, command, response);
     }
     let outcome = execute(buffer, call, op)?;
-    if let Some(outcome) = &outcome {
-        dedup::quota::check_sequence(buffer, request_id)?;
+    if let Some(outcome) = &outcome
+        && dedup::quota::admit_sequence(buffer, op, request_id)?
+    {
         dedup::remember(buffer, (buffer.requester(), request_id), fingerprint, outcome)?;
     }
     Ok(outcome)
@@ -436,7 +437,7 @@ fn audit(buffer: &mut WriteBuffer<'_>, op: &Op, records: Vec<Record>) -> Result<
     }
     match command.policy().rate {
         Rate::Freeing | Rate::Abort { .. } | Rate::Erasure => {}
-        Rate::Commit => tenant::audit::check(buffer, &first.object, Use::Overdrawn)?,
+        Rate::Commit { .. } => tenant::audit::check(buffer, &first.object, Use::Overdrawn)?,
         _ => tenant::audit::check(buffer, &first.object, Use::Full)?,
     }
     Ok(records.into_iter().try_for_each(|record| event::audit::append(buffer, record))?)

@@ -1,4 +1,5 @@
-//! Tries a command on a view, with the code that applies it, to see whether it would free something.
+//! Tries a command on a view, with the code that applies it, to see whether it would free something,
+//! or has done so already.
 //!
 //! A node asks this about a deletion, release, renewal or acknowledgement beyond its namespace's rate.
 //! Nothing is stored, and the answer never influences the state.
@@ -10,9 +11,10 @@ use crate::{
         Error, Rights, View, WriteBuffer, catch_refusal, command, request_id::Requests, rows::head,
         settings::MachineConfig,
     },
+    dedup,
     machine::{failure, reports::Areas},
 };
-use quorate_proto::command::v1::{Origin, command::Op};
+use quorate_proto::command::v1::{Origin, Outcome, command::Op};
 use quorate_raft::{Entry, Payload};
 use quorate_store::StoreError;
 use quorate_types::{Duration, LogTime};
@@ -29,23 +31,50 @@ impl View {
         Ok(tried.unwrap_or(Ok(Ok(false)))?.unwrap_or(false))
     }
 
+    /// The outcome that a retry of this caller's command would get, if it is one of its namespace's
+    /// recent requests. Not for commands that grant something, which only the log can confirm.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn recall(&self, op: &Op, rights: Arc<Rights>) -> Result<Option<Outcome>, StoreError> {
+        let (config, command) = (MachineConfig::default(), command::of(op));
+        let request_id = command.policy().request_id();
+        if request_id.is_empty() {
+            return Ok(None);
+        }
+        let mut buffer = self.trial_buffer(&config, rights, LogTime::ZERO)?;
+        let found = dedup::search(&mut buffer, request_id, dedup::fingerprint(command));
+        Ok(catch_refusal(found)?.unwrap_or_default())
+    }
+
     fn try_command(&self, op: &Op, rights: Arc<Rights>, now: LogTime) -> Result<bool, Error> {
-        let (config, reader) = (MachineConfig::default(), self.reader().as_ref());
-        let (before, counters) = head::load(reader)?;
-        let state = (before.clone(), counters);
-        let mut buffer = WriteBuffer::new(reader, &config, &Areas, state, Requests::default());
-        // A renewal must move its deadline, also if this node's clock is behind.
-        let time = now.max(before.time).after(Duration::from_millis(1));
-        let (index, term) = (before.index.next(), before.term);
-        buffer.enter(&Entry { index, term, time, payload: Payload::Noop });
-        buffer.begin();
-        buffer.rights = Some(rights);
-        let command = command::of(op);
+        let (config, command) = (MachineConfig::default(), command::of(op));
+        let mut buffer = self.trial_buffer(&config, rights, now)?;
         if let Some(frees) = command.frees(&buffer)? {
             return Ok(frees);
         }
         command.apply(&mut buffer, &Origin::default())?;
         buffer.budget.check(0)?;
         Ok(buffer.has_changed()?)
+    }
+
+    /// A buffer at the start of the next entry's command.
+    fn trial_buffer<'a>(
+        &'a self,
+        config: &'a MachineConfig,
+        rights: Arc<Rights>,
+        now: LogTime,
+    ) -> Result<WriteBuffer<'a>, StoreError> {
+        let reader = self.reader().as_ref();
+        let (before, counters) = head::load(reader)?;
+        let state = (before.clone(), counters);
+        let mut buffer = WriteBuffer::new(reader, config, &Areas, state, Requests::default());
+        // A renewal must move its deadline, also if this node's clock is behind.
+        let time = now.max(before.time).after(Duration::from_millis(1));
+        let (index, term) = (before.index.next(), before.term);
+        buffer.enter(&Entry { index, term, time, payload: Payload::Noop });
+        buffer.begin();
+        buffer.rights = Some(rights);
+        Ok(buffer)
     }
 }

@@ -137,7 +137,7 @@ impl Command for OpenSessionRequest {
             subject: &[],
             retry: Retry::ByNode(&self.request_id),
             disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
+            rate: Rate::CountedWithLocks,
             quota: QuotaCheck::Enforced,
             precheck: Precheck::None,
             streams: &[],

@@ -266,6 +266,7 @@ impl Command for JoinRequest {
             row.enter(buffer, state);
         }
         if stored.as_ref() != Some(&row) {
+            usage::check_history(buffer, name)?;
             row.save(buffer, name)?;
             request_pass(buffer, name)?;
         }
@@ -448,6 +449,7 @@ impl Command for PinRequest {
         }
         let mut row = ShardRow::load(buffer, name, *shard)?;
         if row.shard.pin != *id {
+            usage::check_history(buffer, name)?;
             row.shard.pin.clone_from(id);
             row.save(buffer, name)?;
             request_pass(buffer, name)?;

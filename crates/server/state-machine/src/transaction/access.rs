@@ -10,6 +10,7 @@ use super::{
 use crate::{
     core::{
         Fields, Names, RequiredAccess, Rights, View, WriteBuffer, decode,
+        rows::write_buffer::load,
         tenant::{
             resolve::rights_of,
             share::{existing_namespace, prefix_namespace},
@@ -116,7 +117,8 @@ impl<'a> Verdicts<'a> {
         else {
             return Ok((verdict, id_state.state()));
         };
-        let verdict = self.of_other_user(viewer, resource, &id_state, listed)?.unwrap_or(verdict);
+        let verdict =
+            self.of_other_user(viewer, resource, (id, &id_state), listed)?.unwrap_or(verdict);
         let state = match verdict {
             Verdict::Commit => State::Committed,
             Verdict::Rollback => State::Aborted,
@@ -126,12 +128,13 @@ impl<'a> Verdicts<'a> {
         Ok((verdict, state))
     }
 
-    /// The verdict that hides a transaction of another tenant, if it is one.
+    /// The verdict that hides a transaction of another tenant, if it is one. The session decides that:
+    /// any tenant can register any id, so a registration proves nothing about a database.
     fn of_other_user(
         &mut self,
         viewer: &Rights,
         (name, resource): (&str, &ResourceRow),
-        id_state: &IdState,
+        (id, id_state): (TransactionId, &IdState),
         listed: Option<&str>,
     ) -> Result<Option<Verdict>, StoreError> {
         let is_hidden = |other: &str| {
@@ -143,19 +146,24 @@ impl<'a> Verdicts<'a> {
         }
         let view = self.view;
         let reader = view.reader().as_ref();
+        let session: Option<SessionRow> = load(reader, &session::key(id.session))?;
+        let Some(session) = session else { return Ok(None) };
+        if id_state.state() == State::Unknown || !is_excluded(reader, &session, name)? {
+            return Ok(None);
+        }
         let resources = match &mut self.resources {
             Some(resources) => resources,
             empty => empty.insert(load_resources(reader)?),
         };
-        // Whether the transaction may commit in this database, under any of its names.
+        // Whether the transaction may commit in this database under another name.
         let mut may_commit = false;
-        for (other, row) in resources.iter().filter(|(_, row)| row.id == resource.id) {
-            if is_hidden(other) && row.create_ms < resource.create_ms {
-                // It is another tenant's database, so all ids get the same verdict.
-                return Ok(Some(Verdict::Unknown));
-            }
-            if let IdState::Undecided(session) = id_state {
-                may_commit |= !is_excluded(reader, session, other)?;
+        for (other, _) in resources.iter().filter(|(_, row)| row.id == resource.id) {
+            if !is_excluded(reader, &session, other)? {
+                if is_hidden(other) {
+                    // That name has a resolver of its own, and all ids get the same verdict here.
+                    return Ok(Some(Verdict::Unknown));
+                }
+                may_commit = true;
             }
         }
         Ok((id_state.state() == State::Undecided && !may_commit).then_some(Verdict::Rollback))

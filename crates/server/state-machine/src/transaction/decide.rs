@@ -47,11 +47,16 @@ use super::{
 
 impl Command for CommitRequest {
     fn policy(&self) -> Policy<'_> {
+        let has_writes = has_writes(self);
         Policy {
             subject: self.transaction_id.as_bytes(),
             retry: Retry::WithoutId,
             disk: Disk::NeedsSpace,
-            rate: if self.branches.is_empty() { Rate::Counted } else { Rate::Commit },
+            rate: if self.branches.is_empty() {
+                Rate::Counted
+            } else {
+                Rate::Commit { has_writes }
+            },
             quota: QuotaCheck::Enforced,
             precheck: self
                 .keys
@@ -70,7 +75,7 @@ impl Command for CommitRequest {
         events.iter().for_each(|events| events.requires(require));
         // A commit stores a decision even if it writes nothing else, so it must count towards a
         // rate.
-        if branches.is_empty() && events.is_none() && keys.as_deref().is_none_or(only_reads) {
+        if branches.is_empty() && !has_writes(self) {
             require(Requirement::AnyWrite);
         }
         require_owner(transaction_id, require);
@@ -136,6 +141,10 @@ impl Command for CommitRequest {
         }
         done(CommitResponse { transaction: Some(id_state.describe(id, &buffer.head, None)) })
     }
+}
+
+fn has_writes(request: &CommitRequest) -> bool {
+    request.events.is_some() || !request.keys.as_deref().is_none_or(only_reads)
 }
 
 /// Writes all that a commit changes, except its decision, and returns that. Unless it is a commit,

@@ -252,7 +252,7 @@ impl Command for ReportRequest {
             subject: name_of(self.resource.as_ref()),
             retry: Retry::WithoutId,
             disk: Disk::Unrestricted,
-            rate: Rate::Control,
+            rate: Rate::Report,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],

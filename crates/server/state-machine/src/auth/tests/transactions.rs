@@ -87,7 +87,8 @@ fn a_tenant_gets_the_same_answers_for_the_transactions_of_another_as_for_none() 
     h.log_in("shop").ok(register(&copy));
     for id in [none, open, committed, aborted] {
         assert_eq!(probe(&mut h, "shop", &shop, id), (Verdict::Rollback, State::Aborted), "{id}");
-        assert_eq!(probe(&mut h, "shop", &copy, id), (Verdict::Unknown, State::Unknown), "{id}");
+        let hidden = if id == none { Verdict::Rollback } else { Verdict::Unknown };
+        assert_eq!(probe(&mut h, "shop", &copy, id).0, hidden, "{id}");
         let request = DescribeRequest { transaction_id: id.to_string(), stale: false };
         let refusal = view_of(&h, "shop").transaction_description(&request).decided().unwrap_err();
         assert_eq!(refusal.reason(), Reason::TransactionNotFound);
@@ -129,8 +130,32 @@ fn a_database_with_names_in_two_namespaces_has_no_branch_rolled_back_that_may_co
     let second = Resource { name: "bank/shared".into(), ..shop.clone() };
     h.log_in("bank").ok(register(&second));
     let id = begin(&mut h);
-    assert_eq!(probe(&mut h, "shop", &shop, id).0, Verdict::Wait);
+    assert_eq!(probe(&mut h, "shop", &shop, id).0, Verdict::Unknown);
     h.log_in("bank").ok(commit(id, &[&second]));
     assert_eq!(probe(&mut h, "shop", &shop, id).0, Verdict::Unknown);
     assert_eq!(probe(&mut h, "bank", &second, id).0, Verdict::Commit);
+}
+
+#[test]
+fn a_tenant_that_registers_a_database_first_changes_no_verdict_of_its_owner() {
+    let (mut h, ..) = databases();
+    let (copy, own) = (resource("shop/copy", 3), resource("bank/new", 3));
+    h.log_in("shop").ok(register(&copy));
+    h.now_ms += 1;
+    h.log_in("bank").ok(register(&own));
+    h.ok(super::create_user("bank/web", "bank/writer"));
+    h.ok(super::create_token("bank/web", "web"));
+    for user in ["web", "orders", "admin"] {
+        let open = begin(h.log_in(user));
+        let ids = [0, 1, 2].map(|number| TransactionId { number, ..open });
+        h.ok(commit(ids[1], &[&own]));
+        h.ok(abort(ids[2], ""));
+        let verdicts = ids.map(|id| probe(&mut h, "bank", &own, id).0);
+        assert_eq!(verdicts, [Verdict::Wait, Verdict::Commit, Verdict::Rollback], "{user}");
+        if user == "web" {
+            assert_eq!(ids.map(|id| probe(&mut h, "shop", &copy, id).0), [Verdict::Unknown; 3]);
+        }
+        h.log_in(user).ok(op!(CloseSessionRequest { session_id: open.session.value() }));
+        assert_eq!(probe(&mut h, "bank", &own, open).0, Verdict::Rollback, "{user}");
+    }
 }

@@ -413,7 +413,7 @@ impl WriteBuffer<'_> {
             return Ok(());
         };
         if let Some(replaced) = before {
-            self.account_history(kind, &row_key[2..], replaced.bytes);
+            self.account_history(kind, &row_key[2..], replaced.bytes, after.is_some());
         }
         if quota != Quota::Bytes(Size::Indexed) {
             return Ok(());

@@ -106,6 +106,8 @@ pub(crate) struct Growth {
     pub(crate) sessions: i64,
     /// The bytes of replaced versions: of locks, instances and documents, and of keys.
     pub(crate) replaced: [u64; 2],
+    /// Whether each of these histories has got a new version, or will.
+    pub(crate) has_version: [bool; 2],
     pub(crate) added: Overhead,
     pub(crate) removed: Overhead,
 }

@@ -2,7 +2,8 @@
 //!
 //! The history is retained by its number of revisions, so one key with large values could fill the
 //! disks. A namespace may keep as many bytes of replaced versions as its quota of bytes. At half of
-//! that, a timer compacts what is there then; at the limit, overwriting is refused until it has.
+//! that, a timer compacts what is there then; at the limit, new versions are refused until it has.
+//! That includes new rows, because nothing refuses the deletion that moves them to the history.
 
 use crate::core::{
     rows::{effect::Keyspace, tables::Fields, write_buffer::WriteBuffer},
@@ -12,11 +13,28 @@ use crate::core::{
 use quorate_store::StoreError;
 use quorate_types::{Duration, LogTime, Revision};
 
-/// The limit for smaller quotas, in bytes, so that ordinary updates cause no compaction.
+/// The limit for smaller quotas at level 1, in bytes.
 const HISTORY_BYTES_MIN: u64 = 64 << 20;
 
 /// How long the history stays before such a compaction, so that watches of others can catch up.
 const HISTORY_KEPT: Duration = Duration::from_secs(60);
+
+fn limit(buffer: &WriteBuffer<'_>, row: &NamespaceRow) -> Option<u64> {
+    let least =
+        if buffer.has_level(2) { buffer.config.shares.history_bytes } else { HISTORY_BYTES_MIN };
+    Some(row.quotas.bytes.filter(|quota| *quota > 0)?.max(least))
+}
+
+/// The limit, if a history is beyond it. Without a timer it counts as within: a refused command
+/// would set none.
+pub(crate) fn exceeded(
+    buffer: &WriteBuffer<'_>,
+    row: &mut NamespaceRow,
+    keyspace: Keyspace,
+) -> Option<u64> {
+    let (limit, history) = (limit(buffer, row)?, row.history(keyspace));
+    (history.is_due && history.older + history.newer > limit).then_some(limit)
+}
 
 /// Adds replaced bytes in a part of the keyspace. Returns the limit if they exceed it.
 pub(crate) fn add(
@@ -25,7 +43,7 @@ pub(crate) fn add(
     keyspace: Keyspace,
     bytes: u64,
 ) -> Option<u64> {
-    let limit = row.quotas.bytes.filter(|quota| *quota > 0)?.max(HISTORY_BYTES_MIN);
+    let limit = limit(buffer, row)?;
     let (history, head) = (row.history(keyspace), &buffer.head);
     let through = head.revision_of(keyspace).value();
     if !history.is_due && history.older_through <= head.compact_revision_of(keyspace).value() {

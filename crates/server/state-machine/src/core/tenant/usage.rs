@@ -8,6 +8,7 @@ use crate::core::{
     access::names::namespace_of,
     error::Error,
     rows::{
+        effect::Keyspace,
         head::HISTORIES,
         sizes::{Growth, Overhead, REPLACED_BYTES},
         tables::miscounted,
@@ -48,6 +49,8 @@ impl WriteBuffer<'_> {
         }
         let growth = self.growth.entry(namespace.to_vec()).or_default();
         growth.bytes += after.unwrap_or(0).cast_signed() - before.unwrap_or(0).cast_signed();
+        growth.has_version[usize::from(kind == Kind::Key)] |=
+            before.is_none() && kind != Kind::Stream;
         if kind == Kind::Key {
             growth.keys += i64::from(after.is_some()) - i64::from(before.is_some());
         }
@@ -92,12 +95,21 @@ impl WriteBuffer<'_> {
         if self.counts_overhead() { free_bytes(self, name) } else { Ok(u64::MAX) }
     }
 
-    /// Reports that a version of a row has been replaced, and stays in the history.
-    pub(crate) fn account_history(&mut self, kind: Kind, name: &[u8], bytes: u32) {
+    /// Reports that a version of a row has been overwritten or deleted, and stays in the history.
+    pub(crate) fn account_history(&mut self, kind: Kind, name: &[u8], bytes: u32, is_put: bool) {
         if let Some(namespace) = namespace_of(kind, name).filter(|_| self.counters.namespaces > 0) {
             let bytes = u64::from(bytes) + if self.has_level(2) { REPLACED_BYTES } else { 0 };
             let growth = self.growth.entry(namespace.to_vec()).or_default();
             growth.replaced[usize::from(kind == Kind::Key)] += bytes;
+            growth.has_version[usize::from(kind == Kind::Key)] |= is_put;
+        }
+    }
+
+    /// Reports a request for a lock. If it waits, a release writes its version, and cannot be refused.
+    pub(crate) fn account_acquire(&mut self, name: &str) {
+        let namespace = namespace_of(Kind::Lock, name.as_bytes());
+        if let Some(namespace) = namespace.filter(|_| self.counts_overhead()) {
+            self.growth.entry(namespace.to_vec()).or_default().has_version[0] = true;
         }
     }
 
@@ -116,7 +128,7 @@ pub(crate) fn settle(buffer: &mut WriteBuffer<'_>) -> Result<Option<Refusal>, St
     buffer.counting_error.take().map_or(Ok(()), Err)?;
     let mut exceeded = None;
     while let Some((name, growth)) = buffer.growth.pop_first() {
-        let Growth { bytes, keys, sessions, replaced, added, removed } = growth;
+        let Growth { bytes, keys, sessions, replaced, has_version, added, removed } = growth;
         buffer.has_freed |= bytes < 0 || removed != Overhead::NONE;
         let Some(mut row) = NamespaceRow::load(buffer, &name)? else { continue };
         let (before, usage) = (row.total(), &mut row.usage);
@@ -133,20 +145,42 @@ pub(crate) fn settle(buffer: &mut WriteBuffer<'_>) -> Result<Option<Refusal>, St
         if exceeded.is_none() {
             exceeded = check_growth(buffer, (&name, &row), before)?;
         }
-        for (keyspace, bytes) in HISTORIES.into_iter().zip(replaced).filter(|(_, bytes)| *bytes > 0)
-        {
-            if let Some(limit) = history::add(buffer, (&name, &mut row), keyspace, bytes) {
-                let name = text(&name)?;
-                let message = format!(
-                    "namespace {name:?} has replaced {limit} bytes that the history still keeps: wait \
-                     a minute, or raise its quota of bytes"
-                );
-                exceeded.get_or_insert(quota_exceeded(&name, "history", limit, message));
+        for (at, keyspace) in HISTORIES.into_iter().enumerate() {
+            let mut limit = history::exceeded(buffer, &mut row, keyspace)
+                .filter(|_| has_version[at] && buffer.has_level(2));
+            if replaced[at] > 0 {
+                let passed = history::add(buffer, (&name, &mut row), keyspace, replaced[at]);
+                limit = limit.or(passed.filter(|_| !buffer.has_level(2)));
+            }
+            if let Some(limit) = limit {
+                exceeded.get_or_insert(history_exceeded(&text(&name)?, limit));
             }
         }
         save_namespace(buffer, &name, &mut row);
     }
     Ok(exceeded)
+}
+
+/// Refuses a tenant's change of state that replaces instances or the locks of shards, while the
+/// history of the name's namespace is full. No other quota applies to such a change.
+pub(crate) fn check_history(buffer: &WriteBuffer<'_>, name: &str) -> Result<(), Error> {
+    if buffer.counts_overhead()
+        && buffer.rights.as_ref().is_some_and(|rights| !rights.is_administrator())
+        && let Some(namespace) = namespace_of(Kind::Cluster, name.as_bytes())
+        && let Some(mut row) = NamespaceRow::load(buffer, namespace)?
+        && let Some(limit) = history::exceeded(buffer, &mut row, Keyspace::Locks)
+    {
+        return Err(history_exceeded(&text(namespace)?, limit).into());
+    }
+    Ok(())
+}
+
+fn history_exceeded(name: &str, limit: u64) -> Refusal {
+    let message = format!(
+        "namespace {name:?} has replaced {limit} bytes that the history still keeps: wait a minute, \
+         or raise its quota of bytes"
+    );
+    quota_exceeded(name, "history", limit, message)
 }
 
 /// The refusal for the first usage that has grown and is beyond its quota.
@@ -178,9 +212,10 @@ fn check_growth(
             after.overhead_bytes
         );
     }
+    let ask = if buffer.has_level(2) { "ask an administrator to " } else { "" };
     let message = format!(
         "namespace {name:?} would have {used} {what}{detail}, and its quota is {quota}: free some, or \
-         raise the quota with `quorate namespace update`"
+         {ask}raise the quota with `quorate namespace update`"
     );
     let refusal = quota_exceeded(&name, what, quota, message);
     Ok(Some(if is_detailed { refusal.with("needed", used - old) } else { refusal }))
