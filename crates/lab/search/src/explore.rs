@@ -199,7 +199,7 @@ impl Explorer {
         if chance(&mut self.rng, 30) {
             self.create_shards()?;
         }
-        if chance(&mut self.rng.stream("query"), 10) {
+        if chance(&mut self.rng.stream("query"), 20) {
             self.erase_output_of_query()?;
         }
         for _ in 0..pick(&mut self.rng, &[300, 600, 1_500]) {
@@ -341,9 +341,12 @@ impl Explorer {
         // The owner commits more often than time passes.
         let commit = operation_of(&Op::CommitQuery(CommitQuery::default()));
         let all = core::mem::replace(&mut self.weighted, vec![commit]);
-        let commits = Vec::from_iter((0..3).map(|_| self.generate()));
+        for _ in 0..12 {
+            let command = self.generate();
+            self.propose(Step::default(), command)?;
+        }
         self.weighted = all;
-        commits.into_iter().try_for_each(|commit| self.propose(Step::default(), commit))
+        Ok(())
     }
 
     fn erase(&mut self, stream: String) -> Result<(), Failure> {
