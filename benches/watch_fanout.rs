@@ -124,6 +124,7 @@ async fn watch(source: Live, seen: Arc<Seen>, watchers: u64) {
         memory: None,
         metrics,
         guard: None,
+        tenant: quorate_net::Tenant::UNLIMITED,
     };
     let mut updates = follow(terms, Vec::new(), cursor, respond);
     while let Some(Ok(response)) = updates.next().await {

@@ -57,10 +57,14 @@ impl Bench {
     }
 
     /// Has puts and reads use these values of `authorization` in turn.
-    pub(crate) fn set_callers(&mut self, callers: &Arc<[AsciiMetadataValue]>) {
+    pub(crate) fn set_callers(
+        &mut self,
+        header: &'static str,
+        callers: &Arc<[AsciiMetadataValue]>,
+    ) {
         self.connections
             .iter_mut()
-            .for_each(|connection| connection.set_callers(Arc::clone(callers)));
+            .for_each(|connection| connection.set_callers(header, Arc::clone(callers)));
     }
 
     /// Writes this many values, over the keys in turn.

@@ -44,7 +44,9 @@ pub(crate) struct Connection {
     system: System,
     channel: Channel,
     request_ids: bool,
-    /// The values of `authorization` that Quorate's puts and reads use in turn.
+    /// The header with the credential.
+    header: &'static str,
+    /// Its values, which Quorate's puts and reads use in turn.
     callers: Arc<[AsciiMetadataValue]>,
 }
 
@@ -63,6 +65,7 @@ impl Connection {
             system,
             channel: channel(address).await?,
             request_ids: false,
+            header: "authorization",
             callers: Arc::default(),
         })
     }
@@ -72,8 +75,8 @@ impl Connection {
         self
     }
 
-    pub(crate) fn set_callers(&mut self, callers: Arc<[AsciiMetadataValue]>) {
-        self.callers = callers;
+    pub(crate) fn set_callers(&mut self, header: &'static str, callers: Arc<[AsciiMetadataValue]>) {
+        (self.header, self.callers) = (header, callers);
     }
 
     pub(crate) async fn put(&self, key: Bytes, value: Bytes) -> Result<(), Status> {
@@ -179,7 +182,7 @@ impl Connection {
         let mut request = Request::new(message);
         if !self.callers.is_empty() {
             let at = NEXT.fetch_add(1, Ordering::Relaxed) % self.callers.len();
-            request.metadata_mut().insert("authorization", self.callers[at].clone());
+            request.metadata_mut().insert(self.header, self.callers[at].clone());
         }
         request
     }

@@ -7,6 +7,7 @@
 mod cells;
 mod cluster;
 mod connection;
+mod credentials;
 mod echo;
 mod error;
 mod etcd;
@@ -73,6 +74,7 @@ async fn run(options: &Options) -> Result<(), Error> {
         Command::Permissions { users, roles } => {
             permissions::run(&recipe, *users, *roles, options, &dir).await
         }
+        Command::Credentials { before } => credentials::run(&recipe, before, options, &dir).await,
         Command::EchoServer { .. } => unreachable!("it is no measurement"),
     }
 }

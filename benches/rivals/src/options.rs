@@ -126,6 +126,11 @@ pub(crate) enum Command {
         #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
         roles: u64,
     },
+    /// Compare puts and reads with a token and with a JWT to those of an earlier build, in short turns
+    Credentials {
+        /// The program of the earlier build
+        before: PathBuf,
+    },
     /// Answers with what it is asked; the run starts it by itself
     #[command(hide = true)]
     EchoServer { listen: SocketAddr },

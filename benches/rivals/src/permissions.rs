@@ -25,7 +25,7 @@ use crate::{
 use quorate_harness::rounds::median;
 
 /// The namespace of the benchmark's keys.
-const NAMESPACE: &str = "rivals";
+pub(crate) const NAMESPACE: &str = "rivals";
 
 /// The number of concurrent calls that create users and roles.
 const SETUP_CLIENTS: u64 = 64;
@@ -54,12 +54,15 @@ pub(crate) async fn run(
             if bench.write(1).await.is_ok() {
                 return Err("a put without a token succeeded: permissions are not enforced".into());
             }
-            bench.set_callers(&(0..users).map(bearer).collect::<Arc<[_]>>());
+            bench.set_callers("authorization", &(0..users).map(bearer).collect::<Arc<[_]>>());
         }
         bench.write(options.memory_puts.max(options.keys)).await?;
         if clusters.len() == 2 {
             let mut few = Bench::open(&cluster, leader, options).await?;
-            few.set_callers(&(0..users.min(FEW_CALLERS)).map(bearer).collect::<Arc<[_]>>());
+            few.set_callers(
+                "authorization",
+                &(0..users.min(FEW_CALLERS)).map(bearer).collect::<Arc<[_]>>(),
+            );
             benches.push(few);
         }
         clusters.push(cluster);
@@ -82,7 +85,7 @@ pub(crate) async fn run(
 }
 
 /// Each user has the namespace's role for writers, and up to two roles with grants elsewhere.
-async fn enforce(channel: Channel, users: u64, roles: u64) -> Result<(), Error> {
+pub(crate) async fn enforce(channel: Channel, users: u64, roles: u64) -> Result<(), Error> {
     let mut auth = AuthServiceClient::new(channel);
     let mode = Mode::Enforce.into();
     auth.init(InitRequest { secret: Some(secret(ADMINISTRATOR)), ttl: None, mode }).await?;
@@ -141,11 +144,11 @@ fn secret(number: u64) -> Secret {
     Secret { sha256: hash.as_ref().to_vec().into(), scram: None }
 }
 
-fn bearer(number: u64) -> AsciiMetadataValue {
+pub(crate) fn bearer(number: u64) -> AsciiMetadataValue {
     format!("Bearer {}", token(number)).parse().expect("it is ASCII")
 }
 
-fn of_administrator<T>(message: T) -> Request<T> {
+pub(crate) fn of_administrator<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("authorization", bearer(ADMINISTRATOR));
     request
