@@ -137,6 +137,34 @@ ACCESS_ADMIN: Access.ValueType  # 3
 """Both, and destructive calls such as deleting a stream or breaking a lock."""
 global___Access = Access
 
+class _Match:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _MatchEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Match.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    MATCH_UNSPECIFIED: _Match.ValueType  # 0
+    """Not set."""
+    MATCH_SUBJECT: _Match.ValueType  # 1
+    """Those with this subject."""
+    MATCH_SUBJECT_PREFIX: _Match.ValueType  # 2
+    """Those whose subject starts with this text. It is empty, or ends with a separator such as `:` or `/`."""
+    MATCH_GROUP: _Match.ValueType  # 3
+    """Those with this group."""
+
+class Match(_Match, metaclass=_MatchEnumTypeWrapper):
+    """Which tokens of an issuer a binding applies to."""
+
+MATCH_UNSPECIFIED: Match.ValueType  # 0
+"""Not set."""
+MATCH_SUBJECT: Match.ValueType  # 1
+"""Those with this subject."""
+MATCH_SUBJECT_PREFIX: Match.ValueType  # 2
+"""Those whose subject starts with this text. It is empty, or ends with a separator such as `:` or `/`."""
+MATCH_GROUP: Match.ValueType  # 3
+"""Those with this group."""
+global___Match = Match
+
 @typing.final
 class Grant(google.protobuf.message.Message):
     """Allows one access to one name, or to all names with a prefix."""
@@ -336,7 +364,7 @@ class Quotas(google.protobuf.message.Message):
     SESSIONS_FIELD_NUMBER: builtins.int
     WRITES_PER_SECOND_FIELD_NUMBER: builtins.int
     bytes: builtins.int
-    """The bytes of its keys and values, events, documents, locks and instances. Default: 1 GiB."""
+    """The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 GiB."""
     keys: builtins.int
     """The number of its keys. Default: 100,000."""
     sessions: builtins.int
@@ -373,20 +401,26 @@ class Usage(google.protobuf.message.Message):
     BYTES_FIELD_NUMBER: builtins.int
     KEYS_FIELD_NUMBER: builtins.int
     SESSIONS_FIELD_NUMBER: builtins.int
+    OVERHEAD_BYTES_FIELD_NUMBER: builtins.int
     bytes: builtins.int
     """Stored bytes."""
     keys: builtins.int
     """Keys."""
     sessions: builtins.int
     """Sessions."""
+    overhead_bytes: builtins.int
+    """The part of `bytes` that is not the data of keys, events, documents, locks and instances: indexes,
+    consumer groups, checkpoints, the names of deleted streams and more. 0 below feature level 2.
+    """
     def __init__(
         self,
         *,
         bytes: builtins.int = ...,
         keys: builtins.int = ...,
         sessions: builtins.int = ...,
+        overhead_bytes: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys", "sessions", b"sessions"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys", "overhead_bytes", b"overhead_bytes", "sessions", b"sessions"]) -> None: ...
 
 global___Usage = Usage
 
@@ -403,7 +437,7 @@ class Namespace(google.protobuf.message.Message):
     name: builtins.str
     """Its name, without the slash: 1 to 63 lower-case letters, digits and `-`."""
     counting: builtins.bool
-    """Whether data from before its creation is still being counted, so that `usage` is too low."""
+    """Whether data from before its creation or an upgrade is still being counted, so that `usage` is too low."""
     @property
     def quotas(self) -> global___Quotas:
         """Its quotas."""
@@ -545,6 +579,7 @@ class StatusResponse(google.protobuf.message.Message):
     MODE_FIELD_NUMBER: builtins.int
     USER_FIELD_NUMBER: builtins.int
     NAMESPACE_FIELD_NUMBER: builtins.int
+    SUBJECT_FIELD_NUMBER: builtins.int
     initialized: builtins.bool
     """Whether Init was called."""
     mode: global___Mode.ValueType
@@ -555,6 +590,12 @@ class StatusResponse(google.protobuf.message.Message):
     def user(self) -> global___User:
         """The caller; absent without a valid credential."""
 
+    @property
+    def subject(self) -> global___Subject:
+        """Set if the caller has a JWT. `user` then has the roles of all its bindings, and the name of the
+        bound user, or else `ISSUER:SUBJECT`.
+        """
+
     def __init__(
         self,
         *,
@@ -562,9 +603,10 @@ class StatusResponse(google.protobuf.message.Message):
         mode: global___Mode.ValueType = ...,
         user: global___User | None = ...,
         namespace: builtins.str = ...,
+        subject: global___Subject | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["user", b"user"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["initialized", b"initialized", "mode", b"mode", "namespace", b"namespace", "user", b"user"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["subject", b"subject", "user", b"user"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["initialized", b"initialized", "mode", b"mode", "namespace", b"namespace", "subject", b"subject", "user", b"user"]) -> None: ...
 
 global___StatusResponse = StatusResponse
 
@@ -1313,3 +1355,553 @@ class ListNamespacesResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["namespaces", b"namespaces", "next_page_token", b"next_page_token"]) -> None: ...
 
 global___ListNamespacesResponse = ListNamespacesResponse
+
+@typing.final
+class Issuer(google.protobuf.message.Message):
+    """A service that signs JWTs, such as Kubernetes or an OpenID provider. A cluster has at most 32."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    URL_FIELD_NUMBER: builtins.int
+    AUDIENCES_FIELD_NUMBER: builtins.int
+    JWKS_URL_FIELD_NUMBER: builtins.int
+    CA_FIELD_NUMBER: builtins.int
+    SUBJECT_CLAIM_FIELD_NUMBER: builtins.int
+    GROUPS_CLAIM_FIELD_NUMBER: builtins.int
+    REFRESH_INTERVAL_FIELD_NUMBER: builtins.int
+    KEYS_GIVEN_FIELD_NUMBER: builtins.int
+    KEYS_FIELD_NUMBER: builtins.int
+    KEYS_TIME_FIELD_NUMBER: builtins.int
+    REFRESHING_FIELD_NUMBER: builtins.int
+    REFRESH_ERROR_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """Its name in this cluster: 1 to 63 lower-case letters, digits and `-`."""
+    url: builtins.str
+    """The claim `iss` of its tokens, exactly. Without `jwks_url` and given keys, the keys are found
+    through `URL/.well-known/openid-configuration`.
+    """
+    jwks_url: builtins.str
+    """The address of its keys, if discovery is not used: `https`, or `http` on loopback."""
+    ca: builtins.str
+    """The CAs of its addresses in PEM, at most 32 KiB; empty for those of each node's system."""
+    subject_claim: builtins.str
+    """The claim that identifies a caller. Dots lead into objects."""
+    groups_claim: builtins.str
+    """The claim with a caller's groups, such as `realm_access.roles`: a text, or a list of texts."""
+    keys_given: builtins.bool
+    """Whether an administrator has given the keys, so that they are never fetched."""
+    refreshing: builtins.bool
+    """Whether the first fetch since its creation or last change has yet to finish."""
+    refresh_error: builtins.str
+    """Why the last fetch has failed; empty if it has not. The earlier keys stay valid."""
+    @property
+    def audiences(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The claim `aud` must have one of these: 1 to 8."""
+
+    @property
+    def refresh_interval(self) -> google.protobuf.duration_pb2.Duration:
+        """How often the leader fetches the keys."""
+
+    @property
+    def keys(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PublicKey]:
+        """Its keys, at most 64."""
+
+    @property
+    def keys_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """When the keys last changed; absent without keys."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        url: builtins.str = ...,
+        audiences: collections.abc.Iterable[builtins.str] | None = ...,
+        jwks_url: builtins.str = ...,
+        ca: builtins.str = ...,
+        subject_claim: builtins.str = ...,
+        groups_claim: builtins.str = ...,
+        refresh_interval: google.protobuf.duration_pb2.Duration | None = ...,
+        keys_given: builtins.bool = ...,
+        keys: collections.abc.Iterable[global___PublicKey] | None = ...,
+        keys_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        refreshing: builtins.bool = ...,
+        refresh_error: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["keys_time", b"keys_time", "refresh_interval", b"refresh_interval"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["audiences", b"audiences", "ca", b"ca", "groups_claim", b"groups_claim", "jwks_url", b"jwks_url", "keys", b"keys", "keys_given", b"keys_given", "keys_time", b"keys_time", "name", b"name", "refresh_error", b"refresh_error", "refresh_interval", b"refresh_interval", "refreshing", b"refreshing", "subject_claim", b"subject_claim", "url", b"url"]) -> None: ...
+
+global___Issuer = Issuer
+
+@typing.final
+class PublicKey(google.protobuf.message.Message):
+    """A key that verifies the signatures of an issuer."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_ID_FIELD_NUMBER: builtins.int
+    KEY_TYPE_FIELD_NUMBER: builtins.int
+    ALGORITHM_FIELD_NUMBER: builtins.int
+    MATERIAL_FIELD_NUMBER: builtins.int
+    EXPONENT_FIELD_NUMBER: builtins.int
+    FINGERPRINT_FIELD_NUMBER: builtins.int
+    key_id: builtins.str
+    """Its `kid`; may be empty."""
+    key_type: builtins.str
+    """`RSA`, `P-256`, `P-384` or `Ed25519`."""
+    algorithm: builtins.str
+    """The only algorithm that it is used with, such as `RS256`; empty for all that fit its type."""
+    material: builtins.bytes
+    """The modulus of an RSA key, or else the point on the curve."""
+    exponent: builtins.bytes
+    """The exponent of an RSA key."""
+    fingerprint: builtins.int
+    """A hash of the other fields."""
+    def __init__(
+        self,
+        *,
+        key_id: builtins.str = ...,
+        key_type: builtins.str = ...,
+        algorithm: builtins.str = ...,
+        material: builtins.bytes = ...,
+        exponent: builtins.bytes = ...,
+        fingerprint: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["algorithm", b"algorithm", "exponent", b"exponent", "fingerprint", b"fingerprint", "key_id", b"key_id", "key_type", b"key_type", "material", b"material"]) -> None: ...
+
+global___PublicKey = PublicKey
+
+@typing.final
+class Binding(google.protobuf.message.Message):
+    """Gives tokens of an issuer the roles of a user, or roles. A token has those of all its bindings."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ISSUER_FIELD_NUMBER: builtins.int
+    MATCH_FIELD_NUMBER: builtins.int
+    NAME_FIELD_NUMBER: builtins.int
+    USER_FIELD_NUMBER: builtins.int
+    ROLES_FIELD_NUMBER: builtins.int
+    issuer: builtins.str
+    """The issuer's name."""
+    match: global___Match.ValueType
+    """What `name` is. Required."""
+    name: builtins.str
+    """The subject, prefix or group, at most 512 bytes."""
+    user: builtins.str
+    """The user; empty if there are `roles`. Deleting the user deletes the binding."""
+    @property
+    def roles(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The roles, at most 32; empty if there is a `user`."""
+
+    def __init__(
+        self,
+        *,
+        issuer: builtins.str = ...,
+        match: global___Match.ValueType = ...,
+        name: builtins.str = ...,
+        user: builtins.str = ...,
+        roles: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["issuer", b"issuer", "match", b"match", "name", b"name", "roles", b"roles", "user", b"user"]) -> None: ...
+
+global___Binding = Binding
+
+@typing.final
+class Subject(google.protobuf.message.Message):
+    """What identifies a caller with a JWT."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ISSUER_FIELD_NUMBER: builtins.int
+    SUBJECT_FIELD_NUMBER: builtins.int
+    EXPIRE_TIME_FIELD_NUMBER: builtins.int
+    issuer: builtins.str
+    """The issuer's name."""
+    subject: builtins.str
+    """The value of the issuer's `subject_claim`."""
+    @property
+    def expire_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """When the token expires."""
+
+    def __init__(
+        self,
+        *,
+        issuer: builtins.str = ...,
+        subject: builtins.str = ...,
+        expire_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["expire_time", b"expire_time"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["expire_time", b"expire_time", "issuer", b"issuer", "subject", b"subject"]) -> None: ...
+
+global___Subject = Subject
+
+@typing.final
+class CreateIssuerRequest(google.protobuf.message.Message):
+    """The request of CreateIssuer. `Issuer` describes the fields."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    URL_FIELD_NUMBER: builtins.int
+    AUDIENCES_FIELD_NUMBER: builtins.int
+    JWKS_URL_FIELD_NUMBER: builtins.int
+    JWKS_FIELD_NUMBER: builtins.int
+    CA_FIELD_NUMBER: builtins.int
+    SUBJECT_CLAIM_FIELD_NUMBER: builtins.int
+    GROUPS_CLAIM_FIELD_NUMBER: builtins.int
+    REFRESH_INTERVAL_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """Its name. Required."""
+    url: builtins.str
+    """The claim `iss` of its tokens. Required."""
+    jwks_url: builtins.str
+    """The address of its keys."""
+    jwks: builtins.str
+    """Its public keys as a JSON Web Key Set, for an issuer that nodes cannot reach. Excludes `jwks_url`."""
+    ca: builtins.str
+    """The CAs of its addresses."""
+    subject_claim: builtins.str
+    """Default: `sub`."""
+    groups_claim: builtins.str
+    """Default: `groups`."""
+    request_id: builtins.str
+    """Makes a retry safe."""
+    @property
+    def audiences(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The audiences. Required."""
+
+    @property
+    def refresh_interval(self) -> google.protobuf.duration_pb2.Duration:
+        """From 1 second to 1 day. Default: 5 minutes."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        url: builtins.str = ...,
+        audiences: collections.abc.Iterable[builtins.str] | None = ...,
+        jwks_url: builtins.str = ...,
+        jwks: builtins.str = ...,
+        ca: builtins.str = ...,
+        subject_claim: builtins.str = ...,
+        groups_claim: builtins.str = ...,
+        refresh_interval: google.protobuf.duration_pb2.Duration | None = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["refresh_interval", b"refresh_interval"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["audiences", b"audiences", "ca", b"ca", "groups_claim", b"groups_claim", "jwks", b"jwks", "jwks_url", b"jwks_url", "name", b"name", "refresh_interval", b"refresh_interval", "request_id", b"request_id", "subject_claim", b"subject_claim", "url", b"url"]) -> None: ...
+
+global___CreateIssuerRequest = CreateIssuerRequest
+
+@typing.final
+class CreateIssuerResponse(google.protobuf.message.Message):
+    """The response of CreateIssuer."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___CreateIssuerResponse = CreateIssuerResponse
+
+@typing.final
+class UpdateIssuerRequest(google.protobuf.message.Message):
+    """The request of UpdateIssuer. Absent fields stay. The URL and the subject's claim cannot change,
+    because they decide who owns a session.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    AUDIENCES_FIELD_NUMBER: builtins.int
+    JWKS_URL_FIELD_NUMBER: builtins.int
+    JWKS_FIELD_NUMBER: builtins.int
+    CA_FIELD_NUMBER: builtins.int
+    GROUPS_CLAIM_FIELD_NUMBER: builtins.int
+    REFRESH_INTERVAL_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """Its name."""
+    jwks_url: builtins.str
+    """Fetches the keys from this address from now on; if it is empty, through discovery."""
+    jwks: builtins.str
+    """Replaces the keys, which are no longer fetched. Excludes `jwks_url`."""
+    ca: builtins.str
+    """The CAs; empty for those of the system."""
+    groups_claim: builtins.str
+    """The claim with the groups, unless it is empty."""
+    request_id: builtins.str
+    """Makes a retry safe."""
+    @property
+    def audiences(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Replaces the audiences, unless it is empty."""
+
+    @property
+    def refresh_interval(self) -> google.protobuf.duration_pb2.Duration:
+        """How often the keys are fetched."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        audiences: collections.abc.Iterable[builtins.str] | None = ...,
+        jwks_url: builtins.str | None = ...,
+        jwks: builtins.str = ...,
+        ca: builtins.str | None = ...,
+        groups_claim: builtins.str = ...,
+        refresh_interval: google.protobuf.duration_pb2.Duration | None = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_ca", b"_ca", "_jwks_url", b"_jwks_url", "ca", b"ca", "jwks_url", b"jwks_url", "refresh_interval", b"refresh_interval"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_ca", b"_ca", "_jwks_url", b"_jwks_url", "audiences", b"audiences", "ca", b"ca", "groups_claim", b"groups_claim", "jwks", b"jwks", "jwks_url", b"jwks_url", "name", b"name", "refresh_interval", b"refresh_interval", "request_id", b"request_id"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_ca", b"_ca"]) -> typing.Literal["ca"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_jwks_url", b"_jwks_url"]) -> typing.Literal["jwks_url"] | None: ...
+
+global___UpdateIssuerRequest = UpdateIssuerRequest
+
+@typing.final
+class UpdateIssuerResponse(google.protobuf.message.Message):
+    """The response of UpdateIssuer."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___UpdateIssuerResponse = UpdateIssuerResponse
+
+@typing.final
+class DeleteIssuerRequest(google.protobuf.message.Message):
+    """The request of DeleteIssuer."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """Its name."""
+    request_id: builtins.str
+    """Makes a retry safe."""
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["name", b"name", "request_id", b"request_id"]) -> None: ...
+
+global___DeleteIssuerRequest = DeleteIssuerRequest
+
+@typing.final
+class DeleteIssuerResponse(google.protobuf.message.Message):
+    """The response of DeleteIssuer."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___DeleteIssuerResponse = DeleteIssuerResponse
+
+@typing.final
+class ListIssuersRequest(google.protobuf.message.Message):
+    """The request of ListIssuers."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    STALE_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """Only names with this prefix."""
+    page_size: builtins.int
+    """The most issuers in the page; by default all. A page also ends after 1 MiB."""
+    page_token: builtins.str
+    """`next_page_token` of the previous page."""
+    stale: builtins.bool
+    """Accepts this node's state without a check that it is current."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str = ...,
+        page_size: builtins.int = ...,
+        page_token: builtins.str = ...,
+        stale: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+
+global___ListIssuersRequest = ListIssuersRequest
+
+@typing.final
+class ListIssuersResponse(google.protobuf.message.Message):
+    """The response of ListIssuers."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ISSUERS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """Empty on the last page."""
+    @property
+    def issuers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Issuer]:
+        """The issuers."""
+
+    def __init__(
+        self,
+        *,
+        issuers: collections.abc.Iterable[global___Issuer] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["issuers", b"issuers", "next_page_token", b"next_page_token"]) -> None: ...
+
+global___ListIssuersResponse = ListIssuersResponse
+
+@typing.final
+class SetBindingRequest(google.protobuf.message.Message):
+    """The request of SetBinding."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    BINDING_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    request_id: builtins.str
+    """Makes a retry safe."""
+    @property
+    def binding(self) -> global___Binding:
+        """The binding. Its issuer, and its user or roles, must exist."""
+
+    def __init__(
+        self,
+        *,
+        binding: global___Binding | None = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["binding", b"binding"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["binding", b"binding", "request_id", b"request_id"]) -> None: ...
+
+global___SetBindingRequest = SetBindingRequest
+
+@typing.final
+class SetBindingResponse(google.protobuf.message.Message):
+    """The response of SetBinding."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    BINDING_FIELD_NUMBER: builtins.int
+    @property
+    def binding(self) -> global___Binding:
+        """The binding."""
+
+    def __init__(
+        self,
+        *,
+        binding: global___Binding | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["binding", b"binding"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["binding", b"binding"]) -> None: ...
+
+global___SetBindingResponse = SetBindingResponse
+
+@typing.final
+class DeleteBindingRequest(google.protobuf.message.Message):
+    """The request of DeleteBinding."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ISSUER_FIELD_NUMBER: builtins.int
+    MATCH_FIELD_NUMBER: builtins.int
+    NAME_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    issuer: builtins.str
+    """The issuer's name."""
+    match: global___Match.ValueType
+    """What `name` is."""
+    name: builtins.str
+    """The subject, prefix or group."""
+    request_id: builtins.str
+    """Makes a retry safe."""
+    def __init__(
+        self,
+        *,
+        issuer: builtins.str = ...,
+        match: global___Match.ValueType = ...,
+        name: builtins.str = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["issuer", b"issuer", "match", b"match", "name", b"name", "request_id", b"request_id"]) -> None: ...
+
+global___DeleteBindingRequest = DeleteBindingRequest
+
+@typing.final
+class DeleteBindingResponse(google.protobuf.message.Message):
+    """The response of DeleteBinding."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___DeleteBindingResponse = DeleteBindingResponse
+
+@typing.final
+class ListBindingsRequest(google.protobuf.message.Message):
+    """The request of ListBindings."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ISSUER_FIELD_NUMBER: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    STALE_FIELD_NUMBER: builtins.int
+    issuer: builtins.str
+    """The issuer's name. Required."""
+    page_size: builtins.int
+    """The most bindings in the page; the default and the limit are 1,000. A page also ends after 1 MiB."""
+    page_token: builtins.str
+    """`next_page_token` of the previous page."""
+    stale: builtins.bool
+    """Accepts this node's state without a check that it is current."""
+    def __init__(
+        self,
+        *,
+        issuer: builtins.str = ...,
+        page_size: builtins.int = ...,
+        page_token: builtins.str = ...,
+        stale: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["issuer", b"issuer", "page_size", b"page_size", "page_token", b"page_token", "stale", b"stale"]) -> None: ...
+
+global___ListBindingsRequest = ListBindingsRequest
+
+@typing.final
+class ListBindingsResponse(google.protobuf.message.Message):
+    """The response of ListBindings."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    BINDINGS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """Empty on the last page."""
+    @property
+    def bindings(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Binding]:
+        """The bindings."""
+
+    def __init__(
+        self,
+        *,
+        bindings: collections.abc.Iterable[global___Binding] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bindings", b"bindings", "next_page_token", b"next_page_token"]) -> None: ...
+
+global___ListBindingsResponse = ListBindingsResponse

@@ -29,7 +29,7 @@ class AuthServiceStub(object):
     """Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     There are no deny rules.
 
-    A client sends its token as `authorization: Bearer TOKEN`, or presents a certificate. Except for
+    A client sends its token or JWT as `authorization: Bearer TOKEN`, or presents a certificate. Except for
     Init and Status, these calls need a credential in every mode, and fail with FAILED_PRECONDITION
     (AUTH_NOT_INITIALIZED) before Init. Each change is an event in the stream `$audit`.
 
@@ -134,13 +134,48 @@ class AuthServiceStub(object):
                 request_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.ListNamespacesRequest.SerializeToString,
                 response_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.ListNamespacesResponse.FromString,
                 _registered_method=True)
+        self.CreateIssuer = channel.unary_unary(
+                '/quorate.auth.v1.AuthService/CreateIssuer',
+                request_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.CreateIssuerRequest.SerializeToString,
+                response_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.CreateIssuerResponse.FromString,
+                _registered_method=True)
+        self.UpdateIssuer = channel.unary_unary(
+                '/quorate.auth.v1.AuthService/UpdateIssuer',
+                request_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.UpdateIssuerRequest.SerializeToString,
+                response_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.UpdateIssuerResponse.FromString,
+                _registered_method=True)
+        self.DeleteIssuer = channel.unary_unary(
+                '/quorate.auth.v1.AuthService/DeleteIssuer',
+                request_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.DeleteIssuerRequest.SerializeToString,
+                response_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.DeleteIssuerResponse.FromString,
+                _registered_method=True)
+        self.ListIssuers = channel.unary_unary(
+                '/quorate.auth.v1.AuthService/ListIssuers',
+                request_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.ListIssuersRequest.SerializeToString,
+                response_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.ListIssuersResponse.FromString,
+                _registered_method=True)
+        self.SetBinding = channel.unary_unary(
+                '/quorate.auth.v1.AuthService/SetBinding',
+                request_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.SetBindingRequest.SerializeToString,
+                response_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.SetBindingResponse.FromString,
+                _registered_method=True)
+        self.DeleteBinding = channel.unary_unary(
+                '/quorate.auth.v1.AuthService/DeleteBinding',
+                request_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.DeleteBindingRequest.SerializeToString,
+                response_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.DeleteBindingResponse.FromString,
+                _registered_method=True)
+        self.ListBindings = channel.unary_unary(
+                '/quorate.auth.v1.AuthService/ListBindings',
+                request_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.ListBindingsRequest.SerializeToString,
+                response_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.ListBindingsResponse.FromString,
+                _registered_method=True)
 
 
 class AuthServiceServicer(object):
     """Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     There are no deny rules.
 
-    A client sends its token as `authorization: Bearer TOKEN`, or presents a certificate. Except for
+    A client sends its token or JWT as `authorization: Bearer TOKEN`, or presents a certificate. Except for
     Init and Status, these calls need a credential in every mode, and fail with FAILED_PRECONDITION
     (AUTH_NOT_INITIALIZED) before Init. Each change is an event in the stream `$audit`.
 
@@ -194,7 +229,7 @@ class AuthServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DeleteUser(self, request, context):
-        """Deletes a user with its credentials. A new user of that name inherits nothing.
+        """Deletes a user with its credentials and bindings. A new user of that name inherits nothing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -236,7 +271,7 @@ class AuthServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DeleteRole(self, request, context):
-        """Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user has it.
+        """Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user or a binding has it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -275,6 +310,58 @@ class AuthServiceServicer(object):
     def ListNamespaces(self, request, context):
         """Lists namespaces with their usage: all for an administrator, otherwise those that the caller
         manages or belongs to.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateIssuer(self, request, context):
+        """Registers an issuer of JSON Web Tokens (JWTs). It does not wait for the issuer's keys: see
+        `Issuer.refreshing`. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name or the URL is in use. Needs an
+        administrator, like all calls on issuers and bindings.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateIssuer(self, request, context):
+        """Changes an issuer. Its keys are then fetched again, also if nothing has changed.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteIssuer(self, request, context):
+        """Deletes an issuer with its bindings. The open streams and waiting calls of its tokens end.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListIssuers(self, request, context):
+        """Lists issuers with their keys, ordered by name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetBinding(self, request, context):
+        """Binds subjects or a group of an issuer to a user or to roles. It replaces an earlier binding with
+        the same `match` and `name`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteBinding(self, request, context):
+        """Deletes a binding. The open streams and waiting calls that needed it end.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListBindings(self, request, context):
+        """Lists the bindings of an issuer, ordered by `match` and `name`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -373,6 +460,41 @@ def add_AuthServiceServicer_to_server(servicer, server):
                     request_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.ListNamespacesRequest.FromString,
                     response_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.ListNamespacesResponse.SerializeToString,
             ),
+            'CreateIssuer': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateIssuer,
+                    request_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.CreateIssuerRequest.FromString,
+                    response_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.CreateIssuerResponse.SerializeToString,
+            ),
+            'UpdateIssuer': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateIssuer,
+                    request_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.UpdateIssuerRequest.FromString,
+                    response_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.UpdateIssuerResponse.SerializeToString,
+            ),
+            'DeleteIssuer': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteIssuer,
+                    request_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.DeleteIssuerRequest.FromString,
+                    response_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.DeleteIssuerResponse.SerializeToString,
+            ),
+            'ListIssuers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListIssuers,
+                    request_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.ListIssuersRequest.FromString,
+                    response_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.ListIssuersResponse.SerializeToString,
+            ),
+            'SetBinding': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetBinding,
+                    request_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.SetBindingRequest.FromString,
+                    response_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.SetBindingResponse.SerializeToString,
+            ),
+            'DeleteBinding': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteBinding,
+                    request_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.DeleteBindingRequest.FromString,
+                    response_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.DeleteBindingResponse.SerializeToString,
+            ),
+            'ListBindings': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListBindings,
+                    request_deserializer=quorate_dot_auth_dot_v1_dot_auth__pb2.ListBindingsRequest.FromString,
+                    response_serializer=quorate_dot_auth_dot_v1_dot_auth__pb2.ListBindingsResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'quorate.auth.v1.AuthService', rpc_method_handlers)
@@ -385,7 +507,7 @@ class AuthService(object):
     """Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     There are no deny rules.
 
-    A client sends its token as `authorization: Bearer TOKEN`, or presents a certificate. Except for
+    A client sends its token or JWT as `authorization: Bearer TOKEN`, or presents a certificate. Except for
     Init and Status, these calls need a credential in every mode, and fail with FAILED_PRECONDITION
     (AUTH_NOT_INITIALIZED) before Init. Each change is an event in the stream `$audit`.
 
@@ -870,6 +992,195 @@ class AuthService(object):
             '/quorate.auth.v1.AuthService/ListNamespaces',
             quorate_dot_auth_dot_v1_dot_auth__pb2.ListNamespacesRequest.SerializeToString,
             quorate_dot_auth_dot_v1_dot_auth__pb2.ListNamespacesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateIssuer(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.auth.v1.AuthService/CreateIssuer',
+            quorate_dot_auth_dot_v1_dot_auth__pb2.CreateIssuerRequest.SerializeToString,
+            quorate_dot_auth_dot_v1_dot_auth__pb2.CreateIssuerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateIssuer(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.auth.v1.AuthService/UpdateIssuer',
+            quorate_dot_auth_dot_v1_dot_auth__pb2.UpdateIssuerRequest.SerializeToString,
+            quorate_dot_auth_dot_v1_dot_auth__pb2.UpdateIssuerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteIssuer(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.auth.v1.AuthService/DeleteIssuer',
+            quorate_dot_auth_dot_v1_dot_auth__pb2.DeleteIssuerRequest.SerializeToString,
+            quorate_dot_auth_dot_v1_dot_auth__pb2.DeleteIssuerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListIssuers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.auth.v1.AuthService/ListIssuers',
+            quorate_dot_auth_dot_v1_dot_auth__pb2.ListIssuersRequest.SerializeToString,
+            quorate_dot_auth_dot_v1_dot_auth__pb2.ListIssuersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetBinding(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.auth.v1.AuthService/SetBinding',
+            quorate_dot_auth_dot_v1_dot_auth__pb2.SetBindingRequest.SerializeToString,
+            quorate_dot_auth_dot_v1_dot_auth__pb2.SetBindingResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteBinding(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.auth.v1.AuthService/DeleteBinding',
+            quorate_dot_auth_dot_v1_dot_auth__pb2.DeleteBindingRequest.SerializeToString,
+            quorate_dot_auth_dot_v1_dot_auth__pb2.DeleteBindingResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListBindings(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.auth.v1.AuthService/ListBindings',
+            quorate_dot_auth_dot_v1_dot_auth__pb2.ListBindingsRequest.SerializeToString,
+            quorate_dot_auth_dot_v1_dot_auth__pb2.ListBindingsResponse.FromString,
             options,
             channel_credentials,
             insecure,

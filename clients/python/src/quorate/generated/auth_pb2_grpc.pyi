@@ -21,7 +21,7 @@ class AuthServiceStub:
     """Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     There are no deny rules.
 
-    A client sends its token as `authorization: Bearer TOKEN`, or presents a certificate. Except for
+    A client sends its token or JWT as `authorization: Bearer TOKEN`, or presents a certificate. Except for
     Init and Status, these calls need a credential in every mode, and fail with FAILED_PRECONDITION
     (AUTH_NOT_INITIALIZED) before Init. Each change is an event in the stream `$audit`.
 
@@ -75,7 +75,7 @@ class AuthServiceStub:
         quorate.generated.auth_pb2.DeleteUserRequest,
         quorate.generated.auth_pb2.DeleteUserResponse,
     ]
-    """Deletes a user with its credentials. A new user of that name inherits nothing."""
+    """Deletes a user with its credentials and bindings. A new user of that name inherits nothing."""
 
     ListUsers: grpc.UnaryUnaryMultiCallable[
         quorate.generated.auth_pb2.ListUsersRequest,
@@ -111,7 +111,7 @@ class AuthServiceStub:
         quorate.generated.auth_pb2.DeleteRoleRequest,
         quorate.generated.auth_pb2.DeleteRoleResponse,
     ]
-    """Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user has it."""
+    """Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user or a binding has it."""
 
     ListRoles: grpc.UnaryUnaryMultiCallable[
         quorate.generated.auth_pb2.ListRolesRequest,
@@ -149,11 +149,58 @@ class AuthServiceStub:
     manages or belongs to.
     """
 
+    CreateIssuer: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.CreateIssuerRequest,
+        quorate.generated.auth_pb2.CreateIssuerResponse,
+    ]
+    """Registers an issuer of JSON Web Tokens (JWTs). It does not wait for the issuer's keys: see
+    `Issuer.refreshing`. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name or the URL is in use. Needs an
+    administrator, like all calls on issuers and bindings.
+    """
+
+    UpdateIssuer: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.UpdateIssuerRequest,
+        quorate.generated.auth_pb2.UpdateIssuerResponse,
+    ]
+    """Changes an issuer. Its keys are then fetched again, also if nothing has changed."""
+
+    DeleteIssuer: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.DeleteIssuerRequest,
+        quorate.generated.auth_pb2.DeleteIssuerResponse,
+    ]
+    """Deletes an issuer with its bindings. The open streams and waiting calls of its tokens end."""
+
+    ListIssuers: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.ListIssuersRequest,
+        quorate.generated.auth_pb2.ListIssuersResponse,
+    ]
+    """Lists issuers with their keys, ordered by name."""
+
+    SetBinding: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.SetBindingRequest,
+        quorate.generated.auth_pb2.SetBindingResponse,
+    ]
+    """Binds subjects or a group of an issuer to a user or to roles. It replaces an earlier binding with
+    the same `match` and `name`.
+    """
+
+    DeleteBinding: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.DeleteBindingRequest,
+        quorate.generated.auth_pb2.DeleteBindingResponse,
+    ]
+    """Deletes a binding. The open streams and waiting calls that needed it end."""
+
+    ListBindings: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.ListBindingsRequest,
+        quorate.generated.auth_pb2.ListBindingsResponse,
+    ]
+    """Lists the bindings of an issuer, ordered by `match` and `name`."""
+
 class AuthServiceAsyncStub:
     """Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     There are no deny rules.
 
-    A client sends its token as `authorization: Bearer TOKEN`, or presents a certificate. Except for
+    A client sends its token or JWT as `authorization: Bearer TOKEN`, or presents a certificate. Except for
     Init and Status, these calls need a credential in every mode, and fail with FAILED_PRECONDITION
     (AUTH_NOT_INITIALIZED) before Init. Each change is an event in the stream `$audit`.
 
@@ -206,7 +253,7 @@ class AuthServiceAsyncStub:
         quorate.generated.auth_pb2.DeleteUserRequest,
         quorate.generated.auth_pb2.DeleteUserResponse,
     ]
-    """Deletes a user with its credentials. A new user of that name inherits nothing."""
+    """Deletes a user with its credentials and bindings. A new user of that name inherits nothing."""
 
     ListUsers: grpc.aio.UnaryUnaryMultiCallable[
         quorate.generated.auth_pb2.ListUsersRequest,
@@ -242,7 +289,7 @@ class AuthServiceAsyncStub:
         quorate.generated.auth_pb2.DeleteRoleRequest,
         quorate.generated.auth_pb2.DeleteRoleResponse,
     ]
-    """Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user has it."""
+    """Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user or a binding has it."""
 
     ListRoles: grpc.aio.UnaryUnaryMultiCallable[
         quorate.generated.auth_pb2.ListRolesRequest,
@@ -280,11 +327,58 @@ class AuthServiceAsyncStub:
     manages or belongs to.
     """
 
+    CreateIssuer: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.CreateIssuerRequest,
+        quorate.generated.auth_pb2.CreateIssuerResponse,
+    ]
+    """Registers an issuer of JSON Web Tokens (JWTs). It does not wait for the issuer's keys: see
+    `Issuer.refreshing`. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name or the URL is in use. Needs an
+    administrator, like all calls on issuers and bindings.
+    """
+
+    UpdateIssuer: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.UpdateIssuerRequest,
+        quorate.generated.auth_pb2.UpdateIssuerResponse,
+    ]
+    """Changes an issuer. Its keys are then fetched again, also if nothing has changed."""
+
+    DeleteIssuer: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.DeleteIssuerRequest,
+        quorate.generated.auth_pb2.DeleteIssuerResponse,
+    ]
+    """Deletes an issuer with its bindings. The open streams and waiting calls of its tokens end."""
+
+    ListIssuers: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.ListIssuersRequest,
+        quorate.generated.auth_pb2.ListIssuersResponse,
+    ]
+    """Lists issuers with their keys, ordered by name."""
+
+    SetBinding: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.SetBindingRequest,
+        quorate.generated.auth_pb2.SetBindingResponse,
+    ]
+    """Binds subjects or a group of an issuer to a user or to roles. It replaces an earlier binding with
+    the same `match` and `name`.
+    """
+
+    DeleteBinding: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.DeleteBindingRequest,
+        quorate.generated.auth_pb2.DeleteBindingResponse,
+    ]
+    """Deletes a binding. The open streams and waiting calls that needed it end."""
+
+    ListBindings: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.auth_pb2.ListBindingsRequest,
+        quorate.generated.auth_pb2.ListBindingsResponse,
+    ]
+    """Lists the bindings of an issuer, ordered by `match` and `name`."""
+
 class AuthServiceServicer(metaclass=abc.ABCMeta):
     """Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     There are no deny rules.
 
-    A client sends its token as `authorization: Bearer TOKEN`, or presents a certificate. Except for
+    A client sends its token or JWT as `authorization: Bearer TOKEN`, or presents a certificate. Except for
     Init and Status, these calls need a credential in every mode, and fail with FAILED_PRECONDITION
     (AUTH_NOT_INITIALIZED) before Init. Each change is an event in the stream `$audit`.
 
@@ -351,7 +445,7 @@ class AuthServiceServicer(metaclass=abc.ABCMeta):
         request: quorate.generated.auth_pb2.DeleteUserRequest,
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.auth_pb2.DeleteUserResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.DeleteUserResponse]]:
-        """Deletes a user with its credentials. A new user of that name inherits nothing."""
+        """Deletes a user with its credentials and bindings. A new user of that name inherits nothing."""
 
     @abc.abstractmethod
     def ListUsers(
@@ -399,7 +493,7 @@ class AuthServiceServicer(metaclass=abc.ABCMeta):
         request: quorate.generated.auth_pb2.DeleteRoleRequest,
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.auth_pb2.DeleteRoleResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.DeleteRoleResponse]]:
-        """Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user has it."""
+        """Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user or a binding has it."""
 
     @abc.abstractmethod
     def ListRoles(
@@ -446,5 +540,66 @@ class AuthServiceServicer(metaclass=abc.ABCMeta):
         """Lists namespaces with their usage: all for an administrator, otherwise those that the caller
         manages or belongs to.
         """
+
+    @abc.abstractmethod
+    def CreateIssuer(
+        self,
+        request: quorate.generated.auth_pb2.CreateIssuerRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.auth_pb2.CreateIssuerResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.CreateIssuerResponse]]:
+        """Registers an issuer of JSON Web Tokens (JWTs). It does not wait for the issuer's keys: see
+        `Issuer.refreshing`. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name or the URL is in use. Needs an
+        administrator, like all calls on issuers and bindings.
+        """
+
+    @abc.abstractmethod
+    def UpdateIssuer(
+        self,
+        request: quorate.generated.auth_pb2.UpdateIssuerRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.auth_pb2.UpdateIssuerResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.UpdateIssuerResponse]]:
+        """Changes an issuer. Its keys are then fetched again, also if nothing has changed."""
+
+    @abc.abstractmethod
+    def DeleteIssuer(
+        self,
+        request: quorate.generated.auth_pb2.DeleteIssuerRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.auth_pb2.DeleteIssuerResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.DeleteIssuerResponse]]:
+        """Deletes an issuer with its bindings. The open streams and waiting calls of its tokens end."""
+
+    @abc.abstractmethod
+    def ListIssuers(
+        self,
+        request: quorate.generated.auth_pb2.ListIssuersRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.auth_pb2.ListIssuersResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.ListIssuersResponse]]:
+        """Lists issuers with their keys, ordered by name."""
+
+    @abc.abstractmethod
+    def SetBinding(
+        self,
+        request: quorate.generated.auth_pb2.SetBindingRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.auth_pb2.SetBindingResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.SetBindingResponse]]:
+        """Binds subjects or a group of an issuer to a user or to roles. It replaces an earlier binding with
+        the same `match` and `name`.
+        """
+
+    @abc.abstractmethod
+    def DeleteBinding(
+        self,
+        request: quorate.generated.auth_pb2.DeleteBindingRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.auth_pb2.DeleteBindingResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.DeleteBindingResponse]]:
+        """Deletes a binding. The open streams and waiting calls that needed it end."""
+
+    @abc.abstractmethod
+    def ListBindings(
+        self,
+        request: quorate.generated.auth_pb2.ListBindingsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.auth_pb2.ListBindingsResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.ListBindingsResponse]]:
+        """Lists the bindings of an issuer, ordered by `match` and `name`."""
 
 def add_AuthServiceServicer_to_server(servicer: AuthServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

@@ -253,6 +253,7 @@ class Instance(google.protobuf.message.Message):
     REGISTRATION_ID_FIELD_NUMBER: builtins.int
     DEREGISTER_CRITICAL_AFTER_FIELD_NUMBER: builtins.int
     REMOVAL_TIME_FIELD_NUMBER: builtins.int
+    LOOKUP_DENIED_FIELD_NUMBER: builtins.int
     service: builtins.str
     """The service's name; 1 to 256 bytes."""
     instance_id: builtins.str
@@ -279,6 +280,10 @@ class Instance(google.protobuf.message.Message):
     """Its version; may be empty."""
     registration_id: builtins.int
     """Distinguishes it from other registrations with this service and instance id."""
+    lookup_denied: builtins.bool
+    """Whether `address` has a host name that nodes do not look up for xDS, because the user that
+    registered it lacked the grant `write cluster probes`.
+    """
     @property
     def metadata(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
         """Additional metadata; at most 64 entries and 16 KiB in total."""
@@ -329,9 +334,10 @@ class Instance(google.protobuf.message.Message):
         registration_id: builtins.int = ...,
         deregister_critical_after: google.protobuf.duration_pb2.Duration | None = ...,
         removal_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        lookup_denied: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["deregister_critical_after", b"deregister_critical_after", "probe", b"probe", "register_time", b"register_time", "removal_time", b"removal_time", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "checked_health", b"checked_health", "deregister_critical_after", b"deregister_critical_after", "health", b"health", "health_detail", b"health_detail", "instance_id", b"instance_id", "metadata", b"metadata", "probe", b"probe", "register_time", b"register_time", "registration_id", b"registration_id", "removal_time", b"removal_time", "revision", b"revision", "service", b"service", "session_id", b"session_id", "state", b"state", "ttl", b"ttl", "version", b"version", "weight", b"weight", "zone", b"zone"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["address", b"address", "checked_health", b"checked_health", "deregister_critical_after", b"deregister_critical_after", "health", b"health", "health_detail", b"health_detail", "instance_id", b"instance_id", "lookup_denied", b"lookup_denied", "metadata", b"metadata", "probe", b"probe", "register_time", b"register_time", "registration_id", b"registration_id", "removal_time", b"removal_time", "revision", b"revision", "service", b"service", "session_id", b"session_id", "state", b"state", "ttl", b"ttl", "version", b"version", "weight", b"weight", "zone", b"zone"]) -> None: ...
 
 global___Instance = Instance
 

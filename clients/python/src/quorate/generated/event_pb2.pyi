@@ -601,7 +601,8 @@ class SubscribeRequest(google.protobuf.message.Message):
     """
     deletions: builtins.bool
     """Also delivers a notice when a selected stream is deleted or one of its events is redacted; types
-    and tags of filters do not apply. The last 100,000 notices are kept: OUT_OF_RANGE with
+    and tags of filters do not apply. The last 100,000 notices are kept, and 10,000 older ones of
+    each namespace: OUT_OF_RANGE with
     `first_deletion` if the subscriber may have missed an earlier one.
     """
     from_deletion: builtins.int
@@ -667,7 +668,7 @@ class Deletion(google.protobuf.message.Message):
     """The position of the last event of all streams at that time."""
     stream_hash: builtins.str
     """Once the name is erased, its hash as in Erasure. A subscriber of prefixes gets all notices of
-    erased names, but without the hash and the version.
+    erased names, except those of other namespaces, but without the hash and the version.
     """
     def __init__(
         self,
@@ -747,6 +748,7 @@ class ListStreamsRequest(google.protobuf.message.Message):
     PAGE_SIZE_FIELD_NUMBER: builtins.int
     PAGE_TOKEN_FIELD_NUMBER: builtins.int
     STALE_FIELD_NUMBER: builtins.int
+    DELETED_FIELD_NUMBER: builtins.int
     prefix: builtins.str
     """Lists only streams whose names start with this prefix; empty lists all."""
     page_size: builtins.int
@@ -755,6 +757,8 @@ class ListStreamsRequest(google.protobuf.message.Message):
     """`next_page_token` of the previous page; empty starts at the beginning."""
     stale: builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
+    deleted: builtins.bool
+    """Lists the deleted streams instead. Their names count against a quota until they are erased."""
     def __init__(
         self,
         *,
@@ -762,8 +766,9 @@ class ListStreamsRequest(google.protobuf.message.Message):
         page_size: builtins.int = ...,
         page_token: builtins.str = ...,
         stale: builtins.bool = ...,
+        deleted: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
 
 global___ListStreamsRequest = ListStreamsRequest
 
@@ -1480,7 +1485,9 @@ class Remainder(google.protobuf.message.Message):
     NAME_FIELD_NUMBER: builtins.int
     DETAIL_FIELD_NUMBER: builtins.int
     kind: builtins.str
-    """Its kind: `query`, `source`, `group`, `role` or `prefix`; or `more` if the list is cut."""
+    """Its kind: `query`, `source`, `group`, `role` or `prefix`; `record` for audit events and erasures that a
+    tenant may not change; or `more` if the list is cut.
+    """
     name: builtins.str
     """Its name, in which the hash replaces an erased name."""
     detail: builtins.str

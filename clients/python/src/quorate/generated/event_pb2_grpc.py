@@ -213,7 +213,8 @@ class EventServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DescribeErasure(self, request, context):
-        """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000.
+        """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000 of
+        its namespace.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -130,7 +130,9 @@ class EventServiceStub:
         quorate.generated.event_pb2.DescribeErasureRequest,
         quorate.generated.event_pb2.DescribeErasureResponse,
     ]
-    """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000."""
+    """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000 of
+    its namespace.
+    """
 
 class EventServiceAsyncStub:
     """Stores streams of events, with one global order over all streams."""
@@ -242,7 +244,9 @@ class EventServiceAsyncStub:
         quorate.generated.event_pb2.DescribeErasureRequest,
         quorate.generated.event_pb2.DescribeErasureResponse,
     ]
-    """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000."""
+    """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000 of
+    its namespace.
+    """
 
 class EventServiceServicer(metaclass=abc.ABCMeta):
     """Stores streams of events, with one global order over all streams."""
@@ -380,6 +384,8 @@ class EventServiceServicer(metaclass=abc.ABCMeta):
         request: quorate.generated.event_pb2.DescribeErasureRequest,
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.event_pb2.DescribeErasureResponse, collections.abc.Awaitable[quorate.generated.event_pb2.DescribeErasureResponse]]:
-        """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000."""
+        """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000 of
+        its namespace.
+        """
 
 def add_EventServiceServicer_to_server(servicer: EventServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

@@ -94,7 +94,7 @@ class _QueryStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enu
     QUERY_STATE_RUNNING: _QueryState.ValueType  # 2
     """A node runs it."""
     QUERY_STATE_PAUSED: _QueryState.ValueType  # 3
-    """It waits for RESUME QUERY."""
+    """It waits for RESUME QUERY, or for memory; `reason` says which."""
 
 class QueryState(_QueryState, metaclass=_QueryStateEnumTypeWrapper):
     """The state of a persistent query."""
@@ -106,7 +106,7 @@ QUERY_STATE_STARTING: QueryState.ValueType  # 1
 QUERY_STATE_RUNNING: QueryState.ValueType  # 2
 """A node runs it."""
 QUERY_STATE_PAUSED: QueryState.ValueType  # 3
-"""It waits for RESUME QUERY."""
+"""It waits for RESUME QUERY, or for memory; `reason` says which."""
 global___QueryState = QueryState
 
 @typing.final

@@ -69,7 +69,7 @@ class _VerdictEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTy
     VERDICT_COMMIT: _Verdict.ValueType  # 1
     """Commit it."""
     VERDICT_ROLLBACK: _Verdict.ValueType  # 2
-    """Roll it back: its transaction is aborted, or committed without it."""
+    """Roll it back: its transaction is aborted, committed without it, or can never commit in this resource."""
     VERDICT_WAIT: _Verdict.ValueType  # 3
     """Its transaction is undecided: ask again later, or call Abort."""
     VERDICT_UNKNOWN: _Verdict.ValueType  # 4
@@ -83,7 +83,7 @@ VERDICT_UNSPECIFIED: Verdict.ValueType  # 0
 VERDICT_COMMIT: Verdict.ValueType  # 1
 """Commit it."""
 VERDICT_ROLLBACK: Verdict.ValueType  # 2
-"""Roll it back: its transaction is aborted, or committed without it."""
+"""Roll it back: its transaction is aborted, committed without it, or can never commit in this resource."""
 VERDICT_WAIT: Verdict.ValueType  # 3
 """Its transaction is undecided: ask again later, or call Abort."""
 VERDICT_UNKNOWN: Verdict.ValueType  # 4
@@ -206,7 +206,7 @@ global___Branch = Branch
 @typing.final
 class Transaction(google.protobuf.message.Message):
     """A transaction and its decision. Once all its branches are finished, a decision is kept for an
-    hour, or until 500,000 later ones are finished.
+    hour, or until later ones are finished: 100,000 of its namespace, or 500,000 of callers without one.
     """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
@@ -337,7 +337,8 @@ class AbortRequest(google.protobuf.message.Message):
     """Why; at most 1 KiB."""
     resource: builtins.str
     """To abort another user's transaction: a resource on which the caller has `admin`, and that user `write`.
-    An administrator needs none.
+    It must be registered. If it is in a namespace, that user must be of the namespace, unless the caller
+    has `admin` on all resources. An administrator needs none.
     """
     def __init__(
         self,
@@ -596,7 +597,7 @@ class BranchInDoubt(google.protobuf.message.Message):
     resource: builtins.str
     """The name of its resource."""
     state: global___State.ValueType
-    """The state of its transaction."""
+    """The state of its transaction; of another user's only as far as the branch's Verdict shows it."""
     unfinished: builtins.bool
     """Whether a committed decision lists it and waits for its Finish. Otherwise it is only reported."""
     @property
