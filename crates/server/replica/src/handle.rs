@@ -11,7 +11,6 @@ use std::{
     },
 };
 
-use prost::Message as _;
 use tokio::{sync::watch, time::Instant as Deadline};
 
 use crate::{
@@ -28,12 +27,10 @@ use crate::{
 use quorate_metrics::{Metrics, ReadStage};
 use quorate_proto::{
     cluster::v1::{MemberState, NodeStatus},
-    command::v1::{Command, Origin, Outcome, Reason, Refusal, command},
+    command::v1::{Origin, Outcome, Reason, Refusal, command},
     refusal,
 };
-use quorate_state_machine::{
-    ApplyFailure, Rights, View, cancellation, encode_caller_address, may_wait, policy,
-};
+use quorate_state_machine::{ApplyFailure, Rights, View, cancellation, may_wait, policy};
 use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, SessionId, Term};
 
 /// The timeout of one shared read.
@@ -397,23 +394,6 @@ impl Handle {
     fn origin(&self, sequence: u64) -> Origin {
         let node_id = self.shared.directory.node_id.value();
         Origin { node_id, boot: self.shared.boot, sequence }
-    }
-
-    pub(super) fn encode(
-        &self,
-        sequence: u64,
-        caller: Option<(&Rights, Option<IpAddr>)>,
-        op: command::Op,
-    ) -> bytes::Bytes {
-        let origin = Some(self.origin(sequence));
-        let (rights, address) = caller.unzip();
-        let (actor, jwt) =
-            (rights.map(Rights::actor), rights.and_then(Rights::carried_jwt).cloned());
-        let level = self.shared.feature_level.load(Ordering::Relaxed);
-        let caller_address = encode_caller_address(&op, address.flatten(), level);
-        Command { version: 1, actor, jwt, origin, caller_address, op: Some(op) }
-            .encode_to_vec()
-            .into()
     }
 
     /// Sets the feature level above which the cluster is not raised; 0 is no limit. The transport

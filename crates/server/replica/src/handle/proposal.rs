@@ -9,8 +9,9 @@ use core::{
     sync::atomic::Ordering,
     task::{Context, Poll, ready},
 };
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
+use prost::Message as _;
 use tokio::sync::oneshot;
 
 use crate::{
@@ -25,7 +26,8 @@ use crate::{
     replica::Event,
     threads::shared::NodeShared,
 };
-use quorate_proto::command::v1::{Outcome, Refusal, command};
+use quorate_proto::command::v1::{Command, Outcome, Refusal, command};
+use quorate_state_machine::{Rights, encode_caller_address};
 use quorate_types::Instant;
 
 /// What an entry of a put stream reserves at least, so that the capacity also bounds their number.
@@ -42,6 +44,24 @@ pub struct Proposal {
 }
 
 impl Handle {
+    /// The entry for a command of this node, or of a caller with its address.
+    pub(super) fn encode(
+        &self,
+        sequence: u64,
+        caller: Option<(&Rights, Option<IpAddr>)>,
+        op: command::Op,
+    ) -> bytes::Bytes {
+        let origin = Some(self.origin(sequence));
+        let (rights, address) = caller.unzip();
+        let (actor, jwt) =
+            (rights.map(Rights::actor), rights.and_then(Rights::carried_jwt).cloned());
+        let level = self.shared.feature_level.load(Ordering::Relaxed);
+        let caller_address = encode_caller_address(&op, address.flatten(), level);
+        Command { version: 1, actor, jwt, origin, caller_address, op: Some(op) }
+            .encode_to_vec()
+            .into()
+    }
+
     /// Reserves bytes from the common limit of put streams; `None` if the limit is reached.
     pub fn reserve(&self, bytes: usize) -> Option<Reserved> {
         self.shared.streamed.reserve(bytes.max(ENTRY_BYTES_MIN))
@@ -60,7 +80,7 @@ impl Handle {
     /// If this node has a full queue, or no memory for new keys: the command was not proposed.
     pub fn begin(
         &self,
-        rights: &quorate_state_machine::Rights,
+        rights: &Rights,
         op: command::Op,
         reserved: Option<Reserved>,
     ) -> Result<Proposal, Refusal> {
