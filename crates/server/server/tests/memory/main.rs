@@ -347,11 +347,15 @@ async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() 
     timeout(LIMIT, node.observe_large_value()).await.expect("the observers get the value");
     node.server.stop(Scope::Cluster).await;
     let mut node = Node { calls: node.calls, faults: node.faults, ..start().await };
-    // Without an administrator, the other calls of its service would be refused unread.
-    let init = protos.rpcs.iter().find(|rpc| rpc.name == "auth/Init").expect("it is an RPC");
-    let first = cases.iter().find(|case| case.rpc == init.name).expect("it has a case");
-    let status = node.measure(init, "", &node.encode(&protos, init, first, 1), 1).await;
-    assert_eq!(status.code(), Code::Ok, "{status}");
+    // Without an administrator, the other calls of its service would be refused unread. Without a
+    // member's identity, the peer port would close the connection.
+    for name in ["auth/Init", "raft/SummarizeState"] {
+        let rpc = protos.rpcs.iter().find(|rpc| rpc.name == name).expect("it is an RPC");
+        let first = cases.iter().find(|case| case.rpc == name && case.code == "Ok");
+        let request = node.encode(&protos, rpc, first.expect("it has a case"), 1);
+        let status = node.measure(rpc, "", &request, 1).await;
+        assert_eq!(status.code(), Code::Ok, "{status}");
+    }
     for rpc in &protos.rpcs {
         let Some(case) = cases.iter().find(|case| case.rpc == rpc.name) else {
             node.faults.push(format!("{} needs a line in cases.txt", rpc.name));
