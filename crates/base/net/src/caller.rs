@@ -13,7 +13,7 @@ use std::{
     task::Waker,
 };
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use crate::shares::Tenant;
 use quorate_types::lock;
@@ -31,8 +31,10 @@ pub enum Resource {
     Streams,
     /// Open streams that keep sessions alive.
     KeepAlives,
-    /// Calls of health checks and reflection, and calls whose caller is not known yet.
+    /// Health checks, and calls whose caller is not known yet.
     Exempt,
+    /// Calls of reflection.
+    Reflection,
     /// Bytes of unsent responses and unanswered requests.
     Bytes,
     /// Bytes that streams have read ahead of their readers.
@@ -56,6 +58,7 @@ impl Resource {
         Self::Streams,
         Self::KeepAlives,
         Self::Exempt,
+        Self::Reflection,
         Self::Bytes,
         Self::Queued,
         Self::UnauthenticatedBytes,
@@ -117,6 +120,9 @@ struct Shared {
     is_blocked: AtomicBool,
     has_failed_signature: AtomicBool,
     call_bytes: AtomicUsize,
+    call_count: AtomicUsize,
+    /// Whether it has left its budget for a single call.
+    is_for_one_call: AtomicBool,
     /// The bits of the [`Tenant`] of the latest call.
     tenant: AtomicU32,
     /// What the connection keeps until its socket closes.
@@ -183,7 +189,25 @@ impl Caller {
     /// Records that the connection has shown a valid credential. It leaves the budget of
     /// unauthenticated callers.
     pub fn authenticate(&self) {
+        if self.0.is_for_one_call.swap(false, SeqCst) {
+            self.keep(None);
+        }
         self.raise(AUTHENTICATED);
+    }
+
+    /// Takes a connection to the peer port out of its budget, if this is its first call. Until it
+    /// [authenticates](Caller::authenticate), it keeps the permit, and a further call closes it.
+    pub fn admit_for_one_call(&self, permit: OwnedSemaphorePermit) {
+        let has_more_calls = || self.0.call_count.load(SeqCst) > 1;
+        if !self.is_budgeted() || has_more_calls() {
+            return;
+        }
+        self.keep(Some(Box::new(permit)));
+        self.0.is_for_one_call.store(true, SeqCst);
+        self.raise(AUTHENTICATED);
+        if has_more_calls() {
+            self.close();
+        }
     }
 
     /// Records that the signature of a JWT was checked for the connection, and identified no user.
@@ -257,6 +281,10 @@ impl Caller {
     /// Counts the state of a call on a listener for peers, whose server reports no memory. That
     /// closes a connection that has made many calls and has not authenticated.
     pub fn count_call(&self, bytes: usize) {
+        self.0.call_count.fetch_add(1, SeqCst);
+        if self.0.is_for_one_call.load(SeqCst) {
+            self.close();
+        }
         if !self.is_budgeted() {
             return;
         }

@@ -40,7 +40,7 @@ pub use fair::{FairPermit, FairSemaphore};
 pub use fault::Fault;
 pub use files::TlsFiles;
 pub use limits::ConnectionLimits;
-pub use memory::{ConnectionMemory, call_bytes};
+pub use memory::{ConnectionMemory, REFLECTION_SERVICE, call_bytes};
 pub use meter::Meter;
 pub use probing::{ProbeTrust, probe_config};
 pub use quota::{Full, Permit, Quota, Share};

@@ -16,10 +16,13 @@ const CALL_BYTES: usize = 16 << 10;
 /// The same for reflection, which prepares several large responses before the first is read.
 const REFLECTION_CALL_BYTES: usize = 320 << 10;
 
+/// The start of the paths of gRPC's reflection.
+pub const REFLECTION_SERVICE: &str = "/grpc.reflection.";
+
 /// The fixed state of an open call with this path, in bytes.
 #[must_use]
 pub fn call_bytes(path: &str) -> usize {
-    if path.starts_with("/grpc.reflection.") { REFLECTION_CALL_BYTES } else { CALL_BYTES }
+    if path.starts_with(REFLECTION_SERVICE) { REFLECTION_CALL_BYTES } else { CALL_BYTES }
 }
 
 /// The quotas for the memory of connections. All listeners of a node share them.

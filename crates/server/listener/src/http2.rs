@@ -17,7 +17,12 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use h2::{Ping, PingPong, Reason, RecvStream, SendStream, server::SendResponse};
-use http::{Request, Response, header::CONTENT_LENGTH, request::Parts};
+use http::{
+    Method, Request, Response,
+    header::CONTENT_LENGTH,
+    request::Parts,
+    uri::{Authority, PathAndQuery},
+};
 use http_body::Body as _;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::body::Body;
@@ -154,8 +159,10 @@ impl Calls<'_> {
             let (head, stream) = request.into_parts();
             let open = OpenCall::new(self.shared, &head);
             let (body, inbox) = request_body::split(stream, &head.headers);
+            let is_head = head.method == Method::HEAD;
             let answer = handler.call(caller.clone(), Request::from_parts(head, body));
-            tokio::spawn(Exchange { respond, inbox, stage: Stage::Answering(answer), open });
+            let stage = Stage::Answering(answer);
+            tokio::spawn(Exchange { open, respond, inbox, stage, is_head });
         }
         if caller.is_budgeted() {
             self.report();
@@ -200,6 +207,12 @@ impl OpenCall {
     fn new(shared: &Arc<Shared>, head: &Parts) -> Self {
         let (headers, state_bytes) = (&head.headers, call_bytes(head.uri.path()));
         let sizes = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+        let pseudo_headers = [
+            Some(head.method.as_str()),
+            head.uri.authority().map(Authority::as_str),
+            head.uri.path_and_query().map(PathAndQuery::as_str),
+        ];
+        let sizes = sizes.chain(pseudo_headers.into_iter().flatten().map(str::len));
         let bytes = sizes.sum::<usize>() + headers.len() * HEADER_BYTES;
         let header_bytes = if bytes > Memory::UNCOUNTED_MAX { bytes } else { 0 };
         shared.state_bytes.fetch_add(state_bytes, Relaxed);
@@ -263,6 +276,8 @@ struct Exchange {
     respond: SendResponse<Unsent>,
     inbox: Option<Inbox>,
     stage: Stage,
+    /// Whether the method is `HEAD`, whose response has no body.
+    is_head: bool,
 }
 
 enum Stage {
@@ -305,8 +320,9 @@ impl Exchange {
             if let Some(length) = body.size_hint().exact().filter(|_| !is_empty) {
                 head.headers.entry(CONTENT_LENGTH).or_insert_with(|| length.into());
             }
-            let stream = self.respond.send_response(Response::from_parts(head, ()), is_empty)?;
-            if is_empty {
+            let is_last = is_empty || self.is_head;
+            let stream = self.respond.send_response(Response::from_parts(head, ()), is_last)?;
+            if is_last {
                 return Poll::Ready(Ok(()));
             }
             self.stage = Stage::Sending(Sending { body, stream, next: None, is_first: true });

@@ -25,6 +25,9 @@ pub(crate) const APPENDS_MAX: usize = 256;
 pub(crate) const FORWARDS_MAX: usize = 4096;
 /// The maximum number of concurrent unary calls to a peer: votes and requests to start an election.
 const CALLS_MAX: usize = 16;
+/// The maximum number of connections that have named a peer and shown no identity: its idle lane of
+/// appends, and an earlier one that has not timed out yet.
+const NAMED_MAX: usize = 2;
 
 /// The connections to one peer.
 #[derive(Debug)]
@@ -37,6 +40,8 @@ pub(crate) struct Link {
     pub(crate) forwards: Slot<ForwardRequest>,
     /// Permits for unary calls.
     pub(crate) calls: Arc<Semaphore>,
+    /// Permits for incoming connections that have only named the peer.
+    pub(crate) named: Arc<Semaphore>,
     /// The control connection, for unary calls.
     control: Mutex<Option<Channel>>,
     /// Ends the backoff between attempts, because the peer has contacted this node.
@@ -56,6 +61,7 @@ impl Link {
             appends: Slot::default(),
             forwards: Slot::default(),
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
+            named: Arc::new(Semaphore::new(NAMED_MAX)),
             control: Mutex::default(),
             reconnect: Notify::new(),
             announcements: Mutex::new(0),

@@ -121,7 +121,7 @@ impl PeerService {
     }
 }
 
-/// The connection of a request. It leaves the budget of unknown callers when it names a member.
+/// The connection of a request. It leaves the budget of unknown callers with a member's identity.
 fn connection<T>(request: &Request<T>) -> Caller {
     request.extensions().get().cloned().unwrap_or_default()
 }
@@ -157,9 +157,12 @@ impl RaftService for PeerService {
         let named = named.and_then(|id| id.to_str().ok()?.parse().ok()).map(NodeId::new);
         let (connection, requests) = (connection(&request), request.into_inner());
         let directory = Arc::clone(&shared.directory);
-        // The stream of a follower has no message until it leads.
-        if named.is_some_and(|named| directory.peers().contains_key(&named)) {
-            connection.authenticate();
+        // The stream of a follower has no message until it leads. Without a permit it also works, but
+        // a flood can close it.
+        let link = named.and_then(|named| shared.link(named));
+        if let Some(permit) = link.and_then(|link| Arc::clone(&link.named).try_acquire_owned().ok())
+        {
+            connection.admit_for_one_call(permit);
         }
         let reader = inbound::appends(shared, inbox, (named, connection), requests, sender.clone());
         self.shared.tasks.spawn(members::run_until_removed(directory, named, sender, reader));

@@ -2,6 +2,7 @@
 //! process, with a recorder instead of the node.
 
 mod blocking;
+mod budget;
 mod faults;
 mod simulated;
 mod snapshots;

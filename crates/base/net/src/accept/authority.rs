@@ -17,6 +17,11 @@ const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 
+/// The memory of a decoded field, which may be one byte in its frame. h2 keeps no more fields than
+/// its limit for a header list allows.
+const FIELD_BYTES: usize = 72;
+const FIELDS_MAX: usize = 1_024;
+
 const NAME: &[u8] = b":authority";
 /// The index of that name in the static table.
 const NAME_INDEX: usize = 1;
@@ -39,6 +44,8 @@ pub(crate) struct AuthorityMask {
     field: Field,
     /// The bytes of the frames of the last header block, unless it has ended.
     continued: usize,
+    /// The fields that have begun in the last header block.
+    fields: usize,
 }
 
 impl Default for AuthorityMask {
@@ -52,14 +59,18 @@ impl Default for AuthorityMask {
             padding: 0,
             field: Field::START,
             continued: 0,
+            fields: 0,
         }
     }
 }
 
 impl AuthorityMask {
-    /// The bytes of a header block that continues in a later frame.
-    pub(crate) const fn unfinished_bytes(&self) -> usize {
-        self.continued
+    /// The memory of a header block that continues in a later frame, in bytes.
+    pub(crate) fn unfinished_bytes(&self) -> usize {
+        match self.continued {
+            0 => 0,
+            bytes => bytes + self.fields.min(FIELDS_MAX) * FIELD_BYTES,
+        }
     }
 
     /// Processes the next bytes of the connection, and returns how many frames begin in them.
@@ -81,7 +92,10 @@ impl AuthorityMask {
                 take(&mut self.skipped)
             } else if self.block > 0 {
                 let count = take(&mut self.block);
-                bytes[..count].iter_mut().for_each(|byte| self.field = self.field.next(byte));
+                for byte in &mut bytes[..count] {
+                    self.fields += usize::from(matches!(self.field, Field::First(Part::Field)));
+                    self.field = self.field.next(byte);
+                }
                 count
             } else if self.padding > 0 {
                 take(&mut self.padding)
@@ -112,6 +126,7 @@ impl AuthorityMask {
         };
         match kind {
             HEADERS => {
+                self.fields = 0;
                 self.awaits_padding = flags & PADDED != 0 && length > 0;
                 length -= usize::from(self.awaits_padding);
                 self.skipped = if flags & PRIORITY == 0 { 0 } else { length.min(PRIORITY_BYTES) };

@@ -81,7 +81,26 @@ impl Budget {
 
     /// Whether the first calls of its connections could exceed it. A large token triples their bytes.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.connections.len() > self.max.connections / 2 || self.bytes > self.max.bytes / 3
+        self.is_crowded_without(Size::default())
+    }
+
+    /// The same, apart from the largest other source above its share, which would make way first.
+    pub(crate) fn is_crowded_for(&self, source: Source) -> bool {
+        self.is_crowded() && {
+            let largest =
+                self.sources.iter().max_by_key(|(_, size)| (size.bytes, size.connections));
+            let above = largest.filter(|(largest, size)| {
+                **largest != source
+                    && (size.bytes > self.max.bytes / SOURCE_SHARE_DIVISOR
+                        || size.connections > self.max.connections / SOURCE_SHARE_DIVISOR)
+            });
+            above.is_none_or(|(_, size)| self.is_crowded_without(*size))
+        }
+    }
+
+    fn is_crowded_without(&self, size: Size) -> bool {
+        self.connections.len() - size.connections > self.max.connections / 2
+            || self.bytes - size.bytes > self.max.bytes / 3
     }
 
     pub(crate) fn is_exceeded(&self) -> bool {

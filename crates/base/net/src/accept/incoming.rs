@@ -26,12 +26,14 @@ use tonic::transport::server::Connected;
 
 use super::{
     authority::AuthorityMask,
+    budget::Source,
     first_bytes::FirstBytes,
     gather::{Gather, Writer},
     listener::ListenOptions,
     listener::ListenerShared,
     pool::SWEEP_INTERVAL,
     slot::{Received, Slot, TURN_BYTES_MAX},
+    waiting::Waiting,
 };
 use crate::{Caller, ConnectionLimits, Fault, x509::Fields};
 use quorate_runtime::tcp::{TcpListener, TcpStream, keep_alive, set_backlog};
@@ -79,21 +81,23 @@ pub fn incoming(listener: TcpListener, options: ListenOptions) -> Incoming {
     // This fails only on a closed socket.
     let _gone = set_backlog(&listener, BACKLOG);
     let (pool, (sender, ready)) = (Arc::clone(&options.pool), mpsc::channel(READY_MAX));
-    let accept = tokio::spawn(accept(listener, Arc::new(ListenerShared::new(options)), sender));
+    let (shared, waiting) = (Arc::new(ListenerShared::new(options)), Arc::new(Waiting::new()));
+    let accept = tokio::spawn(accept(listener, Arc::clone(&shared), Arc::clone(&waiting)));
+    let admit = tokio::spawn(admit(waiting, shared, sender));
     let sweep = tokio::spawn(async move {
         loop {
             sleep_until(Instant::now() + SWEEP_INTERVAL).await;
             pool.sweep();
         }
     });
-    Incoming { ready, _tasks: [accept, sweep].map(AbortOnDropHandle::new) }
+    Incoming { ready, _tasks: [accept, admit, sweep].map(AbortOnDropHandle::new) }
 }
 
 /// The accepted connections of a listener.
 #[derive(Debug)]
 pub struct Incoming {
     ready: mpsc::Receiver<Connection>,
-    _tasks: [AbortOnDropHandle<()>; 2],
+    _tasks: [AbortOnDropHandle<()>; 3],
 }
 
 impl Stream for Incoming {
@@ -107,18 +111,13 @@ impl Stream for Incoming {
     }
 }
 
+/// Moves connections from the system's queue to those of their sources.
 async fn accept(
     listener: TcpListener,
     shared: Arc<ListenerShared>,
-    sender: mpsc::Sender<Connection>,
+    waiting: Arc<Waiting<(TcpStream, SocketAddr)>>,
 ) {
-    let pool = &shared.options.pool;
-    let (mut evictions, mut due) = (0, Instant::now());
     loop {
-        if std::mem::replace(&mut evictions, pool.evictions()) != evictions {
-            due = pace(&shared, due).await;
-        }
-        pool.wait_for_logins().await;
         let (tcp, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) if is_connection_error(&error) => continue,
@@ -131,7 +130,35 @@ async fn accept(
                 continue;
             }
         };
-        let Some(socket) = pool.socket().await else {
+        let source = Source::new(shared.options.listener, from.ip());
+        if let Some((_closed, from)) = waiting.add(&shared.options.pool, source, (tcp, from)).await
+        {
+            shared.full(from);
+        }
+    }
+}
+
+/// Moves waiting connections into the pool, as fast as it can take them.
+async fn admit(
+    waiting: Arc<Waiting<(TcpStream, SocketAddr)>>,
+    shared: Arc<ListenerShared>,
+    sender: mpsc::Sender<Connection>,
+) {
+    let pool = &shared.options.pool;
+    let (mut evictions, mut due) = (0, Instant::now());
+    loop {
+        if std::mem::replace(&mut evictions, pool.evictions()) != evictions {
+            due = pace(&shared, due).await;
+        }
+        let source = waiting.next_turn().await;
+        if pool.wait_for_logins(source).await {
+            continue;
+        }
+        let Some(((tcp, from), mut socket)) = waiting.take(source) else { continue };
+        if socket.is_none() {
+            socket = pool.socket().await;
+        }
+        let Some(socket) = socket else {
             shared.full(from);
             continue;
         };
@@ -165,8 +192,7 @@ async fn accept(
     }
 }
 
-/// Delays accepting while connections make way, and returns when the next one is due. New
-/// connections wait in the system's queue meanwhile, where they take no memory of the node.
+/// Delays new connections while others make way, and returns when the next one is due.
 async fn pace(shared: &ListenerShared, due: Instant) -> Instant {
     shared.options.pool.freeing.caught_up().await;
     // The handshakes that have begun continue first.

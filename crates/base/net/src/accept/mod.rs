@@ -11,7 +11,10 @@ mod listener;
 mod pool;
 mod slot;
 mod stall;
+mod waiting;
 
+#[cfg(test)]
+pub(crate) use budget::Source;
 #[cfg(test)]
 pub(crate) use incoming::poll_throttled;
 pub use incoming::{Connection, Incoming, incoming};

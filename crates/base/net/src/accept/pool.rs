@@ -184,19 +184,29 @@ impl Pool {
         }
     }
 
-    /// Leaves new clients in the system's queue while the budget is crowded and logins succeed. Otherwise
-    /// a burst of users would displace each other.
-    pub(crate) async fn wait_for_logins(&self) {
-        while self.audience == Audience::Clients && self.take_queue_step() {
+    /// Waits for one step if the budget is too crowded for a new client and logins succeed, and returns
+    /// whether it has. Otherwise a burst of users would displace each other.
+    pub(crate) async fn wait_for_logins(&self, source: Source) -> bool {
+        let must_wait = self.audience == Audience::Clients && self.take_queue_step(source);
+        if must_wait {
             sleep_until(Instant::now() + QUEUE_STEP).await;
         }
+        must_wait
     }
 
-    fn take_queue_step(&self) -> bool {
+    fn take_queue_step(&self, source: Source) -> bool {
         let mut state = lock(&self.state);
-        let left = state.queue_time.checked_sub(QUEUE_STEP).filter(|_| state.is_crowded());
+        let budget = &state.budgets[Class::Unknown as usize];
+        let left = state.queue_time.checked_sub(QUEUE_STEP);
+        let left = left.filter(|_| budget.is_crowded_for(source));
         state.queue_time = left.unwrap_or(state.queue_time);
         left.is_some()
+    }
+
+    /// The permit for a socket that waits. An eighth of them is left for the other listeners.
+    pub(crate) fn spare_socket(&self) -> Option<OwnedSemaphorePermit> {
+        let is_spare = self.sockets.available_permits() > self.connections_max / 8;
+        is_spare.then(|| Arc::clone(&self.sockets).try_acquire_owned().ok())?
     }
 
     /// The permit for one more socket; `None` if all are taken and no connection can make way.

@@ -11,7 +11,7 @@ use tokio_stream::StreamExt as _;
 
 use crate::{
     Caller, Connection, ConnectionLimits, ConnectionMemory, Incoming, ListenOptions, Meter, Pool,
-    incoming,
+    accept::Source, incoming,
 };
 use quorate_runtime::tcp::TcpListener;
 use quorate_types::Duration;
@@ -42,6 +42,10 @@ fn add(pool: &Pool, classify: fn(&Caller)) -> Caller {
     classify(&caller);
     pool.update(id);
     caller
+}
+
+fn source(host: u8) -> Source {
+    Source::new("client", [127, 0, 0, host].into())
 }
 
 /// An unknown caller, a probe, a guest and a user.
@@ -104,11 +108,11 @@ async fn the_bytes_of_a_stranger_take_nothing_from_users_and_close_it_before_sma
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_of_users_is_queued_and_displaces_nobody_and_strangers_delay_it_only_briefly() {
+async fn a_burst_of_users_is_queued_and_displaces_none_and_strangers_delay_it_only_briefly() {
     let (pool, _) = clients(256, true);
     let mut users = Vec::new();
     for id in 0..2_000 {
-        pool.wait_for_logins().await;
+        while pool.wait_for_logins(source(1)).await {}
         let (pool, user) = (Arc::clone(&pool), add(&pool, |_| {}));
         users.push(tokio::spawn(async move {
             tokio::time::sleep_until(Instant::now() + Duration::from_millis(100)).await;
@@ -122,10 +126,36 @@ async fn a_burst_of_users_is_queued_and_displaces_nobody_and_strangers_delay_it_
     }
     let start = Instant::now();
     for _ in 0..2_000 {
-        pool.wait_for_logins().await;
+        while pool.wait_for_logins(source(1)).await {}
         add(&pool, |_| {});
     }
     assert!(start.elapsed() < Duration::from_secs(2) && pool.evictions() > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_address_that_crowds_the_budget_waits_for_logins() {
+    let (pool, _) = clients(256, true);
+    let _crowd = [(); 64].map(|()| add(&pool, |_| {}));
+    assert!(pool.wait_for_logins(source(1)).await);
+    assert!(!pool.wait_for_logins(source(2)).await);
+}
+
+#[tokio::test]
+async fn a_name_without_an_identity_is_good_for_one_call_on_the_peer_port() {
+    let pool = Pool::for_peers(256, &ConnectionMemory::unlimited());
+    let lanes = Arc::new(tokio::sync::Semaphore::new(3));
+    let call = |caller: &Caller| caller.count_call(crate::call_bytes("/"));
+    let [peer, stranger, late] = [1, 1, 2].map(|calls| {
+        let caller = add(&pool, |_| {});
+        (0..calls).for_each(|_| call(&caller));
+        caller.admit_for_one_call(Arc::clone(&lanes).try_acquire_owned().unwrap());
+        caller
+    });
+    assert_eq!([&peer, &stranger, &late].map(Caller::is_budgeted), [false, false, true]);
+    peer.authenticate();
+    assert_eq!(lanes.available_permits(), 2);
+    [&peer, &stranger].into_iter().for_each(call);
+    assert_eq!([&peer, &stranger].map(Caller::is_closed), [false, true]);
 }
 
 async fn connect(address: SocketAddr, accepted: &mut Incoming) -> (TcpStream, Connection) {

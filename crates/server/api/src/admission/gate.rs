@@ -23,7 +23,7 @@ use crate::{
     operation::{Class, Kind, Operation, Permission},
 };
 use quorate_metrics::Metrics;
-use quorate_net::{Caller, ConnectionMemory, Permit, Tenant};
+use quorate_net::{Caller, ConnectionMemory, Permit, REFLECTION_SERVICE, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -126,6 +126,9 @@ impl Admission {
         let tenant =
             if operation.permission == Permission::Public { tenant } else { Tenant::UNLIMITED };
         let permit = slot.is_none().then(|| match is_unproven {
+            _ if kind.is_exempt() && operation.name.starts_with(REFLECTION_SERVICE) => {
+                self.quotas.admit_reflection(class, connection.as_ref(), is_unproven)
+            }
             true => self.quotas.admit_unproven(class, connection.as_ref()),
             false => self.quotas.admit((kind, class), connection.as_ref(), tenant),
         });

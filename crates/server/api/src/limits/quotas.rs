@@ -18,10 +18,13 @@ use quorate_proto::{
     refusal,
 };
 
-/// The maximum number of open health check and reflection calls. They have separate quotas, so
-/// that they work when everything else is refused; a client that watches a node's health has one
-/// open.
+/// The maximum number of open health checks. They have a separate quota, so that they work when
+/// everything else is refused; a client that watches a node's health has one open.
 const EXEMPT_MAX: usize = 8_192;
+
+/// The maximum number of open reflection calls, and again of those whose caller is not known. Each has
+/// the [state](quorate_net::call_bytes) of twenty other calls.
+const REFLECTION_MAX: usize = 64;
 
 /// The limits of concurrent calls on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +75,8 @@ pub(crate) struct Quotas {
     streams: Arc<Quota>,
     keep_alives: Arc<Quota>,
     exempt: Arc<Quota>,
+    reflection: Arc<Quota>,
+    unproven_reflection: Arc<Quota>,
     pub(crate) memory: Arc<ConnectionMemory>,
     /// The size above which a request is refused.
     pub(crate) message_bytes_max: usize,
@@ -93,6 +98,8 @@ impl Quotas {
             // session renewals.
             keep_alives: Quota::new(Resource::KeepAlives, limits.streams_max),
             exempt: Quota::new(Resource::Exempt, EXEMPT_MAX),
+            reflection: Quota::new(Resource::Reflection, REFLECTION_MAX),
+            unproven_reflection: Quota::new(Resource::Reflection, REFLECTION_MAX),
             memory,
             message_bytes_max: limits.message_bytes_max,
             response_bytes_max: limits.buffer_bytes_max / 4,
@@ -138,10 +145,20 @@ impl Quotas {
                 (&self.keep_alives, "streams that keep sessions alive")
             }
             Kind::Stream => (&self.streams, "streams"),
-            Kind::Exempt | Kind::HealthWatch => {
-                (&self.exempt, "health checks and reflection calls")
-            }
+            Kind::Exempt | Kind::HealthWatch => (&self.exempt, "health checks"),
         }
+    }
+
+    /// The permit for a reflection call. A budget is not enough to bound these, because they outlast the
+    /// login of their connection.
+    pub(crate) fn admit_reflection(
+        &self,
+        class: Class,
+        caller: Option<&Caller>,
+        is_unproven: bool,
+    ) -> Result<Arc<Permit>, Refusal> {
+        let quota = if is_unproven { &self.unproven_reflection } else { &self.reflection };
+        self.take(&quota.of(caller), "reflection calls", class)
     }
 
     /// The permit for a call whose caller is not known. It takes nothing from the tenants.

@@ -179,9 +179,52 @@ async fn an_unfinished_header_block_counts() {
     let node = Node::start(false).await;
     let value = [&b"\0\x01x\x7f\xff\xff\x02"[..], &[b'x'; 15_993]].concat();
     let tcp = node.send_raw(&[frame(1, 0, 1, &value), frame(9, 0, 1, &[b'x'; 16_000])]).await;
-    node.buffers(|bytes| bytes == 32_000).await;
+    node.buffers(|bytes| (32_000..33_000).contains(&bytes)).await;
     drop(tcp);
     node.buffers(|bytes| bytes == 0).await;
+    // Each byte is a header from the static table.
+    let _tcp = node.send_raw(&[frame(1, 0, 1, &[0x90; 400])]).await;
+    node.buffers(|bytes| bytes > 25_000).await;
+}
+
+#[tokio::test]
+async fn a_long_uri_counts() {
+    let node = Node::start(false).await;
+    let request = Request::post(format!("http://node/unread?{}", "a".repeat(15_000)));
+    let mut requests = node.connect().await.ready().await.unwrap();
+    let _call = requests.send_request(request.body(()).unwrap(), false).unwrap();
+    node.buffers(|bytes| bytes > 15_000 && !lock(&node.bodies.0).is_empty()).await;
+}
+
+#[tokio::test]
+async fn the_response_to_head_has_no_body() {
+    let node = Node::start(false).await;
+    let mut requests = node.connect().await.ready().await.unwrap();
+    let request = Request::head("http://node/").body(()).unwrap();
+    let (answer, _) = requests.send_request(request, true).unwrap();
+    assert!(timeout(LIMIT, answer).await.expect("a response").unwrap().body().is_end_stream());
+}
+
+#[test]
+fn few_reflection_calls_are_open_whoever_makes_them_and_health_checks_continue() {
+    use crate::{rows::exempt_stream, tests};
+    use quorate_api::{Arrival, Kind, Operation, Permission::Public, Principal};
+
+    static REFLECTION: Operation = exempt_stream(tests::REFLECTION, Kind::Exempt, Public);
+    static HEALTH: Operation = exempt_stream(tests::HEALTH_WATCH, Kind::HealthWatch, Public);
+    let admission =
+        Admission::new(&Limits::default(), Drain::default(), Default::default(), &Metrics::new());
+    let admit = |operation| {
+        let (principal, connection) = (Principal::Anonymous, Some(Caller::default()));
+        admission.admit(Arrival { operation, principal, connection, timeout: None }).ok()
+    };
+    let mut open = Vec::new();
+    for (is_enforced, expected) in [(true, 64), (false, 128)] {
+        admission.connection_memory().set_enforced(is_enforced);
+        open.extend((0..1_000).filter_map(|_| admit(&REFLECTION)));
+        assert_eq!(open.len(), expected);
+        assert!(admit(&HEALTH).is_some());
+    }
 }
 
 #[tokio::test]
