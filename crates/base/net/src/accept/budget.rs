@@ -84,18 +84,18 @@ impl Budget {
         self.is_crowded_without(Size::default())
     }
 
-    /// The same, apart from the largest other source above its share, which would make way first.
+    /// The same, apart from a larger source.
     pub(crate) fn is_crowded_for(&self, source: Source) -> bool {
-        self.is_crowded() && {
-            let largest =
-                self.sources.iter().max_by_key(|(_, size)| (size.bytes, size.connections));
-            let above = largest.filter(|(largest, size)| {
-                **largest != source
-                    && (size.bytes > self.max.bytes / SOURCE_SHARE_DIVISOR
-                        || size.connections > self.max.connections / SOURCE_SHARE_DIVISOR)
-            });
-            above.is_none_or(|(_, size)| self.is_crowded_without(*size))
-        }
+        self.is_crowded() && self.is_crowded_without(self.larger(source).unwrap_or_default())
+    }
+
+    /// The size of the largest source, if that is another one and above its share. It makes way first.
+    pub(crate) fn larger(&self, source: Source) -> Option<Size> {
+        let sizes = self.sources.iter();
+        let (largest, size) = sizes.max_by_key(|(_, size)| (size.bytes, size.connections))?;
+        let is_above = size.bytes > self.max.bytes / SOURCE_SHARE_DIVISOR
+            || size.connections > self.max.connections / SOURCE_SHARE_DIVISOR;
+        (is_above && *largest != source).then_some(*size)
     }
 
     fn is_crowded_without(&self, size: Size) -> bool {

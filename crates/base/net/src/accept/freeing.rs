@@ -24,8 +24,8 @@ const ROUNDS: usize = 3;
 pub(crate) struct Freeing {
     bytes: AtomicUsize,
     bytes_max: usize,
-    /// By their ids, so that the oldest continues first.
-    waiting: Mutex<BTreeMap<u64, Waker>>,
+    /// By their ids, so that the oldest continues first, after those with priority.
+    waiting: Mutex<BTreeMap<(bool, u64), Waker>>,
     freed: Notify,
 }
 
@@ -65,9 +65,9 @@ impl Freeing {
     }
 
     /// Waits until the connection with this id may grow.
-    pub(crate) fn poll_read(&self, id: u64, context: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_read(&self, id: u64, has_priority: bool, context: &Context<'_>) -> Poll<()> {
         if self.is_behind() {
-            lock(&self.waiting).insert(id, context.waker().clone());
+            lock(&self.waiting).insert((!has_priority, id), context.waker().clone());
         }
         if self.is_behind() { Poll::Pending } else { Poll::Ready(()) }
     }

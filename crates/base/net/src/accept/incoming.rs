@@ -17,7 +17,7 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf},
     sync::{Semaphore, mpsc},
-    time::{Instant, sleep_until, timeout_at},
+    time::{Instant, sleep_until, timeout, timeout_at},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_stream::Stream;
@@ -31,7 +31,7 @@ use super::{
     gather::{Gather, Writer},
     listener::ListenOptions,
     listener::ListenerShared,
-    pool::SWEEP_INTERVAL,
+    pool::{QUEUE_STEP, SWEEP_INTERVAL},
     slot::{Received, Slot, TURN_BYTES_MAX},
     waiting::Waiting,
 };
@@ -147,12 +147,18 @@ async fn admit(
     let pool = &shared.options.pool;
     let (mut evictions, mut due) = (0, Instant::now());
     loop {
-        if std::mem::replace(&mut evictions, pool.evictions()) != evictions {
-            due = pace(&shared, due).await;
-        }
         let source = waiting.next_turn().await;
+        // Each wait is short, so that other sources get their turns.
         if pool.wait_for_logins(source).await {
             continue;
+        }
+        let has_priority = pool.has_priority(source);
+        if pool.evictions() != evictions {
+            if !has_priority && timeout(QUEUE_STEP, pool.freeing.caught_up()).await.is_err() {
+                continue;
+            }
+            evictions = pool.evictions();
+            due = pace(&shared, due).await;
         }
         let Some(((tcp, from), mut socket)) = waiting.take(source) else { continue };
         if socket.is_none() {
@@ -162,7 +168,7 @@ async fn admit(
             shared.full(from);
             continue;
         };
-        let slot = Slot::new(&shared.options, from, socket);
+        let slot = Slot::new(&shared.options, from, socket, has_priority);
         // This fails only on a closed socket.
         let _gone = tcp.set_nodelay(true);
         match &shared.options.tls {
@@ -194,7 +200,6 @@ async fn admit(
 
 /// Delays new connections while others make way, and returns when the next one is due.
 async fn pace(shared: &ListenerShared, due: Instant) -> Instant {
-    shared.options.pool.freeing.caught_up().await;
     // The handshakes that have begun continue first.
     drop(shared.handshake_steps.acquire().await);
     let burst = (shared.options.pool.budget.connections / 32).clamp(8, 128) as u32;

@@ -49,7 +49,7 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(1);
 const QUEUE_TIME_PER_LOGIN: Duration = Duration::from_millis(10);
 const QUEUE_TIME_PER_SWEEP: Duration = Duration::from_millis(100);
-const QUEUE_STEP: Duration = Duration::from_millis(5);
+pub(crate) const QUEUE_STEP: Duration = Duration::from_millis(5);
 
 /// The reserve for connections that have asked for the node's health.
 const PROBES_MAX: Size = Size { connections: 64, bytes: 4 << 20 };
@@ -201,6 +201,11 @@ impl Pool {
         let left = left.filter(|_| budget.is_crowded_for(source));
         state.queue_time = left.unwrap_or(state.queue_time);
         left.is_some()
+    }
+
+    /// Whether another source is above its share of the budget, so that this one goes first.
+    pub(crate) fn has_priority(&self, source: Source) -> bool {
+        lock(&self.state).budgets[Class::Unknown as usize].larger(source).is_some()
     }
 
     /// The permit for a socket that waits. An eighth of them is left for the other listeners.

@@ -54,6 +54,8 @@ pub(crate) struct Slot {
     pub(crate) caller: Caller,
     pool: Arc<Pool>,
     id: u64,
+    /// Whether it has arrived during a flood from another source, and reads before that.
+    has_priority: bool,
     _state: Permit,
     buffers: Option<Permit>,
     received_bytes: usize,
@@ -70,6 +72,7 @@ impl Slot {
         options: &ListenOptions,
         from: SocketAddr,
         socket: OwnedSemaphorePermit,
+        has_priority: bool,
     ) -> Self {
         let (caller, bytes) = match options.tls {
             Some(_) => (Caller::with_tls(from.ip()), CONNECTION_BYTES + TLS_BYTES),
@@ -79,6 +82,7 @@ impl Slot {
         let state = pool.memory.state(&caller).count(bytes);
         Self {
             id: pool.insert(&caller, (options.listener, from), &options.meter),
+            has_priority,
             reported: caller.class().map(|class| (class, bytes)),
             caller,
             pool,
@@ -119,7 +123,7 @@ impl Slot {
 
     /// Waits until a connection in a budget may read.
     pub(crate) fn poll_turn(&self, context: &mut Context<'_>) -> Poll<()> {
-        ready!(self.pool.freeing.poll_read(self.id, context));
+        ready!(self.pool.freeing.poll_read(self.id, self.has_priority, context));
         coop::poll_proceed(context).map(|turn| turn.made_progress())
     }
 

@@ -138,6 +138,7 @@ async fn only_the_address_that_crowds_the_budget_waits_for_logins() {
     let _crowd = [(); 64].map(|()| add(&pool, |_| {}));
     assert!(pool.wait_for_logins(source(1)).await);
     assert!(!pool.wait_for_logins(source(2)).await);
+    assert_eq!([1, 2].map(|host| pool.has_priority(source(host))), [false, true]);
 }
 
 #[tokio::test]
