@@ -430,7 +430,9 @@ mod tests {
                 let slot = || overload.enter(Kind::Change, Class::Locks, Tenant::UNLIMITED).ok()?;
                 let slots: Vec<_> = std::iter::from_fn(slot).take(count).collect();
                 advance(100 * MS).await;
-                slots.into_iter().for_each(|slot| slot.permit.unwrap().end(Ended::Answered(latency)));
+                slots
+                    .into_iter()
+                    .for_each(|slot| slot.permit.unwrap().end(Ended::Answered(latency)));
             }
         };
         let limit = || overload.limit.stats().limit;
