@@ -206,7 +206,7 @@ async fn the_response_to_head_has_no_body() {
 }
 
 #[test]
-fn few_reflection_calls_are_open_whoever_makes_them_and_health_checks_continue() {
+fn few_reflection_calls_are_open_for_any_caller_and_health_checks_continue() {
     use crate::{rows::exempt_stream, tests};
     use quorate_api::{Arrival, Kind, Operation, Permission::Public, Principal};
 
