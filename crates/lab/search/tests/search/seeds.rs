@@ -93,7 +93,6 @@ fn the_bug_of_release_0_1_is_found_and_shrunk_to_a_few_commands() {
 
 /// Its log is not shrunk, which takes long for a rule that is checked at the end.
 #[test]
-#[ignore = "it needs many seeds; a test of the state machine has this case"]
 fn a_binding_that_outlives_its_user_is_found() {
     let _planted = Planting::of(Planted::BindingOutlivesUser);
     let options = Options { tries_freeing: false, ..Options::default() };
