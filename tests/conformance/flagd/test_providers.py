@@ -65,9 +65,11 @@ class Providers(unittest.TestCase):
             for users, answer in zip(before, answers):
                 self.assertLessEqual(set(users), set(answer["on"]))
             shares = [100 * len(answer["on"]) / USERS for answer in answers]
-            return all(abs(share - percent) < 3 for share in shares) and answers
+            return all(abs(share - percent) < 3 for share in shares)
 
-        on = [answer["on"] for answer in eventually(f"{percent} % of the users", reached)]
+        eventually(f"{percent} % of the users", reached)
+        # The flags may have changed while an application went through the users for that answer.
+        on = [answer["on"] for answer in self.answers()]
         self.assertTrue(all(STAFF in users for users in on))
         print(f"{percent} %: on for {[len(users) for users in on]} of {USERS} users")
         return on
