@@ -7,7 +7,7 @@ use quorate::{
     pb::{
         auth::v1::{
             Access, CreateNamespaceRequest, CreateRoleRequest, CreateTokenRequest,
-            CreateUserRequest, Grant, Kind,
+            CreateUserRequest, Grant, Kind, Mode, SetModeRequest,
         },
         kv::v1::{RangeRequest, WatchRequest},
         sql::v1::{ExecuteRequest, ListQueriesRequest, QueryState, QueryStatus},
@@ -24,7 +24,9 @@ use crate::{LIMIT, PROGRAM, eventually, sql::append, tls::metrics};
 
 /// A node with the namespaces `shop` and `bank`.
 async fn start(settings: &str) -> Cluster {
-    let cluster = Cluster::builder(1).program(PROGRAM).auth().settings(settings).start().await;
+    // A busy machine must cause no refusal.
+    let builder = Cluster::builder(1).program(PROGRAM).flags(["--overload-control", "fixed"]);
+    let cluster = builder.auth().settings(settings).start().await;
     for name in ["shop", "bank"] {
         let request = CreateNamespaceRequest { name: name.into(), ..Default::default() };
         cluster.client().auth().create_namespace(request).await.expect("a namespace");
@@ -158,15 +160,16 @@ async fn unread_responses_and_connections_of_a_tenant_leave_another_its_share() 
         let row = page.lines().find_map(|line| line.strip_prefix("quorate_buffered_bytes "));
         row.expect("it is exported").parse::<usize>().expect("a number")
     };
-    let mut unread = Vec::new();
+    // The node closes these connections after some seconds, so only the peak is certain.
+    let (mut unread, mut peak) = (Vec::new(), 0);
     for _ in 0..20 {
         let (connection, _runs) = closed_window(&cluster).await;
         for user in shop.iter().cycle().take(4) {
             unread.push(open(&connection, user, &get).await);
         }
+        peak = buffered().await.max(peak);
     }
-    eventually("the responses", async || (buffered().await > 24 << 20).then_some(())).await;
-    assert!(buffered().await < 36 << 20, "80 MB were requested");
+    assert!((24 << 20..36 << 20).contains(&peak), "{peak} of 80 MB are held");
 
     let (_watches, refusal) = fill(&cluster, &shop, 1, &watch()).await;
     assert!(refusal.message().contains("128 open connections"), "{refusal}");
@@ -174,6 +177,28 @@ async fn unread_responses_and_connections_of_a_tenant_leave_another_its_share() 
         let found = client(&cluster, token).kv().get("k").await.expect("it is served");
         assert_eq!(found.expect("it exists").value.len(), 1_000_000);
     }
+}
+
+#[tokio::test]
+async fn shares_refuse_nothing_until_permissions_are_enforced() {
+    let cluster = start("streams_max = 64\nconnections_max = 64\n").await;
+    let [shop, ..] = users_of_all_tenants(&cluster).await;
+    let set_mode = async |mode: Mode| {
+        let request = SetModeRequest { mode: mode.into(), ..Default::default() };
+        cluster.client().auth().set_mode(request).await.expect("it is set");
+    };
+    let connect = async || open(&closed_window(&cluster).await.0, &shop[0], &watch()).await;
+    // With permissions, 34 of each are the limit.
+    let mut held = Vec::new();
+    for mode in [Mode::Off, Mode::Observe] {
+        set_mode(mode).await;
+        for _ in 0..22 {
+            held.push(connect().await.expect("only the node's limits apply"));
+        }
+    }
+    set_mode(Mode::Enforce).await;
+    let refusal = eventually("a refusal", async || connect().await.err()).await;
+    assert!(refusal.message().contains("64 open connections"), "{refusal}");
 }
 
 async fn status(client: &Client, name: &str, state: QueryState) -> QueryStatus {
@@ -219,11 +244,13 @@ async fn the_tenant_with_most_memory_is_paused_and_its_query_resumes_by_itself()
     let select = "SELECT n FROM `bank/t` GROUP BY n, REPEAT('x', 110000 + n)";
     bank.sql(format!("INSERT INTO STREAM 'bank/large' {select}")).await.expect("created");
     status(bank, "bank/large", QueryState::Running).await;
+    // The query may have resumed before a list would show its pause.
     let evicted = eventually("an eviction", async || {
-        let all = shop.sql_queries(ListQueriesRequest::default()).await.ok()?.queries;
-        all.into_iter().find(|query| query.reason.contains("more than its share"))
-    });
-    let evicted = evicted.await.name;
+        let log = cluster.log(1);
+        let line = log.lines().find(|line| line.contains("more than its share"))?;
+        line.split('"').nth(1).map(str::to_owned)
+    })
+    .await;
     assert!(!cluster.log(1).lines().any(|line| line.contains("paused") && line.contains("bank/")));
 
     bank.sql("DROP QUERY `bank/large`").await.expect("dropped");

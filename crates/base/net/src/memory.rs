@@ -75,13 +75,18 @@ impl ConnectionMemory {
     /// and [authenticates](Caller::authenticate) it.
     ///
     /// # Errors
-    /// If the tenant has too many. The connection stays among the unauthenticated ones.
+    /// If the tenant has too many while clients need a credential. The connection stays among the
+    /// unauthenticated ones.
     pub fn authenticate(&self, caller: &Caller, tenant: Tenant) -> Result<(), Full> {
         // The pool bounds the total.
         let permit = self.connections.of(None).count(1);
-        permit.assign(tenant)?;
+        // It counts in any mode, because it stays open when permissions are enforced later.
+        let assigned = permit.assign(tenant);
+        if self.is_enforced() {
+            assigned?;
+            caller.set_tenant(tenant);
+        }
         caller.keep(Some(Box::new(permit)));
-        caller.set_tenant(tenant);
         caller.authenticate();
         Ok(())
     }

@@ -50,7 +50,7 @@ impl Api {
             return Ok(());
         }
         // If the state cannot be read, the call fails, and the next one tries again.
-        let Ok(tenant) = self.tenants.of(rights) else { return Ok(()) };
+        let Ok(tenant) = self.tenants.of_user(rights) else { return Ok(()) };
         self.admission().connection_memory().authenticate(connection, tenant)
     }
 

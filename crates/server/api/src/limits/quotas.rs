@@ -12,7 +12,10 @@ use crate::{
     operation::{Class, Kind, Operation},
 };
 use quorate_metrics::Metrics;
-use quorate_net::{Caller, ConnectionMemory, Full, Permit, Quota, Resource, Share, Tenant};
+use quorate_net::{
+    Caller, ConnectionMemory, Full, Permit, Quota, REFLECTION_SERVICE, Resource, Share, Tenant,
+    call_bytes,
+};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -22,8 +25,8 @@ use quorate_proto::{
 /// everything else is refused; a client that watches a node's health has one open.
 const EXEMPT_MAX: usize = 8_192;
 
-/// The maximum number of open reflection calls, and again of those whose caller is not known. Each has
-/// the [state](quorate_net::call_bytes) of twenty other calls.
+/// The number of open reflection calls that need no buffers, and the maximum of those whose caller is not
+/// known. Each has the [state](call_bytes) of twenty other calls.
 const REFLECTION_MAX: usize = 64;
 
 /// The limits of concurrent calls on a node.
@@ -82,6 +85,8 @@ pub(crate) struct Quotas {
     pub(crate) message_bytes_max: usize,
     /// The most memory for one response: the share of a connection.
     pub(crate) response_bytes_max: usize,
+    /// Up to this many buffered bytes, reflection calls may add to them.
+    spare_bytes_max: usize,
     pub(crate) metrics: Metrics,
 }
 
@@ -103,6 +108,7 @@ impl Quotas {
             memory,
             message_bytes_max: limits.message_bytes_max,
             response_bytes_max: limits.buffer_bytes_max / 4,
+            spare_bytes_max: limits.buffer_bytes_max / 2,
             metrics,
         }
     }
@@ -150,7 +156,8 @@ impl Quotas {
     }
 
     /// The permit for a reflection call. A budget is not enough to bound these, because they outlast the
-    /// login of their connection.
+    /// login of their connection. grpcurl keeps one open during its whole call, so further ones of known
+    /// callers take their state from the buffers, while half of those stay free.
     pub(crate) fn admit_reflection(
         &self,
         class: Class,
@@ -158,7 +165,14 @@ impl Quotas {
         is_unproven: bool,
     ) -> Result<Arc<Permit>, Refusal> {
         let quota = if is_unproven { &self.unproven_reflection } else { &self.reflection };
-        self.take(&quota.of(caller), "reflection calls", class)
+        let permit = quota.of(caller).take(1).or_else(|full| {
+            let bytes = call_bytes(REFLECTION_SERVICE);
+            if is_unproven || self.memory.buffered_bytes() + bytes > self.spare_bytes_max {
+                return Err(full);
+            }
+            self.bytes(caller).take(bytes).map_err(|_| full)
+        });
+        permit.map(Arc::new).map_err(|full| self.refuse(full, "reflection calls", class))
     }
 
     /// The permit for a call whose caller is not known. It takes nothing from the tenants.

@@ -25,8 +25,14 @@ impl Tenants {
         Self { node, counted: AtomicU64::new(0) }
     }
 
-    /// The tenant of a caller. It reads the state only after a change of permissions.
+    /// The tenant of a call. Shares apply only while permissions are enforced: otherwise a caller could
+    /// leave its share by omitting its credential.
     pub(crate) fn of(&self, rights: &Rights) -> Result<Tenant, Refusal> {
+        if rights.is_restricted() { self.of_user(rights) } else { Ok(Tenant::UNLIMITED) }
+    }
+
+    /// The tenant of a user in any mode. It reads the state only after a change of permissions.
+    pub(crate) fn of_user(&self, rights: &Rights) -> Result<Tenant, Refusal> {
         if !rights.is_known() || rights.is_administrator() {
             return Ok(Tenant::UNLIMITED);
         }
@@ -53,7 +59,7 @@ impl Tenants {
         if tenant.is_namespace() {
             return Ok(tenant);
         }
-        self.of(&self.node.view().rights_of_caller(query.caller()).map_err(to_refusal)?)
+        self.of_user(&self.node.view().rights_of_caller(query.caller()).map_err(to_refusal)?)
     }
 
     fn find(&self, name: &str) -> Result<Tenant, Refusal> {

@@ -206,7 +206,7 @@ async fn the_response_to_head_has_no_body() {
 }
 
 #[test]
-fn few_reflection_calls_are_open_for_any_caller_and_health_checks_continue() {
+fn strangers_have_few_reflection_calls_and_others_also_half_of_the_buffers() {
     use crate::{rows::exempt_stream, tests};
     use quorate_api::{Arrival, Kind, Operation, Permission::Public, Principal};
 
@@ -219,12 +219,15 @@ fn few_reflection_calls_are_open_for_any_caller_and_health_checks_continue() {
         admission.admit(Arrival { operation, principal, connection, timeout: None }).ok()
     };
     let mut open = Vec::new();
-    for (is_enforced, expected) in [(true, 64), (false, 128)] {
+    for (is_enforced, expected) in [(true, 64), (false, 2 * 64 + (128 << 10) / 320)] {
         admission.connection_memory().set_enforced(is_enforced);
         open.extend((0..1_000).filter_map(|_| admit(&REFLECTION)));
         assert_eq!(open.len(), expected);
         assert!(admit(&HEALTH).is_some());
     }
+    assert_eq!(admission.connection_memory().buffered_bytes() >> 20, 127);
+    drop(open);
+    assert_eq!(admission.connection_memory().buffered_bytes(), 0);
 }
 
 #[tokio::test]
