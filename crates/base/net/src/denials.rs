@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, Ipv6Addr},
+    net::IpAddr,
     sync::{Arc, Mutex},
 };
 
@@ -14,6 +14,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+use crate::limits::network_of;
 use quorate_types::{Duration, lock};
 
 /// In each such period, a denial of one user, address and call is logged once.
@@ -74,7 +75,7 @@ impl Period {
             self.logged.clear();
         }
         let Denial { user, call, reason, .. } = *denial;
-        let source = denial.from.map(source_of);
+        let source = denial.from.map(network_of);
         let is_admitted = match self.logged.get(&source) {
             None => self.lines < FIRST_LINES_MAX,
             Some(lines) => {
@@ -92,14 +93,6 @@ impl Period {
             self.suppressed += 1;
         }
         is_admitted
-    }
-}
-
-/// With IPv6, one host chooses among all addresses of its /64.
-fn source_of(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        address @ IpAddr::V4(_) => address,
     }
 }
 

@@ -39,7 +39,7 @@ pub use error::Error;
 pub use fair::{FairPermit, FairSemaphore};
 pub use fault::Fault;
 pub use files::TlsFiles;
-pub use limits::ConnectionLimits;
+pub use limits::{ConnectionLimits, network_of};
 pub use memory::{ConnectionMemory, REFLECTION_SERVICE, call_bytes};
 pub use meter::Meter;
 pub use probing::{ProbeTrust, probe_config};

@@ -1,6 +1,18 @@
 //! The limits of a node's connections.
 
-use core::time::Duration;
+use core::{
+    net::{IpAddr, Ipv6Addr},
+    time::Duration,
+};
+
+/// What a limit for each address counts: an IPv4 address, or the /64 of IPv6, which one host often has.
+#[must_use]
+pub fn network_of(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
 
 /// The limits of connections.
 #[derive(Clone, Copy, Debug)]

@@ -223,11 +223,6 @@ impl Api {
         self.auth.check(&self.node.view(), (principal, None), request, Label::new(what, from))
     }
 
-    /// Counts and logs a denial that a front end has decided itself, and returns it.
-    pub fn deny(&self, what: &'static str, caller: &Caller, denial: Refusal) -> Refusal {
-        self.auth.refused("", Label::new(what, caller.address()), denial)
-    }
-
     /// The same for a call that asks only whether it would be allowed.
     ///
     /// # Errors
@@ -247,6 +242,11 @@ impl Api {
         what: (&'static str, Option<IpAddr>),
     ) -> Result<Arc<Rights>, Refusal> {
         self.check(&Principal::User(user.into()), request, what)
+    }
+
+    /// Counts and logs a denial that a front end has decided itself, and returns it.
+    pub fn deny(&self, what: &'static str, caller: &Caller, denial: Refusal) -> Refusal {
+        self.auth.refused("", Label::new(what, caller.address()), denial)
     }
 
     /// Authorizes a read on its view, and returns the view as the caller may see it.

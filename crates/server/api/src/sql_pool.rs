@@ -205,11 +205,8 @@ impl Pool {
 
     fn report(&self, usage: &Usage) {
         for kind in [QueryKind::Interactive, QueryKind::Persistent] {
-            self.0.metrics.set_sql_usage(
-                kind,
-                usage.queries[kind as usize],
-                usage.memory.bytes(kind),
-            );
+            let (queries, bytes) = (usage.queries[kind as usize], usage.memory.bytes(kind));
+            self.0.metrics.set_sql_usage(kind, queries, bytes);
         }
     }
 }

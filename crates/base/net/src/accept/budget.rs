@@ -1,15 +1,14 @@
 //! A budget of connections and bytes, and the choice of the connection that makes way when it is
 //! exceeded. It closes nothing, and has no clock: a higher id is a younger connection.
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, Ipv6Addr},
-};
+use std::{collections::BTreeMap, net::IpAddr};
+
+use crate::limits::network_of;
 
 /// A source with more than this part of a full budget makes way before all others.
 const SOURCE_SHARE_DIVISOR: usize = 8;
 
-/// A listener, and an IPv4 address or an IPv6 network of 64 bits, which one machine often has.
+/// A listener, and the [network](network_of) of a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Source {
     pub(crate) listener: &'static str,
@@ -18,11 +17,7 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn new(listener: &'static str, address: IpAddr) -> Self {
-        let network = match address.to_canonical() {
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-            address => address,
-        };
-        Self { listener, network }
+        Self { listener, network: network_of(address) }
     }
 }
 

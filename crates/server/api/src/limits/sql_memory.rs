@@ -37,20 +37,16 @@ impl SqlMemory {
     /// they held. `None` refuses it, and changes nothing. Interactive queries get half of `limit`.
     pub(crate) fn resize(&mut self, id: u64, to: Held, limit: usize) -> Option<Vec<(u64, usize)>> {
         let before = self.set(id, to);
-        let mut evicted = Vec::new();
         if to.bytes <= before.max(limit / GUARANTEED_FRACTION) {
             return Some(Vec::new());
         }
-        let total = (to.kind, false, limit);
-        let half = (to.kind, true, limit / 2);
-        let limits =
-            if matches!(to.kind, QueryKind::Interactive) { &[half, total][..] } else { &[total] };
-        for &(kind, is_of_kind, limit) in limits {
-            let counts = |held: &Held| !is_of_kind || held.kind as usize == kind as usize;
-            while (if is_of_kind { self.bytes(kind) } else { self.bytes.iter().sum() }) > limit {
-                let victim = self
-                    .victim(counts, limit)
-                    .filter(|(_, held)| held.tenant.id() != to.tenant.id());
+        let mut evicted = Vec::new();
+        let half = matches!(to.kind, QueryKind::Interactive).then_some((true, limit / 2));
+        for (is_of_kind, limit) in half.into_iter().chain([(false, limit)]) {
+            let counts = |held: &Held| !is_of_kind || held.kind as usize == to.kind as usize;
+            while (if is_of_kind { self.bytes(to.kind) } else { self.bytes.iter().sum() }) > limit {
+                let victim = self.victim(counts, limit);
+                let victim = victim.filter(|(_, held)| held.tenant.id() != to.tenant.id());
                 let Some((victim, held)) = victim else {
                     self.set(id, Held { bytes: before, ..to });
                     for (id, held) in evicted {

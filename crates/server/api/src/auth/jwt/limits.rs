@@ -5,11 +5,12 @@
 //! and last those that borrow. So a flood refuses only callers like itself, and only beyond the budget.
 
 use std::{
-    net::{IpAddr, Ipv6Addr},
+    net::IpAddr,
     sync::{Arc, Mutex},
 };
 
 use crate::auth::jwt::recent::Recent;
+use quorate_net::network_of;
 use quorate_resilience::rate_limit::{Config, RateLimiter};
 use quorate_types::{Duration, Instant, lock};
 
@@ -33,16 +34,6 @@ pub(super) struct Sender {
     pub(super) address: Option<IpAddr>,
     /// Whether a check has failed on its connection before.
     pub(super) has_failed: bool,
-}
-
-impl Sender {
-    /// One host can have a whole IPv6 network.
-    fn network(self) -> Option<IpAddr> {
-        Some(match self.address?.to_canonical() {
-            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
-            ip => ip,
-        })
-    }
 }
 
 /// The limits of an address that has failed.
@@ -106,12 +97,12 @@ impl Limits {
         } else if sender.has_failed {
             take(&own.loan, LOAN);
         }
-        lock(&self.records).insert(sender.network(), (own, now), 1);
+        lock(&self.records).insert(sender.address.map(network_of), (own, now), 1);
     }
 
     fn record(&self, sender: Sender, now: Instant) -> Option<Arc<Record>> {
         let records = lock(&self.records);
-        let ((own, failed), _) = records.get(&sender.network())?;
+        let ((own, failed), _) = records.get(&sender.address.map(network_of))?;
         (now.since(*failed) < RECORD_TTL).then(|| Arc::clone(own))
     }
 }

@@ -26,6 +26,7 @@ use quorate_proto::{
 };
 use quorate_replica::Handle;
 use quorate_resilience::rate_limit::RateLimiter;
+use quorate_runtime::Clock;
 use quorate_state_machine::{IssuerRow, REFRESH_ERROR_BYTES_MAX};
 use quorate_types::{Duration, lock};
 
@@ -54,7 +55,8 @@ pub trait KeySource: fmt::Debug + Send + Sync + 'static {
 pub(crate) struct Refreshes {
     state: Mutex<State>,
     wake: Notify,
-    began: Instant,
+    /// The time for limits of rates.
+    pub(super) clock: Clock,
 }
 
 #[derive(Debug)]
@@ -123,16 +125,11 @@ impl Schedule {
 impl Default for Refreshes {
     fn default() -> Self {
         let state = State { issuers: BTreeMap::new(), missing: Recent::new(MISSING_MAX) };
-        Self { state: Mutex::new(state), wake: Notify::new(), began: Instant::now() }
+        Self { state: Mutex::new(state), wake: Notify::new(), clock: Clock::start() }
     }
 }
 
 impl Refreshes {
-    /// The time for limits of rates.
-    pub(super) fn now(&self) -> quorate_types::Instant {
-        quorate_types::Instant::ZERO.after(self.began.elapsed())
-    }
-
     /// Asks for a key that an issuer lacks. Returns whether a refresh may still find it: none has both
     /// begun and succeeded since a token first had this key id.
     pub(super) fn demand(&self, row: &IssuerRow, key_id: &str) -> bool {
@@ -194,16 +191,14 @@ impl Refreshes {
         let exists =
             |created: u64| created > newest || rows.iter().any(|row| row.created == created);
         state.issuers.retain(|created, _| exists(*created));
-        let mut due = Vec::new();
+        let (mut due, now) = (Vec::new(), self.clock.now());
         for row in rows.iter().filter(|row| !row.issuer.keys_given) {
             let schedule = state.issuers.entry(row.created).or_default();
             let begins = !schedule.is_running
                 && (is_leader && schedule.is_due(row)
                     || match schedule.retry_pause() {
                         Some(pause) => schedule.has_paused(pause),
-                        None => {
-                            schedule.is_demanded && schedule.demands.try_take(1, self.now()).is_ok()
-                        }
+                        None => schedule.is_demanded && schedule.demands.try_take(1, now).is_ok(),
                     });
             if begins {
                 (schedule.is_running, schedule.is_demanded) = (true, false);

@@ -100,7 +100,7 @@ impl Verifier {
             }
         };
         if !rights.is_known() && attempt.micros > 0 {
-            self.limits.count(sender, attempt.micros, self.refreshes.now());
+            self.limits.count(sender, attempt.micros, self.refreshes.clock.now());
             connection.note_failed_signature();
         }
         Ok(rights)
@@ -181,7 +181,7 @@ impl Verifier {
             let known = lock(&self.checks).get(&check).map(|(is_signed, _)| *is_signed);
             let is_signed = match known {
                 Some(is_signed) => is_signed,
-                None if self.limits.allows(attempt.sender, self.refreshes.now()) => {
+                None if self.limits.allows(attempt.sender, self.refreshes.clock.now()) => {
                     let is_signed = jwt.is_signed_with(issuer, key);
                     attempt.micros += check_micros(key);
                     attempt.node.metrics().record_signature_check(is_signed);
