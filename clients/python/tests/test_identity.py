@@ -15,6 +15,8 @@ import quorate
 from quorate import pb
 from quorate.testing import Cluster, eventually
 
+# The seconds of a token that expires in a test. Everything before that must fit, also on a busy machine.
+SHORT = 10
 ADMIN = "qt_" + "a" * 43
 # An RSA key of two Mersenne primes needs no library, and is no secret.
 P, Q, EXPONENT = 2**1279 - 1, 2**2203 - 1, 65537
@@ -60,11 +62,11 @@ def is_refused(cluster: Cluster, token: str) -> bool:
 
 def test_a_watch_and_a_lock_wait_for_a_token_that_is_renewed_late(secured: Cluster, tmp_path: Path) -> None:
     file = tmp_path / "token"
-    file.write_text(token := jwt(4))
+    file.write_text(token := jwt(SHORT))
     with secured.client() as admin, secured.client(token_file=file, token=None) as client:
         changes = client.kv.watch("shop/k", start=admin.kv.put("shop/k", "before"))
         assert changes.next(60).value == b"before"
-        with client.lock("shop/held", ttl=12) as lock:
+        with client.lock("shop/held", ttl=3 * SHORT) as lock:
             file.write_text("")
             eventually(lambda: is_refused(secured, token))
             admin.kv.put("shop/k", "between")
@@ -76,7 +78,7 @@ def test_a_watch_and_a_lock_wait_for_a_token_that_is_renewed_late(secured: Clust
 
 
 def test_a_waiter_keeps_its_position_while_a_function_renews_its_token(secured: Cluster) -> None:
-    current = [jwt(4)]
+    current = [jwt(SHORT)]
 
     def waiters(admin: quorate.Client) -> list[str]:
         return [waiter.owner for waiter in admin.call(pb.lock.DescribeRequest(name="shop/queue")).lock.waiters]

@@ -243,6 +243,7 @@ def test_the_examples_members_restart_under_load_and_a_frozen_one_is_fenced(
         os.kill(members[owner].pid, signal.SIGCONT)
         with pytest.raises(grpc.RpcError) as raised:
             frozen.result()
+        assert members[owner].poll() is None, "the member has died"
         assert raised.value.code() == grpc.StatusCode.FAILED_PRECONDITION
         settle(client, "counter", a=2, b=2)
         assert counter(router, "frozen") == 3

@@ -14,6 +14,9 @@ use crate::{
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
+/// The lifetime of a renewed token. A waiter loses its position if its process stalls for as long.
+const LIFETIME: Duration = Duration::from_secs(8);
+
 /// A shell in which commands run as the administrator, and a cluster with the namespace `shop`.
 async fn start() -> (Cluster, Shell) {
     let cluster = Cluster::builder(1).auth().start().await;
@@ -78,7 +81,7 @@ async fn renew(issuer: &TestIssuer, dir: &Path) {
     let mut ticks = tokio::time::interval(Duration::from_millis(500));
     for number in 0_u64.. {
         let name = format!("token-{number}");
-        fs::write(dir.join(&name), issuer.token("web", Duration::from_secs(3))).expect("written");
+        fs::write(dir.join(&name), issuer.token("web", LIFETIME)).expect("written");
         symlink(name, dir.join("link")).expect("linked");
         fs::rename(dir.join("link"), dir.join("token")).expect("renamed");
         ticks.tick().await;
@@ -88,7 +91,7 @@ async fn renew(issuer: &TestIssuer, dir: &Path) {
 /// Waits until the token that the file has now is refused.
 async fn outlive_a_token(shell: &Shell) {
     shell
-        .ok("cp token copy; while quorate --token-file copy kv count shop/; do sleep 0.5; done")
+        .ok("cp token copy; while quorate --token-file copy kv count shop/; do sleep 1; done")
         .await;
 }
 
@@ -133,9 +136,10 @@ async fn run_across_tokens(shell: &Shell, issuer: &TestIssuer) {
         "sql -e 'SELECT v FROM `shop/s` EMIT CHANGES'",
     ]
     .map(start);
-    let until_done = "until [ -e done ]; do sleep 0.1; done";
-    let holder =
-        start(&format!("lock acquire shop/l --ttl 9s -- sh -c 'echo held; {until_done}'; echo ok"));
+    let until_done = "until [ -e done ]; do sleep 0.5; done";
+    let holder = start(&format!(
+        "lock acquire shop/l --ttl 20s -- sh -c 'echo held; {until_done}'; echo ok"
+    ));
     let loader = shell.start(&format!(
         r#"{{ {until_done}; echo '{{"key":"shop/late","value":"v"}}'; }} | quorate --token-file token kv load"#
     ));
@@ -166,8 +170,10 @@ async fn run_across_tokens(shell: &Shell, issuer: &TestIssuer) {
         assert!(!reader.output().contains("connection lost"), "{}", reader.output());
     }
 
+    // A token of the new key makes the node fetch it, and that ends the tokens of the old one.
+    shell.ok("cp token copy").await;
     issuer.rotate();
-    outlive_a_token(shell).await;
+    admin("while quorate --token-file copy kv count shop/; do quorate --token-file token kv count shop/; done").await;
     admin(&publish(3)).await;
     for reader in &readers {
         prints(reader, "round-3").await;

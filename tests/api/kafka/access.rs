@@ -177,8 +177,12 @@ async fn a_jwt_is_renewed_on_its_connection_only_by_its_subject_and_ends_it_at_i
         (Cluster::builder(1).kafka().tls().auth().start().await, TestIssuer::start());
     let hour = Duration::from_secs(3_600);
     admin(&cluster, "namespace create shop").await;
-    admin(&cluster, &format!("issuer create pods --url {} --audience quorate", issuer.url())).await;
-    admin(&cluster, "issuer bind pods --subject-prefix pod: --role shop/writer").await;
+    let create = format!("issuer create pods --url {} --audience quorate", issuer.url());
+    let register = async || {
+        admin(&cluster, &create).await;
+        admin(&cluster, "issuer bind pods --subject-prefix pod: --role shop/writer").await;
+    };
+    register().await;
     let mut claims = issuer.claims("pod:a", hour);
     claims["padding"] = "x".repeat(11_000).into();
     let long = issuer.sign(&claims);
@@ -224,11 +228,17 @@ async fn a_jwt_is_renewed_on_its_connection_only_by_its_subject_and_ends_it_at_i
     assert!((3_000_000..=3_601_000).contains(&lifetime), "{lifetime}");
     assert_eq!(renewed.produce("t", &Batch::plain(1)).await, json!([0, 0]));
 
-    // On a stalled machine, one fetch may take longer than a refusal is delayed.
+    // On a stalled machine, one fetch may take longer than a refusal is delayed. The fetches of an issuer
+    // have a rate, so each attempt registers it again.
     eventually("a first login with a new key", async || {
         let mut kafka = connect(&cluster).await;
         issuer.rotate();
-        (bear(&mut kafka, &issuer.token("pod:a", hour)).await[2] == "").then_some(())
+        let is_accepted = bear(&mut kafka, &issuer.token("pod:a", hour)).await[2] == "";
+        if !is_accepted {
+            admin(&cluster, "issuer delete pods").await;
+            register().await;
+        }
+        is_accepted.then_some(())
     })
     .await;
 }

@@ -345,5 +345,7 @@ async fn a_host_name_is_looked_up_only_if_its_registration_had_the_grant_for_pro
         .await
         .unwrap();
     register(&ada, "web", "localhost:2", "", "").await;
-    assert_eq!(found().await, "web@* 0/10.0.0.1:1 0/127.0.0.1:2");
+    // A response does not wait for a slow lookup.
+    let resolved = async || Some(found().await).filter(|all| all.contains("127.0.0.1"));
+    assert_eq!(eventually("the lookup", resolved).await, "web@* 0/10.0.0.1:1 0/127.0.0.1:2");
 }

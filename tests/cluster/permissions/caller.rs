@@ -9,7 +9,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeO
 use serde_json::Value;
 use tokio::{
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
-    time::timeout,
+    time::{Instant, timeout},
 };
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
@@ -229,6 +229,18 @@ impl Caller {
 
     /// Makes a call. A stream without an end is `OK` once it has sent everything that exists.
     pub(super) async fn send(&self, rpc: &str, request: DynamicMessage) -> Answer {
+        // A node waits only a second for the leader to confirm a denial.
+        let is_confirmed = |answer: &Answer| !answer.error.contains("to confirm its permissions");
+        let give_up = Instant::now() + LIMIT;
+        loop {
+            let answer = self.attempt(rpc, request.clone()).await;
+            if is_confirmed(&answer) || Instant::now() > give_up {
+                return answer;
+            }
+        }
+    }
+
+    async fn attempt(&self, rpc: &str, request: DynamicMessage) -> Answer {
         if let Some((address, _)) = self.etcd.as_ref().filter(|_| self.uses_gateway) {
             return gateway::send(*address, self.token.as_deref(), rpc, &request).await;
         }

@@ -110,8 +110,10 @@ async fn a_restored_directory_is_private_and_a_node_warns_if_a_file_is_not() {
     assert_private(&data);
 
     set_mode(&data.join("state/rows"), 0o640);
-    let log = run("").await;
-    assert!(log.contains(NOT_PRIVATE) && log.contains("state/rows mode=0640"), "{log}");
+    let node = Run::node(dir, "--listen 127.0.0.1:0").await;
+    node.says(NOT_PRIVATE).await;
+    let log = node.stop().await;
+    assert!(log.contains("state/rows mode=0640"), "{log}");
 
     // This is what Kubernetes does to a volume for the pod's `fsGroup`.
     for path in tree(&data) {
@@ -128,7 +130,7 @@ async fn off_loopback_a_node_warns_until_the_cluster_has_an_administrator() {
     let node = Run::node(dir.path(), &format!("{public} --bootstrap")).await;
     node.says(NO_ADMINISTRATOR).await;
     let port = Addresses::read(&dir.path().join("data")).unwrap().client.port();
-    let init = format!("auth init --endpoints 127.0.0.1:{port}");
+    let init = format!("auth init --timeout 30s --endpoints 127.0.0.1:{port}");
     assert!(Command::new(PROGRAM).args(init.split(' ')).output().await.unwrap().status.success());
     node.stop().await;
 

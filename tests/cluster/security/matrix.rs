@@ -11,7 +11,7 @@ use quorate::testing::{Cluster, ClusterBuilder};
 use super::{
     flood::{attack, trickle},
     listeners::{Attack, Dose, Listener, Script},
-    target::{HOME, MIB, Target, must},
+    target::{HOME, MIB, Target, is_full_size, must},
 };
 
 const GROWTH_MAX: usize = 64 * MIB;
@@ -30,23 +30,21 @@ const HEAVY: Dose = Dose { requests: 400, bytes: 16 * MIB };
 /// The connections that are opened at once. More could overflow the listener's backlog.
 const WAVE: usize = 40;
 
-/// With `QUORATE_FULL_SIZE`, each combination has its own node and 4,000 connections.
-fn is_full_size() -> bool {
-    env::var_os("QUORATE_FULL_SIZE").is_some()
-}
-
 /// `QUORATE_ONLY` selects the combinations whose label contains its text.
 fn label(listener: &Listener, attack: Attack) -> String {
     format!("{attack:?} on {}", listener.name)
 }
 
+/// The resident code, except at full size. An unoptimized node loads several MiB of it at its first calls.
+fn excluded(target: &Target) -> usize {
+    if is_full_size() { 0 } else { target.memory("RssFile") }
+}
+
 /// A node and its initial size.
 async fn start(builder: ClusterBuilder, size: usize) -> (Target, usize) {
-    // The tenant's connection answers pings only while it is used.
-    let limit = if size < FULL_SIZE { SHORT_LIMIT } else { "" };
-    let settings = format!("keepalive_interval = \"10m\"\n{limit}");
+    let settings = if size < FULL_SIZE { SHORT_LIMIT } else { "" };
     let target = Target::start(builder.auth().settings(settings)).await;
-    let initial = target.reset_peak();
+    let initial = target.reset_peak() - excluded(&target);
     (target, initial)
 }
 
@@ -90,7 +88,7 @@ async fn withstand(target: &Target, attacks: &[(&Listener, Attack)], size: usize
             must(&what, listener.visit(HOME, &target.admin)).await;
         }
     }
-    target.memory("VmHWM")
+    target.memory("VmHWM") - excluded(target)
 }
 
 async fn run_matrix(builder: ClusterBuilder) {

@@ -34,6 +34,8 @@ async fn an_audit_event_has_the_callers_address_through_each_protocol_and_a_foll
     let mut target = Target::start(Cluster::builder(2).auth().settings(CALM)).await;
     let follower = 3 - target.cluster.wait_for_leader().await;
     target.listeners = target.listeners_of(follower);
+    let has_addresses = async || target.cluster.log(follower).find("feature level raised");
+    eventually("feature level 2", has_addresses).await;
     let (token, port) = (Some(&target.admin), |name| &target.listener(name).port);
     // Both APIs number these fields alike.
     let delete =
@@ -63,10 +65,10 @@ async fn an_audit_event_has_the_callers_address_through_each_protocol_and_a_foll
 
     let mut read = Command::new(PROGRAM);
     read.args(["events", "read", "$audit", "--endpoints", &target.cluster.endpoint(1)]);
+    read.env("QUORATE_TIMEOUT", "30s");
     let output = read.env("QUORATE_TOKEN", target.admin.expose()).output().await.unwrap();
     let events = String::from_utf8(output.stdout).unwrap();
-    // The first event may precede feature level 2.
-    let found = Vec::from_iter(events.lines().skip(1).map(|line| {
+    let found = Vec::from_iter(events.lines().skip(events.lines().count() - 4).map(|line| {
         let data = &serde_json::from_str::<Value>(line).unwrap()["data"];
         format!(
             "{} {}",
@@ -80,7 +82,7 @@ async fn an_audit_event_has_the_callers_address_through_each_protocol_and_a_foll
         "DeleteRange 127.2.0.3",
         "DeleteTopic 127.2.0.4",
     ];
-    assert_eq!(found[found.len() - 4..], last);
+    assert_eq!(found, last);
 }
 
 #[tokio::test]

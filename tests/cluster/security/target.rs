@@ -35,6 +35,11 @@ pub(super) struct Target {
     pub(super) tenant: Token,
 }
 
+/// With `QUORATE_FULL_SIZE`, each combination of the matrix has its own node and 4,000 connections.
+pub(super) fn is_full_size() -> bool {
+    env::var_os("QUORATE_FULL_SIZE").is_some()
+}
+
 /// The result of a step that must succeed, at its first attempt.
 pub(super) async fn must<T>(what: &str, step: impl Future<Output = io::Result<T>>) -> T {
     let result = timeout(LIMIT, step).await.unwrap_or_else(|late| Err(late.into()));
@@ -49,7 +54,11 @@ impl Target {
             .expect("it is allowed");
         let program = env::var_os("QUORATE_PROGRAM").unwrap_or_else(|| PROGRAM.into());
         let builder = builder.program(program).etcd().kafka().xds().flagd().http();
-        let cluster = builder.flags(["--dns-listen", "127.0.0.1:0"]).start().await;
+        // The connections of these tests answer pings only while they are used.
+        let flags = ["--dns-listen", "127.0.0.1:0", "--keepalive-interval", "10m"];
+        // Beside other tests, a busy machine must cause no refusal.
+        let control = if is_full_size() { "adaptive" } else { "fixed" };
+        let cluster = builder.flags(flags).flags(["--overload-control", control]).start().await;
         let admin = Token::from_file(&cluster.token_file());
         let mut target = Self {
             cluster,

@@ -193,7 +193,10 @@ async fn a_query_pauses_with_its_reason_and_continues_after_resume() {
     assert_eq!(numbers(&client).await, Vec::from_iter(0..600));
 
     client.sql("DROP QUERY q").await.expect("dropped");
-    let large = "INSERT INTO STREAM 'large' SELECT n FROM t GROUP BY n, REPEAT('x', 200000 + n)";
+    // One event fills the memory. Many would need many commits, which a busy machine delays.
+    let keys =
+        String::from_iter(('a'..='t').map(|letter| format!(", REPEAT('{letter}', 900000 + n)")));
+    let large = format!("INSERT INTO STREAM 'large' SELECT n FROM t GROUP BY n{keys}");
     client.sql(large).await.expect("created");
     assert!(paused(&client).await.contains("--sql-memory"));
 }
