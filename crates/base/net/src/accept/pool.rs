@@ -282,7 +282,8 @@ impl Pool {
         self.evictions.load(Relaxed)
     }
 
-    fn is_restricted(&self) -> bool {
+    /// Whether connections that have not authenticated are in a budget.
+    pub(crate) fn is_restricted(&self) -> bool {
         self.audience != Audience::Clients || self.memory.is_enforced()
     }
 

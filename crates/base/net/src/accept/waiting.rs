@@ -43,7 +43,8 @@ impl<T> Waiting<T> {
     }
 
     /// Adds a connection, and waits until there is space for another. If a connection must be closed
-    /// for that, it returns the newest of the source that has most.
+    /// for that, it returns the newest of the source that has most. A pool without budgets delays no
+    /// connection, so there the others stay in the system's queue.
     pub(super) async fn add(&self, pool: &Pool, source: Source, connection: T) -> Option<T> {
         {
             let mut state = lock(&self.state);
@@ -61,7 +62,8 @@ impl<T> Waiting<T> {
                     return None;
                 }
                 let longest = state.queues.values_mut().max_by_key(|queue| queue.len());
-                let longest = longest.filter(|queue| queue.len() > SOURCE_KEPT_MAX);
+                let longest =
+                    longest.filter(|queue| queue.len() > SOURCE_KEPT_MAX && pool.is_restricted());
                 if let Some(newest) = longest.and_then(VecDeque::pop_back) {
                     state.count -= 1;
                     return Some(newest);
@@ -108,6 +110,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+    use crate::ConnectionMemory;
     use quorate_types::Duration;
 
     fn source(host: u8) -> Source {
@@ -120,7 +123,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_flood_loses_its_own_connections_and_delays_other_addresses_by_one_turn() {
-        let (pool, waiting) = (Pool::without_budget(800), Waiting::new());
+        let (pool, waiting) =
+            (Pool::for_anyone(800, &ConnectionMemory::unlimited()), Waiting::new());
         for number in 0..2_000 {
             let closed = waiting.add(&pool, source(2), number).await;
             assert_eq!(closed, (number >= 700).then_some(number));
@@ -130,6 +134,15 @@ mod tests {
         assert_eq!(waiting.add(&pool, source(3), 5_003).await, Some(699));
         for expected in [5_003, 5_001, 1, 2] {
             assert_eq!(next(&waiting).await, expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_budgets_a_burst_from_one_address_loses_no_connection() {
+        let (pool, waiting) = (Pool::without_budget(800), Waiting::new());
+        for number in 0..=700 {
+            let added = timeout(Duration::from_secs(1), waiting.add(&pool, source(1), number));
+            assert_eq!(added.await.ok(), (number < 700).then_some(None));
         }
     }
 
