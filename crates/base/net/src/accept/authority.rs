@@ -92,10 +92,7 @@ impl AuthorityMask {
                 take(&mut self.skipped)
             } else if self.block > 0 {
                 let count = take(&mut self.block);
-                for byte in &mut bytes[..count] {
-                    self.fields += usize::from(matches!(self.field, Field::First(Part::Field)));
-                    self.field = self.field.next(byte);
-                }
+                self.read_fields(&mut bytes[..count]);
                 count
             } else if self.padding > 0 {
                 take(&mut self.padding)
@@ -114,6 +111,21 @@ impl AuthorityMask {
             self.continued = 0;
         }
         frames
+    }
+
+    fn read_fields(&mut self, bytes: &mut [u8]) {
+        let mut at = 0;
+        while at < bytes.len() {
+            if let Field::Value { left } = &mut self.field {
+                // A JWT has a thousand bytes, and some clients send them with each call.
+                let skipped = (*left).min(bytes.len() - at) - 1;
+                *left -= skipped;
+                at += skipped;
+            }
+            self.fields += usize::from(matches!(self.field, Field::First(Part::Field)));
+            self.field = self.field.next(&mut bytes[at]);
+            at += 1;
+        }
     }
 
     fn begin_frame(&mut self) {
