@@ -150,8 +150,12 @@ impl App {
     }
 
     async fn abort(&self, transaction_id: String, resource: &str) -> Result<State, Error> {
-        let request =
-            AbortRequest { transaction_id, resource: resource.into(), reason: "x".into() };
+        let request = AbortRequest {
+            transaction_id,
+            resource: resource.into(),
+            reason: "x".into(),
+            prepared: true,
+        };
         Ok(self.client.transactions().abort(request).await?.transaction.expect("it is set").state())
     }
 
@@ -404,4 +408,12 @@ async fn commands_for_databases_run_quorate_db_or_explain_how_to_install_it() {
     ] {
         shell.expect(&alone(arguments), 7, expected).await;
     }
+}
+
+#[tokio::test]
+async fn a_cluster_at_level_1_accepts_the_abort_of_prepared_branches() {
+    let held = "feature_level_max = 1\n";
+    let cluster = Cluster::builder(1).program(PROGRAM).settings(held).start().await;
+    let app = App::start(cluster.client(), "db").await;
+    assert_eq!(app.abort(app.id(1), "").await.unwrap(), State::Aborted);
 }

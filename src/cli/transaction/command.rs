@@ -179,7 +179,8 @@ async fn resources(context: &Context, prefix: Prefix, stale: bool) -> Result<(),
 async fn abort(context: &Context, args: AbortArgs) -> Result<(), Error> {
     let AbortArgs { id, reason, resource } = args;
     let resource = resource.unwrap_or_default();
-    let request = AbortRequest { transaction_id: id.to_string(), reason, resource };
+    let request =
+        AbortRequest { transaction_id: id.to_string(), reason, resource, prepared: false };
     let answer = context.client.transactions().abort(request).await?;
     let state = answer.transaction.as_ref().map_or(State::Unknown, Transaction::state);
     let printed = context.show.answer(&answer, |_| format!("{id} is {}", word(state)).into());

@@ -147,6 +147,10 @@ async fn aborts_are_limited_and_a_prepared_transaction_still_ends(tenants: &Tena
     for number in 3..16 {
         user.ok("transaction/Commit", &format!("{} branches<{resource}>", id(quiet, number))).await;
     }
+    for number in 16..20 {
+        flood(&user, "transaction/Abort", |next| id(noisy, (number + 1) * FLOOD + next)).await;
+        user.ok("transaction/Abort", &format!("{} prepared:true", id(quiet, number))).await;
+    }
     let finish = format!("resources<{resource} branches<{}>>", id(quiet, 3));
     flood(&user, "kv/DeleteRange", |_| "key:'ends/none'".to_owned()).await;
     assert_eq!(user.ok("transaction/Finish", &finish).await["finished_count"], 1);
@@ -164,10 +168,14 @@ async fn a_batch_starves_no_lock_or_key(tenants: &Tenants) {
 
 async fn a_user_without_a_grant_cannot_fill_the_log(tenants: &Tenants) {
     let reader = tenants.user("reader", &["read key elsewhere"]).await;
-    let close = || reader.call("session/CloseSession", "session_id:1");
-    let is_limited = async || {
-        let answers = futures_util::future::join_all((0..FLOOD).map(|_| close())).await;
-        answers.iter().any(|answer| answer.reason == "RATE_LIMITED").then_some(())
-    };
-    crate::eventually("the rate limit", is_limited).await;
+    let abort = format!("transaction_id:'{}-1-1' prepared:true", "1".repeat(32));
+    for (rpc, request) in [("session/CloseSession", "session_id:1"), ("transaction/Abort", &abort)]
+    {
+        let is_limited = async || {
+            let calls = (0..FLOOD).map(|_| reader.call(rpc, request));
+            let answers = futures_util::future::join_all(calls).await;
+            answers.iter().any(|answer| answer.reason == "RATE_LIMITED").then_some(())
+        };
+        crate::eventually("the rate limit", is_limited).await;
+    }
 }

@@ -197,6 +197,10 @@ pub struct AbortRequest {
     /// has `admin` on all resources. An administrator needs none.
     #[prost(string, tag = "3")]
     pub resource: ::prost::alloc::string::String,
+    /// Whether the caller's own transaction may have prepared branches. Beyond the rate of its namespace, the
+    /// call is then delayed for at most 250 ms, and never refused.
+    #[prost(bool, tag = "4")]
+    pub prepared: bool,
 }
 impl ::prost::Name for AbortRequest {
     const NAME: &'static str = "AbortRequest";

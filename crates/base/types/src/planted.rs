@@ -74,6 +74,14 @@ pub enum Planted {
     DecisionsWithoutShare,
     /// The erasures of all namespaces count against one limit.
     ErasuresWithoutShare,
+    /// A namespace keeps no notice beyond the cluster's latest.
+    NoticesWithoutShare,
+    /// The put streams of all namespaces share one order of forgetting.
+    PutStreamsWithoutShare,
+    /// A few namespaces can take all users of the cluster.
+    UsersWithoutShare,
+    /// A refused commit pauses the first persistent query, instead of its own.
+    ForeignQueryPaused,
     /// A tenant's erasure changes the audit events of other users.
     ForeignAuditEventEdited,
     /// A resolver finishes a branch for which the database answers "unknown XID" (rule T4).

@@ -14,7 +14,7 @@ use crate::{
     tables::{Coverage, check_entry},
 };
 use quorate_proto::{
-    command::v1::outcome,
+    command::v1::{command::Op, outcome},
     event::v1::{EraseStreamResponse, ErasureState},
 };
 use quorate_raft::Entry;
@@ -109,8 +109,12 @@ impl Checker {
             match step.result(applied) {
                 Some(outcome::Result::Refusal(_)) => {}
                 Some(outcome::Result::EraseStream(EraseStreamResponse { erasure: Some(new) })) => {
-                    if new.erasure_id > self.last_erasure {
-                        self.last_erasure = new.erasure_id;
+                    // A repetition has an old id too, but a retry starts nothing.
+                    let op = step.decode_command().op;
+                    let is_no_retry =
+                        matches!(op, Some(Op::EraseStream(erase)) if erase.request_id.is_empty());
+                    if new.erasure_id > self.last_erasure || is_no_retry {
+                        self.last_erasure = self.last_erasure.max(new.erasure_id);
                         // Level 1 misses some rows, and cannot change.
                         let is_complete = new.erases_name && applied.feature_level >= 2;
                         self.erasure = is_complete.then_some(new.erasure_id);

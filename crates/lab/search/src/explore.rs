@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::{
     check::Checker,
-    freeing::Freed,
+    freeing::{Freed, rare_commands},
     log::{Log, START_MS, Step},
     member::Failure,
     observe::{observe, observe_queries},
@@ -217,6 +217,9 @@ impl Explorer {
             }
         }
         self.elect()?;
+        for op in rare_commands(self.checker.leader.machine.head(), self.cluster_id()) {
+            self.propose_own(op)?;
+        }
         self.erase_personal_stream()?;
         self.checker.finish()
     }

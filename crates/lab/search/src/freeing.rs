@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use prost::Message as _;
+use uuid::Uuid;
 
 use crate::{
     log::Step,
@@ -17,8 +18,15 @@ use quorate_proto::{
     AUDIT_STREAM,
     auth::v1::{CreateNamespaceRequest, InitRequest, Mode, Quotas, Secret, UpdateNamespaceRequest},
     command::v1::{Command, Reason, command::Op, outcome},
+    event::v1::{AppendRequest, Event},
+    group::v1::{CreateRequest, ExtendRequest, Extension, FetchRequest, Group},
+    session::v1::OpenSessionRequest,
+    transaction::v1::{
+        Branch, BranchId, CommitRequest, FinishRequest, FinishedBranches, RegisterResourceRequest,
+        Resource,
+    },
 };
-use quorate_state_machine::{COMMAND_VERSION, policy, validate};
+use quorate_state_machine::{COMMAND_VERSION, Head, policy, validate};
 
 /// How many of each command of a log are tried above the quotas.
 const TRIALS_MAX: u32 = 2;
@@ -75,6 +83,28 @@ pub(crate) fn check(member: &Member, step: &Step, freed: &mut Freed) -> Result<(
             Ok(())
         }
     }
+}
+
+/// Commands to follow `head` that extend a delivery and finish a branch, which random ones seldom do.
+pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 8] {
+    let (name, index) = (|| format!("{}/last", TENANTS[0]), head.index.value());
+    let events = vec![Event { r#type: "a".to_owned(), ..Event::default() }];
+    let group = Some(Group { name: name(), stream: name(), ..Group::default() });
+    let extension = Extension { position: head.position.value() + 1, delivery_id: index + 3 };
+    let resource = Some(Resource { name: name(), resource_id: cluster.to_string() });
+    let transaction_id = format!("{}-{:x}-1", cluster.simple(), index + 5);
+    let branches = vec![Branch { resource: resource.clone(), ..Branch::default() }];
+    let ids = vec![BranchId { transaction_id: transaction_id.clone(), number: 0 }];
+    [
+        AppendRequest { stream: name(), events, ..Default::default() }.into(),
+        CreateRequest { group, ..Default::default() }.into(),
+        FetchRequest { group: name(), consumer: name(), max: 1, ..Default::default() }.into(),
+        ExtendRequest { group: name(), extensions: vec![extension] }.into(),
+        OpenSessionRequest::default().into(),
+        RegisterResourceRequest { resource: resource.clone() }.into(),
+        CommitRequest { transaction_id, branches, ..Default::default() }.into(),
+        FinishRequest { resources: vec![FinishedBranches { resource, branches: ids }] }.into(),
+    ]
 }
 
 /// Renewals move a time. The others may find more to do: the next holder or page, a stream with the

@@ -95,10 +95,22 @@ impl Log {
                 erasures_running: 4,
                 erasures_kept: 8,
                 producers: 8,
+                notices: 32,
+                put_streams: 8,
+                users: 40,
+                users_guaranteed: 5,
                 audit_bytes: 10_000,
                 ..Shares::default()
             };
-            return MachineConfig { remembered_requests: 600, kept_decisions: 16, shares, ..real };
+            return MachineConfig {
+                remembered_requests: 600,
+                kept_decisions: 16,
+                kept_notices: 16,
+                put_streams: 16,
+                users_max: 40,
+                shares,
+                ..real
+            };
         }
         if scale == 0 {
             return real;

@@ -170,7 +170,7 @@ impl Api {
     /// Like [`Api::propose`], for a command that was validated, and allowed with these rights.
     pub(crate) async fn propose_allowed(
         &self,
-        op: command::Op,
+        mut op: command::Op,
         rights: &Arc<Rights>,
         call: &Call,
     ) -> Result<outcome::Result, Refusal> {
@@ -189,6 +189,10 @@ impl Api {
             None => None,
         };
         set_trace_subject(subject);
+        if let command::Op::AbortTransaction(abort) = &mut op {
+            // Only the rate needs it, and level 1 lacks the field.
+            abort.prepared = false;
+        }
         let caller = Some((&**rights, call.address()));
         let outcome = match recalled {
             Some(outcome) => Ok(outcome),
@@ -219,7 +223,9 @@ impl Api {
                 let recalled = self.reads.run(call.tenant, self.node.view(), recall).await?;
                 return recalled.map(Some).ok_or(refusal);
             }
-        } else if rate != (Rate::Commit { has_writes: false }) {
+        } else if rate != (Rate::Commit { has_writes: false })
+            || (rights.is_restricted() && !rights.may_write_anything())
+        {
             return Err(refusal);
         }
         if rate == (Rate::Abort { by_resolver: true }) {

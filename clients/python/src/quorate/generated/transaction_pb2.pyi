@@ -331,6 +331,7 @@ class AbortRequest(google.protobuf.message.Message):
     TRANSACTION_ID_FIELD_NUMBER: builtins.int
     REASON_FIELD_NUMBER: builtins.int
     RESOURCE_FIELD_NUMBER: builtins.int
+    PREPARED_FIELD_NUMBER: builtins.int
     transaction_id: builtins.str
     """The transaction's id."""
     reason: builtins.str
@@ -340,14 +341,19 @@ class AbortRequest(google.protobuf.message.Message):
     It must be registered. If it is in a namespace, that user must be of the namespace, unless the caller
     has `admin` on all resources. An administrator needs none.
     """
+    prepared: builtins.bool
+    """Whether the caller's own transaction may have prepared branches. Beyond the rate of its namespace, the
+    call is then delayed for at most 250 ms, and never refused.
+    """
     def __init__(
         self,
         *,
         transaction_id: builtins.str = ...,
         reason: builtins.str = ...,
         resource: builtins.str = ...,
+        prepared: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["reason", b"reason", "resource", b"resource", "transaction_id", b"transaction_id"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["prepared", b"prepared", "reason", b"reason", "resource", b"resource", "transaction_id", b"transaction_id"]) -> None: ...
 
 global___AbortRequest = AbortRequest
 

@@ -99,7 +99,9 @@ class Coordinator(Handle[Any]):
         """Aborts a transaction unless it is decided: an open session must not keep a branch prepared."""
 
         async def abort() -> None:
-            request = pb.transaction.AbortRequest(transaction_id=transaction_id, reason="its client gave up")
+            request = pb.transaction.AbortRequest(
+                transaction_id=transaction_id, reason="its client gave up", prepared=True
+            )
             try:
                 await self._core.call(request, pb.transaction.AbortResponse)
             except QuorateError as error:

@@ -296,6 +296,7 @@ class Transaction(Caller[F]):
             # A refusal is no decision, because a delayed copy of the request can still succeed.
             failure = error
             abort = pb.transaction.AbortRequest(transaction_id=self.id, reason=str(error)[:_REASON_CHARACTERS_MAX])
+            abort.prepared = bool(self._branches)
             try:
                 decision = (await self._call(abort, pb.transaction.AbortResponse)).transaction
             except QuorateError as second:

@@ -7,14 +7,17 @@ use std::collections::BTreeMap;
 
 use prost::Message as _;
 
-use super::{HOSTILE, contains};
+use super::{HOSTILE, VICTIM, contains};
 use crate::{
     log::{Attack, Log, Step},
     member::{Error, Failure, Member},
     requests::Schema,
     store::State,
 };
-use quorate_proto::command::v1::{Outcome, outcome};
+use quorate_proto::{
+    command::v1::{Outcome, command::Op, outcome},
+    sql::v1::{ListQueriesRequest, QueryStatus},
+};
 use quorate_state_machine::{Quota, Table};
 
 const OUTCOME: &str = "quorate.command.v1.Outcome";
@@ -40,12 +43,17 @@ pub(crate) fn check(log: &Log, attack: Attack) -> Result<(), Failure> {
     compare_rows(&before, &spared.state(), &attacked.state())
         .map_err(|error| Failure::new("others-keep-their-rows", error, end))?;
     for (index, step) in (end + 1..).zip(&steps[end..]) {
-        let expected = outcome_on(&spared, step).map_err(applies(index))?;
+        let (expected, expected_queries) = outcome_on(&spared, step).map_err(applies(index))?;
         // A command that guesses a number may be refused only without the attack.
         if step.command.is_empty() || matches!(expected.result, Some(outcome::Result::Refusal(_))) {
             continue;
         }
-        let found = outcome_on(&attacked, step).map_err(applies(index))?;
+        let (found, queries) = outcome_on(&attacked, step).map_err(applies(index))?;
+        if queries != expected_queries {
+            let detail =
+                format!("it leaves {queries:?}, and without the attack {expected_queries:?}");
+            return Err(Failure::new("others-keep-their-outcomes", detail, index));
+        }
         if without_shared_numbers(&found) != without_shared_numbers(&expected) {
             let [found, expected] =
                 [found, expected].map(|of| Schema::native().show(OUTCOME, &of.encode_to_vec()));
@@ -69,6 +77,9 @@ fn compare_rows(before: &State, spared: &State, attacked: &State) -> Result<(), 
         let is_shared = match table {
             Table::Namespace | Table::Timer => false,
             Table::Stream => contains(key, quorate_proto::AUDIT_STREAM),
+            // Only namespaces have a share of the notices.
+            Table::Notice => !contains(row, VICTIM),
+            // The later commits of queries check it.
             Table::QueryRoster => true,
             _ => table.declaration().quota == Quota::Exempt,
         };
@@ -80,10 +91,17 @@ fn compare_rows(before: &State, spared: &State, attacked: &State) -> Result<(), 
     if first_of_table.is_empty() { Ok(()) } else { Err(first_of_table.into_values().collect()) }
 }
 
-/// The outcome of a step on a copy of the state; it is empty if the caller waits.
-fn outcome_on(member: &Member, step: &Step) -> Result<Outcome, Error> {
-    let (_, applied) = member.fork()?.follow(step)?;
-    Ok(Outcome { result: step.result(&applied).cloned() })
+/// The outcome of a step on a copy of the state; it is empty if the caller waits. That of a query's
+/// commit shows nothing, so it comes with the status of the victims' queries.
+fn outcome_on(member: &Member, step: &Step) -> Result<(Outcome, Vec<QueryStatus>), Error> {
+    let (mut member, mut queries) = (member.fork()?, Vec::new());
+    let (_, applied) = member.follow(step)?;
+    if let Some(Op::CommitQuery(_)) = step.decode_command().op {
+        let all = ListQueriesRequest { page_size: 1_000, ..Default::default() };
+        queries = member.view().queries(&all)?.queries;
+        queries.retain(|query| !HOSTILE.iter().any(|tenant| query.name.starts_with(tenant)));
+    }
+    Ok((Outcome { result: step.result(&applied).cloned() }, queries))
 }
 
 fn without_shared_numbers(outcome: &Outcome) -> Vec<u8> {

@@ -21,14 +21,19 @@ use crate::{
     },
 };
 use quorate_proto::{
-    auth::v1::{Access, CreateRoleRequest, CreateTokenRequest, Grant, Kind},
-    command::v1::{Actor, Command, Outcome, command::Op},
+    auth::v1::{Access, CreateRoleRequest, CreateTokenRequest, CreateUserRequest, Grant, Kind},
+    command::v1::{
+        Actor, AssignQueries, Command, CommitQuery, CreateDefinition, Outcome, PutBatch,
+        QueryStreams, command::Op,
+    },
     event::v1::{
         AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event, SetPrefixLimitsRequest,
         StreamLimits,
     },
     kafka::v1::{CreateTopicRequest, InitProducerRequest, ProduceRequest, ProducerSequence},
+    kv::v1::StreamedPut,
     session::v1::OpenSessionRequest,
+    sql::v1::{Definition, ObjectKind, Progress},
     transaction::v1::{AbortRequest, CommitRequest},
 };
 use quorate_state_machine::{Requirement, Requires as _, validate};
@@ -89,6 +94,7 @@ impl Scenario {
             let generator = Generator::new(Schema::native(), self.rng.stream(tenant));
             self.users.push(User { tenant, actor, generator });
         }
+        self.cluster.require(None, AssignQueries { node_id: 1, ..Default::default() })?;
         let setup = self.cluster.len();
         self.administer(admin)?;
         let victims = [(admin, "solo"), (actors[0], "bank/own")];
@@ -99,6 +105,9 @@ impl Scenario {
         self.work()?;
         self.cluster.rest(61_000)?;
         let first = self.cluster.len();
+        // The quota of the second hostile tenant refuses this checkpoint.
+        self.cluster.require(Some(actors[2]), create_query(&format!("{}/large", HOSTILE[1])))?;
+        self.cluster.require(None, commit_query(self.cluster.len(), 0, 40_000))?;
         self.harass()?;
         for user in 1..self.users.len() {
             self.exhaust(user, &sessions)?;
@@ -108,12 +117,20 @@ impl Scenario {
         let mut later = Vec::new();
         for ((actor, name), session) in victims.into_iter().zip(sessions) {
             let commits = OPEN_TRANSACTIONS.map(|number| commit(session, number));
-            let others = [erase(name), produce(&format!("{name}-topic"), session + 1, 1)];
-            later.extend(commits.chain(others).map(|op| (actor, op)));
+            let new = format!("{name}-new");
+            let others = [
+                erase(name),
+                produce(&format!("{name}-topic"), session + 1, 1),
+                put_batch(name, 2),
+                create_user(&new),
+                create_query(&new),
+            ];
+            later.extend(commits.chain(others).map(|op| (Some(actor), op)));
+            later.push((None, commit_query(session + 2, 1, 100)));
         }
-        later.extend((0..VICTIM_COMMANDS).map(|_| (actors[0], self.generate(0))));
+        later.extend((0..VICTIM_COMMANDS).map(|_| (Some(actors[0]), self.generate(0))));
         for (actor, op) in later {
-            let step = self.cluster.step(Some(actor), op);
+            let step = self.cluster.step(actor, op);
             self.cluster.log.steps.push(step);
         }
         Ok(Attack { setup, first, end })
@@ -136,23 +153,26 @@ impl Scenario {
         Ok(())
     }
 
-    /// Gives a victim a session with a decision, a producer and a finished erasure. Returns the session;
-    /// the producer has the next id.
+    /// Gives a victim a session with a decision, a producer, a running query, a put stream, a notice and
+    /// a finished erasure. Returns the session; the producer and the query have the next ids.
     fn prepare(&mut self, actor: Actor, name: &str) -> Result<u64, Error> {
-        let session = self.open_session(actor)?;
-        let topic = format!("{name}-topic");
-        let own = [InitProducerRequest {}.into(), commit(session, 0), create_topic(&topic)];
-        let own = own.into_iter().chain([produce(&topic, session + 1, 0), append(name)]);
-        for op in own.chain(create_and_erase(&format!("{name}-erased"))) {
+        self.cluster.require(Some(actor), OpenSessionRequest::default())?;
+        let (session, topic) = (self.cluster.len(), format!("{name}-topic"));
+        let own = [
+            InitProducerRequest {}.into(),
+            create_query(&format!("{name}-query")),
+            commit(session, 0),
+            create_topic(&topic),
+            produce(&topic, session + 1, 0),
+            append(name),
+            put_batch(name, 1),
+        ];
+        for op in own.into_iter().chain(create_and_erase(&format!("{name}-erased"))) {
             self.cluster.require(Some(actor), op)?;
         }
+        self.cluster.require(None, commit_query(session + 2, 0, 100))?;
         self.cluster.rest(0)?;
         Ok(session)
-    }
-
-    fn open_session(&mut self, actor: Actor) -> Result<u64, Error> {
-        self.cluster.require(Some(actor), OpenSessionRequest::default())?;
-        Ok(self.cluster.len())
     }
 
     /// The victim's random commands before the attack.
@@ -191,7 +211,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// Attacks the victims' transactions, and the rows that no tenant can delete.
+    /// Attacks the victims' transactions, the rows that no tenant can delete, and the limits of objects.
     fn exhaust(&mut self, user: usize, sessions: &[u64]) -> Result<(), Error> {
         let User { tenant, actor, .. } = self.users[user];
         let (prefix, resource) = (format!("{tenant}/"), format!("{tenant}/none"));
@@ -213,12 +233,14 @@ impl Scenario {
         let decision =
             if chance(&mut self.rng, 50) { abort(session, 0, "") } else { commit(session, 0) };
         self.repeat(user, &[decision], 40)?;
+        self.repeat(user, &[put_batch(&topic, 1)], 20)?;
         // All rests together are shorter than the time for which requests are remembered.
         for _ in 0..3 {
             self.repeat(user, &create_and_erase(&prefix), 6)?;
             self.cluster.rest(61_000)?;
         }
-        self.repeat(user, &create_and_erase(&prefix), 6)
+        self.repeat(user, &create_and_erase(&prefix), 6)?;
+        self.repeat(user, &[create_user(&topic), create_query(&topic)], 100)
     }
 
     /// Sends commands again and again, each time with new names and ids.
@@ -310,6 +332,7 @@ fn vary(op: &Op, tenant: Option<&str>, number: u64) -> Op {
         let text = String::from_utf8_lossy(bytes);
         let text = match (field, text.rsplit_once('-')) {
             ("request_id", _) => Uuid::from_u64_pair(number, xxh3_64(bytes)).to_string(),
+            ("stream_id", _) => format!("{number:016}"),
             ("transaction_id", Some((session, _))) => format!("{session}-{number:x}"),
             _ if tenant.is_some_and(|tenant| text.starts_with(tenant)) => format!("{text}{number}"),
             _ => return Some(value.clone()),
@@ -362,4 +385,34 @@ fn create_topic(name: &str) -> Op {
 fn produce(topic: &str, producer_id: u64, first_sequence: u32) -> Op {
     let sequence = Some(ProducerSequence { producer_id, epoch: 0, first_sequence });
     ProduceRequest { topic: topic.to_owned(), partition: 0, events: vec![event()], sequence }.into()
+}
+
+fn put_batch(key: &str, first_sequence: u64) -> Op {
+    let puts = vec![StreamedPut { key: key.to_owned().into(), ..Default::default() }];
+    PutBatch { stream_id: vec![9; 16].into(), first_sequence, puts }.into()
+}
+
+fn create_user(name: &str) -> Op {
+    CreateUserRequest { name: name.to_owned(), ..Default::default() }.into()
+}
+
+fn create_query(name: &str) -> Op {
+    let streams = Some(QueryStreams { output: format!("{name}-out"), ..Default::default() });
+    let (name, kind) = (name.to_owned(), ObjectKind::Query.into());
+    let definition = Some(Definition { name, kind, ..Default::default() });
+    CreateDefinition { definition, streams, ..Default::default() }.into()
+}
+
+/// The only node owns a query from the entry that creates it, so its epoch is its id.
+fn commit_query(query_id: u64, sequence: u64, state_bytes: usize) -> Op {
+    CommitQuery {
+        query_id,
+        epoch: query_id,
+        sequence,
+        state: vec![0; state_bytes].into(),
+        events: vec![event()],
+        progress: Some(Progress { rows: sequence + 1, ..Progress::default() }),
+        full: true,
+    }
+    .into()
 }

@@ -35,6 +35,10 @@ fn the_search_finds_each_planted_way_to_hurt_another_tenant() {
         (Planted::ErasuresWithoutShare, "others-keep-their-rows", "of Erasure "),
         (Planted::ForeignAuditEventEdited, "others-keep-their-rows", "of Event "),
         (Planted::DecisionsWithoutShare, "others-keep-their-rows", "of Decision "),
+        (Planted::NoticesWithoutShare, "others-keep-their-rows", "of Notice "),
+        (Planted::PutStreamsWithoutShare, "others-keep-their-rows", "of PutStream "),
+        (Planted::UsersWithoutShare, "others-keep-their-outcomes", "the list of users"),
+        (Planted::ForeignQueryPaused, "others-keep-their-rows", "of Query "),
     ] {
         let _planted = Planting::of(bug);
         let failure = (0..FIXED_SEEDS).find_map(|seed| attack(seed).1.err());

@@ -291,6 +291,7 @@ impl Commit {
             transaction_id: self.request.transaction_id.clone(),
             reason: reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned(),
             resource: String::new(),
+            prepared: !self.request.branches.is_empty(),
         })
     }
 

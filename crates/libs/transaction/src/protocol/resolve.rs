@@ -265,7 +265,8 @@ impl Resolve {
             let resource = self.resource.name.clone();
             let limit = self.timing.abort_after;
             let reason = format!("its branch in {resource:?} was prepared for more than {limit:?}");
-            self.queue.push_back(Action::Abort(AbortRequest { transaction_id, reason, resource }));
+            let request = AbortRequest { transaction_id, reason, resource, prepared: false };
+            self.queue.push_back(Action::Abort(request));
         }
     }
 

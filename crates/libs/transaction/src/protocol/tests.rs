@@ -71,7 +71,8 @@ mod commit {
     fn after_a_refusal_the_client_follows_the_response_to_abort() {
         let refused = || {
             let mut protocol = deciding();
-            assert!(matches!(protocol.step(failed(Some("NO_SPACE"))), Action::Abort(_)));
+            let action = protocol.step(failed(Some("NO_SPACE")));
+            assert!(matches!(action, Action::Abort(request) if request.prepared));
             protocol
         };
         let action = refused().step(decided(State::Committed, "", &[1, 2]));

@@ -15,6 +15,7 @@ use crate::{
         tenant::{
             payers,
             rows::{NamespaceRow, namespace_key, user_key},
+            share::prefix_namespace,
         },
         text,
     },
@@ -81,7 +82,7 @@ pub(crate) fn start_counting(
 pub(crate) fn start_recounts(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     group::quota::record_payers(buffer)?;
     for query in roster::all(buffer)? {
-        payers::record(buffer, Table::QueryState, query.id, &query.name);
+        payers::record(buffer, Table::QueryState, query.id, prefix_namespace(&query.name));
     }
     for (key, row) in buffer.scan_prefix(namespace_key(b"")).collect::<Result<Vec<_>, _>>()? {
         let mut row: NamespaceRow = decode(row)?;

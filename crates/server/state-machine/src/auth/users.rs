@@ -36,11 +36,6 @@ use quorate_proto::{
 use quorate_store::StoreError;
 use quorate_types::{Duration, plant};
 
-/// The maximum number of users of a cluster, and of a namespace.
-const USERS_MAX: usize = 1_000_000;
-const NAMESPACE_USERS_MAX: usize = 10_000;
-/// The limit of a namespace once the cluster has half of its users, so that each can have as many.
-const NAMESPACE_USERS_GUARANTEED: usize = 500;
 /// The maximum number of users with the role `admin`.
 const ADMINISTRATORS_MAX: usize = 256;
 /// The maximum number of roles, identities and tokens of a user.
@@ -262,14 +257,15 @@ impl Command for CreateUserRequest {
         if UserRow::named(buffer, &self.name)?.is_some() {
             return Err(exists("user", &self.name).into());
         }
-        let is_scarce = buffer.has_level(2) && buffer.counters.users as usize >= USERS_MAX / 2;
-        let limit =
-            ("users", if is_scarce { NAMESPACE_USERS_GUARANTEED } else { NAMESPACE_USERS_MAX });
+        let (shares, users_max) = (buffer.config.shares, buffer.config.users_max);
+        let is_scarce = buffer.has_level(2) && buffer.counters.users as usize >= users_max / 2;
+        plant!(UsersWithoutShare => let is_scarce = false);
+        let limit = ("users", if is_scarce { shares.users_guaranteed } else { shares.users });
         admit_to_namespace(buffer, &self.name, limit, user_name_key)?;
         let mut user = new_user(buffer, &self.name);
         add_parts(buffer, &mut user, &self.roles, &self.identities);
         store(buffer, None, Some(&user))?;
-        check_count("the list of users", buffer.counters.users as usize, USERS_MAX)?;
+        check_count("the list of users", buffer.counters.users as usize, users_max)?;
         admit_roles(buffer, &self.roles)?;
         let user = Some(user.describe(buffer.head.time_offset));
         changed(buffer, CreateUserResponse { user })

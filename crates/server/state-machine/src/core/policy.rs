@@ -94,12 +94,12 @@ pub enum Rate {
     CountedWithLocks,
     /// Nothing more: its proposer has waited for the rate before it made the command.
     CountedEarlier,
-    /// As `Counted`, but it ends a prepared transaction, so other writes cannot use up its part.
+    /// As `Counted`, but it commits or aborts prepared branches, so other writes cannot use up its part.
     Commit {
         /// Without keys or events to write, it is delayed beyond the rate, and never refused.
         has_writes: bool,
     },
-    /// One write with a part of its own, like a commit. Beyond that it is treated as `Freeing`.
+    /// Any other abort: one write with a part of its own. Beyond that it is treated as `Freeing`.
     Abort {
         /// Resolvers have a separate part, because they end what clients have left behind.
         by_resolver: bool,

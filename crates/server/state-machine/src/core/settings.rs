@@ -10,6 +10,16 @@ const KEPT_DECISIONS: u64 = 500_000;
 const DECISION_WINDOW: Duration = Duration::from_secs(3_600);
 const HISTORY_WINDOW: Duration = Duration::from_secs(7 * 24 * 3_600);
 const UNFINISHED_MAX: u32 = 10_000;
+/// Of notices. Tests reach both with few deletions.
+pub(crate) const KEPT_MAX: u64 = if cfg!(test) { 5 } else { 100_000 };
+const NAMESPACE_NOTICES_MAX: u64 = if cfg!(test) { 3 } else { 10_000 };
+/// Of put streams.
+pub(crate) const STREAMS_MAX: u64 = 10_000;
+const NAMESPACE_STREAMS_MAX: u64 = 1_000;
+const USERS_MAX: usize = 1_000_000;
+const NAMESPACE_USERS_MAX: usize = 10_000;
+const NAMESPACE_USERS_GUARANTEED: usize = 500;
+const HISTORY_BYTES_MIN: u64 = 64 << 20;
 const LIMITS: Limits = Limits { keys: 20_000, bytes: 4 << 20, released: 512 };
 
 /// The settings of the state machine.
@@ -31,7 +41,14 @@ pub struct MachineConfig {
     pub history_window: Duration,
     /// The most unfinished branches of one resource.
     pub unfinished_max: u32,
-    /// What each namespace may keep, from level 2 on.
+    /// How many of the latest notices are kept. A view's reads of notices assume the default.
+    pub kept_notices: u64,
+    /// How many put streams with one batch are remembered, and how many longer ones, besides those of
+    /// namespaces.
+    pub put_streams: u64,
+    /// The most users of the cluster.
+    pub users_max: usize,
+    /// What each namespace may keep.
     pub shares: Shares,
     /// The highest feature level that the machine follows.
     pub supported_level: u32,
@@ -49,6 +66,9 @@ impl Default for MachineConfig {
             decision_window: DECISION_WINDOW,
             history_window: HISTORY_WINDOW,
             unfinished_max: UNFINISHED_MAX,
+            kept_notices: KEPT_MAX,
+            put_streams: STREAMS_MAX,
+            users_max: USERS_MAX,
             shares: Shares::default(),
             supported_level: FEATURE_LEVEL,
             planted_panic: None,
@@ -56,7 +76,7 @@ impl Default for MachineConfig {
     }
 }
 
-/// What each namespace may keep of the rows that its users cannot delete (decision 57).
+/// What each namespace may keep of the rows that the cluster limits (decision 57).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shares {
     /// Finished decisions of transactions.
@@ -69,6 +89,14 @@ pub struct Shares {
     pub erasures_kept: u64,
     /// Pairs of a Kafka producer and a partition.
     pub producers: u64,
+    /// Notices that are no longer among the latest.
+    pub notices: u64,
+    /// Put streams with one batch, and longer ones.
+    pub put_streams: u64,
+    /// Users.
+    pub users: usize,
+    /// Users, once the cluster has half of its own limit, so that each namespace can have as many.
+    pub users_guaranteed: usize,
     /// The bytes of audit events per day, if its quota of bytes is smaller.
     pub audit_bytes: u64,
     /// The bytes of replaced versions in each history, if its quota of bytes is smaller. Ordinary
@@ -84,8 +112,12 @@ impl Default for Shares {
             erasures_running: 256,
             erasures_kept: 1_000,
             producers: 100_000,
+            notices: NAMESPACE_NOTICES_MAX,
+            put_streams: NAMESPACE_STREAMS_MAX,
+            users: NAMESPACE_USERS_MAX,
+            users_guaranteed: NAMESPACE_USERS_GUARANTEED,
             audit_bytes: 1 << 20,
-            history_bytes: 64 << 20,
+            history_bytes: HISTORY_BYTES_MIN,
         }
     }
 }

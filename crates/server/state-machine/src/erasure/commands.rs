@@ -8,7 +8,7 @@ use crate::{
     core::{
         Command, Disk, Error, Mention, Policy, Precheck, QuotaCheck, Rate, Record, Require, Retry,
         WriteBuffer, done, invalid,
-        rows::block::StoredEvent,
+        rows::{block::StoredEvent, write_buffer::read_number},
         tenant::audit::{self, Use},
     },
     event::{
@@ -113,14 +113,8 @@ impl Command for EraseStreamRequest {
         require(removal_requirement(&self.stream));
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
-        match response {
-            Answer::EraseStream(EraseStreamResponse { erasure: Some(new) }) => {
-                let object = if new.erases_name { &new.stream_hash } else { &self.stream };
-                vec![Record::new("EraseStream", object, format_args!("erasure {}", new.erasure_id))]
-            }
-            _ => Vec::new(),
-        }
+    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        buffer.intervention.iter().cloned().collect()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -136,8 +130,9 @@ impl Command for EraseStreamRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (name, stream_hash) = (&self.stream, hash_of(buffer, &self.stream)?);
         let stream = buffer.load::<StreamRow>(&stream_key(name))?;
+        let last_id = buffer.get(&erased_key(&stream_hash))?;
         // A name can be erased again, after its remainders were removed.
-        if stream.is_none() && buffer.get(&erased_key(&stream_hash))?.is_none() {
+        if stream.is_none() && last_id.is_none() {
             return Err(retention::not_found(name).into());
         }
         let mut stream = stream.unwrap_or_default();
@@ -150,23 +145,15 @@ impl Command for EraseStreamRequest {
         }
         let namespace = buffer.share_owner().to_owned();
         plant!(ErasuresWithoutShare => let namespace = String::new());
-        let id = share::admit(buffer, &namespace)?;
         let erases_name = !stream.exists() && name != AUDIT_STREAM;
-        (stream.erasure, stream.is_name_erased) = (id, erases_name);
-        if erases_name {
-            LimitsRow::default().assign(&mut stream);
-            buffer.put_copy(erased_key(&stream_hash), &id.to_be_bytes());
-        }
-        save_stream(buffer, name, &stream)?;
         let summary = Erasure {
-            erasure_id: id,
             stream_hash,
             state: ErasureState::Removing.into(),
             erases_name,
             start_time: Some(buffer.time_of_day().to_timestamp()),
             ..Erasure::default()
         };
-        let row = ErasureRow {
+        let mut row = ErasureRow {
             summary,
             user: buffer.requester().user,
             stream: name.clone(),
@@ -175,7 +162,46 @@ impl Command for EraseStreamRequest {
             namespace,
             ..ErasureRow::default()
         };
+        let mut repeated = None;
+        if buffer.has_level(2) {
+            row.removed_bytes = stream.bytes_end.saturating_sub(stream.bytes());
+            if let Some(id) = last_id {
+                let last = buffer.load(&ErasureRow::key(read_number(&id)?))?;
+                repeated = last.filter(|last| repeats(&row, last, &stream));
+            }
+        }
+        let id = share::admit(buffer, &row.namespace, repeated.as_ref())?;
+        row.summary.erasure_id = id;
+        if let Some(last) = repeated {
+            row.is_unaudited = last.is_unaudited || !last.is_purging();
+        } else {
+            let object = if erases_name { &row.summary.stream_hash } else { name };
+            let record = Record::new("EraseStream", object, format_args!("erasure {id}"));
+            buffer.intervention = Some(record);
+        }
+        (stream.erasure, stream.is_name_erased) = (id, erases_name);
+        if erases_name {
+            LimitsRow::default().assign(&mut stream);
+        }
+        if erases_name || buffer.has_level(2) {
+            buffer.put_copy(erased_key(&row.summary.stream_hash), &id.to_be_bytes());
+        }
+        save_stream(buffer, name, &stream)?;
         buffer.save(ErasureRow::key(id), &row);
         done(EraseStreamResponse { erasure: Some(row.summary) })
     }
+}
+
+/// Whether an erasure only repeats the last one of its stream. It then takes that one's record, but
+/// still runs: only its steps show what has the name by now, and its own entry has it too.
+fn repeats(new: &ErasureRow, last: &ErasureRow, stream: &StreamRow) -> bool {
+    let is_unchanged = if new.summary.erases_name {
+        *stream == StreamRow::default()
+    } else {
+        (new.trimmed, new.removed_bytes) == (last.trimmed, last.removed_bytes)
+    };
+    is_unchanged
+        && (new.user, &new.namespace) == (last.user, &last.namespace)
+        && new.summary.erases_name == last.summary.erases_name
+        && last.summary.remainders.is_empty()
 }

@@ -87,9 +87,11 @@ pub(crate) fn finish_erasures(
         row.summary.set_state(ErasureState::Done);
         row.summary.end_time = Some(buffer.time_of_day().to_timestamp());
         buffer.save(key, &row);
-        let detail = format!("erasure {id}");
-        let record = Record::new("FinishErasure", &row.summary.stream_hash, detail);
-        audit::append_for(buffer, record, &row.namespace)?;
+        if !row.is_unaudited {
+            let detail = format!("erasure {id}");
+            let record = Record::new("FinishErasure", &row.summary.stream_hash, detail);
+            audit::append_for(buffer, record, &row.namespace)?;
+        }
         share::count_running(buffer, &mut all, &row.namespace, -1)?;
     }
     buffer.save(Erasures::key(), &all);

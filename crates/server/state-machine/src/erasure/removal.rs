@@ -133,7 +133,8 @@ fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool
     let (name, hash) = (&row.stream, &row.summary.stream_hash);
     // A prefix such as `shop/` or `order-` names a kind of streams, even if a stream has that name.
     let may_be_prefix = !buffer.has_level(2) || name.ends_with(char::is_alphanumeric);
-    let (namespace, is_left) = (row.namespace.as_str(), Cell::new(false));
+    let (is_left, is_edited) = (Cell::new(false), Cell::new(false));
+    let namespace = row.namespace.as_str();
     plant!(ForeignAuditEventEdited => let namespace = "");
     let edit = |event: &StoredEvent| {
         let stored = event.data().unwrap_or_default();
@@ -146,6 +147,7 @@ fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool
             data = allowed;
         }
         data.map_or(Edit::Keep, |data| {
+            is_edited.set(true);
             Edit::Replace(Box::new(Event {
                 r#type: event.kind().to_owned(),
                 data: Some(data.into()),
@@ -167,6 +169,7 @@ fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool
             row.next_number = span.last;
         }
     }
+    row.is_unaudited &= !is_edited.get();
     if is_left.get() {
         row.list_records();
     }

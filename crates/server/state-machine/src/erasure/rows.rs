@@ -17,7 +17,7 @@ use quorate_store::{Reader, StoreError};
 pub(super) struct Erasures {
     #[prost(uint64, tag = "1")]
     pub(super) last_id: u64,
-    /// The ids of the erasures that are not done, ascending.
+    /// The ids of the erasures that are not done, in the order of their start.
     #[prost(uint64, repeated, tag = "2")]
     pub(super) running: Vec<u64>,
     /// The number of the last purge that was asked for.
@@ -117,6 +117,12 @@ pub(super) struct ErasureRow {
     /// The namespace of its user, in whose share it counts; empty without one.
     #[prost(string, tag = "10")]
     pub(super) namespace: String,
+    /// The size of all that the stream had lost when the erasure started, from level 2 on.
+    #[prost(uint64, tag = "11")]
+    pub(super) removed_bytes: u64,
+    /// Whether its end needs no audit event: it repeats one that was done, and has edited no event.
+    #[prost(bool, tag = "12")]
+    pub(super) is_unaudited: bool,
 }
 
 impl ErasureRow {
@@ -129,7 +135,8 @@ impl ErasureRow {
     }
 }
 
-/// The row with the id of the last erasure of a name, as long as that is kept.
+/// The row with the id of the last erasure of a name, as long as that is kept. Level 1 has none for a
+/// stream that keeps its name.
 pub(super) fn erased_key(hash: &str) -> Key {
     Key::of(Table::ErasedName).raw(hash.as_bytes())
 }

@@ -40,13 +40,19 @@ struct Purges {
     refilled_ms: u64,
 }
 
-/// Counts a new erasure of a namespace's user, drops the oldest, and schedules its removal. Returns
-/// its id.
-pub(super) fn admit(buffer: &mut WriteBuffer<'_>, namespace: &str) -> Result<u64, Error> {
+/// Counts an erasure of a namespace's user, and schedules its removal. Unless it takes the record of
+/// one that it repeats, the oldest record is dropped. Returns its id.
+pub(super) fn admit(
+    buffer: &mut WriteBuffer<'_>,
+    namespace: &str,
+    repeated: Option<&ErasureRow>,
+) -> Result<u64, Error> {
     let mut all = Erasures::load(buffer)?;
-    let id = all.last_id + 1;
-    if buffer.has_level(2) {
-        admit_to_share(buffer, &mut all, namespace)?;
+    let id = repeated.map_or(all.last_id + 1, |last| last.summary.erasure_id);
+    if all.running.contains(&id) {
+        all.running.retain(|running| *running != id);
+    } else if buffer.has_level(2) {
+        admit_to_share(buffer, &mut all, namespace, repeated.is_none())?;
     } else {
         if let Some(oldest) = all.running.first().filter(|oldest| id - **oldest >= RUNNING_MAX) {
             let message = format!(
@@ -57,7 +63,7 @@ pub(super) fn admit(buffer: &mut WriteBuffer<'_>, namespace: &str) -> Result<u64
         }
         drop_erasure(buffer, id.saturating_sub(KEPT_MAX))?;
     }
-    all.last_id = id;
+    all.last_id = all.last_id.max(id);
     all.running.push(id);
     buffer.save(Erasures::key(), &all);
     if !namespace.is_empty() {
@@ -75,6 +81,7 @@ fn admit_to_share(
     buffer: &mut WriteBuffer<'_>,
     all: &mut Erasures,
     namespace: &str,
+    is_new: bool,
 ) -> Result<(), Error> {
     if !core::mem::replace(&mut all.are_queued, true) {
         let mut earlier = Queue::load(buffer, Shared::Erasures, "")?;
@@ -92,7 +99,8 @@ fn admit_to_share(
         (Shared::RunningErasures.count(buffer, namespace)?, limit)
     };
     let mut kept = Queue::load(buffer, Shared::Erasures, namespace)?;
-    let oldest = kept.oldest::<u64>(buffer)?.filter(|_| kept.count() >= shares.erasures_kept);
+    let oldest =
+        kept.oldest::<u64>(buffer)?.filter(|_| is_new && kept.count() >= shares.erasures_kept);
     let fault = match oldest {
         _ if running >= limit => {
             format!("{running} erasures are not done, and at most {limit} run at once")
@@ -105,7 +113,9 @@ fn admit_to_share(
                 drop_erasure(buffer, id)?;
                 kept.pop(buffer, 0);
             }
-            kept.push(buffer, &(all.last_id + 1), 0);
+            if is_new {
+                kept.push(buffer, &(all.last_id + 1), 0);
+            }
             return Ok(count_running(buffer, all, namespace, 1)?);
         }
     };

@@ -361,7 +361,7 @@ fn a_redaction_removes_the_reasons_of_its_events_failures_and_the_event_stays_pa
 fn an_erasure_is_done_when_each_current_member_has_reported_its_purge() {
     let mut h = cluster();
     let due = |h: &Harness, node| h.view().purge_due(node).unwrap();
-    for op in [append("s", "", ""), erase("s")] {
+    for op in [append("s", SECRET, ""), erase("s")] {
         ok(&mut h, op);
     }
     assert_eq!(due(&h, 1), None);
@@ -369,6 +369,7 @@ fn an_erasure_is_done_when_each_current_member_has_reported_its_purge() {
     report(&mut h, 1, 1);
     report(&mut h, 2, 1);
     assert_eq!((due(&h, 2), due(&h, 3), erasure(&h, 1).waiting_node_ids), (None, Some(1), vec![3]));
+    ok(&mut h, redact("s", 1));
     ok(&mut h, erase("s"));
     remove(&mut h, 2);
     report(&mut h, 3, 1);

@@ -10,6 +10,7 @@ use crate::{
     core::{
         Error, Key, Table, View, WriteBuffer, decode, miscounted,
         rows::write_buffer,
+        settings::KEPT_MAX,
         tenant::{
             rows::NamespaceRow,
             share::{Queue, Shared, existing_namespace, prefix_namespace},
@@ -23,11 +24,8 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::{Reader, StoreError};
+use quorate_types::plant;
 
-/// How many of the latest notices are kept. Tests reach it with few deletions.
-const KEPT_MAX: u64 = if cfg!(test) { 5 } else { 100_000 };
-/// How many older notices each namespace keeps.
-const SHARE_MAX: u64 = if cfg!(test) { 3 } else { 10_000 };
 /// The maximum number of notices that one step of an erasure reads.
 const STEP_MAX: u64 = if cfg!(test) { 2 } else { 2_000 };
 
@@ -87,7 +85,8 @@ pub(crate) fn note(
     let notice = Deletion { number, stream, version, redacted, position, stream_hash };
     buffer.save(key(number), &notice);
     buffer.applied.noticed.push(notice.stream);
-    if number > KEPT_MAX { retire(buffer, number - KEPT_MAX) } else { Ok(()) }
+    let kept = buffer.config.kept_notices;
+    if number > kept { retire(buffer, number - kept) } else { Ok(()) }
 }
 
 /// Moves a notice that is no longer among the latest into the share of its namespace, or drops it.
@@ -105,10 +104,12 @@ fn retire(buffer: &mut WriteBuffer<'_>, number: u64) -> Result<(), StoreError> {
         "" => Some(erased.namespace.as_str()),
         name => prefix_namespace(name),
     };
+    plant!(NoticesWithoutShare => let namespace = None::<&str>);
     match namespace {
         Some(name) if NamespaceRow::load(buffer, name.as_bytes())?.is_some() => {
             Queue::load(buffer, Shared::Notices, name)?.push(buffer, &number, 0);
-            return drop_oldest(buffer, name, SHARE_MAX);
+            let share = buffer.config.shares.notices;
+            return drop_oldest(buffer, name, share);
         }
         Some(_) => buffer.save(of_any, &Dropped { number, position }),
         None => {}

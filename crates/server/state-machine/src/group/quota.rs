@@ -7,18 +7,10 @@
 use prost::Message as _;
 
 use crate::core::{
-    Error, Table, WriteBuffer,
-    access::names::namespace_of,
-    decode,
+    Error, Table, WriteBuffer, decode,
     rows::tables::last_number,
-    tenant::{
-        payers,
-        rows::NamespaceRow,
-        usage::{free_bytes, quota_exceeded},
-    },
-    text,
+    tenant::{payers, rows::NamespaceRow, share::prefix_namespace, usage::quota_exceeded},
 };
-use quorate_proto::auth::v1::Kind;
 use quorate_store::{Reader, StoreError};
 
 use super::rows::{EntryRow, GroupRow, List, group_key};
@@ -87,7 +79,7 @@ pub(crate) fn record_payers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreErr
 impl GroupRow {
     /// Makes the rows under the group's id count against its namespace.
     pub(super) fn record_payer(&self, buffer: &mut WriteBuffer<'_>) {
-        payers::record(buffer, Table::GroupDetail, self.id, &self.settings.name);
+        payers::record(buffer, Table::GroupDetail, self.id, prefix_namespace(&self.settings.name));
     }
 
     /// How many bytes of events a fetch may admit. Records where the overdraft begins.
@@ -126,20 +118,20 @@ impl GroupRow {
     /// The refusal if no settlement can come, because all its events are parked.
     pub(super) fn has_credit(&self, reader: &dyn Reader) -> Result<bool, Error> {
         let name = &self.settings.name;
-        if self.overdraft_left(reader)? > 0 || free_bytes(reader, name)? > 0 {
+        let full = NamespaceRow::containing(reader, name)?.filter(|(_, row)| row.free_bytes() == 0);
+        let Some((namespace, row)) = full else { return Ok(true) };
+        if self.overdraft_left(reader)? > 0 {
             return Ok(true);
         }
         if self.open_count > 0 {
             return Ok(false);
         }
-        let namespace = namespace_of(Kind::Group, name.as_bytes()).unwrap_or_default();
-        let quota = NamespaceRow::load(reader, namespace)?.unwrap_or_default().quotas.bytes();
-        let namespace = text(namespace)?;
+        let quota = row.quotas.bytes();
         let message = format!(
             "namespace {namespace:?} has used its quota of {quota} bytes, and group {name:?} has {} parked \
              events: replay or drop them, free other bytes, or raise the quota",
             self.parked_count
         );
-        Err(quota_exceeded(&namespace, "bytes", quota, message).into())
+        Err(quota_exceeded(namespace, "bytes", quota, message).into())
     }
 }

@@ -13,8 +13,7 @@ use crate::{
         limits::{check_size, check_text, too_many},
         miscounted,
         rows::{tables::last_number, write_buffer},
-        tenant::payers,
-        tenant::share::check_share,
+        tenant::{payers, share::check_share},
     },
     event::{
         filter::{check_filters, require_events},

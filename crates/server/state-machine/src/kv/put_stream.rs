@@ -30,13 +30,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::SessionId;
-
-/// How many streams with one batch are remembered, and how many longer ones.
-const STREAMS_MAX: u64 = 10_000;
-
-/// The limit of [`STREAMS_MAX`] for the users of one namespace, which has its own eviction order.
-const NAMESPACE_STREAMS_MAX: u64 = 1_000;
+use quorate_types::{SessionId, plant};
 
 /// How many positions in the order an entry checks to forget the oldest.
 const FORGET_STEPS: usize = 4;
@@ -133,6 +127,7 @@ impl Command for PutBatch {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         // Each user has ids of its own.
         let Requester { user, window } = buffer.requester();
+        plant!(PutStreamsWithoutShare => let window = 0);
         let id = Bytes::from([&user.to_be_bytes(), &self.stream_id[..]].concat());
         let mut row =
             buffer.load(&row_key(&id))?.unwrap_or(StreamRow { window, ..StreamRow::default() });
@@ -221,10 +216,13 @@ fn forget_oldest(
     order: &mut OrderRow,
     (window, long): (u32, bool),
 ) -> Result<(), StoreError> {
+    let config = buffer.config;
     for _ in 0..FORGET_STEPS {
         // The position is empty if its stream was used again.
         if let Some(id) = buffer.get(&order_key(window, long, order.first))? {
-            if order.count <= if window == 0 { STREAMS_MAX } else { NAMESPACE_STREAMS_MAX } {
+            if order.count
+                <= if window == 0 { config.put_streams } else { config.shares.put_streams }
+            {
                 return Ok(());
             }
             buffer.delete(row_key(&id));

@@ -23,8 +23,7 @@ use crate::{
             view::SessionInfo,
             write_buffer,
         },
-        tenant::payers,
-        tenant::rows::UserRow,
+        tenant::{payers, rows::UserRow},
     },
     session::lease,
 };
@@ -56,6 +55,9 @@ const PAGE_COUNTED_MAX: u64 = 100_000;
 const LISTED_MAX: usize = 1_000;
 const LISTED_BYTES_MAX: usize = 512 << 10;
 
+/// A session whose user may write the resources of more namespaces is not confined.
+const OTHER_NAMESPACES_MAX: usize = 16;
+
 /// A session as it is stored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct SessionRow {
@@ -83,10 +85,12 @@ pub(crate) struct SessionRow {
     /// The session's lease id; 0 unless it is a lease.
     #[prost(int64, tag = "8")]
     pub(crate) lease_id: i64,
-    /// Whether its transactions can never commit in a resource of another namespace, because its user
-    /// could write none when it was opened (`transaction/access.rs`).
+    /// Whether its transactions can commit in the resources of no namespace but its own and
+    /// `other_namespaces`, because its user could write no more when it was opened.
     #[prost(bool, tag = "30")]
     pub(crate) is_confined: bool,
+    #[prost(string, repeated, tag = "31")]
+    pub(crate) other_namespaces: Vec<String>,
     /// `ISSUER:SUBJECT` if its user had a JWT, because a subject has no row.
     #[prost(string, tag = "20")]
     pub(crate) subject: String,
@@ -239,6 +243,10 @@ fn start_with(
     let ttl_ms = duration::millis(ttl);
     let home = buffer.rights.as_ref().and_then(|rights| rights.home());
     let subject = buffer.rights.as_ref().and_then(|rights| rights.subject.as_ref());
+    let others = (buffer.rights.as_ref())
+        .filter(|rights| buffer.has_level(2) && rights.is_restricted())
+        .and_then(|rights| rights.other_resource_namespaces(buffer.share_owner()))
+        .filter(|others| others.len() <= OTHER_NAMESPACES_MAX);
     let row = SessionRow {
         ttl_ms,
         remaining_ms: ttl_ms,
@@ -248,11 +256,8 @@ fn start_with(
         user: buffer.requester().user,
         subject: subject.map(|subject| subject.name.clone()).unwrap_or_default(),
         namespace: home.map(|home| home.name.clone()).unwrap_or_default(),
-        is_confined: buffer.rights.as_ref().is_some_and(|rights| {
-            buffer.has_level(2)
-                && rights.is_restricted()
-                && rights.writes_resources_only_in(buffer.share_owner())
-        }),
+        is_confined: others.is_some(),
+        other_namespaces: others.unwrap_or_default(),
         lease_id,
     };
     if lease_id != 0 {
@@ -278,7 +283,7 @@ pub(crate) fn remove(buffer: &mut WriteBuffer<'_>, session: SessionId) -> Result
         buffer.delete(user_sessions(row.user).u64(session.value()));
     }
     buffer.account_session(&row.namespace, -1);
-    payers::record_namespace(buffer, Table::Sequence, session.value(), row.namespace.as_bytes());
+    payers::record(buffer, Table::Sequence, session.value(), Some(&row.namespace));
     Ok(true)
 }
 

@@ -20,8 +20,10 @@ use crate::{
             page::{page_size, page_start},
             write_buffer,
         },
-        tenant::payers,
-        tenant::share::check_share,
+        tenant::{
+            payers,
+            share::{check_share, prefix_namespace},
+        },
     },
     event::stream::check_writable,
 };
@@ -272,7 +274,7 @@ fn create(
             queries.queries.insert(at, query);
             inputs::index(buffer, &queries, &queries.queries[at])?;
             roster = Some(queries);
-            payers::record(buffer, Table::QueryState, new.id, &new.name);
+            payers::record(buffer, Table::QueryState, new.id, prefix_namespace(&new.name));
             let position = buffer.head.position.value();
             buffer.save(
                 query_key(new.id),

@@ -137,8 +137,9 @@ pub(crate) fn pause_if_refused(
         |query: &Assignment| (query.id, query.epoch) == (commit.query_id, commit.epoch);
     if let Some(query) = roster::find(buffer, is_current)? {
         tracing::warn!(query = ?query.name, reason, "query paused");
-        pause(buffer, commit.query_id, reason, Pause::AtOnce)?;
-        quota::wait(buffer, commit.query_id, refusal)?;
+        plant!(ForeignQueryPaused => let query = roster::all(buffer)?.remove(0));
+        pause(buffer, query.id, reason, Pause::AtOnce)?;
+        quota::wait(buffer, query.id, refusal)?;
     }
     done(Done {})
 }

@@ -5,17 +5,16 @@
 
 use super::{
     id_state::IdState,
-    rows::{BranchKey, ResourceRow, resource_key},
+    rows::{BranchKey, ResourceRow, load_resources, resource_key},
 };
 use crate::{
     core::{
-        Fields, Names, RequiredAccess, Rights, View, WriteBuffer, decode,
+        Names, RequiredAccess, Rights, View, WriteBuffer,
         rows::write_buffer::load,
         tenant::{
             resolve::rights_of,
             share::{existing_namespace, prefix_namespace},
         },
-        text,
     },
     session::{self, SessionRow},
 };
@@ -33,8 +32,9 @@ pub(super) fn is_excluded(
     session: &SessionRow,
     resource: &str,
 ) -> Result<bool, StoreError> {
+    let mut allowed = session.other_namespaces.iter().chain([&session.namespace]);
     Ok(session.is_confined
-        && prefix_namespace(resource) != Some(session.namespace.as_str())
+        && allowed.all(|name| prefix_namespace(resource) != Some(name.as_str()))
         && existing_namespace(reader, resource)?.is_some())
 }
 
@@ -70,11 +70,12 @@ pub(super) fn may_abort(
         // The state has no grants of a deleted user or of a JWT's subject, so the session decides.
         let namespace = namespace.unwrap_or(buffer.share_owner());
         let session = session::load(buffer, id.session)?;
-        return Ok(session.is_some_and(|row| row.is_confined && row.namespace == namespace));
+        let session = session.filter(|row| row.is_confined && row.other_namespaces.is_empty());
+        return Ok(session.is_some_and(|row| row.namespace == namespace));
     }
     let is_member = |namespace: &str| {
         prefix_namespace(owner.user()) == Some(namespace)
-            || owner.writes_resources_only_in(namespace)
+            || owner.other_resource_namespaces(namespace).is_some_and(|others| others.is_empty())
     };
     Ok(may_write && !owner.is_administrator() && namespace.is_none_or(is_member))
 }
@@ -168,13 +169,4 @@ impl<'a> Verdicts<'a> {
         }
         Ok((id_state.state() == State::Undecided && !may_commit).then_some(Verdict::Rollback))
     }
-}
-
-fn load_resources(reader: &dyn Reader) -> Result<Vec<(String, ResourceRow)>, StoreError> {
-    let range = resource_key("").prefix();
-    let rows = reader.scan(&range.start, range.end.as_deref());
-    rows.map(|row| {
-        row.and_then(|(key, row)| Ok((text(Fields::of_key(&key).rest())?, decode(row)?)))
-    })
-    .collect()
 }

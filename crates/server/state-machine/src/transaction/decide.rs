@@ -232,7 +232,10 @@ impl Command for AbortRequest {
             // An abort releases locks in databases, so it is accepted while disk space is short.
             // But each abort adds a row.
             disk: Disk::UsesReserve,
-            rate: Rate::Abort { by_resolver: !self.resource.is_empty() },
+            rate: match (self.resource.is_empty(), self.prepared) {
+                (true, true) => Rate::Commit { has_writes: false },
+                (is_own, _) => Rate::Abort { by_resolver: !is_own },
+            },
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
             streams: &[],
@@ -257,8 +260,8 @@ impl Command for AbortRequest {
         if self.resource.is_empty() { Ok(()) } else { check_name(&self.resource) }
     }
 
-    /// Each abort stores a row, and only a resolver's report shows that a transaction has prepared.
-    /// Otherwise only a session's first decision passes beyond the rate: sessions have a rate too.
+    /// Each abort stores a row, so without `prepared` only that of a reported transaction passes beyond the
+    /// rate, and a session's first decision: sessions have a rate too.
     fn frees(&self, buffer: &WriteBuffer<'_>) -> Result<Option<bool>, Error> {
         let id = parse_id(&self.transaction_id).expect(CHECKED);
         let report: ReportRow = buffer.load(&report_key(&self.resource))?.unwrap_or_default();

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::{
     core::{
-        Error, Fields, View, decode, invalid,
+        Error, Fields, View, invalid,
         rows::{
             head,
             page::{page_size, page_start},
             write_buffer::load,
         },
-        text,
     },
     session::{self, SessionRow},
 };
@@ -30,8 +29,8 @@ use super::{
     id_state::{IdState, not_found, to_time_of_day},
     rows::{
         BATCH_MAX, BranchKey, ReportRow, ResourceRow, check_name, check_resource, decode_branch,
-        encode_branch, parse_branches, parse_id, registered, report_key, resource_key,
-        unfinished_of,
+        decode_resource, encode_branch, parse_branches, parse_id, registered, report_key,
+        resource_key, unfinished_of,
     },
 };
 
@@ -233,10 +232,7 @@ impl View {
     ) -> impl Iterator<Item = Result<(String, ResourceRow), StoreError>> + use<'_> {
         let rows =
             (!range.is_empty()).then(|| self.scan_visible(Kind::Resource, resource_key(""), range));
-        rows.into_iter().flatten().map(|row| {
-            let (key, value) = row?;
-            Ok((text(Fields::of_key(&key).rest())?, decode(value)?))
-        })
+        rows.into_iter().flatten().map(|row| decode_resource(row?))
     }
 
     /// The branches of a resource that follow `after`. Only the first `count` are complete.

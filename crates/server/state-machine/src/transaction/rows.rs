@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use crate::core::{
     Error, Fields, Key, Names, Require, Requirement, Table, access::requirement::require_session,
-    invalid, limits::too_many, rows::write_buffer::load,
+    decode, invalid, limits::too_many, rows::write_buffer::load, text,
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},
@@ -13,7 +13,7 @@ use quorate_proto::{
     refusal,
     transaction::v1::{Branch, BranchId, Resource},
 };
-use quorate_store::{Reader, StoreError};
+use quorate_store::{Reader, Row, StoreError};
 use quorate_types::{ClusterId, SessionId, TransactionId};
 
 /// The longest name of a resource, in bytes.
@@ -191,6 +191,18 @@ pub(super) fn report_key(name: &str) -> Key {
 /// The prefix of a resource's unfinished branches; [`encode_branch`] follows.
 pub(super) fn unfinished_of(name: &str) -> Key {
     Key::of(Table::UnfinishedBranch).name(name.as_bytes())
+}
+
+/// All resources, with their names.
+pub(super) fn load_resources(
+    reader: &dyn Reader,
+) -> Result<Vec<(String, ResourceRow)>, StoreError> {
+    let range = resource_key("").prefix();
+    reader.scan(&range.start, range.end.as_deref()).map(|row| decode_resource(row?)).collect()
+}
+
+pub(super) fn decode_resource((key, row): Row) -> Result<(String, ResourceRow), StoreError> {
+    Ok((text(Fields::of_key(&key).rest())?, decode(row)?))
 }
 
 /// The row of a resource, if it is registered with this id.

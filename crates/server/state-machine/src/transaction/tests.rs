@@ -117,7 +117,7 @@ impl World {
 
     fn abortion(&self, number: u64, resource: &str) -> Op {
         let (transaction_id, resource) = (self.id(number), resource.into());
-        Op::AbortTransaction(AbortRequest { transaction_id, resource, reason: "private".into() })
+        AbortRequest { transaction_id, resource, reason: "private".into(), prepared: false }.into()
     }
 
     fn abort(&mut self, number: u64) -> Transaction {

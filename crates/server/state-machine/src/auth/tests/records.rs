@@ -8,8 +8,11 @@ use crate::{
 use quorate_proto::{
     AUDIT_STREAM,
     auth::v1::*,
-    command::v1::{CreateDefinition, QueryStreams, Reason, command::Op},
-    event::v1::{ErasureState, SetPrefixLimitsRequest, SetStreamLimitsRequest, StreamLimits},
+    command::v1::{CreateDefinition, QueryStreams, Reason, command::Op, outcome::Result as Answer},
+    event::v1::{
+        ErasureState, RedactEventRequest, SetPrefixLimitsRequest, SetStreamLimitsRequest,
+        StreamLimits, TrimStreamRequest, trim_stream_request::Before,
+    },
     lock::v1::{AcquireRequest, BreakRequest},
     sql::v1::{Definition, ObjectKind},
 };
@@ -118,14 +121,47 @@ fn a_tenant_causes_one_purge_a_minute_and_others_do_not_wait_for_that() {
     };
     // Each attempt takes 2 s.
     assert_eq!((0..50).filter(|_| is_purged(&mut h)).count(), 8 + 1);
-    assert_eq!(state(&h, 50), Ok(ErasureState::Purging));
+    assert_eq!(state(&h, 1), Ok(ErasureState::Purging));
     let other = erase_new(h.log_in("bank"), "bank/s");
     assert!(purge(&mut h));
-    assert_eq!([50, other].map(|id| state(&h, id)), [Ok(ErasureState::Done); 2]);
+    assert_eq!([1, other].map(|id| state(&h, id)), [Ok(ErasureState::Done); 2]);
     assert!(!is_purged(h.log_in("shop")));
     wait(&mut h, 60_000);
     assert!(purge(&mut h));
-    assert_eq!(state(&h, other + 1), Ok(ErasureState::Done));
+    assert_eq!(state(&h, 1), Ok(ErasureState::Done));
+}
+
+#[test]
+fn a_repeated_erasure_purges_again_and_leaves_no_record_and_no_event() {
+    let mut h = cluster();
+    // The erasure's id, and how many events it has left when it is done.
+    let run = |h: &mut Harness, user: &str, stream: &str| {
+        let before = audit_log(h).len();
+        let Answer::EraseStream(started) = answer(h.log_in(user), erase(stream)) else {
+            panic!("not started")
+        };
+        wait(h, 180_000);
+        h.ok(erase(stream));
+        let id = started.erasure.unwrap().erasure_id;
+        assert!(purge(h) && state(h, id) == Ok(ErasureState::Done));
+        (id, audit_log(h).len() - before)
+    };
+    let trim = op!(TrimStreamRequest { stream: "shop/s", before: Before::BeforeVersion(2) });
+    let redact = op!(RedactEventRequest { stream: "shop/s", version: 2_u64 });
+    h.log_in("shop").ok(append("shop/s"));
+    for (change, id) in
+        [append("shop/s"), trim, redact, delete_stream("shop/s")].into_iter().zip(1..)
+    {
+        h.ok(change);
+        assert_eq!([(); 2].map(|()| run(&mut h, "shop", "shop/s")), [(id, 2), (id, 0)]);
+    }
+    h.ok(create_role("shop/r", Grant::exact(Access::Read, Kind::Stream, "shop/s")));
+    h.ok(op!(DeleteRoleRequest { name: "shop/r" }));
+    assert_eq!(run(&mut h, "shop", "shop/s"), (4, 1), "it has edited an event");
+    assert!(audit_log(&h).iter().all(|event| !event.contains("shop/s")));
+    assert_eq!(run(&mut h, "admin", "shop/s"), (5, 2), "no user takes another's record");
+    assert_eq!(h.view().running_erasures().unwrap(), 0);
+    h.view().recount().unwrap();
 }
 
 #[test]

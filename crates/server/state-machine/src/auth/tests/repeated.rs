@@ -34,8 +34,8 @@ const UNRECORDED: &str = "Put OpenSession Acquire CancelAcquire Register Deregis
     FinishBranches ReportScan JoinShards ReportShards InitProducer Produce SaveKafkaGroup \
     CommitOffsets";
 
-/// Each of these has an effect again: a backup, a purge, a fetch of keys. Those of nodes have tests in
-/// their areas.
+/// Each of these has an effect again: a backup, a purge, a fetch of keys. An erasure and the commands of
+/// nodes have tests of their own.
 const ALWAYS_EFFECTIVE: &str =
     "RecordCall EraseStream UpdateIssuer InitAuth RecoverAdmin ReportPurge ReportIssuerKeys";
 

@@ -3,7 +3,7 @@
 use super::tenants::*;
 use crate::{
     Machine, MachineConfig, Selection, Shares,
-    core::{Table, rows::head},
+    core::Table,
     testing::{Decided as _, Harness},
 };
 use quorate_proto::{
@@ -15,7 +15,6 @@ use quorate_proto::{
     shard::v1::{DefineRequest, ShardSet},
     transaction::v1::{AbortRequest, FinishRequest, FinishedBranches, State},
 };
-use quorate_store::{Batch, Store as _};
 use quorate_types::TransactionId;
 
 fn rows(h: &Harness, table: Table) -> usize {
@@ -198,12 +197,8 @@ fn the_second_half_of_the_users_is_divided_among_all_namespaces() {
     let mut h = cluster();
     let create = |name: String| op!(auth::CreateUserRequest { name: name });
     (0..500).for_each(|number| h.ok(create(format!("shop/{number}"))));
-    let (head, mut counters) = head::load(h.store.as_ref()).unwrap();
-    counters.users = 500_000;
-    let mut batch = Batch::default();
-    batch.rows.extend([(head::key(), Some(head::encode(&head, &counters)))]);
-    h.store.commit(batch).unwrap();
-    h.machine = Machine::open(h.store.clone(), MachineConfig::default()).unwrap();
+    let config = MachineConfig { users_max: 1_000, ..MachineConfig::default() };
+    h.machine = Machine::open(h.store.clone(), config).unwrap();
     assert_eq!(h.reason(create("shop/more".into())), Some(Reason::QuotaExceeded));
     h.ok(create("bank/more".into()));
 }

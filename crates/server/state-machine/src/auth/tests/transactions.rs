@@ -159,3 +159,26 @@ fn a_tenant_that_registers_a_database_first_changes_no_verdict_of_its_owner() {
         assert_eq!(probe(&mut h, "bank", &own, open).0, Verdict::Rollback, "{user}");
     }
 }
+
+#[test]
+fn a_tenant_learns_nothing_of_a_service_that_only_other_namespaces_share() {
+    let (mut h, shop, bank) = databases();
+    h.tenant("mall", "admin", Default::default());
+    let mall = resource("mall/db", 3);
+    h.ok(register(&mall));
+    let grants = [
+        Grant::exact(Access::Write, Kind::Resource, "bank/db"),
+        Grant::on_prefix(Access::Write, Kind::Resource, "mall/"),
+    ];
+    add_user(&mut h, "billing", &grants);
+    let id = begin(h.log_in("billing"));
+    assert_eq!(probe(&mut h, "shop", &shop, id), (Verdict::Rollback, State::Aborted));
+    for (user, own) in [("bank", &bank), ("mall", &mall)] {
+        assert_eq!(probe(&mut h, user, own, id).0, Verdict::Wait, "{user}");
+        assert_eq!(h.reason(abort(id, &own.name)), Some(Reason::TransactionNotFound));
+    }
+    let grant = Grant::exact(Access::Write, Kind::Resource, "shop/db");
+    h.log_in("admin").ok(op!(UpdateRoleRequest { name: "billing", add_grants: [grant] }));
+    assert_eq!(cause(h.log_in("billing"), commit(id, &[&shop])), "FORGOTTEN");
+    assert_eq!(cause(&mut h, commit(TransactionId { number: 1, ..id }, &[&bank, &mall])), "");
+}

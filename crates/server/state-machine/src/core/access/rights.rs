@@ -214,20 +214,23 @@ impl Rights {
         self.sets.get((kind as usize).checked_sub(1)?)?.get((access as usize).checked_sub(1)?)
     }
 
-    /// Whether no grant lets the user write a resource that may be in another namespace than this one.
-    pub(crate) fn writes_resources_only_in(&self, namespace: &str) -> bool {
-        let own = Some(namespace.as_bytes());
-        let is_inside = |name: &[u8]| namespace_of(Kind::Resource, name) == own;
-        let ranges = self.set(Access::Write, Kind::Resource).map_or(&[][..], NameSet::ranges);
-        !self.is_administrator
-            && ranges.iter().all(|range| {
-                let (start, end) = (&range.start[..], range.end.as_deref().unwrap_or_default());
-                let is_one_outside =
-                    end.strip_suffix(&[1]) == Some(start) && !start.contains(&b'/');
+    /// The namespaces besides `own` in which the user may write resources; `None` if that may be any.
+    pub(crate) fn other_resource_namespaces(&self, own: &str) -> Option<Vec<String>> {
+        let mut others = Vec::new();
+        for range in self.set(Access::Write, Kind::Resource).map_or(&[][..], NameSet::ranges) {
+            let (start, end) = (&range.start[..], range.end.as_deref()?);
+            match [start, end].map(|name| namespace_of(Kind::Resource, name)) {
+                [None, _] if end.strip_suffix(&[1]) == Some(start) => {}
                 // The prefix of a namespace ends at the byte after the slash.
-                is_one_outside
-                    || (is_inside(start) && (is_inside(end) || end.strip_suffix(b"0") == own))
-            })
+                [Some(name), last] if last.or(end.strip_suffix(b"0")) == Some(name) => {
+                    let is_other = name != own.as_bytes();
+                    others.extend(is_other.then(|| String::from_utf8_lossy(name).into_owned()));
+                }
+                _ => return None,
+            }
+        }
+        others.dedup();
+        (!self.is_administrator).then_some(others)
     }
 
     /// Whether the user has any grant to write or to administer.

@@ -90,7 +90,7 @@ pub(crate) struct WriteBuffer<'a> {
     /// What the unit's commit of a transaction did to keys. Its outcome omits that, but the audit
     /// log needs it.
     pub(crate) committed_keys: Option<TxnResponse>,
-    /// The record of the current command, if it ends something of another user.
+    /// The record of the current command, if it ends something of another user, or starts an erasure.
     pub(crate) intervention: Option<Record>,
     /// How many changes there were before the entry.
     changes_before: usize,

@@ -13,16 +13,11 @@ use crate::core::{
 use quorate_store::StoreError;
 use quorate_types::{Duration, LogTime, Revision};
 
-/// The limit for smaller quotas at level 1, in bytes.
-const HISTORY_BYTES_MIN: u64 = 64 << 20;
-
 /// How long the history stays before such a compaction, so that watches of others can catch up.
 const HISTORY_KEPT: Duration = Duration::from_secs(60);
 
 fn limit(buffer: &WriteBuffer<'_>, row: &NamespaceRow) -> Option<u64> {
-    let least =
-        if buffer.has_level(2) { buffer.config.shares.history_bytes } else { HISTORY_BYTES_MIN };
-    Some(row.quotas.bytes.filter(|quota| *quota > 0)?.max(least))
+    Some(row.quotas.bytes.filter(|quota| *quota > 0)?.max(buffer.config.shares.history_bytes))
 }
 
 /// The limit, if a history is beyond it. Without a timer it counts as within: a refused command

@@ -5,14 +5,10 @@
 
 use bytes::Bytes;
 
-use crate::core::{
-    access::names::namespace_of,
-    rows::{
-        tables::{Key, Table},
-        write_buffer::WriteBuffer,
-    },
+use crate::core::rows::{
+    tables::{Key, Table},
+    write_buffer::WriteBuffer,
 };
-use quorate_proto::auth::v1::Kind;
 use quorate_store::{Reader, StoreError};
 
 fn key(table: Table, id: u64) -> Key {
@@ -20,21 +16,10 @@ fn key(table: Table, id: u64) -> Key {
     Key::of(Table::Payer).u8(table as u8).u64(id)
 }
 
-/// Records the payer of an object with this name. Its namespace may be created later.
-pub(crate) fn record(buffer: &mut WriteBuffer<'_>, table: Table, id: u64, name: &str) {
-    let namespace = namespace_of(Kind::Cluster, name.as_bytes());
-    record_namespace(buffer, table, id, namespace.unwrap_or_default());
-}
-
-/// The same for a namespace; empty if there is none.
-pub(crate) fn record_namespace(
-    buffer: &mut WriteBuffer<'_>,
-    table: Table,
-    id: u64,
-    namespace: &[u8],
-) {
-    if buffer.has_level(2) && !namespace.is_empty() {
-        buffer.put_copy(key(table, id), namespace);
+/// Records the namespace of an object, if its name has one. That may be created later.
+pub(crate) fn record(buffer: &mut WriteBuffer<'_>, table: Table, id: u64, namespace: Option<&str>) {
+    if let Some(namespace) = namespace.filter(|name| buffer.has_level(2) && !name.is_empty()) {
+        buffer.put_copy(key(table, id), namespace.as_bytes());
     }
 }
 

@@ -9,12 +9,12 @@ use crate::core::{
         rights::{AuthStatus, HomeNamespace, Rights},
     },
     rows::{
-        head::Head,
+        head::{self, Head},
         tables::miscounted,
         view::View,
         write_buffer::{load, text},
     },
-    tenant::rows::{NamespaceRow, UserRow, identity_key, load_role, namespace_key, token_key},
+    tenant::rows::{NamespaceRow, UserRow, identity_key, load_role, token_key},
 };
 use quorate_proto::{
     auth::v1::{Grant, Kind, Secret},
@@ -83,15 +83,12 @@ fn home(
 impl View {
     /// The number of the namespace that a name is in, if that exists.
     pub fn namespace_number(&self, name: &str) -> Result<Option<u32>, StoreError> {
-        let Some(namespace) = namespace_of(Kind::Cluster, name.as_bytes()) else { return Ok(None) };
-        Ok(NamespaceRow::load(self.reader().as_ref(), namespace)?.map(|row| row.number))
+        Ok(NamespaceRow::containing(self.reader().as_ref(), name)?.map(|(_, row)| row.number))
     }
 
-    /// How many namespaces there are. It reads all of them.
+    /// How many namespaces there are.
     pub fn namespace_count(&self) -> Result<usize, StoreError> {
-        let range = namespace_key(b"").prefix();
-        let mut rows = self.reader().scan(&range.start, range.end.as_deref());
-        rows.try_fold(0, |count, row| row.map(|_| count + 1))
+        Ok(head::load(self.reader().as_ref())?.1.namespaces as usize)
     }
 
     /// The rights of the caller that a command names; the default is a caller without a credential.

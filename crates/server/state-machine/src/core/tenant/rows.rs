@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 
+use crate::core::access::names::namespace_of;
 use crate::core::rows::{
     effect::Keyspace,
     sizes::Overhead,
     tables::{Fields, Key, Table},
     write_buffer::load,
 };
-use quorate_proto::auth::v1::{Namespace, Quotas, Role, Secret, Token, Usage, User};
+use quorate_proto::auth::v1::{Kind, Namespace, Quotas, Role, Secret, Token, Usage, User};
 use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogTime};
 
@@ -151,6 +152,15 @@ impl NamespaceRow {
 
     pub(crate) fn load(reader: &dyn Reader, name: &[u8]) -> Result<Option<Self>, StoreError> {
         load(reader, &namespace_key(name))
+    }
+
+    /// The namespace of a name other than a lock's, if it exists.
+    pub(crate) fn containing<'a>(
+        reader: &dyn Reader,
+        name: &'a str,
+    ) -> Result<Option<(&'a str, Self)>, StoreError> {
+        let Some(own) = namespace_of(Kind::Cluster, name.as_bytes()) else { return Ok(None) };
+        Ok(Self::load(reader, own)?.map(|row| (&name[..own.len()], row)))
     }
 
     /// The usage with the overhead, which is what the quotas limit.

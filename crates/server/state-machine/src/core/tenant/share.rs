@@ -150,8 +150,7 @@ pub(crate) fn existing_namespace<'a>(
     reader: &dyn Reader,
     name: &'a str,
 ) -> Result<Option<&'a str>, StoreError> {
-    let Some(namespace) = prefix_namespace(name) else { return Ok(None) };
-    Ok(NamespaceRow::load(reader, namespace.as_bytes())?.map(|_| namespace))
+    Ok(NamespaceRow::containing(reader, name)?.map(|(namespace, _)| namespace))
 }
 
 /// The namespace that a name other than a lock's is in if that exists.

@@ -25,7 +25,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
-use quorate_store::{Reader, StoreError};
+use quorate_store::StoreError;
 use quorate_types::Duration;
 
 /// How long after bytes are freed the paused queries resume, in log time. More may be freed meanwhile.
@@ -92,7 +92,9 @@ impl WriteBuffer<'_> {
 
     /// How many more bytes the quota of a name's namespace allows. Level 1 never asks.
     pub(crate) fn free_bytes(&self, name: &str) -> Result<u64, StoreError> {
-        if self.counts_overhead() { free_bytes(self, name) } else { Ok(u64::MAX) }
+        let found =
+            if self.counts_overhead() { NamespaceRow::containing(self, name)? } else { None };
+        Ok(found.map_or(u64::MAX, |(_, row)| row.free_bytes()))
     }
 
     /// Reports that a version of a row has been overwritten or deleted, and stays in the history.
@@ -166,11 +168,10 @@ pub(crate) fn settle(buffer: &mut WriteBuffer<'_>) -> Result<Option<Refusal>, St
 pub(crate) fn check_history(buffer: &WriteBuffer<'_>, name: &str) -> Result<(), Error> {
     if buffer.counts_overhead()
         && buffer.rights.as_ref().is_some_and(|rights| !rights.is_administrator())
-        && let Some(namespace) = namespace_of(Kind::Cluster, name.as_bytes())
-        && let Some(mut row) = NamespaceRow::load(buffer, namespace)?
+        && let Some((namespace, mut row)) = NamespaceRow::containing(buffer, name)?
         && let Some(limit) = history::exceeded(buffer, &mut row, Keyspace::Locks)
     {
-        return Err(history_exceeded(&text(namespace)?, limit).into());
+        return Err(history_exceeded(namespace, limit).into());
     }
     Ok(())
 }
@@ -230,13 +231,7 @@ pub(crate) fn save_namespace(buffer: &mut WriteBuffer<'_>, name: &[u8], row: &mu
     buffer.save(namespace_key(name), row);
 }
 
-/// How many more bytes the quota of a name's namespace allows.
-pub(crate) fn free_bytes(reader: &dyn Reader, name: &str) -> Result<u64, StoreError> {
-    let Some(namespace) = namespace_of(Kind::Cluster, name.as_bytes()) else { return Ok(u64::MAX) };
-    Ok(NamespaceRow::load(reader, namespace)?.map_or(u64::MAX, |row| row.free_bytes()))
-}
-
-/// The same, but fails with that refusal.
+/// Like [`settle`], but fails with its refusal.
 pub(crate) fn enforce(buffer: &mut WriteBuffer<'_>) -> Result<(), Error> {
     settle(buffer)?.map_or(Ok(()), |exceeded| Err(exceeded.into()))
 }

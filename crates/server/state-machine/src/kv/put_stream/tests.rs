@@ -3,6 +3,7 @@
 use super::*;
 use crate::{
     MachineConfig,
+    core::settings::STREAMS_MAX,
     testing::{Harness, Map, put, range},
 };
 use quorate_proto::{

@@ -147,7 +147,11 @@ impl Client {
                 Action::Commit(request) => {
                     return Ok(Next::command(Op::CommitTransaction(request)));
                 }
-                Action::Abort(request) => return Ok(Next::command(Op::AbortTransaction(request))),
+                Action::Abort(mut request) => {
+                    // A node clears it, after it has applied the rate.
+                    request.prepared = false;
+                    return Ok(Next::command(Op::AbortTransaction(request)));
+                }
                 Action::Done(ending) => break ending,
             }
         };
