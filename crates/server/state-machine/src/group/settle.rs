@@ -147,6 +147,17 @@ impl Command for SettleRequest {
         Ok(())
     }
 
+    /// A trial run would also take it for a change that the timer of overdue deliveries moves.
+    fn frees(&self, buffer: &WriteBuffer<'_>) -> Result<Option<bool>, Error> {
+        let Some(group) = Group::load(buffer, &self.group)? else { return Ok(Some(false)) };
+        for Settlement { position, delivery_id, .. } in &self.settlements {
+            if group.unsettled(buffer, *position, *delivery_id)?.is_some() {
+                return Ok(Some(true));
+            }
+        }
+        Ok(Some(false))
+    }
+
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(mut group) = Group::load(buffer, &self.group)? else {
             return Err(not_found(&self.group).into());

@@ -464,3 +464,30 @@ fn a_page_of_parked_events_reads_a_bounded_number_of_removed_ones() {
     }
     assert!(pages.len() > 1 && pages.iter().sum::<usize>() == 1, "{pages:?}");
 }
+
+#[test]
+fn a_repeated_settlement_frees_nothing_also_while_deliveries_are_overdue() {
+    let limits = Limits { released: 8, ..Limits::default() };
+    let mut h = Harness::with(MachineConfig { limits, ..MachineConfig::default() });
+    create(&mut h, group(How::RoundRobin));
+    (0..10).for_each(|_| append_many(&mut h, "s", 20));
+    let events = Vec::from_iter((0..10).flat_map(|_| fetch(&mut h, "c", 20)));
+    let last = *events.last().unwrap();
+    let settlement = Settlement {
+        position: last.0,
+        delivery_id: GIVEN.with_borrow(|ids| ids[&last]),
+        action: Action::Acknowledge.into(),
+        ..Settlement::default()
+    };
+    let (group, settlements) = ("g".into(), vec![settlement]);
+    let op = Op::Settle(SettleRequest { group, settlements, ..SettleRequest::default() });
+    let frees = |h: &Harness| {
+        let rights = h.view().rights_of_caller((Default::default(), None)).unwrap();
+        h.view().frees(&op, rights.into(), h.machine.head().time).unwrap()
+    };
+    assert!(frees(&h));
+    h.now_ms += 2_000;
+    h.apply(op.clone());
+    assert_eq!(h.machine.next_timer().unwrap().as_millis(), h.now_ms + 1, "some are left");
+    assert!(!frees(&h));
+}
