@@ -26,6 +26,9 @@ const OUTCOME: &str = "quorate.command.v1.Outcome";
 const SHARED_NUMBERS: [&str; 6] =
     ["revision", "position", "fencing_token", "erasure_id", "registration_id", "token_id"];
 
+/// So do these fields of a group's progress, if it reads the global order.
+const SHARED_PROGRESS: [&str; 2] = ["through", "last"];
+
 /// Checks a log that may have lost steps at its end.
 pub(crate) fn check(log: &Log, attack: Attack) -> Result<(), Failure> {
     let steps = &log.steps;
@@ -40,7 +43,8 @@ pub(crate) fn check(log: &Log, attack: Attack) -> Result<(), Failure> {
         attacked.follow(step).map_err(applies(index))?;
         spared.follow(&step.emptied()).map_err(applies(index))?;
     }
-    compare_rows(&before, &spared.state(), &attacked.state())
+    let global_groups = global_groups(&attacked).map_err(applies(end))?;
+    compare_rows(&before, &spared.state(), &attacked.state(), &global_groups)
         .map_err(|error| Failure::new("others-keep-their-rows", error, end))?;
     for (index, step) in (end + 1..).zip(&steps[end..]) {
         let (expected, expected_queries) = outcome_on(&spared, step).map_err(applies(index))?;
@@ -64,9 +68,21 @@ pub(crate) fn check(log: &Log, attack: Attack) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The names of the groups that read the global order.
+fn global_groups(member: &Member) -> Result<Vec<String>, Error> {
+    let all = member.view().groups(&Default::default())?.groups;
+    let all = all.into_iter().filter_map(|progress| progress.group);
+    Ok(all.filter(|group| group.stream.is_empty()).map(|group| group.name).collect())
+}
+
 /// The hostile tenants have stored nothing before their attack. So each row of that time is another's,
 /// unless it is shared, and must stay as it would have.
-fn compare_rows(before: &State, spared: &State, attacked: &State) -> Result<(), String> {
+fn compare_rows(
+    before: &State,
+    spared: &State,
+    attacked: &State,
+    global_groups: &[String],
+) -> Result<(), String> {
     let mut first_of_table = BTreeMap::new();
     for (key, row) in before.rows.iter().filter(|(key, row)| spared.rows.get(*key) == Some(row)) {
         let found = attacked.rows.get(key);
@@ -79,6 +95,8 @@ fn compare_rows(before: &State, spared: &State, attacked: &State) -> Result<(), 
             Table::Stream => contains(key, quorate_proto::AUDIT_STREAM),
             // Only namespaces have a share of the notices.
             Table::Notice => !contains(row, VICTIM),
+            // Its position passes the events of all tenants. Its later commands check the rest.
+            Table::Group => global_groups.iter().any(|name| key[1..] == *name.as_bytes()),
             // The later commits of queries check it.
             Table::QueryRoster => true,
             _ => table.declaration().quota == Quota::Exempt,
@@ -106,6 +124,7 @@ fn outcome_on(member: &Member, step: &Step) -> Result<(Outcome, Vec<QueryStatus>
 
 fn without_shared_numbers(outcome: &Outcome) -> Vec<u8> {
     Schema::native().rewrite(OUTCOME, &outcome.encode_to_vec(), &mut |field, value| {
-        (!SHARED_NUMBERS.iter().any(|word| field.contains(word))).then_some(value)
+        let is_shared = SHARED_NUMBERS.iter().any(|word| field.contains(word));
+        (!is_shared && !SHARED_PROGRESS.contains(&field)).then_some(value)
     })
 }

@@ -25,7 +25,7 @@ pub(super) fn setting(op: &Op, view: &View) -> Option<String> {
             let all = view.namespaces(&Default::default()).expect(READABLE).namespaces;
             format!("{:?}", Vec::from_iter(all.iter().map(|namespace| namespace.quotas)))
         }
-        Op::RemoveMember(_) | Op::PromoteMember(_) | Op::SetPriority(_) => {
+        Op::RemoveMember(_) | Op::ReplaceMember(_) | Op::PromoteMember(_) | Op::SetPriority(_) => {
             format!("{:?}", Vec::from_iter(view.roster().expect(READABLE).members()))
         }
         Op::SetInstanceState(_) => format!("{:?}", view.instances()),
