@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use quorate::testing::Cluster;
 
-use crate::{PROGRAM, cli::Cli, settled};
+use crate::{PROGRAM, cli::Cli, settled, skip::installed};
 
 /// The columns of the line that starts with `first`.
 fn row<'a>(table: &'a str, first: &str) -> Vec<&'a str> {
@@ -282,7 +282,10 @@ async fn the_removed_soak_names_its_successor_whatever_its_flags() {
 async fn every_command_explains_itself() {
     let cli = Cli::at("127.0.0.1:1");
     let version = cli.ok(&["--version"]).await;
-    let expected = format!("quorate {} (commit ", env!("CARGO_PKG_VERSION"));
+    // A build without git, or from an archive, knows no commit.
+    let has_commit = std::path::Path::new(".git").exists() && installed("git");
+    let commit = if has_commit { " (commit " } else { "" };
+    let expected = format!("quorate {}{commit}", env!("CARGO_PKG_VERSION"));
     assert!(version.starts_with(&expected), "{version}");
 
     let mut commands = VecDeque::from([Vec::new()]);
