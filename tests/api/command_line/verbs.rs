@@ -149,5 +149,5 @@ const NOUNS: Cases = &[
     ("quorate cluster describe 1", 0, "role leader"),
     ("quorate cluster describe 9", 69, "not a member"),
     ("quorate help kv", 0, "Usage: quorate kv"),
-    ("quorate version", 0, "(commit "),
+    ("quorate version", 0, concat!("quorate ", env!("CARGO_PKG_VERSION"))),
 ];
