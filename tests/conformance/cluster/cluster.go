@@ -40,6 +40,25 @@ type Options struct {
 	Kafka bool
 	// Flags are added to each `quorate node` command.
 	Flags []string
+	// Machines gives each node a network of its own, instead of ports on loopback. It needs TLS and PeerTLS.
+	Machines []Machine
+}
+
+// Machine is where one node runs. The node listens on all interfaces, and has a certificate for this name only.
+type Machine struct {
+	Name string
+	// Enter is a command that executes its further arguments on the machine, without a fork.
+	Enter []string
+}
+
+// PeerPort is the port for other nodes on each Machine.
+const PeerPort = 7411
+
+func (m Machine) addresses() (addresses []string) {
+	for _, port := range []int{7401, PeerPort, 7421, 7431, 7441} {
+		addresses = append(addresses, fmt.Sprintf("%s:%d", m.Name, port))
+	}
+	return addresses
 }
 
 // Cluster is a set of nodes with a loopback address of its own.
@@ -106,7 +125,10 @@ func (c *Cluster) start(options Options) error {
 	if err != nil {
 		return err
 	}
-	flags, err := c.secure(options, host)
+	for i, machine := range options.Machines {
+		copy(addresses[5*i:], machine.addresses())
+	}
+	secure, err := c.secure(options, host)
 	if err != nil {
 		return err
 	}
@@ -123,12 +145,15 @@ func (c *Cluster) start(options Options) error {
 		}
 		members = append(members, fmt.Sprintf("%d=%s", id, own[1]))
 	}
-	flags = append(flags, "--bootstrap", "--initial-cluster", strings.Join(members, ","))
-	for _, node := range c.Nodes {
-		node.flags = slices.Concat(flags, options.Flags)
-		if options.Kafka {
-			node.flags = append(node.flags, "--kafka-listen", node.Kafka)
+	for i, node := range c.Nodes {
+		if options.Machines != nil {
+			node.machine, node.adminTLS = options.Machines[i], c.ClientTLS()
 		}
+		flags, err := secure(node.machine.Name)
+		if err != nil {
+			return err
+		}
+		node.flags = slices.Concat(node.listenFlags(), flags, []string{"--bootstrap", "--initial-cluster", strings.Join(members, ",")}, options.Flags)
 		if options.XDS {
 			_, port, _ := net.SplitHostPort(addresses[0])
 			own := slices.Clone(host.To4())
@@ -175,7 +200,7 @@ func (c *Cluster) WaitLeader() (*Node, error) {
 	deadline := time.Now().Add(waitTimeout)
 	for {
 		for _, node := range c.Nodes {
-			if err := node.crash(); err != nil {
+			if err := node.Crash(); err != nil {
 				return nil, err
 			}
 		}
@@ -193,7 +218,7 @@ func (c *Cluster) leader() (*Node, error) {
 		if !node.active() {
 			continue
 		}
-		follows, err := node.leaderID()
+		follows, err := node.LeaderID()
 		if err != nil {
 			return nil, fmt.Errorf("node %d is not ready: %w", node.ID, err)
 		}
@@ -202,7 +227,7 @@ func (c *Cluster) leader() (*Node, error) {
 		}
 		id = follows
 	}
-	if id == 0 || !c.Nodes[id-1].active() {
+	if id == 0 || id > len(c.Nodes) || !c.Nodes[id-1].active() {
 		return nil, errors.New("no running node leads")
 	}
 	return c.Nodes[id-1], nil
@@ -217,7 +242,7 @@ func (c *Cluster) Quorate(args ...string) ([]byte, error) {
 		}
 	}
 	var messages bytes.Buffer
-	command := program(args...)
+	command := program(nil, args...)
 	command.Dir = c.Dir
 	command.Stderr = &messages
 	command.Env = append(command.Env, "QUORATE_ENDPOINTS="+strings.Join(endpoints, ","), "QUORATE_TIMEOUT=60s")
@@ -239,7 +264,7 @@ func (c *Cluster) Close(keep bool) error {
 	var crashes error
 	for _, node := range c.Nodes {
 		node.Kill()
-		crashes = errors.Join(crashes, node.crash())
+		crashes = errors.Join(crashes, node.Crash())
 	}
 	if keep || crashes != nil {
 		return crashes
@@ -247,9 +272,10 @@ func (c *Cluster) Close(keep bool) error {
 	return os.RemoveAll(c.Dir)
 }
 
-// program returns a quorate command that inherits no settings from the environment.
-func program(args ...string) *exec.Cmd {
-	command := exec.Command(os.Getenv("QUORATE_PROGRAM"), args...)
+// program returns a quorate command that inherits no settings from the environment. `enter` is as in Machine.
+func program(enter []string, args ...string) *exec.Cmd {
+	args = slices.Concat(enter, []string{os.Getenv("QUORATE_PROGRAM")}, args)
+	command := exec.Command(args[0], args[1:]...)
 	command.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool {
 		return strings.HasPrefix(variable, "QUORATE_")
 	})

@@ -1,12 +1,14 @@
 package cluster
 
 import (
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"os"
 	"runtime"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -20,8 +22,10 @@ type Node struct {
 	Client, Peer, Admin, Etcd, Kafka, XDS string
 	DataDir, LogFile                      string
 
-	tls   bool
-	flags []string
+	tls      bool
+	flags    []string
+	machine  Machine
+	adminTLS *tls.Config // nil if the admin port has no TLS
 
 	mutex   sync.Mutex
 	process *os.Process   // nil unless the node runs
@@ -31,8 +35,29 @@ type Node struct {
 	crashed error
 }
 
-// probes does not use a proxy from the environment.
-var probes = http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+func (n *Node) listenFlags() (flags []string) {
+	for _, listener := range [][2]string{{"--", n.Client}, {"--peer-", n.Peer}, {"--admin-", n.Admin}, {"--etcd-", n.Etcd}, {"--kafka-", n.Kafka}} {
+		if address := listener[1]; address != "" {
+			if n.machine.Name != "" {
+				address = strings.Replace(address, n.machine.Name, "0.0.0.0", 1)
+			}
+			flags = append(flags, listener[0]+"listen", address)
+		}
+	}
+	if n.machine.Name != "" {
+		flags = append(flags, "--advertise", n.Client, "--admin-tls")
+	}
+	return flags
+}
+
+// Get requests a path from the admin port. It does not use a proxy from the environment.
+func (n *Node) Get(path string) (*http.Response, error) {
+	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: n.adminTLS}}
+	if n.adminTLS != nil {
+		return client.Get("https://" + n.Admin + path)
+	}
+	return client.Get("http://" + n.Admin + path)
+}
 
 // URL returns the address for etcd's clients.
 func (n *Node) URL() string {
@@ -54,10 +79,7 @@ func (n *Node) Start() error {
 		return err
 	}
 	defer log.Close()
-	command := program(append([]string{
-		"node", "--id", fmt.Sprint(n.ID), "--data-dir", n.DataDir, "--listen", n.Client,
-		"--peer-listen", n.Peer, "--admin-listen", n.Admin, "--etcd-listen", n.Etcd,
-	}, n.flags...)...)
+	command := program(n.machine.Enter, append([]string{"node", "--id", fmt.Sprint(n.ID), "--data-dir", n.DataDir}, n.flags...)...)
 	command.Stdout, command.Stderr = log, log
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 
@@ -142,8 +164,8 @@ func (n *Node) active() bool {
 	return n.process != nil && !n.paused && !n.ending
 }
 
-// crash returns an error if the node has ever ended by itself.
-func (n *Node) crash() error {
+// Crash returns an error if the node has ever ended by itself.
+func (n *Node) Crash() error {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
 	return n.crashed
@@ -151,13 +173,13 @@ func (n *Node) crash() error {
 
 // Ready reports whether the node answers that it can serve.
 func (n *Node) Ready() bool {
-	_, err := n.leaderID()
+	_, err := n.LeaderID()
 	return err == nil
 }
 
-// leaderID returns the leader that the node follows, or an error if the node is not ready.
-func (n *Node) leaderID() (int, error) {
-	response, err := probes.Get("http://" + n.Admin + "/readyz")
+// LeaderID returns the leader that the node follows, or an error if the node is not ready.
+func (n *Node) LeaderID() (int, error) {
+	response, err := n.Get("/readyz")
 	if err != nil {
 		return 0, err
 	}

@@ -27,46 +27,58 @@ func (c *Cluster) KeyFile() string { return filepath.Join(c.Dir, "node.key") }
 // ClientTLS returns the settings for a client; nil if clients use plaintext.
 func (c *Cluster) ClientTLS() *tls.Config { return c.clientTLS.Clone() }
 
-// secure creates the certificates that the options need, and returns the nodes' flags for them.
-func (c *Cluster) secure(options Options, host net.IP) ([]string, error) {
+// secure creates the certificates that the options need. Its result returns the flags for them, for a node on the
+// machine of that name, or on none.
+func (c *Cluster) secure(options Options, host net.IP) (func(machine string) ([]string, error), error) {
 	if !options.TLS && !options.PeerTLS {
-		return nil, nil
+		return func(string) ([]string, error) { return nil, nil }, nil
 	}
-	certFile, keyFile := c.CertFile(), c.KeyFile()
 	ca, caKey, err := Issue(c.CAFile(), &x509.Certificate{
 		Subject: pkix.Name{CommonName: "ca"}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	}, nil, nil)
 	if err != nil {
 		return nil, err
 	}
-	cert, key, err := Issue(certFile, &x509.Certificate{
-		Subject: pkix.Name{CommonName: "node"}, IPAddresses: []net.IP{host}, DNSNames: []string{"peer", XDSName},
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-	}, ca, caKey)
+	issue := func(certFile, keyFile string, addresses []net.IP, names ...string) (tls.Certificate, error) {
+		cert, key, err := Issue(certFile, &x509.Certificate{
+			Subject: pkix.Name{CommonName: "node"}, IPAddresses: addresses, DNSNames: names,
+			ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		}, ca, caKey)
+		if err != nil {
+			return tls.Certificate{}, err
+		}
+		der, err := x509.MarshalPKCS8PrivateKey(key)
+		return tls.Certificate{Certificate: [][]byte{cert.Raw}, PrivateKey: key}, errors.Join(err, writePEM(keyFile, "PRIVATE KEY", der))
+	}
+	shared, err := issue(c.CertFile(), c.KeyFile(), []net.IP{host}, "peer", XDSName)
 	if err != nil {
 		return nil, err
 	}
-	der, err := x509.MarshalPKCS8PrivateKey(key)
-	if err := errors.Join(err, writePEM(keyFile, "PRIVATE KEY", der)); err != nil {
-		return nil, err
+	if options.TLS {
+		c.clientTLS = &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{shared}}
+		c.clientTLS.RootCAs.AddCert(ca)
 	}
 
-	var flags []string
-	if options.TLS {
-		c.clientTLS = &tls.Config{
-			RootCAs:      x509.NewCertPool(),
-			Certificates: []tls.Certificate{{Certificate: [][]byte{cert.Raw}, PrivateKey: key}},
+	return func(machine string) (flags []string, err error) {
+		certFile, keyFile := c.CertFile(), c.KeyFile()
+		if machine != "" {
+			certFile, keyFile = filepath.Join(c.Dir, machine+".pem"), filepath.Join(c.Dir, machine+".key")
+			_, err = issue(certFile, keyFile, nil, machine)
 		}
-		c.clientTLS.RootCAs.AddCert(ca)
-		flags = append(flags, "--tls-cert", certFile, "--tls-key", keyFile)
-		if options.ClientCertificates {
-			flags = append(flags, "--tls-client-ca", c.CAFile())
+		if options.TLS {
+			flags = append(flags, "--tls-cert", certFile, "--tls-key", keyFile)
+			if options.ClientCertificates {
+				flags = append(flags, "--tls-client-ca", c.CAFile())
+			}
 		}
-	}
-	if options.PeerTLS {
-		flags = append(flags, "--peer-tls-cert", certFile, "--peer-tls-key", keyFile, "--peer-tls-ca", c.CAFile(), "--peer-tls-name", "peer")
-	}
-	return flags, nil
+		if options.PeerTLS {
+			flags = append(flags, "--peer-tls-cert", certFile, "--peer-tls-key", keyFile, "--peer-tls-ca", c.CAFile())
+			if machine == "" {
+				flags = append(flags, "--peer-tls-name", "peer")
+			}
+		}
+		return flags, err
+	}, nil
 }
 
 // Issue writes a certificate for a new key. Without a CA, the certificate signs itself.

@@ -14,7 +14,7 @@ import (
 
 // injectFault applies one random fault for 1 to 6 seconds, waits until the cluster has recovered, and describes it.
 // It never kills the first node, because a restart would hide a leak.
-func (s *soak) injectFault(random *rand.Rand, r *round) string {
+func (s *soak) injectFault(random *rand.Rand) string {
 	// Each fault draws the same numbers, so a seed repeats its faults whichever node leads.
 	kind, victim, atLeader := random.IntN(7), s.cluster.Nodes[random.IntN(3)], random.IntN(2) == 0
 	mortal := s.cluster.Nodes[1+random.IntN(2)]
@@ -49,12 +49,12 @@ func (s *soak) injectFault(random *rand.Rand, r *round) string {
 	if victim == leader {
 		role = "leader"
 	}
-	s.totals.add(fmt.Sprintf("faults: %s (%s)", name, role), 1)
+	s.Count(fmt.Sprintf("faults: %s (%s)", name, role), 1)
 	description := fmt.Sprintf("%s %s %d", name, role, victim.ID)
-	r.record(fields{"line": "note", "node": victim.ID, "text": name})
+	s.Note(victim, name)
 	time.Sleep(duration)
 	heal()
-	r.record(fields{"line": "note", "node": victim.ID, "text": "healed"})
+	s.Note(victim, "healed")
 	rig.Leader(s.t, s.cluster)
 	return description
 }
@@ -74,7 +74,7 @@ func (s *soak) kill(nodes ...*cluster.Node) (restart func()) {
 func (s *soak) isolate(node *cluster.Node, how string) (heal func()) {
 	for _, peer := range s.cluster.Nodes {
 		if peer != node {
-			s.quorate("lab link --from %d --to %d --both %s --for 10m", node.ID, peer.ID, how)
+			s.Quorate("lab link --from %d --to %d --both %s --for 10m", node.ID, peer.ID, how)
 		}
 	}
 	rig.Await(s.t, "the node is cut off", func() error {
@@ -83,5 +83,5 @@ func (s *soak) isolate(node *cluster.Node, how string) (heal func()) {
 		}
 		return nil
 	})
-	return func() { s.quorate("lab heal") }
+	return func() { s.Quorate("lab heal") }
 }

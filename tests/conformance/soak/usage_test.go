@@ -1,6 +1,7 @@
 package soak
 
 import (
+	"context"
 	"fmt"
 	"io/fs"
 	"path/filepath"
@@ -23,16 +24,20 @@ const (
 
 // usage samples the node that is never killed once a second, in megabytes.
 type usage struct {
-	workers
+	stop         func()
 	mutex        sync.Mutex
 	memory, disk []float64
 }
 
 func (s *soak) startSampling() *usage {
-	u, node := &usage{workers: s.newWorkers()}, s.cluster.Nodes[0]
+	node := s.cluster.Nodes[0]
 	pid := node.Pid()
-	u.group.Go(func() {
-		for u.sleep(time.Second) {
+	ctx, cancel := context.WithCancel(s.t.Context())
+	var sampler sync.WaitGroup
+	u := &usage{stop: func() { cancel(); sampler.Wait() }}
+	s.t.Cleanup(u.stop)
+	sampler.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(time.Second) {
 			_, resident := rig.Usage(s.t, pid)
 			u.mutex.Lock()
 			u.memory, u.disk = append(u.memory, resident), append(u.disk, megabytesIn(node.DataDir))

@@ -1,11 +1,13 @@
-package soak
+package traffic
 
 import (
 	"context"
 	"crypto/rand"
+	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"sync"
 	"testing"
@@ -31,10 +33,12 @@ const (
 // kafka has an idempotent producer, which numbers the records of each partition from 0 and never gives one up, and a
 // group of two consumers.
 type kafka struct {
-	*soak
+	*Traffic
 	producer  *kgo.Client
 	producing workers
 	consumers []workers
+	// expires is when retention has certainly removed the first records.
+	expires time.Time
 
 	mutex sync.Mutex
 	logs  [partitions]partitionLog
@@ -48,12 +52,32 @@ type partitionLog struct {
 
 type record struct{ offset, number int64 }
 
-func (s *soak) kafkaClient(options ...kgo.Opt) *kgo.Client {
+var acknowledged, consumed = client{"Kafka records acknowledged", anyNode}, client{"Kafka records consumed", anyNode}
+
+// dialKafka has the time limit of franz-go's own dialer.
+func (s *Traffic) dialKafka(ctx context.Context, _, address string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	connection, err := s.dial(ctx, len(s.cluster.Nodes), address)
+	config := s.cluster.ClientTLS()
+	if err != nil || config == nil {
+		return connection, err
+	}
+	config.ServerName, _, _ = net.SplitHostPort(address)
+	secure := tls.Client(connection, config)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		connection.Close()
+		return nil, err
+	}
+	return secure, nil
+}
+
+func (s *Traffic) kafkaClient(options ...kgo.Opt) *kgo.Client {
 	var brokers []string
 	for _, node := range s.cluster.Nodes {
 		brokers = append(brokers, node.Kafka)
 	}
-	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(brokers...), kgo.MetadataMinAge(500*time.Millisecond),
+	client, err := kgo.NewClient(append(options, kgo.Dialer(s.dialKafka), kgo.SeedBrokers(brokers...), kgo.MetadataMinAge(500*time.Millisecond),
 		kgo.SASL(scram.Auth{User: "kafka", Pass: s.tokens["kafka"]}.AsSha256Mechanism()))...)
 	require.NoError(s.t, err)
 	return client
@@ -69,8 +93,8 @@ func createTopic(ctx context.Context, client kmsg.Requestor, name string) error 
 	return kerr.ErrorForCode(got.Topics[0].ErrorCode)
 }
 
-func (s *soak) testKafkaPermissions(ctx context.Context, t *testing.T, node *cluster.Node) {
-	anonymous, err := kgo.NewClient(kgo.SeedBrokers(node.Kafka), kgo.RequestRetries(0))
+func (s *Traffic) testKafkaPermissions(ctx context.Context, t *testing.T, node *cluster.Node) {
+	anonymous, err := kgo.NewClient(kgo.Dialer(s.dialKafka), kgo.SeedBrokers(node.Kafka), kgo.RequestRetries(0))
 	require.NoError(t, err)
 	defer anonymous.Close()
 	// Like Kafka, the node answers ApiVersions and closes the connection at any other request.
@@ -80,15 +104,15 @@ func (s *soak) testKafkaPermissions(ctx context.Context, t *testing.T, node *clu
 	require.ErrorIs(t, createTopic(ctx, user, "other"), kerr.TopicAuthorizationFailed)
 }
 
-func (s *soak) startKafka(retention time.Duration) *kafka {
-	k := &kafka{soak: s, producing: s.newWorkers()}
+func (s *Traffic) startKafka(retention time.Duration) *kafka {
+	k := &kafka{Traffic: s, producing: s.newWorkers(), expires: time.Now().Add(2 * retention)}
 	k.producer = s.kafkaClient(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.UnknownTopicRetries(-1),
 		kgo.ProducerOnDataLossDetected(func(string, int32) { s.totals.add(sequenceErrors, 1) }))
 	s.t.Cleanup(k.producer.Close)
-	s.quorate("events limits --prefix %s --max-age %.0fs", topic, retention.Seconds())
+	s.Quorate("events limits --prefix %s --max-age %.0fs", topic, retention.Seconds())
 	require.NoError(s.t, createTopic(s.t.Context(), k.producer, topic))
-	s.successes.add("Kafka records acknowledged", 0)
-	s.successes.add("Kafka records consumed", 0)
+	s.successes.add(acknowledged, 0)
+	s.successes.add(consumed, 0)
 	k.producing.group.Go(func() {
 		for step := 0; k.producing.sleep(150 * time.Millisecond); step++ {
 			for range recordsPerStep {
@@ -109,14 +133,14 @@ func (k *kafka) produce(partition int) {
 	k.mutex.Unlock()
 	k.producer.Produce(k.t.Context(), &kgo.Record{Topic: topic, Partition: int32(partition), Value: value}, func(r *kgo.Record, err error) {
 		if err == nil {
-			k.note(&log.acknowledged, r, "Kafka records acknowledged")
+			k.note(&log.acknowledged, r, acknowledged)
 		} else if k.t.Context().Err() == nil {
 			k.t.Errorf("the producer gave up a record of partition %d: %v", partition, err)
 		}
 	})
 }
 
-func (k *kafka) note(records *[]record, r *kgo.Record, counter string) {
+func (k *kafka) note(records *[]record, r *kgo.Record, counter client) {
 	k.mutex.Lock()
 	defer k.mutex.Unlock()
 	*records = append(*records, record{r.Offset, int64(binary.BigEndian.Uint64(r.Value))})
@@ -130,7 +154,7 @@ func (k *kafka) startConsumer() workers {
 		defer client.Close()
 		for w.ctx.Err() == nil {
 			fetches := client.PollFetches(w.ctx)
-			fetches.EachRecord(func(r *kgo.Record) { k.note(&k.logs[r.Partition].consumed, r, "Kafka records consumed") })
+			fetches.EachRecord(func(r *kgo.Record) { k.note(&k.logs[r.Partition].consumed, r, consumed) })
 			fetches.EachError(func(_ string, _ int32, err error) {
 				// The client recovers from other errors, or else makes no progress.
 				if loss := new(kgo.ErrDataLoss); errors.As(err, &loss) {
@@ -221,7 +245,9 @@ func (k *kafka) testRecords(t *testing.T) {
 	require.NoError(t, k.checkEach(partitionLog.check))
 	for partition, log := range k.logs {
 		require.Equal(t, log.sent, k.offset(t, partition, -1), "the end of partition %d", partition)
-		require.Positive(t, k.offset(t, partition, -2), "retention has removed nothing from partition %d", partition)
+		if time.Now().After(k.expires) {
+			require.Positive(t, k.offset(t, partition, -2), "retention has removed nothing from partition %d", partition)
+		}
 	}
 
 	log := k.logs[0]

@@ -1,4 +1,4 @@
-package soak
+package traffic
 
 import (
 	"context"
@@ -9,8 +9,10 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	reflection "google.golang.org/grpc/reflection/grpc_reflection_v1"
@@ -21,24 +23,27 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/dynamicpb"
+
+	"quorate/conformance/cluster"
 )
 
+// The native services that the clients can call.
 const (
-	kvService    = "quorate.kv.v1.KvService"
-	lockService  = "quorate.lock.v1.LockService"
+	KVService    = "quorate.kv.v1.KvService"
+	LockService  = "quorate.lock.v1.LockService"
 	eventService = "quorate.event.v1.EventService"
 )
 
-// fields is a JSON object: a native request, or a line of a history.
-type fields = map[string]any
+// Fields is a JSON object: a native request, or a line of a history.
+type Fields = map[string]any
 
 type keyValue struct {
 	Key, Value  []byte
 	ModRevision int64 `json:",string"`
 }
 
-// response has those fields of all native responses that the traffic reads.
-type response struct {
+// Response has those fields of all native responses that the traffic reads.
+type Response struct {
 	Revision, Deleted, FencingToken, SessionID int64 `json:",string"`
 	Succeeded                                  bool
 	Kvs                                        []keyValue
@@ -57,8 +62,13 @@ type native struct {
 	services   map[string]protoreflect.ServiceDescriptor
 }
 
-func dialNative(t *testing.T, address, token string) *native {
-	connection, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(), reconnectSoon)
+func (s *Traffic) dialNative(t *testing.T, node int, token string) *native {
+	security := insecure.NewCredentials()
+	if config := s.cluster.ClientTLS(); config != nil {
+		security = credentials.NewTLS(config)
+	}
+	// With this scheme, the dialer resolves the name.
+	connection, err := grpc.NewClient("passthrough:///"+s.cluster.Nodes[node].Client, append(s.dialOptions(node), grpc.WithTransportCredentials(security))...)
 	require.NoError(t, err)
 	t.Cleanup(func() { connection.Close() })
 	n := &native{connection, token, map[string]protoreflect.ServiceDescriptor{}}
@@ -82,7 +92,7 @@ func dialNative(t *testing.T, address, token string) *native {
 			fetch(&reflection.ServerReflectionRequest{MessageRequest: &reflection.ServerReflectionRequest_FileByFilename{FileByFilename: name}})
 		}
 	}
-	for _, service := range []string{kvService, lockService, eventService} {
+	for _, service := range []string{KVService, LockService, eventService} {
 		fetch(&reflection.ServerReflectionRequest{MessageRequest: &reflection.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: service}})
 		files, err := protodesc.NewFiles(&protos)
 		require.NoError(t, err)
@@ -94,7 +104,7 @@ func dialNative(t *testing.T, address, token string) *native {
 }
 
 // open sends a request, and returns a function that receives the next response.
-func (n *native) open(ctx context.Context, service, name string, request fields) (func() (response, error), error) {
+func (n *native) open(ctx context.Context, service, name string, request Fields) (func() (Response, error), error) {
 	method := n.services[service].Methods().ByName(protoreflect.Name(name))
 	input := dynamicpb.NewMessage(method.Input())
 	text, err := json.Marshal(request)
@@ -112,7 +122,7 @@ func (n *native) open(ctx context.Context, service, name string, request fields)
 		return nil, err
 	}
 	_ = stream.SendMsg(input) // RecvMsg returns the error of the call.
-	return func() (result response, err error) {
+	return func() (result Response, err error) {
 		output := dynamicpb.NewMessage(method.Output())
 		if err := stream.RecvMsg(output); err != nil {
 			return result, err
@@ -125,22 +135,32 @@ func (n *native) open(ctx context.Context, service, name string, request fields)
 	}, nil
 }
 
-func (n *native) call(ctx context.Context, service, name string, request fields) (response, error) {
+func (n *native) call(ctx context.Context, service, name string, request Fields) (Response, error) {
 	receive, err := n.open(ctx, service, name, request)
 	if err != nil {
-		return response{}, err
+		return Response{}, err
 	}
 	return receive()
 }
 
+// Call sends one request to the native listener of a node, and to no other.
+func (s *Traffic) Call(node *cluster.Node, service, name string, request Fields) (Response, error) {
+	return timed(func(ctx context.Context) (Response, error) {
+		return s.native[node.ID-1].call(ctx, service, name, request)
+	})
+}
+
+// Etcd returns the client of a node's listener for etcd's API.
+func (s *Traffic) Etcd(node *cluster.Node) *clientv3.Client { return s.etcd[node.ID-1] }
+
 // write sends a request with an id to a node. After a fault it tries the next node, which must not apply it again.
-func (s *soak) write(node int, service, name string, request fields) (response, error) {
+func (s *Traffic) write(node int, service, name string, request Fields) (Response, error) {
 	id := make([]byte, 16)
 	rand.Read(id)
 	request["request_id"] = fmt.Sprintf("%x-%x-4%03x-8%03x-%x", id[:4], id[4:6], id[6], id[8], id[10:])
-	attempt := func(ctx context.Context) (response, error) { return s.native[node].call(ctx, service, name, request) }
+	attempt := func(ctx context.Context) (Response, error) { return s.native[node].call(ctx, service, name, request) }
 	result, err := timed(attempt)
-	if err == nil || !isTransient(err) {
+	if err == nil || !IsTransient(err) {
 		return result, err
 	}
 	node = (node + 1) % len(s.native)

@@ -1,4 +1,4 @@
-package soak
+package traffic
 
 import (
 	"context"
@@ -15,14 +15,14 @@ const sharedKeys, lockTTL = 4, 2 * time.Second
 type operation struct{ call, key, value, expected string }
 
 // useKeys returns the step of a client that gets, puts, swaps and deletes the keys that both listeners share.
-func (r *round) useKeys(node int, send func(int, operation) (response, error)) func() error {
+func (r *round) useKeys(node int, send func(int, operation) (Response, error)) func() error {
 	client, seen := r.newID(), map[string]string{}
 	return func() error {
 		op := operation{
 			call: []string{"get", "get", "get", "put", "put", "cas", "cas", "delete"}[rand.IntN(8)],
 			key:  fmt.Sprint(r.prefix, rand.IntN(sharedKeys)), value: fmt.Sprint(r.newID()),
 		}
-		call := fields{"call": op.call, "key": op.key}
+		call := Fields{"call": op.call, "key": op.key}
 		if op.call == "cas" {
 			// It expects a value that is likely to be current.
 			op.expected = seen[op.key]
@@ -31,14 +31,14 @@ func (r *round) useKeys(node int, send func(int, operation) (response, error)) f
 		if op.call == "cas" || op.call == "put" {
 			call["value"] = op.value
 		}
-		return r.call(client, node, call, func() (fields, error) {
+		return r.call(client, node, call, func() (Fields, error) {
 			got, err := send(node, op)
-			answer := fields{"revision": got.Revision}
+			answer := Fields{"revision": got.Revision}
 			switch op.call {
 			case "get":
 				answer["answer"], answer["value"], seen[op.key] = "got", nil, ""
 				for _, kv := range got.Kvs {
-					answer["value"], seen[op.key] = fields{"value": string(kv.Value), "mod_revision": kv.ModRevision}, string(kv.Value)
+					answer["value"], seen[op.key] = Fields{"value": string(kv.Value), "mod_revision": kv.ModRevision}, string(kv.Value)
 				}
 			case "put":
 				answer["answer"], seen[op.key] = "done", op.value
@@ -52,27 +52,27 @@ func (r *round) useKeys(node int, send func(int, operation) (response, error)) f
 	}
 }
 
-func (s *soak) sendNative(node int, op operation) (response, error) {
+func (s *Traffic) sendNative(node int, op operation) (Response, error) {
 	key := []byte(op.key)
-	put := fields{"key": key, "value": []byte(op.value)}
+	put := Fields{"key": key, "value": []byte(op.value)}
 	switch op.call {
 	case "get":
-		return timed(func(ctx context.Context) (response, error) {
-			return s.native[node].call(ctx, kvService, "Range", fields{"key": key})
+		return timed(func(ctx context.Context) (Response, error) {
+			return s.native[node].call(ctx, KVService, "Range", Fields{"key": key})
 		})
 	case "put":
-		return s.write(node, kvService, "Put", put)
+		return s.write(node, KVService, "Put", put)
 	case "delete":
-		return s.write(node, kvService, "DeleteRange", fields{"key": key})
+		return s.write(node, KVService, "DeleteRange", Fields{"key": key})
 	}
-	compare := fields{"key": key, "operator": "OPERATOR_EQUAL", "value": []byte(op.expected)}
+	compare := Fields{"key": key, "operator": "OPERATOR_EQUAL", "value": []byte(op.expected)}
 	if op.expected == "" {
-		compare = fields{"key": key, "operator": "OPERATOR_EQUAL", "version": 0}
+		compare = Fields{"key": key, "operator": "OPERATOR_EQUAL", "version": 0}
 	}
-	return s.write(node, kvService, "Txn", fields{"compare": []fields{compare}, "success": []fields{{"put": put}}})
+	return s.write(node, KVService, "Txn", Fields{"compare": []Fields{compare}, "success": []Fields{{"put": put}}})
 }
 
-func (s *soak) sendEtcd(node int, op operation) (result response, err error) {
+func (s *Traffic) sendEtcd(node int, op operation) (result Response, err error) {
 	request := clientv3.OpPut(op.key, op.value)
 	switch op.call {
 	case "get":
@@ -111,22 +111,22 @@ func (r *round) useLock(node int) func() error {
 	return func() error {
 		var token int64
 		owner, wait := fmt.Sprint("client ", client), callTimeout/2
-		call := fields{"call": "acquire", "lock": lock, "owner": owner, "ttl_ms": lockTTL.Milliseconds(), "wait_ms": wait.Milliseconds()}
-		err := r.call(client, node, call, func() (fields, error) {
-			got, err := r.write(node, lockService, "Acquire", fields{"name": lock, "owner": owner, "ttl": lockTTL.String(), "wait": wait.String()})
+		call := Fields{"call": "acquire", "lock": lock, "owner": owner, "ttl_ms": lockTTL.Milliseconds(), "wait_ms": wait.Milliseconds()}
+		err := r.call(client, node, call, func() (Fields, error) {
+			got, err := r.write(node, LockService, "Acquire", Fields{"name": lock, "owner": owner, "ttl": lockTTL.String(), "wait": wait.String()})
 			token = got.FencingToken
-			return fields{"answer": "acquired", "fencing_token": token, "session": got.SessionID}, err
+			return Fields{"answer": "acquired", "fencing_token": token, "session": got.SessionID}, err
 		})
 		if token == 0 {
 			return err
 		}
 		put := func() error {
 			key, value := r.prefix+"guarded", fmt.Sprint(r.newID())
-			return r.call(client, node, fields{"call": "put", "key": key, "value": value, "require_lock": []any{lock, token}}, func() (fields, error) {
-				got, err := r.write(node, kvService, "Put", fields{
-					"key": []byte(key), "value": []byte(value), "require_lock": fields{"name": lock, "fencing_token": token},
+			return r.call(client, node, Fields{"call": "put", "key": key, "value": value, "require_lock": []any{lock, token}}, func() (Fields, error) {
+				got, err := r.write(node, KVService, "Put", Fields{
+					"key": []byte(key), "value": []byte(value), "require_lock": Fields{"name": lock, "fencing_token": token},
 				})
-				return fields{"answer": "done", "revision": got.Revision}, err
+				return Fields{"answer": "done", "revision": got.Revision}, err
 			})
 		}
 		if rand.IntN(40) == 0 {
@@ -135,9 +135,9 @@ func (r *round) useLock(node int) func() error {
 		if err := put(); err != nil {
 			return err
 		}
-		err = r.call(client, node, fields{"call": "release", "lock": lock, "fencing_token": token}, func() (fields, error) {
-			got, err := r.write(node, lockService, "Release", fields{"name": lock, "fencing_token": token})
-			return fields{"answer": "done", "revision": got.Revision}, err
+		err = r.call(client, node, Fields{"call": "release", "lock": lock, "fencing_token": token}, func() (Fields, error) {
+			got, err := r.write(node, LockService, "Release", Fields{"name": lock, "fencing_token": token})
+			return Fields{"answer": "done", "revision": got.Revision}, err
 		})
 		if err == nil && rand.IntN(10) == 0 && put() == nil {
 			r.t.Errorf("a write with the released token %d of %s succeeded", token, lock)
@@ -149,17 +149,17 @@ func (r *round) useLock(node int) func() error {
 // watchNative follows the round's keys at one node, and begins again after the last change whenever the stream breaks.
 func (r *round) watchNative(node int, w *watch) {
 	for ctx := r.watchers.ctx; r.watchers.sleep(200 * time.Millisecond); {
-		receive, err := r.native[node].open(ctx, kvService, "Watch", fields{
+		receive, err := r.native[node].open(ctx, KVService, "Watch", Fields{
 			"key": []byte(r.prefix), "range_end": []byte(clientv3.GetPrefixRangeEnd(r.prefix)), "start_revision": w.through.Load() + 1,
 		})
 		for err == nil {
-			var got response
+			var got Response
 			got, err = receive()
 			for _, event := range got.Events {
 				r.delivered(w, event.Kv)
 			}
 		}
-		if !isTransient(err) {
+		if !IsTransient(err) {
 			r.t.Errorf("the native watch at node %d ended: %v", node+1, err)
 			return
 		}

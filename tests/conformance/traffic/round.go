@@ -1,4 +1,4 @@
-package soak
+package traffic
 
 import (
 	"bytes"
@@ -23,7 +23,7 @@ import (
 // round records one history for `quorate check`, on keys and a lock of its own.
 // docs/laboratory/linearizability-checks.md describes the format.
 type round struct {
-	*soak
+	*Traffic
 	number            int
 	prefix            string
 	clients, watchers workers
@@ -32,7 +32,7 @@ type round struct {
 	ids               atomic.Int64
 
 	mutex sync.Mutex
-	lines []fields
+	lines []Fields
 }
 
 type watch struct {
@@ -41,9 +41,9 @@ type watch struct {
 }
 
 // startRound gives each node a client and a watch at both listeners, and a client of the lock.
-func (s *soak) startRound(number int) *round {
+func (s *Traffic) startRound(number int) *round {
 	r := &round{
-		soak: s, number: number, prefix: fmt.Sprintf("/rounds/%06d/", number),
+		Traffic: s, number: number, prefix: fmt.Sprintf("/rounds/%06d/", number),
 		clients: s.newWorkers(), watchers: s.newWorkers(), began: time.Now(),
 	}
 	after := s.revision()
@@ -52,17 +52,17 @@ func (s *soak) startRound(number int) *round {
 			w := &watch{id: r.newID()}
 			w.through.Store(after)
 			r.watches = append(r.watches, w)
-			r.record(fields{"line": "watch_begins", "watch": w.id, "key": r.prefix, "range_end": clientv3.GetPrefixRangeEnd(r.prefix), "after": after})
+			r.record(Fields{"line": "watch_begins", "watch": w.id, "key": r.prefix, "range_end": clientv3.GetPrefixRangeEnd(r.prefix), "after": after})
 			r.watchers.group.Go(func() { follow(node, w) })
 		}
-		r.clients.repeat(fmt.Sprint("native calls on keys at node ", node+1), 200*time.Millisecond, r.useKeys(node, s.sendNative))
-		r.clients.repeat(fmt.Sprint("etcd calls on keys at node ", node+1), 200*time.Millisecond, r.useKeys(node, s.sendEtcd))
-		r.clients.repeat(fmt.Sprint("locks held at node ", node+1), 600*time.Millisecond, r.useLock(node))
+		r.clients.repeat(client{"native calls on keys", node}, 200*time.Millisecond, r.useKeys(node, s.sendNative))
+		r.clients.repeat(client{"etcd calls on keys", node}, 200*time.Millisecond, r.useKeys(node, s.sendEtcd))
+		r.clients.repeat(client{"locks held", node}, 600*time.Millisecond, r.useLock(node))
 	}
 	return r
 }
 
-func (s *soak) revision() int64 {
+func (s *Traffic) revision() int64 {
 	return eventually(s.t, "a read succeeds", func(ctx context.Context) (*clientv3.GetResponse, error) {
 		return s.etcd[0].Get(ctx, "/")
 	}).Header.Revision
@@ -70,7 +70,7 @@ func (s *soak) revision() int64 {
 
 func (r *round) newID() int64 { return r.ids.Add(1) }
 
-func (r *round) record(line fields) {
+func (r *round) record(line Fields) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	line["time"] = time.Since(r.began).Nanoseconds()
@@ -78,42 +78,42 @@ func (r *round) record(line fields) {
 }
 
 // call records a call and its outcome.
-func (r *round) call(client int64, node int, call fields, send func() (fields, error)) error {
+func (r *round) call(client int64, node int, call Fields, send func() (Fields, error)) error {
 	id := r.newID()
-	maps.Copy(call, fields{"line": "call", "id": id, "client": client, "node": node + 1})
+	maps.Copy(call, Fields{"line": "call", "id": id, "client": client, "node": node + 1})
 	r.record(call)
 	answer, err := send()
 	if refusal := reason(err); refusal == "LOCK_HELD" || refusal == "WRONG_FENCING_TOKEN" {
 		r.totals.add(fmt.Sprintf("refusals: %s, %s", call["call"], refusal), 1)
-		answer, err = fields{"outcome": "refused", "reason": refusal}, errRefused
+		answer, err = Fields{"outcome": "refused", "reason": refusal}, errRefused
 	} else if err != nil {
-		answer = fields{"outcome": "unknown", "reason": err.Error()}
+		answer = Fields{"outcome": "unknown", "reason": err.Error()}
 		if reason(err) == "GRANT_ENDED" || reason(err) == "SESSION_NOT_FOUND" {
 			err = errRefused // A fault has outlasted the TTL.
 		}
 	} else {
 		answer["outcome"] = "ok"
 	}
-	maps.Copy(answer, fields{"line": "return", "id": id})
+	maps.Copy(answer, Fields{"line": "return", "id": id})
 	r.record(answer)
 	return err
 }
 
 // delivered records a change. Each revision of a round has only one.
 func (r *round) delivered(w *watch, kv keyValue) {
-	r.record(fields{"line": "watch_told", "watch": w.id, "key": string(kv.Key), "value": orNull(string(kv.Value)), "revision": kv.ModRevision, "last": true})
+	r.record(Fields{"line": "watch_told", "watch": w.id, "key": string(kv.Key), "value": orNull(string(kv.Value)), "revision": kv.ModRevision, "last": true})
 	w.through.Store(kv.ModRevision)
 }
 
 // finish waits until each watch has delivered a last write, requires a legal history, and describes it.
 func (r *round) finish() string {
 	r.clients.stop()
-	var last response
+	var last Response
 	rig.Await(r.t, "the last write succeeds", func() error {
 		op := operation{call: "put", key: r.prefix + "last", value: fmt.Sprint(r.newID())}
-		return r.call(r.newID(), 0, fields{"call": op.call, "key": op.key, "value": op.value}, func() (_ fields, err error) {
+		return r.call(r.newID(), 0, Fields{"call": op.call, "key": op.key, "value": op.value}, func() (_ Fields, err error) {
 			last, err = r.sendNative(0, op)
-			return fields{"answer": "done", "revision": last.Revision}, err
+			return Fields{"answer": "done", "revision": last.Revision}, err
 		})
 	})
 	rig.Await(r.t, "each watch has the last write", func() error {
@@ -142,9 +142,9 @@ func (r *round) finish() string {
 // clear deletes the keys of all rounds so far, and the history of locks.
 func (r *round) clear() {
 	rig.Await(r.t, "the round is cleared", func() error {
-		_, err := r.write(0, kvService, "DeleteRange", fields{"key": []byte("/rounds/"), "range_end": []byte("/rounds0")})
+		_, err := r.write(0, KVService, "DeleteRange", Fields{"key": []byte("/rounds/"), "range_end": []byte("/rounds0")})
 		if err == nil {
-			_, err = r.write(0, kvService, "Compact", fields{"coordination": true})
+			_, err = r.write(0, KVService, "Compact", Fields{"coordination": true})
 		}
 		if reason(err) == "COMPACTED" {
 			return nil // An earlier attempt has succeeded.
@@ -159,7 +159,7 @@ type report struct {
 	Counts        map[string]int
 }
 
-func (s *soak) checkHistory(t *testing.T, name string, lines []fields) (result report) {
+func (s *Traffic) checkHistory(t *testing.T, name string, lines []Fields) (result report) {
 	text := bytes.NewBufferString(`{"quorate_history":1,"source":"soak"}` + "\n")
 	for _, line := range lines {
 		require.NoError(t, json.NewEncoder(text).Encode(line))
@@ -173,7 +173,7 @@ func (s *soak) checkHistory(t *testing.T, name string, lines []fields) (result r
 }
 
 func (r *round) testDamage(t *testing.T) {
-	calls := map[any]fields{}
+	calls := map[any]Fields{}
 	var reads, grants, guarded, changes []int // Positions of lines.
 	for at, line := range r.lines {
 		switch call := calls[line["id"]]; {
@@ -184,13 +184,13 @@ func (r *round) testDamage(t *testing.T) {
 		case line["answer"] == "acquired":
 			grants = append(grants, at)
 		case line["answer"] == "done" && call["require_lock"] != nil:
-			guarded = append(guarded, slices.IndexFunc(r.lines, func(other fields) bool { return other["id"] == line["id"] }))
+			guarded = append(guarded, slices.IndexFunc(r.lines, func(other Fields) bool { return other["id"] == line["id"] }))
 		case line["line"] == "watch_told" && line["key"] == r.prefix+"guarded":
 			changes = append(changes, at)
 		}
 	}
 	// repeatFirst gives the last of some lines the fields of the first.
-	repeatFirst := func(positions []int, names ...string) []fields {
+	repeatFirst := func(positions []int, names ...string) []Fields {
 		lines, last := slices.Clone(r.lines), positions[len(positions)-1]
 		lines[last] = maps.Clone(lines[last])
 		for _, name := range names {
@@ -198,7 +198,7 @@ func (r *round) testDamage(t *testing.T) {
 		}
 		return lines
 	}
-	for rule, lines := range map[string][]fields{
+	for rule, lines := range map[string][]Fields{
 		"real-time-order":   repeatFirst(reads, "value", "revision"),
 		"lock-token-unique": repeatFirst(grants, "fencing_token"),
 		"lock-required":     repeatFirst(guarded, "require_lock"),

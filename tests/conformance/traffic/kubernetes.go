@@ -1,4 +1,4 @@
-package soak
+package traffic
 
 import (
 	"context"
@@ -24,39 +24,51 @@ const (
 
 // kubernetes uses the etcd listener as kube-apiserver does: updates, keys with leases, lasting watches and compaction.
 type kubernetes struct {
-	*soak
+	*Traffic
 	writers, watchers workers
 	compactNext       int64
+	pods              [][podsPerWriter]pod // For each writer.
 
 	mutex sync.Mutex
 	// watched has the revisions that the watch of all keys at each node has delivered, after the one before its start.
 	watched [][]int64
 }
 
-func (s *soak) startKubernetes() *kubernetes {
-	k := &kubernetes{soak: s, writers: s.newWorkers(), watchers: s.newWorkers()}
+type pod struct {
+	revision int64 // Of its last acknowledged update.
+	unknown  bool  // Whether an update since then may have taken effect.
+}
+
+func podKey(writer, number int) string { return fmt.Sprintf("/registry/pods/%d/%d", writer, number) }
+
+func (p pod) check(revision int64) error {
+	if revision < p.revision || revision > p.revision && !p.unknown {
+		return fmt.Errorf("it is at revision %d instead of %d", revision, p.revision)
+	}
+	return nil
+}
+
+func (s *Traffic) startKubernetes() *kubernetes {
+	k := &kubernetes{Traffic: s, writers: s.newWorkers(), watchers: s.newWorkers(), pods: make([][podsPerWriter]pod, len(s.etcd))}
 	after := s.revision()
 	for range s.etcd {
 		k.watched = append(k.watched, []int64{after})
 	}
-	for node, client := range s.etcd {
+	for node := range s.etcd {
 		k.watchers.group.Go(func() { k.watch(node, after) })
-		k.writers.repeat(fmt.Sprint("pod updates at node ", node+1), 150*time.Millisecond, updatePods(client, node))
+		k.writers.repeat(client{"pod updates", node}, 150*time.Millisecond, k.updatePods(node))
 	}
-	k.writers.repeat("keys with leases", 250*time.Millisecond, emitEvents(s.etcd[0]))
+	k.writers.repeat(client{"keys with leases", 0}, 250*time.Millisecond, emitEvents(s.etcd[0]))
 	return k
 }
 
 // updatePods returns a step that replaces the writer's next pod, which must be as its last acknowledged update left it.
-func updatePods(client *clientv3.Client, writer int) func() error {
-	var pods [podsPerWriter]struct {
-		revision int64
-		unknown  bool // Whether an update since then may have taken effect.
-	}
+func (k *kubernetes) updatePods(writer int) func() error {
+	client, pods := k.etcd[writer], &k.pods[writer]
 	step, value := 0, make([]byte, podBytes)
 	return func() error {
 		step++
-		pod, key := &pods[step%podsPerWriter], fmt.Sprintf("/registry/pods/%d/%d", writer, step%podsPerWriter)
+		pod, key := &pods[step%podsPerWriter], podKey(writer, step%podsPerWriter)
 		rand.Read(value)
 		got, err := timed(func(ctx context.Context) (*clientv3.TxnResponse, error) {
 			return client.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", pod.revision)).
@@ -166,4 +178,25 @@ func (k *kubernetes) testWatches(t *testing.T) {
 	}
 	revisions := slices.Compact(slices.Clone(k.watched[0]))
 	require.Error(t, checkDense(slices.Delete(revisions, 1, 2)), "the checker accepts a gap")
+}
+
+// testPods reads all pods from the own state of each node.
+func (k *kubernetes) testPods(t *testing.T) {
+	for node, client := range k.etcd {
+		got := eventually(t, "the pods are listed", func(ctx context.Context) (*clientv3.GetResponse, error) {
+			return client.Get(ctx, "/registry/pods/", clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithSerializable())
+		})
+		revisions := map[string]int64{}
+		for _, kv := range got.Kvs {
+			revisions[string(kv.Key)] = kv.ModRevision
+		}
+		for writer := range k.pods {
+			for number, pod := range k.pods[writer] {
+				key := podKey(writer, number)
+				require.NoError(t, pod.check(revisions[key]), "%s at node %d", key, node+1)
+			}
+		}
+	}
+	require.Error(t, pod{revision: 2, unknown: true}.check(1), "the checker accepts a lost update")
+	require.Error(t, pod{revision: 2}.check(3), "the checker accepts an invented update")
 }

@@ -1,4 +1,4 @@
-package soak
+package traffic
 
 import (
 	"context"
@@ -19,7 +19,7 @@ const streamPrefix = "ledger-"
 
 // events has a stream for each node, with one writer at that node and one subscriber at the next, for the whole run.
 type events struct {
-	*soak
+	*Traffic
 	writers, subscribers workers
 
 	mutex sync.Mutex
@@ -40,11 +40,11 @@ type event struct {
 
 func streamName(node int) string { return fmt.Sprint(streamPrefix, node+1) }
 
-func (s *soak) startEvents() *events {
-	e := &events{soak: s, writers: s.newWorkers(), subscribers: s.newWorkers(), logs: make([]streamLog, len(s.native))}
+func (s *Traffic) startEvents() *events {
+	e := &events{Traffic: s, writers: s.newWorkers(), subscribers: s.newWorkers(), logs: make([]streamLog, len(s.native))}
 	for node := range s.native {
 		var number uint64
-		e.writers.repeat(fmt.Sprint("appends at node ", node+1), 300*time.Millisecond, func() error {
+		e.writers.repeat(client{"appends", node}, 300*time.Millisecond, func() error {
 			number++
 			return e.append(node, number)
 		})
@@ -54,8 +54,8 @@ func (s *soak) startEvents() *events {
 }
 
 func (e *events) append(node int, number uint64) error {
-	_, err := e.write(node, eventService, "Append", fields{
-		"stream": streamName(node), "events": []fields{{"type": "Soak", "data": binary.BigEndian.AppendUint64(nil, number)}},
+	_, err := e.write(node, eventService, "Append", Fields{
+		"stream": streamName(node), "events": []Fields{{"type": "Soak", "data": binary.BigEndian.AppendUint64(nil, number)}},
 	})
 	e.mutex.Lock()
 	defer e.mutex.Unlock()
@@ -67,7 +67,7 @@ func (e *events) append(node int, number uint64) error {
 	return err
 }
 
-func eventsOf(got response) (all []event) {
+func eventsOf(got Response) (all []event) {
 	for _, recorded := range got.Events {
 		all = append(all, event{recorded.Version, binary.BigEndian.Uint64(recorded.Data)})
 	}
@@ -78,9 +78,9 @@ func eventsOf(got response) (all []event) {
 func (e *events) subscribe(node int) {
 	client, next := e.native[(node+1)%len(e.native)], int64(1)
 	for e.subscribers.sleep(200 * time.Millisecond) {
-		receive, err := client.open(e.subscribers.ctx, eventService, "Subscribe", fields{"stream": streamName(node), "from": next})
+		receive, err := client.open(e.subscribers.ctx, eventService, "Subscribe", Fields{"stream": streamName(node), "from": next})
 		for err == nil {
-			var got response
+			var got Response
 			got, err = receive()
 			e.mutex.Lock()
 			for _, delivered := range eventsOf(got) {
@@ -88,7 +88,7 @@ func (e *events) subscribe(node int) {
 			}
 			e.mutex.Unlock()
 		}
-		if !isTransient(err) {
+		if !IsTransient(err) {
 			e.t.Errorf("the subscription to %s ended: %v", streamName(node), err)
 			return
 		}
@@ -137,9 +137,9 @@ func (log streamLog) check(found []event) error {
 func (e *events) read(t *testing.T, node int) (all []event) {
 	ctx, cancel := context.WithTimeout(t.Context(), rig.Timeout)
 	defer cancel()
-	receive, err := e.native[node].open(ctx, eventService, "Read", fields{"stream": streamName(node)})
+	receive, err := e.native[node].open(ctx, eventService, "Read", Fields{"stream": streamName(node)})
 	for err == nil {
-		var got response
+		var got Response
 		got, err = receive()
 		all = append(all, eventsOf(got)...)
 	}
