@@ -18,6 +18,8 @@ pub enum Planted {
     CandidateDeadlineKept,
     /// Log time is the leader's own wall clock.
     LogTimeOfOneClock,
+    /// Log time follows any jump of the clocks of a quorum.
+    FollowsClockJump,
     /// The vote resets whenever a member becomes a follower, even in the same term (rule 17).
     VoteForgottenInTerm,
     /// The log reports entries as durable without a sync (rule 13).
@@ -273,6 +275,24 @@ pub enum Planted {
     DeletionNotWritten,
     /// Blocks of the state are read without a check of their checksums.
     BlockChecksumIgnored,
+    /// A range is replaced only in the oldest run.
+    ReplaceKeepsNewerRuns,
+    /// The replacement of a range turns other damage of its segments into absent rows.
+    ReplaceDropsOtherDamage,
+    /// A scan continues without a damaged run.
+    ScanSkipsDamage,
+    /// A purge leaves the retained checkpoint, and does not wait for it.
+    PurgeKeepsRetained,
+    /// A member serves its current rows, whatever index was asked for.
+    RowsOfAnotherIndex,
+    /// The retained checkpoint moves forward although no other member has passed it.
+    BaseRetainedEarly,
+    /// A member whose replay meets damage in its base does not fetch those rows.
+    BaseNotPatched,
+    /// The repair of a log accepts one that may lack its end.
+    SalvageAcceptsShortLog,
+    /// A member becomes its own successor while another one is being replaced.
+    SuccessorsAtOnce,
     /// The comparisons of a transaction need no grant.
     CompareNeedsNoGrant,
     /// An event that names its own stream is authorized by the stream of its request.

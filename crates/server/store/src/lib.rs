@@ -6,13 +6,19 @@
 pub mod changes;
 #[cfg(any(test, feature = "simulated"))]
 pub mod conformance;
+mod damage;
 mod engine;
 mod error;
 pub mod files;
 mod memory;
+mod overlay;
 mod store;
 
-pub use engine::{Engine, EngineOptions};
-pub use error::StoreError;
+pub use damage::{Found, scan_readable};
+pub use engine::{Engine, EngineOptions, read_only};
+pub use error::{Damage, StoreError};
 pub use memory::MemoryStore;
-pub use store::{Batch, INDEX_TABLE, Reader, Row, Rows, Store};
+pub use overlay::Overlay;
+pub use store::{
+    Batch, Checkpoint, HEAD_TABLE, INDEX_TABLE, Reader, Replacement, Row, Rows, Store,
+};

@@ -4,7 +4,7 @@
 //! Persisting remembers the current rows, and [`MemoryStore::crash`] returns to them. This is the
 //! worst case that the contract allows; a real store may keep more.
 
-use core::fmt;
+use core::{any::Any, fmt};
 use std::{
     collections::BTreeMap,
     ops::Bound,
@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::{Batch, Reader, Rows, Store, StoreError};
+use crate::{Batch, Checkpoint, Reader, Rows, Store, StoreError};
 use quorate_types::lock;
 
 /// The current rows, and those of the last persist.
@@ -22,10 +22,13 @@ pub struct MemoryStore {
     state: Mutex<State>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct State {
     rows: Arc<View>,
     persisted: Arc<View>,
+    retained: Option<Arc<View>>,
+    /// What is retained after the next persist.
+    to_retain: Option<Arc<View>>,
 }
 
 impl MemoryStore {
@@ -39,14 +42,13 @@ impl MemoryStore {
     pub fn crash(&self) {
         let mut state = lock(&self.state);
         state.rows = Arc::clone(&state.persisted);
+        state.to_retain = state.retained.clone();
     }
 
     /// Another store with the same rows, which are copied only when one of the two changes.
     #[must_use]
     pub fn fork(&self) -> Self {
-        let State { rows, persisted } = &*lock(&self.state);
-        let (rows, persisted) = (Arc::clone(rows), Arc::clone(persisted));
-        Self { state: Mutex::new(State { rows, persisted }) }
+        Self { state: lock(&self.state).clone().into() }
     }
 
     fn view(&self) -> Arc<View> {
@@ -100,7 +102,22 @@ impl Store for MemoryStore {
     fn persist(&self) -> Result<(), StoreError> {
         let mut state = lock(&self.state);
         state.persisted = Arc::clone(&state.rows);
+        state.retained = state.to_retain.clone();
         Ok(())
+    }
+
+    fn checkpoint(&self) -> Option<Arc<dyn Checkpoint>> {
+        Some(self.view())
+    }
+
+    fn retain(&self, checkpoint: Option<&Arc<dyn Checkpoint>>) -> bool {
+        let any = checkpoint.map(|checkpoint| Arc::clone(checkpoint) as Arc<dyn Any + Send + Sync>);
+        let view = any.map(Arc::downcast::<View>).transpose();
+        view.map(|view| lock(&self.state).to_retain = view).is_ok()
+    }
+
+    fn retained(&self) -> Option<Arc<dyn Checkpoint>> {
+        Some(lock(&self.state).retained.clone()?)
     }
 }
 
@@ -128,6 +145,8 @@ impl View {
         Some(self.0.range::<[u8], _>((Bound::Included(start), end)))
     }
 }
+
+impl Checkpoint for View {}
 
 impl Reader for View {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {

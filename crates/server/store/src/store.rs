@@ -1,15 +1,20 @@
 //! The interface of a store: ordered rows, atomic batches, consistent snapshots.
 
-use core::fmt;
+use core::{any::Any, fmt};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::{StoreError, changes::Changes};
+use crate::{Damage, StoreError, changes::Changes};
+use quorate_types::KeyRange;
 
 /// The first byte of the rows that form the index of keys. Every write and read looks one up, so a
 /// store should hold them in memory.
 pub const INDEX_TABLE: u8 = 0x10;
+
+/// The first byte of the one small row that says how far the others are. Without it no other copy can
+/// repair them, so a store should keep it twice.
+pub const HEAD_TABLE: u8 = 0x01;
 
 /// A row: key and value.
 pub type Row = (Bytes, Bytes);
@@ -17,7 +22,8 @@ pub type Row = (Bytes, Bytes);
 /// The rows of a scan.
 pub type Rows<'a> = Box<dyn Iterator<Item = Result<Row, StoreError>> + 'a>;
 
-/// A consistent view of rows in ascending byte order of their keys.
+/// A consistent view of rows in ascending byte order of their keys. A scan fails with
+/// [`StoreError::Damaged`] only when it reaches the damaged range, and then ends.
 pub trait Reader: Send + Sync {
     /// The value of a key.
     ///
@@ -32,7 +38,25 @@ pub trait Reader: Send + Sync {
     fn scan_back<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Rows<'a>;
 }
 
-/// A store of rows. One thread writes; any number read.
+/// A snapshot that its store can [retain](Store::retain).
+pub trait Checkpoint: Reader + Any {}
+
+impl fmt::Debug for dyn Checkpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Checkpoint")
+    }
+}
+
+/// All rows that a range is to have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replacement {
+    /// The keys.
+    pub range: KeyRange,
+    /// Ascending, and within the range.
+    pub rows: Vec<Row>,
+}
+
+/// A store of rows. One thread writes; any number read. Damaged rows fail only reads.
 pub trait Store: Reader + fmt::Debug + 'static {
     /// Applies a batch atomically. It is visible at once, and durable with the next
     /// [`Store::persist`].
@@ -71,8 +95,8 @@ pub trait Store: Reader + fmt::Debug + 'static {
 
     /// Does a bounded step of a purge, and returns whether that is complete. The first call with a new
     /// `number` begins one, and persists. After its end the files have no byte of a row that was deleted
-    /// or replaced before it began, even after a crash. It waits for older snapshots, and for the disk
-    /// space of a merge.
+    /// or replaced before it began, even after a crash. It waits for older snapshots, for the disk
+    /// space of a merge, and for the repair of all damage. It drops the retained checkpoint.
     ///
     /// # Errors
     /// If the store cannot be read or written.
@@ -80,8 +104,67 @@ pub trait Store: Reader + fmt::Debug + 'static {
         self.persist().map(|()| true)
     }
 
-    /// The first damage that any read has met since the last call, through any snapshot.
-    fn take_damage(&self) -> Option<String> {
+    /// The damage of the current rows that any read, merge or [`Store::verify`] has met since the
+    /// store was opened: ascending, without overlaps. The call is cheap if there is none.
+    fn damage(&self) -> Vec<Damage> {
+        Vec::new()
+    }
+
+    /// Reads about `bytes` from the disk, past all caches, and returns where to continue; `None` at the
+    /// end. A pass begins at 0, and covers all that the store needs from its beginning to its end.
+    /// Damage of which memory has a copy is rewritten, by a persist. [`Store::damage`] lists the rest.
+    ///
+    /// # Errors
+    /// If the store fails for another reason than damage.
+    fn verify(&self, _from: u64, _bytes: u64) -> Result<Option<u64>, StoreError> {
+        Ok(None)
+    }
+
+    /// Persists, and then replaces ranges atomically and durably, whether they are damaged or not.
+    /// Damage outside of them remains. No batch may be committed meanwhile.
+    ///
+    /// # Errors
+    /// If the store cannot be written, or rows are out of order or outside of their range.
+    fn replace(&self, parts: &[Replacement]) -> Result<(), StoreError> {
+        let mut batch = Batch::default();
+        for Replacement { range, rows } in parts {
+            for row in self.scan(&range.start, range.end.as_deref()) {
+                batch.rows.push((row?.0, None));
+            }
+            batch.rows.extend(rows.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
+        }
+        self.commit(batch)?;
+        self.persist()
+    }
+
+    /// Tries to repair the damage in a range without another copy: it reads the blocks again, and
+    /// looks for one flipped bit in each. Only bytes with the right checksum are taken. It may persist.
+    ///
+    /// # Errors
+    /// If the store fails for another reason than damage.
+    fn correct(&self, _range: &KeyRange) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// The reasons of the damage that the store has repaired by itself since the last call.
+    fn take_rewritten(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The current rows, like [`Store::snapshot`].
+    fn checkpoint(&self) -> Option<Arc<dyn Checkpoint>> {
+        None
+    }
+
+    /// From the next persist on, keeps this checkpoint instead of the retained one, also through
+    /// restarts. The store drops it in a purge, and when disk space is short. Returns `false` for a
+    /// checkpoint of another store, or from before a purge. The call is cheap.
+    fn retain(&self, checkpoint: Option<&Arc<dyn Checkpoint>>) -> bool {
+        checkpoint.is_none()
+    }
+
+    /// The checkpoint that is durably retained. The call is cheap.
+    fn retained(&self) -> Option<Arc<dyn Checkpoint>> {
         None
     }
 

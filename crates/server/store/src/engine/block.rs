@@ -5,7 +5,7 @@
 //! block   rows, the offset of each row (u16), their number (u16); little endian
 //! ```
 //!
-//! Only verified blocks are decoded.
+//! Only verified blocks are decoded, except by [`take_row`].
 
 use core::ops::Range;
 
@@ -30,6 +30,14 @@ pub(super) fn push_row(bytes: &mut Vec<u8>, (key, value): Change<'_>) {
 pub(super) fn push_offsets(bytes: &mut Vec<u8>, offsets: &[u16]) {
     bytes.extend(offsets.iter().flat_map(|offset| offset.to_le_bytes()));
     bytes.extend((offsets.len() as u16).to_le_bytes());
+}
+
+/// Removes a row from the start of bytes that may be damaged, and returns its key.
+pub(super) fn take_row<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let key_len = prost::decode_length_delimiter(&mut *bytes).ok()?;
+    let value_len = prost::decode_length_delimiter(&mut *bytes).ok()?.saturating_sub(1);
+    let key = bytes.split_off(..key_len)?;
+    bytes.split_off(..value_len).map(|_| key)
 }
 
 /// Where the parts of a row are.

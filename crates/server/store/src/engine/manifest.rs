@@ -3,13 +3,16 @@
 //! ```text
 //! superblock   "QUORATES", format (u32), sequence (u64), length (u16), a pointer to the root,
 //!              zeroes, XXH3 of all that (u64); one page, little endian
-//! root         for each run: its table, and its parts
+//! root         for each run: its table, and its parts; the same for the retained checkpoint
 //! part         for some segments: their description and pieces
 //! ```
 //!
 //! Every pointer has the checksum of what it points to. A part that has not changed is not written
 //! again. The superblocks are equal copies that are written in turn, so a torn write or a flipped bit
 //! leaves one that is not older than the last finished checkpoint.
+//!
+//! Release 0.1 ignores the retained checkpoint, and may overwrite its pages. That looks like damage
+//! of it, and its first checkpoint drops it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,10 +21,11 @@ use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    run::{Run, Tables},
+    run::{Run, Tables, all_segments},
     segment::{Context, Description, Segment},
-    space::{DATA_START, Extent, PAGE, Piece, Result, Space},
+    space::{DATA_START, Extent, LIST_SEARCH_MAX, PAGE, Piece, Result, Space, correct_bit},
 };
+use crate::StoreError;
 use quorate_types::plant;
 
 const MAGIC: &[u8] = b"QUORATES";
@@ -41,6 +45,8 @@ struct Pointer {
 struct Root {
     #[prost(message, repeated, tag = "1")]
     runs: Vec<RunRecord>,
+    #[prost(message, optional, boxed, tag = "2")]
+    retained: Option<Box<Self>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -80,14 +86,8 @@ impl Stored {
         Ok(Arc::new(Self { checksum: xxh3_64(&bytes), extent: space.write(&mut bytes)? }))
     }
 
-    fn read<M: Message + Default>(
-        space: &Arc<Space>,
-        at: Pointer,
-        len: u64,
-    ) -> Result<(Arc<Self>, M)> {
-        let extent = space.claim(at.pieces, len)?;
-        let message = extent.decode(0, at.checksum)?;
-        Ok((Arc::new(Self { extent, checksum: at.checksum }), message))
+    fn read(&self) -> Result<Vec<u8>> {
+        self.extent.read_verified(0..self.extent.len(), self.checksum)
     }
 
     fn pointer(&self) -> Pointer {
@@ -95,18 +95,76 @@ impl Stored {
     }
 }
 
-/// The last checkpoint. It keeps its space from being reused.
+/// The last checkpoint and the retained one. It keeps their space from being reused.
 #[derive(Default)]
-pub(super) struct Checkpoint {
+pub(super) struct Manifest {
     sequence: u64,
     pub(super) tables: Arc<Tables>,
-    /// By the offsets of their segments.
-    parts: BTreeMap<Vec<u64>, Arc<Stored>>,
+    pub(super) retained: Option<Arc<Tables>>,
+    parts: Parts,
     root: Option<Arc<Stored>>,
+    /// What is wrong with it in the file. The next checkpoint then writes all parts again.
+    pub(super) flaws: Vec<String>,
+}
+
+/// By the offsets of their segments.
+type Parts = BTreeMap<Vec<u64>, Arc<Stored>>;
+
+/// Reads a manifest. Both checkpoints may have a part or a segment, so it remembers them by offset.
+struct Loader<'a> {
+    context: &'a Arc<Context>,
+    segments: BTreeMap<u64, Arc<Segment>>,
+    lists: BTreeMap<u64, Arc<Stored>>,
+    manifest: Manifest,
+}
+
+impl Loader<'_> {
+    fn list<M: Message + Default>(&mut self, at: Pointer) -> Result<(Arc<Stored>, M)> {
+        let Pointer { pieces, checksum } = at;
+        let known = pieces.first().and_then(|piece| self.lists.get(&piece.offset)).cloned();
+        let claim = || Ok(Stored { extent: self.context.space.claim(pieces)?, checksum }.into());
+        let stored: Arc<Stored> = known.map_or_else(claim, Ok::<_, StoreError>)?;
+        let bytes = stored.read().or_else(|error| {
+            let bytes = stored.extent.read(0..stored.extent.len())?;
+            self.manifest.flaws.push(error.message().into());
+            correct_bit(bytes, checksum, LIST_SEARCH_MAX).ok_or(error)
+        })?;
+        self.lists.insert(stored.extent.offset(), Arc::clone(&stored));
+        Ok((stored, M::decode(&*bytes).map_err(|error| self.context.space.corrupt(error))?))
+    }
+
+    fn segments(&mut self, part: Part) -> Result<Vec<Arc<Segment>>> {
+        let claim = |SegmentRecord { meta, pieces }| {
+            if let Some(known) = pieces.first().and_then(|piece| self.segments.get(&piece.offset)) {
+                return Ok(Arc::clone(known));
+            }
+            let segment = Segment::new(self.context, meta, self.context.space.claim(pieces)?);
+            self.segments.insert(segment.extent.offset(), Arc::clone(&segment));
+            Ok(segment)
+        };
+        part.segments.into_iter().map(claim).collect()
+    }
+
+    fn tables(&mut self, runs: Vec<RunRecord>) -> Result<Arc<Tables>> {
+        let mut tables = Tables::new();
+        for run in runs {
+            let mut segments = Vec::new();
+            for pointer in run.parts {
+                let (stored, part) = self.list(pointer)?;
+                let part = self.segments(part)?;
+                self.manifest.parts.insert(offsets(&part), stored);
+                segments.extend(part);
+            }
+            segments.extend(self.segments(run.tail)?);
+            let table = tables.entry(run.table as u8).or_default();
+            table.runs.push(Run { segments: segments.into(), ..Run::default() });
+        }
+        Ok(tables.into())
+    }
 }
 
 fn offsets(segments: &[Arc<Segment>]) -> Vec<u64> {
-    segments.iter().map(|segment| segment.extent.pieces[0].offset).collect()
+    segments.iter().map(|segment| segment.extent.offset()).collect()
 }
 
 fn part(segments: &[Arc<Segment>]) -> Part {
@@ -117,103 +175,142 @@ fn part(segments: &[Arc<Segment>]) -> Part {
     Part { segments: segments.iter().map(record).collect() }
 }
 
-impl Checkpoint {
+impl Manifest {
     /// Reads the last checkpoint, or writes the first into a file that never had one.
     pub(super) fn open(context: &Arc<Context>) -> Result<Self> {
         let space = &context.space;
-        let len = space.file(|file| file.len())?;
-        let mut pages = vec![0; DATA_START as usize];
-        space.file(|file| file.read_at(&mut pages[..len.min(DATA_START) as usize], 0))?;
-        let mut copies = Vec::new();
-        for page in pages.chunks(PAGE as usize) {
-            copies.extend(decode_superblock(space, page)?.map(|decoded| (decoded, page)));
-        }
-        let Some(((sequence, root), newest)) = copies.into_iter().max_by_key(|copy| copy.0.0)
-        else {
-            // A crash during the creation leaves one of these lengths.
-            if ![0, DATA_START].contains(&len) {
-                return Err(space.corrupt("both superblocks fail their checksums"));
-            }
+        let pages = [space.read_page(0)?, space.read_page(PAGE)?];
+        let Some(manifest) = Self::read(context, &pages)? else {
             let mut first = Self::default();
             space.file(|file| file.set_len(DATA_START))?;
-            first.advance(context, Arc::default())?;
+            first.advance(context, Arc::default(), None)?;
             return Ok(first);
         };
-        let checkpoint = Self::read(context, sequence, root, len)?;
         // After kill -9 or a failed sync, what was read may not be durable. Both copies must be, before
         // the space of the checkpoint before is reused. A good copy is overwritten last.
-        let first_is_good = pages.starts_with(newest);
-        let second_is_good = pages.ends_with(newest);
-        let second_is_valid = decode_superblock(space, &pages[PAGE as usize..])?.is_some();
-        let second_first = first_is_good && (second_is_good || !second_is_valid);
-        write_superblocks(space, newest, if second_first { [PAGE, 0] } else { [0, PAGE] })?;
-        Ok(checkpoint)
+        let newest = manifest.superblock();
+        let second_is_valid = decode_superblock(space, &pages[1])?.is_some();
+        let second_first = pages[0] == newest && (pages[1] == newest || !second_is_valid);
+        write_superblocks(space, &newest, if second_first { &[PAGE, 0] } else { &[0, PAGE] })?;
+        Ok(manifest)
     }
 
-    fn read(context: &Arc<Context>, sequence: u64, root: Pointer, len: u64) -> Result<Self> {
+    /// Reads the last checkpoint of these superblocks; `None` if the file never had one.
+    pub(super) fn read(context: &Arc<Context>, pages: &[Vec<u8>; 2]) -> Result<Option<Self>> {
         let space = &context.space;
-        let claim = |record: SegmentRecord| {
-            Ok(Segment::new(context, record.meta, space.claim(record.pieces, len)?))
+        let len = space.file(|file| file.len())?;
+        let copies = [decode_superblock(space, &pages[0])?, decode_superblock(space, &pages[1])?];
+        let Some((sequence, root)) = copies.into_iter().flatten().max_by_key(|copy| copy.0) else {
+            // A crash during the creation leaves one of these lengths.
+            return match len {
+                0 | DATA_START => Ok(None),
+                _ => Err(space.corrupt("both superblocks fail their checksums")),
+            };
         };
-        let claim = |part: Part| part.segments.into_iter().map(claim).collect::<Result<Vec<_>>>();
-        let (root, Root { runs }) = Stored::read(space, root, len)?;
-        let (mut tables, mut parts) = (Tables::new(), BTreeMap::new());
-        for run in runs {
-            let mut segments = Vec::new();
-            for pointer in run.parts {
-                let (stored, part) = Stored::read(space, pointer, len)?;
-                let part = claim(part)?;
-                parts.insert(offsets(&part), stored);
-                segments.extend(part);
+        let (segments, lists, manifest) = Default::default();
+        let mut loader = Loader { context, segments, lists, manifest };
+        let (root, Root { runs, retained }) = loader.list(root)?;
+        let tables = loader.tables(runs)?;
+        let retained = match retained.map(|retained| loader.tables(retained.runs)).transpose() {
+            Err(StoreError::Corrupt(flaw)) => {
+                loader.manifest.flaws.push(flaw);
+                None
             }
-            segments.extend(claim(run.tail)?);
-            let table = tables.entry(run.table as u8).or_default();
-            table.runs.push(Run { segments: segments.into(), ..Run::default() });
+            retained => retained?,
+        };
+        // New data would make a file that was cut off look whole.
+        for segment in all_segments(&tables).filter(|segment| segment.extent.end() > len) {
+            segment.find_flaws()?;
         }
-        Ok(Self { sequence, tables: tables.into(), parts, root: Some(root) })
+        Ok(Some(Self { sequence, tables, retained, root: Some(root), ..loader.manifest }))
     }
 
-    /// All space that the checkpoint keeps.
+    fn superblock(&self) -> Vec<u8> {
+        encode_superblock(self.sequence, &self.root.as_ref().expect("it is stored").pointer())
+    }
+
+    /// All space that it keeps.
     pub(super) fn extents(&self) -> impl Iterator<Item = &Extent> {
-        let segments = self.tables.values().flat_map(|table| table.segments());
         let lists = self.parts.values().chain(&self.root).map(|stored| &stored.extent);
-        segments.map(|segment| &segment.extent).chain(lists)
+        let retained = self.retained.iter().flat_map(|tables| all_segments(tables));
+        all_segments(&self.tables).chain(retained).map(|segment| &segment.extent).chain(lists)
     }
 
-    /// Makes `tables` durable, and then releases what only the checkpoint before needed.
-    pub(super) fn advance(&mut self, context: &Context, tables: Arc<Tables>) -> Result<()> {
-        let (space, mut root, mut parts) = (&context.space, Root::default(), BTreeMap::new());
+    /// Reads the superblocks and the lists from the disk. It rewrites a damaged superblock, and records
+    /// the flaws of the lists.
+    pub(super) fn verify(&mut self, context: &Context) -> Result<()> {
+        let (space, page) = (&context.space, self.superblock());
+        for offset in [0, PAGE] {
+            if space.read_page(offset)? != page {
+                write_superblocks(space, &page, &[offset])?;
+                let flaw =
+                    space.corrupt(format_args!("the superblock at offset {offset} is damaged"));
+                context.report_rewritten([flaw.message().into()]);
+            }
+        }
+        for stored in self.parts.values().chain(&self.root) {
+            stored.extent.drop_cache();
+            match stored.read() {
+                Err(StoreError::Corrupt(flaw)) if self.flaws.contains(&flaw) => {}
+                Err(StoreError::Corrupt(flaw)) => self.flaws.push(flaw),
+                read => drop(read?),
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes two checkpoints durable, and then releases what only those before needed.
+    pub(super) fn advance(
+        &mut self,
+        context: &Context,
+        tables: Arc<Tables>,
+        retained: Option<Arc<Tables>>,
+    ) -> Result<()> {
+        let (space, mut parts) = (&context.space, Parts::new());
+        let mut root = self.describe(context, &tables, &mut parts)?;
+        if let Some(retained) = &retained {
+            root.retained = Some(self.describe(context, retained, &mut parts)?.into());
+        }
+        let (root, sequence) = (Some(Stored::write(space, &root)?), self.sequence + 1);
+        let next = Self { sequence, tables, retained, parts, root, flaws: Vec::new() };
+        space.file(|file| {
+            plant!(CheckpointBeforeSync => return Ok(()));
+            file.sync_data()
+        })?;
+        write_superblocks(space, &next.superblock(), &[0, PAGE])?;
+        context.report_rewritten(core::mem::replace(self, next).flaws);
+        Ok(())
+    }
+
+    /// The runs of a checkpoint. It adds their parts to `parts`, and writes the new ones.
+    fn describe(&self, context: &Context, tables: &Tables, parts: &mut Parts) -> Result<Root> {
+        let mut root = Root::default();
         // Where a part ends depends on the content, so a change does not move later parts.
         let ends =
             |segment: &Arc<Segment>| segment.meta.checksum.is_multiple_of(context.options.part);
-        for (id, table) in &*tables {
+        for (id, table) in tables {
             for run in &table.runs {
                 let mut slices = run.segments.split_inclusive(ends);
                 let tail = part(slices.next_back().unwrap_or_default());
                 let mut record = RunRecord { table: (*id).into(), parts: Vec::new(), tail };
                 for slice in slices {
                     let offsets = offsets(slice);
-                    let known = self.parts.get(&offsets).cloned();
-                    let stored = known.map_or_else(|| Stored::write(space, &part(slice)), Ok)?;
+                    let intact = self.parts.get(&offsets).filter(|_| self.flaws.is_empty());
+                    let known = parts.get(&offsets).or(intact).cloned();
+                    let write = || Stored::write(&context.space, &part(slice));
+                    let stored = known.map_or_else(write, Ok)?;
                     record.parts.push(stored.pointer());
                     parts.insert(offsets, stored);
                 }
                 root.runs.push(record);
             }
         }
-        let (root, sequence) = (Stored::write(space, &root)?, self.sequence + 1);
-        space.file(|file| {
-            plant!(CheckpointBeforeSync => return Ok(()));
-            file.sync_data()
-        })?;
-        write_superblocks(space, &encode_superblock(sequence, &root.pointer()), [0, PAGE])?;
-        *self = Self { sequence, tables, parts, root: Some(root) };
-        Ok(())
+        Ok(root)
     }
 }
 
-fn write_superblocks(space: &Space, page: &[u8], offsets: [u64; 2]) -> Result<()> {
-    offsets.into_iter().try_for_each(|offset| {
+fn write_superblocks(space: &Space, page: &[u8], offsets: &[u64]) -> Result<()> {
+    offsets.iter().try_for_each(|&offset| {
         plant!(CheckpointNotSynced => return space.file(|file| file.write_at(page, offset)));
         space.file(|file| file.write_at(page, offset).and_then(|()| file.sync_data()))
     })

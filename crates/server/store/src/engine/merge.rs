@@ -5,18 +5,25 @@
 //! weighs as much as the row that it hides. So a table has a logarithmic number of runs, and about
 //! half as much garbage as rows at most. A merge advances in steps, in the order of keys, at a pace
 //! that follows the writes (Sears and Ramakrishnan, "bLSM", 2012).
+//!
+//! Damaged segments are never merged or joined: what they hide is unknown.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use core::ops::Bound;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use bytes::Bytes;
 
 use super::{
-    run::{Cursor, Run, Segments, Table, ending_below, table_of},
+    run::{Cursor, Run, Segments, Table, Tables, ending_below, table_of},
     segment::{Context, Segment},
-    space::Result,
+    space::{Result, unless_damaged},
+    view::View,
     writer::Writer,
 };
-use crate::changes::{self, Change};
+use crate::changes::{self, Change, Changes};
 
 /// A run may weigh this fraction of the one before it.
 const RATIO: u64 = 3;
@@ -35,6 +42,12 @@ fn rows_of(segment: &Arc<Segment>) -> Result<Cursor> {
     Cursor::new([Arc::clone(segment)].into(), (&[], None), false, true)
 }
 
+/// The rows of a small segment, if all of them can be read.
+fn rows_to_join(segment: &Arc<Segment>) -> Result<Option<Cursor>> {
+    let rows = if segment.is_small() { unless_damaged(rows_of(segment))? } else { None };
+    Ok(rows.filter(|cursor| cursor.has_whole_segment()))
+}
+
 fn copy(mut rows: Cursor, writer: &mut Writer<'_>) -> Result<()> {
     while let Some(change) = rows.change() {
         writer.push(change)?;
@@ -47,25 +60,49 @@ fn copy(mut rows: Cursor, writer: &mut Writer<'_>) -> Result<()> {
 /// after it if `more` follow.
 fn keep(mut segments: &[Arc<Segment>], writer: &mut Writer<'_>, more: bool) -> Result<()> {
     if let [first, rest @ ..] = segments
-        && first.is_small()
         && writer.is_open()
+        && let Some(rows) = rows_to_join(first)?
     {
-        copy(rows_of(first)?, writer)?;
+        copy(rows, writer)?;
         segments = rest;
     }
-    match segments {
-        [rest @ .., last] if more && last.is_small() => {
-            writer.reuse(rest)?;
-            copy(rows_of(last)?, writer)
-        }
-        _ => writer.reuse(segments),
+    if more
+        && let [rest @ .., last] = segments
+        && let Some(rows) = rows_to_join(last)?
+    {
+        writer.reuse(rest)?;
+        return copy(rows, writer);
     }
+    writer.reuse(segments)
+}
+
+/// Writes a buffer. Returns for each table how many bytes its merges must advance to keep up.
+pub(super) fn flush(
+    context: &Arc<Context>,
+    tables: &mut Tables,
+    buffer: &Changes,
+) -> Result<BTreeMap<u8, u64>> {
+    let mut credits: BTreeMap<u8, u64> = tables.keys().map(|id| (*id, 0)).collect();
+    let mut changes = buffer.cursor(Bound::Unbounded, false);
+    while let Some(id) = changes.change().map(|(key, _)| table_of(key)) {
+        credits.insert(id, tables.entry(id).or_default().flush(context, id, &mut changes)?);
+    }
+    Ok(credits)
+}
+
+/// Writes the buffers of a view, and returns tables that have all of its rows.
+pub(super) fn flush_view(context: &Arc<Context>, view: &View) -> Result<Arc<Tables>> {
+    let mut tables = Tables::clone(&view.tables);
+    for buffer in view.frozen.iter().chain([&view.active]) {
+        flush(context, &mut tables, buffer)?;
+    }
+    Ok(tables.into())
 }
 
 impl Table {
     /// Writes the changes at the cursor that belong to table `id`. Returns how many bytes each merge
     /// must advance to keep up.
-    pub(super) fn flush(
+    fn flush(
         &mut self,
         context: &Arc<Context>,
         id: u8,
@@ -108,6 +145,20 @@ impl Table {
         (bytes / rows / INDEX_GARBAGE_BYTES).max(RATIO)
     }
 
+    /// The segments of the run before that a run overlaps.
+    fn overlapped(&self, upper: usize) -> &[Arc<Segment>] {
+        let (upper, lower) = (&self.runs[upper].segments, &self.runs[upper - 1].segments);
+        let (Some(first), Some(last)) = (upper.first(), upper.last()) else { return &[] };
+        let lower = &lower[ending_below(lower, &first.meta.first)..];
+        &lower[..lower.partition_point(|segment| segment.meta.first <= last.meta.last)]
+    }
+
+    /// Whether the merge of a run must wait for a repair.
+    pub(super) fn meets_damage(&self, upper: usize) -> bool {
+        let mut segments = self.runs[upper].segments.iter().chain(self.overlapped(upper));
+        segments.any(|segment| segment.is_damaged())
+    }
+
     /// Whether a run is to be merged into the one before it. A run takes part in one merge at a time.
     pub(super) fn is_due(&self, context: &Context, upper: usize, thorough: bool) -> bool {
         let merging =
@@ -118,11 +169,7 @@ impl Table {
         if self.runs[upper].is_stale {
             return true;
         }
-        let (upper, lower) = (&self.runs[upper].segments, &self.runs[upper - 1].segments);
-        let (Some(first), Some(last)) = (upper.first(), upper.last()) else { return true };
-        let lower = &lower[ending_below(lower, &first.meta.first)..];
-        let overlap =
-            weight(&lower[..lower.partition_point(|segment| segment.meta.first <= last.meta.last)]);
+        let (overlap, upper) = (weight(self.overlapped(upper)), &self.runs[upper].segments);
         let (ratio, cheap) = match thorough {
             true => (RATIO_THOROUGH.max(self.ratio()), 64 * context.options.segment),
             false => (self.ratio(), context.options.small()),
@@ -140,7 +187,7 @@ impl Table {
     }
 
     /// Merges about `budget` bytes of a run and the one before it. Returns the bytes merged, and
-    /// whether the run is gone.
+    /// whether the run is gone. After an error the table is unchanged.
     pub(super) fn merge(
         &mut self,
         context: &Arc<Context>,
@@ -183,7 +230,7 @@ fn overlay(
     while work < budget
         && let Some(change) = newer.change()
     {
-        if older.first().is_some_and(|segment| *segment.meta.last < *change.0) {
+        if older.first().is_some_and(|segment| segment.ends_below(change.0)) {
             let (below, rest) = older.split_at(ending_below(older, change.0));
             keep(below, &mut writer, true)?;
             older = rest;

@@ -3,24 +3,29 @@
 //!
 //! | File | Duty |
 //! |---|---|
-//! | `store` | commits, and the order of work in a persist |
+//! | `store` | commits, purges, and the order of work in a persist |
 //! | `view` | lookups and scans |
 //! | `merge` | how rows get into runs, and when runs are merged |
-//! | `manifest` | checkpoints |
-//! | `run`, `segment`, `block`, `filter`, `writer` | sorted rows on disk |
+//! | `repair` | damaged ranges, and how they are replaced |
+//! | `manifest`, `checkpoint` | checkpoints in the file, and as readers |
+//! | `run`, `segment`, `summary`, `block`, `filter`, `writer` | sorted rows on disk |
 //! | `space` | free pages, and how a purge wipes them |
 
 mod block;
+mod checkpoint;
 mod filter;
 mod manifest;
 mod merge;
 mod options;
+mod repair;
 mod run;
 mod segment;
 mod space;
 mod store;
+mod summary;
 mod view;
 mod writer;
 
+pub use checkpoint::read_only;
 pub use options::EngineOptions;
 pub use store::Engine;

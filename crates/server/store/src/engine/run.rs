@@ -46,7 +46,12 @@ pub(super) struct Run {
 
 /// How many segments end below a key.
 pub(super) fn ending_below(segments: &[Arc<Segment>], key: &[u8]) -> usize {
-    segments.partition_point(|segment| *segment.meta.last < *key)
+    segments.partition_point(|segment| segment.ends_below(key))
+}
+
+/// The segments of all tables and runs.
+pub(super) fn all_segments(tables: &Tables) -> impl Iterator<Item = &Arc<Segment>> {
+    tables.values().flat_map(Table::segments)
 }
 
 impl Table {
@@ -94,7 +99,7 @@ impl Cursor {
         };
         let found = segments
             .get(segment)
-            .is_some_and(|segment| begins_inside(segment) && *segment.meta.last >= *start);
+            .is_some_and(|segment| begins_inside(segment) && !segment.ends_below(start));
         let (loaded, block, index, bytes, row) = Default::default();
         let blockwise_segments = if long { 0 } else { 2 };
         let mut cursor =
@@ -108,6 +113,11 @@ impl Cursor {
     #[inline]
     pub(super) fn change(&self) -> Option<Change<'_>> {
         self.loaded.is_some().then(|| self.row.of(&self.bytes))
+    }
+
+    /// Whether the current segment is in memory, so that none of its blocks can fail.
+    pub(super) fn has_whole_segment(&self) -> bool {
+        self.loaded.as_ref().is_some_and(|loaded| loaded.whole.is_some())
     }
 
     pub(super) fn value(&self) -> Option<Bytes> {
@@ -151,7 +161,10 @@ impl Cursor {
             if self.blockwise_segments > 0 { segment.load()? } else { segment.load_once()? };
         self.blockwise_segments = self.blockwise_segments.saturating_sub(1);
         let edge = if self.back { loaded.summary.ends.len() - 1 } else { 0 };
-        let block = key.map_or(edge, |key| loaded.summary.block_for(key));
+        // The range of a block begins with the last key before it and a zero. If a scan ends there, it
+        // must not read that block, which may be damaged.
+        let sought = key.map(|key| key.strip_suffix(&[0]).filter(|_| self.back).unwrap_or(key));
+        let block = sought.map_or(edge, |key| loaded.summary.block_for(key));
         self.loaded = Some(loaded);
         self.enter_block(block, key)
     }

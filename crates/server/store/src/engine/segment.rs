@@ -2,26 +2,31 @@
 //!
 //! Segments of the index of keys stay in memory. Of the others, a bounded cache holds the summaries,
 //! so that a lookup reads one block; caching blocks is left to the operating system.
+//!
+//! A block or summary that cannot be read is recorded as a flaw of its segment, with its range of keys.
+//! If its bytes are known anyway, reads use them until the segment is rewritten. Otherwise it is damage.
 
 use core::ops::Range;
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     sync::{
         Arc, Mutex, OnceLock, Weak,
-        atomic::{AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed},
     },
 };
 
 use bytes::Bytes;
+use prost::Message as _;
 
 use super::{
     block::{self, Row},
     filter::{self, Slots},
     options::EngineOptions,
-    space::{Extent, Result, Space},
+    space::{Extent, Result, Space, has_checksum, unless_damaged},
+    summary::Summary,
 };
-use crate::INDEX_TABLE;
-use quorate_types::lock;
+use crate::{Damage, INDEX_TABLE, StoreError, damage::successor};
+use quorate_types::{KeyRange, lock};
 
 /// A segment of the index is loaded after this many uses. So replaying the log after a start does
 /// not load a large index.
@@ -29,17 +34,40 @@ const USES_BEFORE_LOADING: u32 = 32;
 /// The summaries of a file take about this fraction of it, and the cache may grow to that.
 const CACHE_DIVISOR: u64 = 64;
 const CACHE_BYTES_MAX: u64 = 256 << 20;
+/// The maximum number of reports that wait to be taken.
+const REPORTS_MAX: usize = 1_024;
 
 /// What all segments of a file share.
 pub(super) struct Context {
     pub(super) space: Arc<Space>,
     pub(super) options: EngineOptions,
-    pub(super) cache: Mutex<Cache>,
+    cache: Mutex<Cache>,
+    /// How many segments have flaws, in any view.
+    flawed: AtomicUsize,
+    /// The reasons of the flaws that were rewritten.
+    pub(super) rewritten: Mutex<Vec<String>>,
+}
+
+impl Context {
+    pub(super) fn new(space: Space, options: EngineOptions) -> Arc<Self> {
+        let (cache, flawed, rewritten) = Default::default();
+        Arc::new(Self { space: space.into(), options, cache, flawed, rewritten })
+    }
+
+    pub(super) fn has_flaws(&self) -> bool {
+        self.flawed.load(Relaxed) > 0
+    }
+
+    pub(super) fn report_rewritten(&self, reasons: impl IntoIterator<Item = String>) {
+        let mut rewritten = lock(&self.rewritten);
+        let free = REPORTS_MAX - rewritten.len();
+        rewritten.extend(reasons.into_iter().take(free));
+    }
 }
 
 /// Segments with their cached bytes, first in, first out.
 #[derive(Default)]
-pub(super) struct Cache {
+struct Cache {
     queue: VecDeque<(Weak<Segment>, u64)>,
     bytes: u64,
 }
@@ -65,42 +93,31 @@ pub(super) struct Description {
     /// The checksum of the summary.
     #[prost(fixed64, tag = "7")]
     pub(super) checksum: u64,
+    /// Set if the segment only records that the rows from `first` to just below `last` are lost. Its
+    /// checksum is wrong, so release 0.1 fails to read it too.
+    #[prost(bool, tag = "8")]
+    pub(super) is_lost: bool,
+    /// All bytes of a segment with the head; otherwise empty.
+    #[prost(bytes = "vec", tag = "9")]
+    pub(super) copy: Vec<u8>,
 }
 
-/// For each block: its end, checksum, number of rows and last key. And the filter of all keys.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Summary {
-    #[prost(uint32, repeated, tag = "1")]
-    pub(super) ends: Vec<u32>,
-    #[prost(fixed64, repeated, tag = "2")]
-    pub(super) checksums: Vec<u64>,
-    #[prost(uint32, repeated, tag = "3")]
-    pub(super) rows: Vec<u32>,
-    #[prost(uint32, repeated, tag = "4")]
-    pub(super) key_ends: Vec<u32>,
-    #[prost(bytes = "vec", tag = "5")]
-    pub(super) keys: Vec<u8>,
-    #[prost(fixed64, repeated, tag = "6")]
-    pub(super) filter: Vec<u64>,
+/// A block or a summary that is wrong in the file.
+#[derive(Clone)]
+pub(super) struct Flaw {
+    /// Where it is in its segment.
+    pub(super) span: Range<usize>,
+    pub(super) checksum: u64,
+    pub(super) damage: Damage,
+    /// The right bytes, if they are known.
+    pub(super) copy: Option<Bytes>,
+    /// Whether a flipped bit was searched in it.
+    pub(super) is_searched: bool,
 }
 
-fn span(ends: &[u32], index: usize) -> Range<usize> {
-    index.checked_sub(1).map_or(0, |before| ends[before] as usize)..ends[index] as usize
-}
-
-impl Summary {
-    /// The first block that does not end below a key, or else the last.
-    pub(super) fn block_for(&self, key: &[u8]) -> usize {
-        let (mut low, mut high) = (0, self.ends.len() - 1);
-        while low < high {
-            let middle = low.midpoint(high);
-            if &self.keys[span(&self.key_ends, middle)] < key {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
-        low
+impl Flaw {
+    fn bytes(&self) -> Result<Bytes> {
+        self.copy.clone().ok_or_else(|| self.damage.clone().into())
     }
 }
 
@@ -108,9 +125,20 @@ impl Summary {
 pub(super) struct Loaded {
     pub(super) summary: Summary,
     /// All blocks, verified.
-    whole: Option<Bytes>,
+    pub(super) whole: Option<Bytes>,
     /// Otherwise the block that was read last, because neighbours are often read in turn.
     last: Mutex<Option<(usize, Bytes)>>,
+}
+
+impl Loaded {
+    fn block(&self, index: usize) -> Option<Bytes> {
+        match &self.whole {
+            Some(whole) => Some(whole.slice(self.summary.span(index))),
+            None => {
+                lock(&self.last).as_ref().filter(|last| last.0 == index).map(|last| last.1.clone())
+            }
+        }
+    }
 }
 
 /// A segment of the index in memory.
@@ -127,6 +155,9 @@ pub(super) struct Segment {
     resident: OnceLock<Resident>,
     cached: Mutex<Option<Arc<Loaded>>>,
     uses: AtomicU32,
+    is_flawed: AtomicBool,
+    /// By their starts.
+    pub(super) flaws: Mutex<BTreeMap<usize, Flaw>>,
 }
 
 /// A part of a block as bytes that do not keep much more memory than they have.
@@ -140,8 +171,45 @@ pub(super) fn detach(block: &Bytes, part: &[u8]) -> Bytes {
 
 impl Segment {
     pub(super) fn new(context: &Arc<Context>, meta: Description, extent: Extent) -> Arc<Self> {
-        let (resident, cached, uses) = Default::default();
-        Arc::new(Self { meta, extent, context: Arc::clone(context), resident, cached, uses })
+        let (resident, cached, uses, is_flawed, flaws) = Default::default();
+        let context = Arc::clone(context);
+        let segment = Self { meta, extent, context, resident, cached, uses, is_flawed, flaws };
+        if segment.meta.is_lost {
+            let reason = segment.context.space.corrupt("damaged rows are not replaced yet");
+            let damage = Damage { range: segment.range(), reason: reason.message().into() };
+            let (span, checksum) = (0..segment.extent.len(), segment.meta.checksum);
+            segment.record(Flaw { span, checksum, damage, copy: None, is_searched: true });
+        }
+        Arc::new(segment)
+    }
+
+    /// Whether all of its keys are below a key.
+    #[inline]
+    pub(super) fn ends_below(&self, key: &[u8]) -> bool {
+        if self.meta.is_lost { *self.meta.last <= *key } else { *self.meta.last < *key }
+    }
+
+    /// The keys from its first through its last.
+    pub(super) fn range(&self) -> KeyRange {
+        let Description { first, last, is_lost, .. } = &self.meta;
+        let end = if *is_lost { last.clone().into() } else { successor(last) };
+        KeyRange { start: first.clone().into(), end: Some(end) }
+    }
+
+    pub(super) fn is_flawed(&self) -> bool {
+        self.is_flawed.load(Relaxed)
+    }
+
+    /// Whether some of its rows are known to be unreadable.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.is_flawed() && lock(&self.flaws).values().any(|flaw| flaw.copy.is_none())
+    }
+
+    fn record(&self, flaw: Flaw) {
+        lock(&self.flaws).entry(flaw.span.start).or_insert(flaw);
+        if !self.is_flawed.swap(true, Relaxed) {
+            self.context.flawed.fetch_add(1, Relaxed);
+        }
     }
 
     pub(super) fn is_small(&self) -> bool {
@@ -174,17 +242,76 @@ impl Segment {
         resident.or_else(|| lock(&self.cached).clone())
     }
 
-    /// Reads the summary, and with `whole` all blocks, from the file.
-    pub(super) fn read(&self, whole: bool) -> Result<Loaded> {
-        let end = self.meta.bytes as usize;
-        let summary: Summary = self.extent.decode(end, self.meta.checksum)?;
-        let whole = whole.then(|| self.extent.read(0..end)).transpose()?.map(Bytes::from);
-        if let Some(blocks) = &whole {
-            for (index, checksum) in summary.checksums.iter().enumerate() {
-                self.extent.verify(&blocks[span(&summary.ends, index)], *checksum)?;
-            }
+    /// Reads and verifies a block or the summary, unless it has a known flaw. For a new flaw, `describe`
+    /// returns the keys that it hides, and a copy if there is one.
+    fn read_part(
+        &self,
+        (span, checksum): (Range<usize>, u64),
+        describe: impl FnOnce() -> (KeyRange, Option<Bytes>),
+    ) -> Result<Bytes> {
+        if self.is_flawed()
+            && let Some(flaw) = lock(&self.flaws).get(&span.start)
+        {
+            return flaw.bytes();
         }
+        let reason = match self.extent.read_verified(span.clone(), checksum) {
+            Err(StoreError::Corrupt(reason)) => reason,
+            read => return read.map(Bytes::from),
+        };
+        let (range, copy) = describe();
+        let copy = self.meta.copy.get(span.clone()).map(Bytes::copy_from_slice).or(copy);
+        let copy = copy.filter(|copy| has_checksum(copy, checksum));
+        let flaw =
+            Flaw { span, checksum, damage: Damage { range, reason }, copy, is_searched: false };
+        self.record(flaw.clone());
+        flaw.bytes()
+    }
+
+    fn read_summary(&self) -> Result<Summary> {
+        let end = self.meta.bytes as usize;
+        let bytes = self.read_part((end..self.extent.len(), self.meta.checksum), || {
+            let present = self.present().map(|loaded| loaded.summary.clone());
+            let summary = present.or_else(|| Summary::rebuild(&self.extent.read(0..end).ok()?));
+            (self.range(), summary.map(|summary| summary.encode_to_vec().into()))
+        })?;
+        Summary::decode(&*bytes).map_err(|error| self.context.space.corrupt(error))
+    }
+
+    fn read_block(&self, summary: &Summary, index: usize) -> Result<Bytes> {
+        self.read_part((summary.span(index), summary.checksums[index]), || {
+            let after = |block| successor(summary.last_key(block));
+            let start = index.checked_sub(1).map_or_else(|| self.range().start, after);
+            // A slice would keep the whole segment in memory.
+            let copy = self.present().and_then(|loaded| Some(loaded.block(index)?.to_vec().into()));
+            (KeyRange { start, end: Some(after(index)) }, copy)
+        })
+    }
+
+    /// All blocks, if the segment has no flaw. Otherwise each is read alone, so that all flaws are known.
+    fn read_blocks(&self, summary: &Summary) -> Result<Option<Bytes>> {
+        if !self.is_flawed()
+            && let Some(blocks) = unless_damaged(self.extent.read(0..self.meta.bytes as usize))?
+            && (summary.checksums.iter().enumerate())
+                .all(|(index, checksum)| has_checksum(&blocks[summary.span(index)], *checksum))
+        {
+            return Ok(Some(blocks.into()));
+        }
+        for index in 0..summary.ends.len() {
+            unless_damaged(self.read_block(summary, index))?;
+        }
+        Ok(None)
+    }
+
+    /// Reads the summary from the file, and with `whole` all blocks, unless the segment has a flaw.
+    fn read(&self, whole: bool) -> Result<Loaded> {
+        let summary = self.read_summary()?;
+        let whole = if whole && !self.is_flawed() { self.read_blocks(&summary)? } else { None };
         Ok(Loaded { summary, whole, last: Mutex::default() })
+    }
+
+    /// Reads all of the segment from the file, and records its flaws.
+    pub(super) fn find_flaws(&self) -> Result<()> {
+        unless_damaged(self.read_summary().and_then(|summary| self.read_blocks(&summary))).map(drop)
     }
 
     /// Loads all blocks for one pass, without filling the cache.
@@ -206,7 +333,7 @@ impl Segment {
         }
         let loaded = Arc::new(self.read(self.is_small())?);
         *lock(&self.cached) = Some(Arc::clone(&loaded));
-        let Context { space, options, cache } = &*self.context;
+        let Context { space, options, cache, .. } = &*self.context;
         let on_disk = if self.is_small() { 0 } else { self.meta.bytes };
         let bytes = (self.extent.len() + 2 * options.block) as u64 - on_disk;
         let capacity = (space.end() / CACHE_DIVISOR).clamp(options.cache, CACHE_BYTES_MAX);
@@ -225,10 +352,10 @@ impl Segment {
     }
 
     fn make_resident(&self) -> Result<()> {
-        let Loaded { summary, whole, .. } = self.read(true)?;
-        let (blocks, mut rows) = (whole.unwrap_or_default(), Vec::new());
+        let Loaded { summary, whole: Some(blocks), .. } = self.read(true)? else { return Ok(()) };
+        let mut rows = Vec::new();
         for index in 0..summary.ends.len() {
-            let span = span(&summary.ends, index);
+            let span = summary.span(index);
             rows.extend(block::offsets(&blocks[span.clone()]).iter().map(|offset| {
                 let offset = span.start + block::number(*offset);
                 (filter::hash(Row::at(&blocks, offset).of(&blocks).0), offset as u32)
@@ -240,15 +367,10 @@ impl Segment {
 
     /// A verified block.
     pub(super) fn block(&self, loaded: &Loaded, index: usize) -> Result<Bytes> {
-        let span = span(&loaded.summary.ends, index);
-        if let Some(whole) = &loaded.whole {
-            return Ok(whole.slice(span));
+        if let Some(block) = loaded.block(index) {
+            return Ok(block);
         }
-        if let Some((_, block)) = lock(&loaded.last).as_ref().filter(|(last, _)| *last == index) {
-            return Ok(block.clone());
-        }
-        let block = Bytes::from(self.extent.read(span)?);
-        self.extent.verify(&block, loaded.summary.checksums[index])?;
+        let block = self.read_block(&loaded.summary, index)?;
         if block.len() <= 2 * self.context.options.block {
             *lock(&loaded.last) = Some((index, block.clone()));
         }
@@ -282,8 +404,17 @@ impl Segment {
         if self.meta.largest <= 2 * mean {
             return Ok(mean);
         }
-        let summary = &self.load()?.summary;
+        let Some(loaded) = unless_damaged(self.load())? else { return Ok(mean) };
+        let summary = &loaded.summary;
         let index = summary.block_for(key);
-        Ok(span(&summary.ends, index).len() as u64 / u64::from(summary.rows[index]))
+        Ok(summary.span(index).len() as u64 / u64::from(summary.rows[index]))
+    }
+}
+
+impl Drop for Segment {
+    fn drop(&mut self) {
+        if self.is_flawed() {
+            self.context.flawed.fetch_sub(1, Relaxed);
+        }
     }
 }

@@ -1,15 +1,17 @@
 //! The space in the engine's file: what is free, and the extents that hold data.
 //!
 //! An extent is written once, and is free again when it is dropped. The last checkpoint and every
-//! snapshot hold their extents, so nothing that they may read is overwritten.
+//! snapshot hold their extents, so nothing that they may read is overwritten. Pages that were damaged
+//! get no new data until the next start.
 
-use core::fmt;
+use core::{fmt, ops::Range};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     sync::{Arc, Mutex},
 };
 
+use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::StoreError;
@@ -24,8 +26,45 @@ pub(super) const DATA_START: u64 = 2 * PAGE;
 const PIECES_MAX: u64 = 128;
 /// The maximum number of zeroes in one write, in bytes.
 const ZEROES_MAX: u64 = 256 << 10;
+/// The largest summary or part of the manifest in which a flipped bit is searched, in bytes.
+pub(super) const LIST_SEARCH_MAX: usize = 64 << 10;
 
 pub(super) type Result<T> = core::result::Result<T, StoreError>;
+
+/// `None` instead of an error for damage.
+pub(super) fn unless_damaged<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.is_corruption() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Whether a read has failed because of the bytes that it asked for: the disk cannot read them, or
+/// they fail a checksum of the file system.
+fn is_damage(error: &io::Error) -> bool {
+    let Some(errno) = Errno::from_io_error(error) else { return false };
+    #[cfg(target_os = "linux")]
+    if [Errno::UCLEAN, Errno::NODATA].contains(&errno) {
+        return true;
+    }
+    [Errno::IO, Errno::BADMSG, Errno::ILSEQ].contains(&errno)
+}
+
+/// The bytes with this checksum, if they differ from `bytes` in one bit at most. The time is quadratic:
+/// about 10 ms for 4 KiB. With 2^19 candidates, a wrong one passes with a probability of 2^-45.
+pub(super) fn correct_bit(mut bytes: Vec<u8>, checksum: u64, len_max: usize) -> Option<Vec<u8>> {
+    if xxh3_64(&bytes) == checksum {
+        return Some(bytes);
+    }
+    for bit in 0..if bytes.len() <= len_max { 8 * bytes.len() } else { 0 } {
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        if xxh3_64(&bytes) == checksum {
+            return Some(bytes);
+        }
+        bytes[bit / 8] ^= 1 << (bit % 8);
+    }
+    None
+}
 
 /// The file.
 pub(super) struct Space {
@@ -36,8 +75,6 @@ pub(super) struct Space {
     free: Mutex<Free>,
     /// Data is not split to fill a hole of fewer bytes.
     piece_min: u64,
-    /// The first damage that was found and not taken yet.
-    pub(super) damage: Mutex<Option<String>>,
 }
 
 #[derive(Default)]
@@ -50,6 +87,8 @@ struct Free {
     taken: BTreeSet<u64>,
     /// The pieces in use that only snapshots keep, and that a purge waits for.
     awaited: BTreeSet<u64>,
+    /// The offsets of the pages that were damaged. They are wiped like others, but not allocated.
+    bad: BTreeSet<u64>,
 }
 
 /// Consecutive bytes of the file, from the start of a page.
@@ -70,18 +109,36 @@ pub(super) struct Extent {
 impl Space {
     pub(super) fn new(path: String, [reader, writer]: [Box<dyn File>; 2], piece_min: u64) -> Self {
         let free = Mutex::new(Free { end: DATA_START, ..Free::default() });
-        Self { path, reader, writer: Mutex::new(writer), free, piece_min, damage: Mutex::default() }
+        Self { path, reader, writer: Mutex::new(writer), free, piece_min }
     }
 
     pub(super) fn error(&self, what: impl fmt::Display) -> StoreError {
         StoreError::Failed(format!("{}: {what}", self.path))
     }
 
-    /// Records damage, so that the node raises its alarm whatever the reader does with the error.
     pub(super) fn corrupt(&self, what: impl fmt::Display) -> StoreError {
-        let error = StoreError::Corrupt(format!("{}: corrupt: {what}", self.path));
-        lock(&self.damage).get_or_insert_with(|| error.message().to_owned());
-        error
+        StoreError::Corrupt(format!("{}: corrupt: {what}", self.path))
+    }
+
+    /// Fills the buffer. The caller verifies it.
+    fn read(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
+        self.reader.read_at(buffer, offset).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => self.corrupt("the file is cut off"),
+            _ if is_damage(&error) => {
+                self.corrupt(format_args!("the data from offset {offset} cannot be read: {error}"))
+            }
+            _ => self.error(error),
+        })
+    }
+
+    /// A page as the disk has it; zeroes if it cannot be read.
+    pub(super) fn read_page(&self, offset: u64) -> Result<Vec<u8>> {
+        let mut page = vec![0; PAGE as usize];
+        self.reader.drop_cache(offset, PAGE);
+        if unless_damaged(self.read(&mut page, offset))?.is_none() {
+            page.fill(0);
+        }
+        Ok(page)
     }
 
     /// Runs `work` with the handle for writing.
@@ -110,8 +167,8 @@ impl Space {
         let (mut free, mut pieces, mut from) = (lock(&self.free), Vec::new(), 0);
         let min_len = self.piece_min.max(left / PIECES_MAX);
         while left > 0 {
-            let hole = free.holes.range(from..).find(|(_, len)| **len >= left.min(min_len));
-            let (offset, len) = hole.map_or((free.end, left), |(at, len)| (*at, left.min(*len)));
+            let (offset, len) = free.first_good(from, left.min(min_len));
+            let len = len.min(left);
             let piece = Piece { offset, len };
             assert!(free.take(piece), "the pages are free");
             pieces.push(piece);
@@ -120,13 +177,10 @@ impl Space {
         pieces
     }
 
-    /// Takes the pieces that a manifest names, in a file of `len` bytes.
-    pub(super) fn claim(self: &Arc<Self>, pieces: Vec<Piece>, len: u64) -> Result<Extent> {
+    /// Takes the pieces that a manifest names. They may be beyond the end of a file that was cut off.
+    pub(super) fn claim(self: &Arc<Self>, pieces: Vec<Piece>) -> Result<Extent> {
         let mut free = lock(&self.free);
         for piece in &pieces {
-            if piece.offset.saturating_add(piece.len) > len {
-                return Err(self.corrupt(format_args!("the file is cut off after {len} bytes")));
-            }
             if !free.take(*piece) {
                 return Err(self.corrupt(format_args!("offset {} is used twice", piece.offset)));
             }
@@ -226,6 +280,22 @@ impl Free {
         (start.max(from), end)
     }
 
+    /// The offset and length of the first free pages from an offset on that have at least `min` bytes,
+    /// and that were never damaged.
+    fn first_good(&self, from: u64, min: u64) -> (u64, u64) {
+        let holes = self.holes.range(from..).filter(|(_, len)| **len >= min);
+        for (mut start, end) in holes.map(|(at, len)| (*at, at + len)).chain([(self.end, u64::MAX)])
+        {
+            for &stop in self.bad.range(start..end).chain([&end]) {
+                if stop - start >= min {
+                    return (start, stop - start);
+                }
+                start = stop + PAGE;
+            }
+        }
+        unreachable!("the file can grow")
+    }
+
     /// Marks pages as used; `false` if they are not free.
     fn take(&mut self, piece: Piece) -> bool {
         let (start, end) = (piece.offset, piece.offset + piece.len.next_multiple_of(PAGE));
@@ -265,42 +335,67 @@ impl Extent {
         self.pieces.iter().map(|piece| piece.len as usize).sum()
     }
 
-    /// Reads a part. The caller verifies it.
-    pub(super) fn read(&self, part: core::ops::Range<usize>) -> Result<Vec<u8>> {
-        let mut bytes = vec![0; part.len()];
-        let (mut skip, mut rest) = (part.start as u64, &mut bytes[..]);
+    /// The offset of the first byte, which identifies the extent.
+    pub(super) fn offset(&self) -> u64 {
+        self.pieces.first().map_or(0, |piece| piece.offset)
+    }
+
+    /// The offset after the last byte.
+    pub(super) fn end(&self) -> u64 {
+        self.pieces.last().map_or(0, |piece| piece.offset + piece.len)
+    }
+
+    /// Where a part is in the file.
+    pub(super) fn locate(&self, part: Range<usize>) -> impl Iterator<Item = Range<u64>> {
+        let (mut skip, mut left) = (part.start as u64, part.len() as u64);
+        self.pieces.iter().filter_map(move |piece| {
+            let (start, len) = (piece.offset + skip, left.min(piece.len.saturating_sub(skip)));
+            (skip, left) = (skip.saturating_sub(piece.len), left - len);
+            (len > 0).then_some(start..start + len)
+        })
+    }
+
+    /// Makes the next reads come from the disk.
+    pub(super) fn drop_cache(&self) {
         for piece in &self.pieces {
-            let len = rest.len().min(piece.len.saturating_sub(skip) as usize);
-            let (here, later) = rest.split_at_mut(len);
-            if len > 0 {
-                let read = self.space.reader.read_at(here, piece.offset + skip);
-                read.map_err(|error| match error.kind() {
-                    io::ErrorKind::UnexpectedEof => self.space.corrupt("the file is cut off"),
-                    _ => self.space.error(error),
-                })?;
-            }
-            (skip, rest) = (skip.saturating_sub(piece.len), later);
+            self.space.reader.drop_cache(piece.offset, piece.len.next_multiple_of(PAGE));
+        }
+    }
+
+    /// Reads a part. The caller verifies it.
+    pub(super) fn read(&self, part: Range<usize>) -> Result<Vec<u8>> {
+        let (mut bytes, mut filled) = (vec![0; part.len()], 0);
+        for Range { start, end } in self.locate(part) {
+            let len = (end - start) as usize;
+            self.space.read(&mut bytes[filled..][..len], start)?;
+            filled += len;
         }
         Ok(bytes)
     }
 
-    /// Checks bytes of this extent against the checksum that was stored with the pointer to them. So
-    /// a lost or misdirected write is noticed too.
-    pub(super) fn verify(&self, bytes: &[u8], checksum: u64) -> Result<()> {
-        plant!(BlockChecksumIgnored => return Ok(()));
-        if xxh3_64(bytes) == checksum {
-            return Ok(());
+    /// Reads a part, and checks it against the checksum that was stored with the pointer to it. So a
+    /// lost or misdirected write is noticed too.
+    pub(super) fn read_verified(&self, part: Range<usize>, checksum: u64) -> Result<Vec<u8>> {
+        let read = self.read(part.clone()).and_then(|bytes| {
+            if has_checksum(&bytes, checksum) {
+                return Ok(bytes);
+            }
+            let offset = self.locate(part.clone()).next().map_or(0, |bytes| bytes.start);
+            Err(self
+                .space
+                .corrupt(format_args!("the data from offset {offset} fails its checksum")))
+        });
+        if read.as_ref().is_err_and(StoreError::is_corruption) {
+            let pages = self.locate(part).flat_map(|at| at.start / PAGE..at.end.div_ceil(PAGE));
+            lock(&self.space.free).bad.extend(pages.map(|page| page * PAGE));
         }
-        let offset = self.pieces.first().map_or(0, |piece| piece.offset);
-        Err(self.space.corrupt(format_args!("the data from offset {offset} fails its checksum")))
+        read
     }
+}
 
-    /// Reads and verifies the message that fills the extent from `start` on.
-    pub(super) fn decode<M: prost::Message + Default>(&self, start: usize, sum: u64) -> Result<M> {
-        let bytes = self.read(start..self.len())?;
-        self.verify(&bytes, sum)?;
-        M::decode(&*bytes).map_err(|error| self.space.corrupt(error))
-    }
+pub(super) fn has_checksum(bytes: &[u8], checksum: u64) -> bool {
+    plant!(BlockChecksumIgnored => return true);
+    xxh3_64(bytes) == checksum
 }
 
 impl Drop for Extent {

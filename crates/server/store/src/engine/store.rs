@@ -4,10 +4,13 @@
 //!
 //! A purge first merges the runs of its beginning into the oldest one, which has neither deletions nor
 //! replaced rows. It then waits for the snapshots that keep older segments, and zeroes all free pages.
+//!
+//! Damage fails no write. A merge that meets it waits for its repair, and a purge waits for any.
 
-use core::{fmt, mem, ops::Bound};
+mod persist;
+
+use core::{any::Any, fmt, mem};
 use std::{
-    collections::BTreeMap,
     io,
     path::Path,
     sync::{
@@ -20,35 +23,26 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    manifest::Checkpoint,
+    checkpoint::Saved,
+    manifest::Manifest,
     options::EngineOptions,
-    run::{Tables, table_of},
+    repair,
+    run::{Tables, all_segments},
     segment::Context,
-    space::{DATA_START, PAGE, Result, Space},
+    space::{DATA_START, Result, Space},
     view::View,
 };
 use crate::files::{DiskFiles, File, Files};
 use crate::{
-    Batch, INDEX_TABLE, Reader, Rows, Store, StoreError,
+    Batch, Checkpoint, Damage, INDEX_TABLE, Reader, Replacement, Rows, Store, StoreError,
     changes::{Changes, Value},
 };
-use quorate_types::lock;
+use quorate_types::{KeyRange, lock, plant};
 
 /// The approximate overhead of a row in the write buffer, in bytes.
 const ROW_BYTES: usize = 64;
 /// The longest delay of a commit while the buffer is not full.
 const DELAY_MAX: Duration = Duration::from_secs(1);
-/// The minimum and maximum by which one merge advances in a persist, in segments.
-const MERGE_SEGMENTS: (u64, u64) = (8, 512);
-/// After merging this many segments, a checkpoint makes their space reusable. That bounds the extra
-/// space of a merge.
-const CHECKPOINT_SEGMENTS: u64 = 32;
-/// Old segments that snapshots keep may bring the free space down to this many segments, but not
-/// further. A disk with less free space is short.
-const RESERVE_SEGMENTS: u64 = 512;
-/// Free pages stay allocated up to this fraction of the used ones. Garbage varies by about as much, so
-/// a steady load does not release and allocate the same blocks in turn.
-const SPARE_DIVISOR: u64 = 2;
 /// The write buffer may take this fraction of the space that is left, so that it always fits.
 const BUFFER_DIVISOR: u64 = 4;
 /// A step of a purge writes zeroes of about this many segments.
@@ -65,7 +59,7 @@ pub struct Engine {
     persisted: Condvar,
     /// Held during a persist; locked before `live`. After a failure it has the error, because the
     /// state of the disk is unknown.
-    durable: Mutex<Result<Checkpoint>>,
+    durable: Mutex<Result<Manifest>>,
     /// The number of the last purge, and how far it is; locked before `durable`.
     purge: Mutex<Option<(u64, Purge)>>,
     index_bytes: AtomicU64,
@@ -94,6 +88,9 @@ enum Merges {
     All,
 }
 
+/// A checkpoint to retain, or none.
+type Retention = Option<Arc<View>>;
+
 #[derive(Default)]
 struct Live {
     view: Arc<View>,
@@ -101,6 +98,12 @@ struct Live {
     bytes: usize,
     /// The start of the running persist.
     persisting: Option<Instant>,
+    /// The retained checkpoint of the manifest, for callers that must not wait for a persist.
+    retained: Option<Arc<Tables>>,
+    /// What the next persist retains instead.
+    to_retain: Option<Retention>,
+    /// How many purges have ended their merges.
+    purges: u64,
 }
 
 impl Engine {
@@ -110,7 +113,7 @@ impl Engine {
     ///
     /// # Errors
     /// If the file cannot be read or written, has an unknown format, or that list is damaged. Damaged
-    /// rows fail the read or the merge that meets them.
+    /// rows fail the read that meets them.
     pub fn open(files: &dyn Files, name: &str, options: EngineOptions) -> Result<Self> {
         let path = files.path_of(name);
         let handles = || -> io::Result<_> {
@@ -136,12 +139,12 @@ impl Engine {
         handles: [Box<dyn File>; 2],
         options: EngineOptions,
     ) -> Result<Self> {
-        let space = Space::new(path, handles, options.small() as u64).into();
-        let context = Arc::new(Context { space, options, cache: Mutex::default() });
-        let checkpoint = Checkpoint::open(&context)?;
-        let tables = Arc::clone(&checkpoint.tables);
-        let (live, persisted, purge, index_bytes, state_bytes, available) = Default::default();
-        let durable = Ok(checkpoint).into();
+        let context = Context::new(Space::new(path, handles, options.small() as u64), options);
+        let manifest = Manifest::open(&context)?;
+        let (tables, retained) = (Arc::clone(&manifest.tables), manifest.retained.clone());
+        let live = Live { retained, ..Live::default() }.into();
+        let (persisted, purge, index_bytes, state_bytes, available) = Default::default();
+        let durable = Ok(manifest).into();
         let engine =
             Self { context, live, persisted, durable, purge, index_bytes, state_bytes, available };
         engine.publish(tables);
@@ -167,11 +170,15 @@ impl Engine {
         Arc::clone(&lock(&self.live).view)
     }
 
-    /// Replaces everything below the active write buffer with tables that have the same rows.
+    fn tables(&self) -> Arc<Tables> {
+        Arc::clone(&lock(&self.live).view.tables)
+    }
+
+    /// Replaces everything below the active write buffer.
     fn publish(&self, tables: Arc<Tables>) {
         let index = tables.get(&INDEX_TABLE).into_iter().flat_map(|table| table.segments());
         self.index_bytes.store(index.map(|segment| segment.resident_bytes()).sum(), Relaxed);
-        let segments = tables.values().flat_map(|table| table.segments());
+        let segments = all_segments(&tables);
         let bytes =
             segments.map(|segment| segment.meta.bytes + segment.meta.rows * SNAPSHOT_ROW_BYTES);
         self.state_bytes.store(bytes.sum(), Relaxed);
@@ -216,89 +223,67 @@ impl Engine {
         if held > max { self.persist() } else { Ok(()) }
     }
 
+    /// Runs `work` while no persist runs. After a failure nothing more is written.
+    fn with_manifest<T>(&self, work: impl FnOnce(&mut Manifest) -> Result<T>) -> Result<T> {
+        let mut durable = lock(&self.durable);
+        let done = work(durable.as_mut().map_err(|error| error.clone())?);
+        done.inspect_err(|error| *durable = Err(error.clone()))
+    }
+
+    fn persist_and_merge(&self, merges: Merges) -> Result<()> {
+        self.with_manifest(|manifest| self.persist_with(manifest, merges))
+    }
+
     #[expect(
         clippy::disallowed_methods,
         reason = "it measures the real disk, only to delay commits"
     )]
-    fn persist_and_merge(&self, merges: Merges) -> Result<()> {
-        let mut durable = lock(&self.durable);
-        let checkpoint = durable.as_mut().map_err(|error| error.clone())?;
-        let frozen = {
+    fn persist_with(&self, manifest: &mut Manifest, merges: Merges) -> Result<()> {
+        // Taken together, so that the retained checkpoint is never newer than the last one.
+        let (frozen, to_retain) = {
             let mut live = lock(&self.live);
             assert!(live.persisting.is_none(), "one thread persists at a time");
             assert!(live.view.frozen.is_none(), "the rows that were frozen before are on disk");
             (live.bytes, live.persisting) = (0, Some(Instant::now()));
             let view = Arc::make_mut(&mut live.view);
-            view.frozen.insert(mem::take(&mut view.active)).clone()
+            (view.frozen.insert(mem::take(&mut view.active)).clone(), live.to_retain.take())
         };
-        let done = self.advance(checkpoint, frozen, merges);
+        let done = self.advance(manifest, frozen, to_retain, merges);
         lock(&self.live).persisting = None;
         self.persisted.notify_all();
-        done.inspect_err(|error| *durable = Err(error.clone()))
+        done
     }
 
-    fn advance(&self, checkpoint: &mut Checkpoint, frozen: Changes, merges: Merges) -> Result<()> {
-        let (context, segment) = (&self.context, self.context.options.segment as u64);
-        let free = context.space.file(|file| file.free_bytes())?;
-        let thorough = merges == Merges::Thorough || free < RESERVE_SEGMENTS * segment;
-        let mut tables = Tables::clone(&checkpoint.tables);
-        let mut credits: BTreeMap<u8, u64> = tables.keys().map(|id| (*id, 0)).collect();
-        let (mut changes, mut changed) =
-            (frozen.cursor(Bound::Unbounded, false), !frozen.is_empty());
-        while let Some(id) = changes.change().map(|(key, _)| table_of(key)) {
-            credits.insert(id, tables.entry(id).or_default().flush(context, id, &mut changes)?);
-        }
-        if merges == Merges::All {
-            for run in tables.values_mut().flat_map(|table| table.runs.iter_mut().skip(1)) {
-                (run.is_stale, changed) = (true, true);
-            }
-        }
-        self.publish(tables.clone().into());
-        drop((changes, frozen));
+    /// Persists if that rewrites a flaw.
+    fn persist_for_flaws(&self) -> Result<()> {
+        let is_due =
+            self.context.has_flaws() && all_segments(&self.tables()).any(repair::is_rewritable);
+        if is_due { self.persist() } else { Ok(()) }
+    }
 
-        let mut save = |tables: &Tables| {
-            let tables = Arc::new(tables.clone());
-            self.publish(Arc::clone(&tables));
-            checkpoint.advance(context, tables)?;
-            self.reserve_space(thorough)
-        };
-        let (min_bytes, max_bytes) = (MERGE_SEGMENTS.0 * segment, MERGE_SEGMENTS.1 * segment);
-        let (step, mut unsaved) = (CHECKPOINT_SEGMENTS * segment, 0);
-        for (id, credit) in credits {
-            for upper in (1..tables[&id].runs.len()).rev() {
-                let mut left =
-                    if thorough { max_bytes } else { credit.clamp(min_bytes, max_bytes) };
-                while left > 0 && tables[&id].is_due(context, upper, thorough) {
-                    let mut space = self.space_for_merges(&tables)?;
-                    if unsaved >= step || (unsaved > 0 && space < segment) {
-                        save(&tables)?;
-                        (unsaved, space) = (0, self.space_for_merges(&tables)?);
-                    }
-                    if space < segment {
-                        break;
-                    }
-                    let budget = left.min(step - unsaved).min(space);
-                    let (work, gone) =
-                        tables.entry(id).or_default().merge(context, upper, budget)?;
-                    left = if gone { 0 } else { left.saturating_sub(work) };
-                    (unsaved, changed) = (unsaved + work, true);
-                }
-            }
+    /// Drops the retained checkpoint, and refuses all that were taken so far: they have purged rows.
+    fn drop_retained(&self, manifest: &mut Manifest) -> Result<()> {
+        plant!(PurgeKeepsRetained => return Ok(()));
+        {
+            let mut live = lock(&self.live);
+            (live.retained, live.to_retain, live.purges) = (None, None, live.purges + 1);
         }
-        if changed {
-            tables.retain(|_, table| table.segments().next().is_some());
-            save(&tables)?;
+        let tables = Arc::clone(&manifest.tables);
+        if manifest.retained.is_some() {
+            self.save_both(manifest, &tables, None, false)
+        } else {
+            Ok(())
         }
-        context.space.shrink(4 * step)?;
-        self.reserve_space(thorough)
     }
 
     /// The rest of a step of a purge, after its merges.
-    fn wipe(&self, checkpoint: &Checkpoint, purge: Purge) -> Result<Purge> {
-        let mut runs = checkpoint.tables.values().flat_map(|table| &table.runs);
+    fn wipe(&self, manifest: &mut Manifest, purge: Purge) -> Result<Purge> {
+        let is_merged =
+            !manifest.tables.values().flat_map(|table| &table.runs).any(|run| run.is_stale);
         let from = match purge {
-            Purge::Merging if !runs.any(|run| run.is_stale) => {
-                self.context.space.await_release_except(checkpoint.extents());
+            Purge::Merging if is_merged && self.damage().is_empty() => {
+                self.drop_retained(manifest)?;
+                self.context.space.await_release_except(manifest.extents());
                 DATA_START
             }
             Purge::Wiping(from) => from,
@@ -308,31 +293,6 @@ impl Engine {
         let next = self.context.space.wipe(from, budget)?;
         self.reserve_space(false)?;
         Ok(next.map_or(Purge::Done, Purge::Wiping))
-    }
-
-    /// Keeps the space for one step of a merge allocated, so that deletions still work after another
-    /// program has filled the disk. Returns the other free pages to the file system if `releases` is
-    /// set, or if there are more than merges and new rows will soon use.
-    fn reserve_space(&self, releases: bool) -> Result<()> {
-        let space = &self.context.space;
-        let reserve = CHECKPOINT_SEGMENTS * self.context.options.segment as u64;
-        let is_wasteful = space.reusable()? > reserve + space.used().max(reserve) / SPARE_DIVISOR;
-        space.reserve(reserve, releases || is_wasteful)?;
-        let free = space.file(|file| file.free_bytes())?;
-        self.available.store(free.saturating_add(space.reusable()?), Relaxed);
-        Ok(())
-    }
-
-    /// How many bytes a merge may write now. It frees nothing while a snapshot, such as a backup, keeps
-    /// the old segments. On a short disk it then waits, instead of filling the disk.
-    fn space_for_merges(&self, tables: &Tables) -> Result<u64> {
-        let space = &self.context.space;
-        let available = space.file(|file| file.free_bytes())?.saturating_add(space.reusable()?);
-        let segments = tables.values().flat_map(|table| table.segments());
-        let current: u64 =
-            segments.map(|segment| (segment.extent.len() as u64).next_multiple_of(PAGE)).sum();
-        let reserve = RESERVE_SEGMENTS * self.context.options.segment as u64;
-        Ok(available.saturating_sub(space.used().saturating_sub(current).min(reserve)) / 2)
     }
 }
 
@@ -382,10 +342,8 @@ impl Store for Engine {
             Some(Purge::Merging) => self.persist()?,
             Some(Purge::Wiping(_) | Purge::Done) => {}
         }
-        let mut durable = lock(&self.durable);
-        let checkpoint = durable.as_ref().map_err(StoreError::clone)?;
-        let purge = self.wipe(checkpoint, purge.unwrap_or(Purge::Merging));
-        let purge = purge.inspect_err(|error| *durable = Err(error.clone()))?;
+        let purge = purge.unwrap_or(Purge::Merging);
+        let purge = self.with_manifest(|manifest| self.wipe(manifest, purge))?;
         *last = Some((number, purge));
         Ok(purge == Purge::Done)
     }
@@ -395,8 +353,75 @@ impl Store for Engine {
         self.context.space.reusable()
     }
 
-    fn take_damage(&self) -> Option<String> {
-        lock(&self.context.space.damage).take()
+    fn damage(&self) -> Vec<Damage> {
+        if self.context.has_flaws() { repair::damage(&self.tables()) } else { Vec::new() }
+    }
+
+    fn verify(&self, from: u64, bytes: u64) -> Result<Option<u64>> {
+        if from == 0 {
+            self.with_manifest(|manifest| {
+                manifest.verify(&self.context)?;
+                let tables = Arc::clone(&manifest.tables);
+                if manifest.flaws.is_empty() { Ok(()) } else { self.save(manifest, &tables, false) }
+            })?;
+        }
+        let retained = lock(&self.live).retained.clone();
+        let next = repair::verify([self.tables()].into_iter().chain(retained), from, bytes)?;
+        self.persist_for_flaws().map(|()| next)
+    }
+
+    fn replace(&self, parts: &[Replacement]) -> Result<()> {
+        self.with_manifest(|manifest| {
+            // The rows belong to the last batch, so no checkpoint may have them without it.
+            self.persist_with(manifest, Merges::Due)?;
+            let mut tables = Tables::clone(&manifest.tables);
+            match parts
+                .iter()
+                .try_for_each(|part| repair::replace(&self.context, &mut tables, part))
+            {
+                Ok(()) => self.save(manifest, &tables, false).map(Ok),
+                // Only free pages were written, so the store remains usable.
+                failed => Ok(failed),
+            }
+        })?
+    }
+
+    fn correct(&self, range: &KeyRange) -> Result<()> {
+        repair::correct(
+            all_segments(&self.tables()).filter(|segment| segment.is_damaged()),
+            range,
+        )?;
+        self.persist_for_flaws()
+    }
+
+    fn take_rewritten(&self) -> Vec<String> {
+        mem::take(&mut lock(&self.context.rewritten))
+    }
+
+    fn checkpoint(&self) -> Option<Arc<dyn Checkpoint>> {
+        let live = lock(&self.live);
+        let (view, context) = (Arc::clone(&live.view), Arc::clone(&self.context));
+        Some(Arc::new(Saved { view, context, purges: live.purges }))
+    }
+
+    fn retain(&self, checkpoint: Option<&Arc<dyn Checkpoint>>) -> bool {
+        let mut live = lock(&self.live);
+        let saved =
+            checkpoint.and_then(|checkpoint| (&**checkpoint as &dyn Any).downcast_ref::<Saved>());
+        let saved = saved.filter(|saved| {
+            Arc::ptr_eq(&saved.context, &self.context) && saved.purges == live.purges
+        });
+        let is_valid = saved.is_some() || checkpoint.is_none();
+        if is_valid {
+            live.to_retain = Some(saved.map(|saved| Arc::clone(&saved.view)));
+        }
+        is_valid
+    }
+
+    fn retained(&self) -> Option<Arc<dyn Checkpoint>> {
+        let live = lock(&self.live);
+        let view = View { tables: live.retained.clone()?, ..View::default() }.into();
+        Some(Arc::new(Saved { view, context: Arc::clone(&self.context), purges: live.purges }))
     }
 
     fn state_bytes(&self) -> u64 {
@@ -414,5 +439,7 @@ impl fmt::Debug for Engine {
     }
 }
 
+#[cfg(test)]
+mod damage_tests;
 #[cfg(test)]
 mod tests;

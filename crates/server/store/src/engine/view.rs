@@ -11,9 +11,10 @@ use super::{
     space::Result,
 };
 use crate::{
-    Reader, Row, Rows,
+    Reader, Row, Rows, StoreError,
     changes::{self, Change, Changes},
 };
+use quorate_types::plant;
 
 /// The layers, newest first.
 #[derive(Clone, Default)]
@@ -54,6 +55,7 @@ impl View {
             end: end.map(<[u8]>::to_vec),
             back,
             returned: None,
+            damage: None,
         })
     }
 }
@@ -117,6 +119,8 @@ struct Scan {
     /// The source of the last row. The source advances only when the next row is wanted, because
     /// that may read a block. `None` before the first row.
     returned: Option<usize>,
+    /// The nearest damage ahead. The range ends there, and this error follows the last row.
+    damage: Option<StoreError>,
 }
 
 impl Scan {
@@ -127,13 +131,31 @@ impl Scan {
         })
     }
 
+    /// Ends the range at the damage that a run has met, because older rows would show there. Returns
+    /// other errors.
+    fn stop_at(&mut self, error: StoreError) -> Result<()> {
+        let Some(range) = error.damaged_range() else { return Err(error) };
+        plant!(ScanSkipsDamage => return Ok(()));
+        let (start, end) = (&*range.start, range.end.as_deref().expect("a segment has a last key"));
+        if *end > *self.start && self.end.as_deref().is_none_or(|end| start < end) {
+            match self.back {
+                true => self.start = end.to_vec(),
+                false => self.end = Some(start.to_vec()),
+            }
+            self.damage = Some(error);
+        }
+        Ok(())
+    }
+
     /// Moves all sources past the key of one, which is the newest with that key.
     fn pass(&mut self, newest: usize) -> Result<()> {
         for index in (newest..self.sources.len()).rev() {
             let key = |index: usize| self.sources[index].change().map(|change| change.0);
             if index == newest || key(index) == key(newest) {
-                self.sources[index].advance()?;
-                if !self.is_inside(&self.sources[index]) {
+                if let Err(error) = self.sources[index].advance() {
+                    self.sources.remove(index);
+                    self.stop_at(error)?;
+                } else if !self.is_inside(&self.sources[index]) {
                     self.sources.remove(index);
                 }
             }
@@ -147,33 +169,39 @@ impl Scan {
             && let Some(id) =
                 if self.back { self.unopened.next_back() } else { self.unopened.next() }
         {
-            let range = (&*self.start, self.end.as_deref());
-            for run in self.tables.get(&id).into_iter().flat_map(|table| table.runs.iter().rev()) {
-                let cursor = run::Cursor::new(Arc::clone(&run.segments), range, self.back, false)?;
-                let source = Source::Run(cursor);
-                if self.is_inside(&source) {
-                    self.sources.push(source);
+            for index in (0..self.tables.get(&id).map_or(0, |table| table.runs.len())).rev() {
+                let segments = Arc::clone(&self.tables[&id].runs[index].segments);
+                let range = (&*self.start, self.end.as_deref());
+                match run::Cursor::new(segments, range, self.back, false).map(Source::Run) {
+                    Ok(source) if self.is_inside(&source) => self.sources.push(source),
+                    Ok(_) => {}
+                    Err(error) => self.stop_at(error)?,
                 }
             }
         }
         Ok(())
     }
 
+    fn remove_outside(&mut self) {
+        let mut sources = core::mem::take(&mut self.sources);
+        sources.retain(|source| self.is_inside(source));
+        self.sources = sources;
+    }
+
     fn next_row(&mut self) -> Result<Option<Row>> {
-        if self.returned.is_none() {
-            let mut sources = core::mem::take(&mut self.sources);
-            sources.retain(|source| self.is_inside(source));
-            self.sources = sources;
-        }
         loop {
-            if let Some(source) = self.returned {
-                self.pass(source)?;
+            match self.returned {
+                Some(source) => self.pass(source)?,
+                None => self.remove_outside(),
             }
             self.open_table()?;
+            if self.damage.is_some() {
+                self.remove_outside();
+            }
             let keys =
                 self.sources.iter().zip(0..).filter_map(|(run, at)| Some((run.change()?.0, at)));
             let next = keys.min_by(|a, b| if self.back { b.0.cmp(a.0) } else { a.0.cmp(b.0) });
-            let Some((key, source)) = next else { return Ok(None) };
+            let Some((key, source)) = next else { return self.damage.take().map_or(Ok(None), Err) };
             self.returned = Some(source);
             let value = match &self.sources[source] {
                 Source::Buffer(cursor) => cursor.value(),
@@ -195,9 +223,8 @@ impl Iterator for Scan {
     fn next(&mut self) -> Option<Self::Item> {
         let row = self.next_row();
         if row.is_err() {
-            // Without the damaged run, older rows would show.
             self.sources.clear();
-            self.tables = Arc::default();
+            (self.tables, self.damage) = Default::default();
         }
         row.transpose()
     }

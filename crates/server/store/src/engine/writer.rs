@@ -10,11 +10,15 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     block::{self, Row},
     filter,
-    segment::{Context, Description, Segment, Summary},
+    segment::{Context, Description, Segment},
     space::Result,
+    summary::Summary,
 };
-use crate::changes::Change;
-use quorate_types::plant;
+use crate::{HEAD_TABLE, changes::Change};
+use quorate_types::{KeyRange, plant};
+
+/// The largest segment of which the manifest has a copy, in bytes.
+const COPY_BYTES_MAX: usize = 2 << 10;
 
 /// The segments of a run that is being written.
 pub(super) struct Writer<'a> {
@@ -73,7 +77,7 @@ impl<'a> Writer<'a> {
     /// The estimated bytes that a deletion will free.
     fn hidden_by(&mut self, key: &[u8]) -> Result<u64> {
         let Some(base) = &mut self.base else { return Ok(0) };
-        while base.first().is_some_and(|segment| *segment.meta.last < *key) {
+        while base.first().is_some_and(|segment| segment.ends_below(key)) {
             *base = &base[1..];
         }
         let covering = base.first().filter(|segment| *segment.meta.first <= *key);
@@ -89,6 +93,21 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
+    /// Adds a range whose rows are lost. Reads of it fail until it is replaced.
+    pub(super) fn push_lost(&mut self, range: &KeyRange) -> Result<()> {
+        plant!(ReplaceDropsOtherDamage => return Ok(()));
+        let mut bytes = vec![0];
+        let meta = Description {
+            first: range.start.to_vec(),
+            last: range.end.as_ref().expect("a segment has a last key").to_vec(),
+            rows: 1,
+            checksum: !xxh3_64(&bytes),
+            is_lost: true,
+            ..Description::default()
+        };
+        self.reuse(&[Segment::new(self.context, meta, self.context.space.write(&mut bytes)?)])
+    }
+
     pub(super) fn finish(mut self) -> Result<Arc<[Arc<Segment>]>> {
         self.end_segment()?;
         Ok(self.segments.into())
@@ -97,12 +116,8 @@ impl<'a> Writer<'a> {
     fn end_block(&mut self) {
         let Some(&last) = self.offsets.last() else { return };
         block::push_offsets(&mut self.bytes, &self.offsets);
-        let (summary, block) = (&mut self.summary, &self.bytes[self.block_start..]);
-        summary.ends.push(self.bytes.len() as u32);
-        summary.checksums.push(xxh3_64(block));
-        summary.rows.push(self.offsets.len() as u32);
-        summary.keys.extend_from_slice(Row::at(block, last.into()).of(block).0);
-        summary.key_ends.push(summary.keys.len() as u32);
+        let block = &self.bytes[self.block_start..];
+        self.summary.push(block, self.offsets.len(), Row::at(block, last.into()).of(block).0);
         self.offsets.clear();
         self.block_start = self.bytes.len();
     }
@@ -118,7 +133,9 @@ impl<'a> Writer<'a> {
             Summary { filter: filter::filter(&self.rows), ..mem::take(&mut self.summary) };
         summary.encode(&mut self.bytes).expect("a vector takes everything");
         let key = |offset| Row::at(&self.bytes, offset).of(&self.bytes).0.to_vec();
+        let is_copied = key(0).starts_with(&[HEAD_TABLE]) && self.bytes.len() <= COPY_BYTES_MAX;
         let meta = Description {
+            copy: if is_copied { self.bytes.clone() } else { Vec::new() },
             first: key(0),
             last: key(last as usize),
             rows: self.rows.len() as u64,

@@ -13,7 +13,7 @@ use std::{
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::files::{File, Files, blocks};
+use crate::files::{File, Files, blocks, unreadable};
 use quorate_runtime::private;
 
 /// How much is written at a time while a new file is filled, in bytes.
@@ -133,8 +133,8 @@ impl Files for DiskFiles {
 #[derive(Debug)]
 struct DiskFile(fs::File);
 
-impl File for DiskFile {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+impl DiskFile {
+    fn fill(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         // A task may be the caller. Only a read from the page cache may keep its thread.
         #[cfg(target_os = "linux")]
         {
@@ -151,6 +151,21 @@ impl File for DiskFile {
             }
         }
         self.0.read_exact_at(buffer, offset)
+    }
+}
+
+impl File for DiskFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.fill(buffer, offset)?;
+        if cfg!(feature = "simulated") { unreadable::check(buffer, offset) } else { Ok(()) }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn drop_cache(&self, offset: u64, len: u64) {
+        if let len @ Some(_) = core::num::NonZeroU64::new(len) {
+            // If this fails, the cache is read.
+            let _ = rustix::fs::fadvise(&self.0, offset, len, rustix::fs::Advice::DontNeed);
+        }
     }
 
     fn free_bytes(&self) -> io::Result<u64> {

@@ -12,11 +12,11 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use crate::files::{File, Files};
+use crate::files::{
+    File, Files,
+    unreadable::{self, SECTOR, UNREADABLE_SECTOR},
+};
 use quorate_types::{Rng, lock};
-
-/// The unit that a disk writes completely or not at all, in bytes.
-const SECTOR: usize = 512;
 
 /// A directory of files in memory. Clones refer to the same directory.
 #[derive(Clone, Debug, Default)]
@@ -126,6 +126,21 @@ impl MemoryFiles {
         data.now[offset] ^= xor;
         if let Some(byte) = data.durable.get_mut(offset) {
             *byte ^= xor;
+        }
+    }
+
+    /// Makes reads of the sector with this byte fail with `EIO`, until it is written again.
+    ///
+    /// # Panics
+    /// If there is no such file.
+    pub fn make_unreadable(&self, name: &str, offset: u64) {
+        let mut disk = self.lock();
+        let file = disk.names[name];
+        let data = disk.files.get_mut(&file).expect("names name files");
+        let sector = usize::try_from(offset).expect("files in memory are small") / SECTOR;
+        for bytes in [&mut data.now, &mut data.durable] {
+            let range = sector_range(sector, bytes.len());
+            bytes[range.clone()].copy_from_slice(&UNREADABLE_SECTOR[..range.len()]);
         }
     }
 
@@ -362,7 +377,7 @@ impl File for MemoryFile {
             let offset = usize::try_from(offset).expect("files in memory are small");
             let bytes = data.now.get(offset..offset + buffer.len());
             buffer.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
-            Ok(())
+            unreadable::check(buffer, offset as u64)
         })
     }
 

@@ -8,10 +8,12 @@ use std::{fmt, io};
 pub mod blocks;
 mod disk;
 mod memory;
+mod unreadable;
 
 pub use disk::DiskFiles;
 pub use disk::sync_directory;
 pub use memory::{Fault, MemoryFiles};
+pub use unreadable::UNREADABLE_SECTOR;
 
 /// A directory of files.
 pub trait Files: fmt::Debug + Send + Sync {
@@ -64,6 +66,9 @@ pub trait File: fmt::Debug + Send + Sync {
     /// # Errors
     /// The error of the system; also if the file ends before the buffer is full.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
+
+    /// Makes the next read of a range come from the disk, as far as the system allows that.
+    fn drop_cache(&self, _offset: u64, _len: u64) {}
 
     /// Writes all bytes at an offset.
     ///

@@ -1,5 +1,7 @@
 //! The engine against a map, and its bounds on runs, space and memory.
 
+use std::collections::BTreeMap;
+
 use super::*;
 use crate::Row;
 use crate::{
@@ -8,23 +10,23 @@ use crate::{
 };
 use quorate_types::Rng;
 
-type Model = BTreeMap<Bytes, Bytes>;
+pub(super) type Model = BTreeMap<Bytes, Bytes>;
 
-fn open(files: &MemoryFiles, options: EngineOptions) -> Engine {
+pub(super) fn open(files: &MemoryFiles, options: EngineOptions) -> Engine {
     Engine::open(files, "rows", options).expect("it opens")
 }
 
-fn key(table: u8, number: u64) -> Bytes {
+pub(super) fn key(table: u8, number: u64) -> Bytes {
     [&[table][..], &number.to_be_bytes()].concat().into()
 }
 
-fn persist(engine: &Engine, rows: impl IntoIterator<Item = (Bytes, Option<usize>)>) {
+pub(super) fn persist(engine: &Engine, rows: impl IntoIterator<Item = (Bytes, Option<usize>)>) {
     let rows = rows.into_iter().map(|(key, len)| (key, len.map(|len| vec![1; len].into())));
     engine.commit(Batch { rows: rows.collect() }).expect("it commits");
     engine.persist().expect("it persists");
 }
 
-fn all(reader: &dyn Reader) -> Model {
+pub(super) fn all(reader: &dyn Reader) -> Model {
     reader.scan(&[], None).collect::<Result<_>>().expect("it reads")
 }
 
@@ -38,7 +40,7 @@ fn stored_bytes(engine: &Engine) -> u64 {
         .sum()
 }
 
-fn random_key(rng: &mut Rng, step: u64) -> Bytes {
+pub(super) fn random_key(rng: &mut Rng, step: u64) -> Bytes {
     match rng.below(20) {
         0 => vec![[0, 0xff, INDEX_TABLE][rng.below(3) as usize]; rng.below(3) as usize].into(),
         1..8 => key(INDEX_TABLE, rng.below(2_000)),

@@ -1,0 +1,217 @@
+//! Lists damage, corrects flipped bits, and writes runs again without their flaws.
+//!
+//! A damaged block may have deletions, so a range is always replaced in all runs. Damage outside of
+//! the range stays damage: it is written as a lost range, which survives a restart.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+
+use super::{
+    run::{Cursor, Run, Table, Tables, all_segments, ending_below, table_of},
+    segment::{Context, Flaw, Segment},
+    space::{LIST_SEARCH_MAX, Result, correct_bit, unless_damaged},
+    writer::Writer,
+};
+use crate::{Damage, Replacement, Row, damage::intersection};
+use quorate_types::{KeyRange, lock, plant};
+
+/// The largest block in which a flipped bit is searched, in bytes. A larger one usually has one row.
+const BLOCK_SEARCH_MAX: usize = 16 << 10;
+/// In how many blocks and summaries one call searches a flipped bit.
+const SEARCHES_MAX: u32 = 256;
+
+/// All keys.
+pub(super) const ALL: KeyRange = KeyRange { start: Bytes::new(), end: None };
+
+fn flaws_of(segment: &Segment) -> Vec<Flaw> {
+    if segment.is_flawed() { lock(&segment.flaws).values().cloned().collect() } else { Vec::new() }
+}
+
+/// The known damage, ascending. Ranges that overlap or touch are joined.
+pub(super) fn damage(tables: &Tables) -> Vec<Damage> {
+    let flaws = all_segments(tables).flat_map(|segment| flaws_of(segment));
+    let mut list = Vec::from_iter(flaws.filter(|flaw| flaw.copy.is_none()).map(|flaw| flaw.damage));
+    list.sort_by(|a, b| a.range.start.cmp(&b.range.start));
+    list.dedup_by(|next, before| {
+        let touches = Some(&next.range.start) <= before.range.end.as_ref();
+        if touches && next.range.end > before.range.end {
+            before.range.end = next.range.end.take();
+        }
+        touches
+    });
+    list
+}
+
+/// The reasons of the flaws that the engine has removed by itself between two checkpoints.
+pub(super) fn rewritten(before: &Tables, after: &Tables) -> Vec<String> {
+    let flawed = |segment: &&Arc<Segment>| segment.is_flawed();
+    let kept = BTreeSet::from_iter(all_segments(after).filter(flawed).map(Arc::as_ptr));
+    let gone = all_segments(before).filter(|segment| !kept.contains(&Arc::as_ptr(segment)));
+    let flaws = gone.flat_map(|segment| flaws_of(segment));
+    flaws.filter(|flaw| flaw.copy.is_some()).map(|flaw| flaw.damage.reason).collect()
+}
+
+/// Whether a segment has flaws, but all of its rows can be read.
+pub(super) fn is_rewritable(segment: &Arc<Segment>) -> bool {
+    segment.is_flawed() && !segment.is_damaged()
+}
+
+/// Reads about `bytes` of segments from the disk, and returns the offset of the next one. A segment
+/// never moves, so no merge makes a pass in the order of offsets miss one.
+pub(super) fn verify(
+    checkpoints: impl Iterator<Item = Arc<Tables>>,
+    from: u64,
+    bytes: u64,
+) -> Result<Option<u64>> {
+    let checkpoints = Vec::from_iter(checkpoints);
+    let segments = checkpoints.iter().flat_map(|tables| all_segments(tables));
+    let segments = BTreeMap::from_iter(segments.map(|segment| (segment.extent.offset(), segment)));
+    let mut read = 0;
+    for (offset, segment) in segments.range(from..) {
+        if read >= bytes.max(1) {
+            return Ok(Some(*offset));
+        }
+        segment.extent.drop_cache();
+        segment.find_flaws()?;
+        read += segment.extent.len() as u64;
+    }
+    Ok(None)
+}
+
+/// Looks for the right bytes of the flaws in a range, in the file itself.
+pub(super) fn correct<'a>(
+    segments: impl Iterator<Item = &'a Arc<Segment>>,
+    range: &KeyRange,
+) -> Result<()> {
+    let mut searches = SEARCHES_MAX;
+    for segment in segments.filter(|segment| intersection(&segment.range(), range).is_some()) {
+        let mut tried = BTreeSet::new();
+        // The flaws of blocks can be found only after the summary is corrected.
+        for _ in 0..2 {
+            segment.find_flaws()?;
+            for Flaw { span, checksum, damage, copy, is_searched } in flaws_of(segment) {
+                let is_wanted = copy.is_none() && intersection(&damage.range, range).is_some();
+                if !is_wanted || !tried.insert(span.start) {
+                    continue;
+                }
+                let Some(bytes) = unless_damaged(segment.extent.read(span.clone()))? else {
+                    continue;
+                };
+                let may_search = !is_searched && searches > 0;
+                searches -= u32::from(may_search);
+                let len_max = match may_search {
+                    false => 0,
+                    true if span.start as u64 == segment.meta.bytes => LIST_SEARCH_MAX,
+                    true => BLOCK_SEARCH_MAX,
+                };
+                let copy = correct_bit(bytes, checksum, len_max).map(Bytes::from);
+                lock(&segment.flaws).entry(span.start).and_modify(|flaw| {
+                    flaw.copy = flaw.copy.take().or(copy);
+                    flaw.is_searched |= may_search;
+                });
+            }
+            if !segment.is_flawed() {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Gives a range exactly these rows.
+pub(super) fn replace(
+    context: &Arc<Context>,
+    tables: &mut Tables,
+    part: &Replacement,
+) -> Result<()> {
+    let Replacement { range, rows } = part;
+    if !rows.is_sorted_by(|a, b| a.0 < b.0) || !rows.iter().all(|row| range.contains(&row.0)) {
+        return Err(context.space.error("the rows for a range are out of order, or outside of it"));
+    }
+    for (key, _) in rows {
+        tables
+            .entry(table_of(key))
+            .or_insert_with(|| Table { runs: vec![Run::default()], ..Table::default() });
+    }
+    let (ids, mut rest) =
+        (table_of(&range.start)..=range.end.as_deref().map_or(u8::MAX, table_of), &rows[..]);
+    for (id, table) in tables.iter_mut().filter(|(id, _)| ids.contains(id) && !range.is_empty()) {
+        let (rows, later) = rest.split_at(rest.partition_point(|row| table_of(&row.0) == *id));
+        table.replace(context, range, rows)?;
+        rest = later;
+    }
+    assert!(rest.is_empty(), "each row has a table");
+    Ok(())
+}
+
+impl Table {
+    fn writer<'a>(&'a self, context: &'a Arc<Context>, run: usize) -> Writer<'a> {
+        Writer::new(context, (run > 0).then(|| &*self.runs[0].segments))
+    }
+
+    fn replace(&mut self, context: &Arc<Context>, range: &KeyRange, rows: &[Row]) -> Result<()> {
+        for run in 0..self.runs.len() {
+            plant!(ReplaceKeepsNewerRuns if run > 0 => continue);
+            let (segments, mut writer) = (&self.runs[run].segments, self.writer(context, run));
+            let (below, rest) = segments.split_at(ending_below(segments, &range.start));
+            let (inside, above) = rest.split_at(rest.partition_point(|segment| {
+                range.end.as_ref().is_none_or(|end| segment.meta.first < *end)
+            }));
+            writer.reuse(below)?;
+            if let Some(first) = inside.first() {
+                copy(first, &KeyRange { end: Some(range.start.clone()), ..ALL }, &mut writer)?;
+            }
+            for (key, value) in rows.iter().filter(|_| run == 0) {
+                writer.push((key, Some(value)))?;
+            }
+            if let Some((last, start)) = inside.last().zip(range.end.clone()) {
+                copy(last, &KeyRange { start, end: None }, &mut writer)?;
+            }
+            writer.reuse(above)?;
+            self.runs[run].segments = writer.finish()?;
+        }
+        Ok(())
+    }
+
+    /// Writes one segment again that has flaws but no damage. Returns whether there was one.
+    pub(super) fn rewrite(&mut self, context: &Arc<Context>) -> Result<bool> {
+        for run in 0..self.runs.len() {
+            let (segments, mut writer) = (&self.runs[run].segments, self.writer(context, run));
+            let Some(index) = segments.iter().position(is_rewritable) else { continue };
+            writer.reuse(&segments[..index])?;
+            copy(&segments[index], &ALL, &mut writer)?;
+            writer.reuse(&segments[index + 1..])?;
+            self.runs[run].segments = writer.finish()?;
+            return Ok(true);
+        }
+        Ok(false)
+    }
+}
+
+/// Writes the changes that a segment has in a range, and the parts that are lost.
+fn copy(segment: &Arc<Segment>, range: &KeyRange, writer: &mut Writer<'_>) -> Result<()> {
+    let Some(mut rest) = intersection(&segment.range(), range) else { return Ok(()) };
+    // A lost range has no bytes that could be corrected later.
+    correct([segment].into_iter(), &rest)?;
+    while !rest.is_empty() {
+        let Err(error) = copy_rows(segment, &rest, writer) else { break };
+        let Some(damaged) = error.damaged_range() else { return Err(error) };
+        let Some(lost) = intersection(damaged, &rest) else { break };
+        writer.push_lost(&lost)?;
+        rest.start = lost.end.expect("a segment has a last key");
+    }
+    Ok(())
+}
+
+fn copy_rows(segment: &Arc<Segment>, range: &KeyRange, writer: &mut Writer<'_>) -> Result<()> {
+    let mut rows = Cursor::new([Arc::clone(segment)].into(), (&range.start, None), false, true)?;
+    while let Some(change) = rows.change().filter(|change| range.contains(change.0)) {
+        writer.push(change)?;
+        rows.advance()?;
+    }
+    Ok(())
+}

@@ -1,0 +1,185 @@
+//! The order of work in a persist: the flush, the retained checkpoint, flaws, merges, and the space
+//! that is kept for the next one.
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use super::{Engine, Merges, Retention};
+use crate::{
+    changes::Changes,
+    engine::{
+        manifest::Manifest,
+        merge::{flush, flush_view},
+        repair,
+        run::{Tables, all_segments},
+        space::{PAGE, Result, unless_damaged},
+    },
+};
+use quorate_types::lock;
+
+/// The minimum and maximum by which one merge advances in a persist, in segments.
+const MERGE_SEGMENTS: (u64, u64) = (8, 512);
+/// After merging this many segments, a checkpoint makes their space reusable. That bounds the extra
+/// space of a merge.
+const CHECKPOINT_SEGMENTS: u64 = 32;
+/// Old segments that snapshots keep may bring the free space down to this many segments, but not
+/// further. A disk with less free space is short.
+const RESERVE_SEGMENTS: u64 = 512;
+/// Free pages stay allocated up to this fraction of the used ones. Garbage varies by about as much, so
+/// a steady load does not release and allocate the same blocks in turn.
+const SPARE_DIVISOR: u64 = 2;
+
+impl Engine {
+    pub(super) fn advance(
+        &self,
+        manifest: &mut Manifest,
+        frozen: Changes,
+        to_retain: Option<Retention>,
+        merges: Merges,
+    ) -> Result<()> {
+        let (context, segment) = (&self.context, self.context.options.segment as u64);
+        let free = context.space.file(|file| file.free_bytes())?;
+        let thorough = merges == Merges::Thorough || free < RESERVE_SEGMENTS * segment;
+        let mut tables = Tables::clone(&manifest.tables);
+        let (credits, mut changed) = (flush(context, &mut tables, &frozen)?, !frozen.is_empty());
+        if merges == Merges::All {
+            for run in tables.values_mut().flat_map(|table| table.runs.iter_mut().skip(1)) {
+                (run.is_stale, changed) = (true, true);
+            }
+        }
+        self.publish(tables.clone().into());
+        drop(frozen);
+
+        if thorough && manifest.retained.is_some() {
+            // The merges may need its space.
+            self.save_both(manifest, &tables, None, true)?;
+        } else if let Some(view) = to_retain.filter(|_| !thorough) {
+            let retained = view.map(|view| flush_view(context, &view)).transpose()?;
+            self.save_both(manifest, &tables, retained, false)?;
+            changed = false;
+        }
+        changed |= self.rewrite_flawed(manifest, &mut tables)?;
+        changed |= self.merge(manifest, &mut tables, credits, thorough)?;
+        if changed || !manifest.flaws.is_empty() {
+            self.save(manifest, &tables, thorough)?;
+        }
+        context.space.shrink(4 * CHECKPOINT_SEGMENTS * segment)?;
+        self.reserve_space(thorough)
+    }
+
+    /// Publishes tables, and makes them durable.
+    pub(super) fn save(
+        &self,
+        manifest: &mut Manifest,
+        tables: &Tables,
+        releases: bool,
+    ) -> Result<()> {
+        self.save_both(manifest, tables, manifest.retained.clone(), releases)
+    }
+
+    /// The same, with another retained checkpoint.
+    pub(super) fn save_both(
+        &self,
+        manifest: &mut Manifest,
+        tables: &Tables,
+        retained: Option<Arc<Tables>>,
+        releases: bool,
+    ) -> Result<()> {
+        let (mut tables, before) = (tables.clone(), Arc::clone(&manifest.tables));
+        tables.retain(|_, table| table.segments().next().is_some());
+        let tables = Arc::new(tables);
+        self.publish(Arc::clone(&tables));
+        manifest.advance(&self.context, tables, retained.clone())?;
+        let dropped = mem::replace(&mut lock(&self.live).retained, retained);
+        if self.context.has_flaws() {
+            self.context.report_rewritten(repair::rewritten(&before, &manifest.tables));
+        }
+        drop((before, dropped));
+        self.reserve_space(releases)
+    }
+
+    /// Rewrites the segments whose flaws hide no rows, while there is space. Returns whether it did.
+    fn rewrite_flawed(&self, manifest: &mut Manifest, tables: &mut Tables) -> Result<bool> {
+        let mut count = 0_u64;
+        for id in Vec::from_iter(tables.keys().copied().filter(|_| self.context.has_flaws())) {
+            while self.space_for_merges(tables)? >= self.context.options.segment as u64
+                && tables.entry(id).or_default().rewrite(&self.context)?
+            {
+                count += 1;
+                if count.is_multiple_of(CHECKPOINT_SEGMENTS) {
+                    self.save(manifest, tables, false)?;
+                }
+            }
+        }
+        Ok(count > 0)
+    }
+
+    /// Advances the merges that are due, by the credits of their tables. Returns whether any has.
+    fn merge(
+        &self,
+        manifest: &mut Manifest,
+        tables: &mut Tables,
+        credits: BTreeMap<u8, u64>,
+        thorough: bool,
+    ) -> Result<bool> {
+        let (context, segment) = (&self.context, self.context.options.segment as u64);
+        let (min_bytes, max_bytes) = (MERGE_SEGMENTS.0 * segment, MERGE_SEGMENTS.1 * segment);
+        let (step, mut unsaved, mut changed) = (CHECKPOINT_SEGMENTS * segment, 0, false);
+        for (id, credit) in credits {
+            for upper in (1..tables[&id].runs.len()).rev() {
+                if context.has_flaws() && tables[&id].meets_damage(upper) {
+                    // The merge begins again later, so that newer runs can be merged into this one.
+                    let run = &mut tables.entry(id).or_default().runs[upper];
+                    changed |= run.merged_below.take().is_some();
+                    continue;
+                }
+                let mut left =
+                    if thorough { max_bytes } else { credit.clamp(min_bytes, max_bytes) };
+                while left > 0 && tables[&id].is_due(context, upper, thorough) {
+                    let mut space = self.space_for_merges(tables)?;
+                    if unsaved >= step || (unsaved > 0 && space < segment) {
+                        self.save(manifest, tables, thorough)?;
+                        (unsaved, space) = (0, self.space_for_merges(tables)?);
+                    }
+                    if space < segment {
+                        break;
+                    }
+                    let budget = left.min(step - unsaved).min(space);
+                    let merged = tables.entry(id).or_default().merge(context, upper, budget);
+                    let Some((work, gone)) = unless_damaged(merged)? else { break };
+                    left = if gone { 0 } else { left.saturating_sub(work) };
+                    (unsaved, changed) = (unsaved + work, true);
+                }
+            }
+        }
+        Ok(changed)
+    }
+
+    /// Keeps the space for one step of a merge allocated, so that deletions still work after another
+    /// program has filled the disk. Returns the other free pages to the file system if `releases` is
+    /// set, or if there are more than merges and new rows will soon use.
+    pub(super) fn reserve_space(&self, releases: bool) -> Result<()> {
+        let space = &self.context.space;
+        let reserve = CHECKPOINT_SEGMENTS * self.context.options.segment as u64;
+        let is_wasteful = space.reusable()? > reserve + space.used().max(reserve) / SPARE_DIVISOR;
+        space.reserve(reserve, releases || is_wasteful)?;
+        let free = space.file(|file| file.free_bytes())?;
+        self.available.store(free.saturating_add(space.reusable()?), Relaxed);
+        Ok(())
+    }
+
+    /// How many bytes a merge may write now. It frees nothing while a snapshot, such as a backup, keeps
+    /// the old segments. On a short disk it then waits, instead of filling the disk.
+    fn space_for_merges(&self, tables: &Tables) -> Result<u64> {
+        let space = &self.context.space;
+        let available = space.file(|file| file.free_bytes())?.saturating_add(space.reusable()?);
+        let segments = all_segments(tables);
+        let current: u64 =
+            segments.map(|segment| (segment.extent.len() as u64).next_multiple_of(PAGE)).sum();
+        let reserve = RESERVE_SEGMENTS * self.context.options.segment as u64;
+        Ok(available.saturating_sub(space.used().saturating_sub(current).min(reserve)) / 2)
+    }
+}
