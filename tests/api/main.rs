@@ -20,6 +20,7 @@ mod kafka;
 mod lab;
 mod limits;
 mod observability;
+mod outages;
 #[path = "../cluster/ports.rs"]
 mod ports;
 mod raw_grpc;

@@ -1,5 +1,7 @@
 //! Consumer groups and their offsets.
 
+use std::time::{Duration, Instant};
+
 use quorate::testing::Cluster;
 use serde_json::{Value, json};
 
@@ -7,7 +9,7 @@ use super::client::{
     DELETE_GROUPS, DESCRIBE_GROUPS, FIND_COORDINATOR, HEARTBEAT, JOIN_GROUP, Kafka, LEAVE_GROUP,
     LIST_GROUPS, OFFSET_FETCH, SYNC_GROUP,
 };
-use crate::eventually;
+use crate::{PROGRAM, eventually};
 
 pub(super) fn join(id: &Value, instance: Option<&str>, session_ms: u32) -> Value {
     json!(["g", session_ms, 60_000, id, instance, "consumer", [["range", "wanted"]]])
@@ -26,7 +28,8 @@ pub(super) async fn lone_member(kafka: &mut Kafka, session_ms: u32) -> Value {
 async fn coordinator(cluster: &Cluster, asked: u64) -> u64 {
     eventually("a coordinator", async || {
         let found = Kafka::at(cluster, asked).await.call(FIND_COORDINATOR, json!(["g", 0])).await;
-        let id = found[3].as_u64().filter(|id| cluster.is_running(*id))?;
+        let id =
+            found[3].as_u64().filter(|id| cluster.is_running(*id) && !cluster.is_paused(*id))?;
         assert_eq!(found[5], cluster.kafka_address(id).port());
         let described = Kafka::at(cluster, id).await.call(DESCRIBE_GROUPS, json!([["g"], 0])).await;
         (described[1][0][0] == 0).then_some(id)
@@ -96,8 +99,39 @@ async fn a_replaced_member_is_fenced_and_a_silent_one_expires_after_a_restart() 
 
     cluster.kill(1).await;
     cluster.restart(1).await;
-    cluster.wait_for_leader().await;
+    cluster.wait_until_ready().await;
     let mut kafka = Kafka::at(&cluster, 1).await;
     let is_empty = async || (kafka.commit(&outsider, "t", 1).await == 0).then_some(());
     eventually("the member to expire", is_empty).await;
+}
+
+#[tokio::test]
+async fn a_coordinator_that_was_frozen_expires_no_member_of_its_successor() {
+    const SESSION_MS: u32 = 8_000;
+    let mut cluster = Cluster::builder(3).program(PROGRAM).kafka().start().await;
+    let old = coordinator(&cluster, 1).await;
+    let mut kafka = Kafka::at(&cluster, old).await;
+    kafka.create("t", 1, json!([])).await;
+    let member = lone_member(&mut kafka, SESSION_MS).await;
+    // The old coordinator finds this request when it continues.
+    cluster.pause(old);
+    kafka.send(HEARTBEAT, json!(["g", member[1], "another", null])).await;
+    let expired_at = Instant::now() + Duration::from_millis(SESSION_MS.into());
+    let new = cluster.wait_for_leader().await;
+    let beats = async |cluster: &Cluster| {
+        let id = coordinator(cluster, new).await;
+        (Kafka::at(cluster, id).await.call(HEARTBEAT, member.clone()).await[1] == 0).then_some(id)
+    };
+    eventually("a session to pass", async || {
+        beats(&cluster).await.filter(|_| Instant::now() > expired_at)
+    })
+    .await;
+    cluster.resume(old);
+    kafka.receive().await;
+    cluster.wait_until_ready().await;
+    let commit = async || {
+        let code = Kafka::at(&cluster, beats(&cluster).await?).await.commit(&member, "t", 1).await;
+        (code == 0).then_some(())
+    };
+    eventually("a commit of the member", commit).await;
 }

@@ -6,4 +6,5 @@ mod client;
 mod groups;
 pub(crate) mod random;
 mod records;
+pub(crate) mod sticky;
 mod wire;

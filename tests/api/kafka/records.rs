@@ -197,5 +197,7 @@ async fn a_lagging_node_never_reports_an_offset_out_of_range() {
     let early = far.fetch("t", 2).await;
     assert!(early[0] != 1 && early[1] == json!([]), "{early}");
     cluster.heal_links().await;
-    eventually("the record", async || (far.fetch("t", 2).await[1][0][0] == 2).then_some(())).await;
+    // A node that lags for long closes its connections.
+    let fetch = async || Kafka::at(&cluster, lagging).await.fetch("t", 2).await;
+    eventually("the record", async || (fetch().await[1][0][0] == 2).then_some(())).await;
 }

@@ -66,7 +66,8 @@ async fn a_node_that_cannot_apply_an_entry_ends_its_calls_and_serves_only_serial
     assert!(unknown.message().contains("timed out"), "{unknown}");
     assert_eq!(next(&mut watches.responses).await.expect_err("it ends").code(), Code::Unavailable);
     let elsewhere = "this member cannot reach a leader; use another";
-    assert_error(etcd.kv().put(put("a", "2")).await, Code::Unavailable, elsewhere);
+    let not_sent = "there is no connection available";
+    assert_error(etcd.kv().put(put("a", "2")).await, Code::Unavailable, not_sent);
     assert_error(etcd.kv().range(key("a")).await, Code::Unavailable, elsewhere);
     let mut serializable = key("a");
     serializable.serializable = true;

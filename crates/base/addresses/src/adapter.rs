@@ -30,7 +30,8 @@ pub struct AdapterInfo {
     pub advertise_flag: Option<&'static str>,
     /// The offset of the adapter's usual port from the port for clients.
     pub port_offset: u16,
-    /// Whether its clients use another node only after their connection has closed.
+    /// Whether its clients use another node only after their connection has closed. A node that cannot
+    /// serve closes and refuses these connections.
     pub has_sticky_clients: bool,
 }
 
@@ -43,7 +44,7 @@ impl Adapter {
     pub const fn info(self) -> AdapterInfo {
         let (name, listen_flag, advertise_flag, port_offset, has_sticky_clients) = match self {
             Self::Etcd => ("etcd", "--etcd-listen", Some("--etcd-advertise"), 30, false),
-            Self::Kafka => ("kafka", "--kafka-listen", Some("--kafka-advertise"), 40, false),
+            Self::Kafka => ("kafka", "--kafka-listen", Some("--kafka-advertise"), 40, true),
             Self::Xds => ("xds", "--xds-listen", Some("--xds-advertise"), 60, true),
             Self::Flagd => ("flagd", "--flagd-listen", None, 70, true),
             Self::Http => ("http", "--http-listen", None, 80, false),

@@ -21,6 +21,7 @@ use quorate_proto::{
     refusal,
     status::is_outcome_unknown,
 };
+use quorate_replica::Needs;
 use quorate_resilience::backoff;
 use quorate_state_machine::{Retry, policy};
 use quorate_types::Duration;
@@ -32,6 +33,10 @@ pub const RETRY_TIMEOUT: Duration = Duration::from_secs(7);
 /// The backoff before a retry; doubled each time.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(160);
+
+/// How long a change that arrives during an outage waits for its end. etcd's Go client makes 100
+/// attempts, so it outlasts a longer outage of all nodes than [`RETRY_TIMEOUT`].
+const OUTAGE_WAIT: Duration = Duration::from_millis(100);
 
 /// What follows a refused attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +70,8 @@ const fn decide(reason: Reason, may_have_applied: bool, has_time: bool) -> Retry
 
 impl Api {
     /// Executes a request for keys or sessions at most once, and retries it through a failover.
-    /// This method replaces the request's id. Other requests get one attempt.
+    /// This method replaces the request's id. Other requests get one attempt. A request that arrives
+    /// during an outage gets none, so that its client uses another node soon.
     ///
     /// # Errors
     /// As [`Api::execute`]. A refusal is definite only if no attempt can take effect.
@@ -87,13 +93,18 @@ impl Api {
         mut op: Op,
         mut call: Call,
     ) -> Result<outcome::Result, Refusal> {
+        let outage = || self.admission().outages.current(Needs::CurrentState);
+        if outage().is_some() {
+            sleep_until(Instant::now() + OUTAGE_WAIT).await;
+            outage().map_or(Ok(()), Err)?;
+        }
         if !matches!(policy(&op).retry, Retry::ByNode(_)) || op.request_id_mut().is_none() {
             return self.execute(op, call).await;
         }
         let limit = Instant::now() + RETRY_TIMEOUT;
         let deadline = call.deadline.map_or(limit, |deadline| deadline.min(limit));
         call.deadline = Some(deadline);
-        let mut id = generate_id(self.node.wall().as_millis());
+        let mut id = generate_id(self.node.time_of_day().as_millis());
         let (mut may_have_applied, mut failures) = (false, 0);
         loop {
             // The clone shares keys and values.

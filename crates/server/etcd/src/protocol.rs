@@ -1,7 +1,8 @@
 //! etcd's conventions for each gRPC call: its credential, and its demand for a leader.
 //!
 //! etcd's clients give up a stream at the error `etcdserver: no leader`, and expect it only if they
-//! sent the metadata `hasleader`. At any other UNAVAILABLE they silently reconnect.
+//! sent the metadata `hasleader`. At any other UNAVAILABLE they silently reconnect. The Go
+//! client repeats a write at its next endpoint only after the text for one that was never sent.
 
 use std::sync::Arc;
 
@@ -14,9 +15,10 @@ use quorate_api::{Api, Kind};
 use quorate_listener::{Protocol, Protos, Requests, ResponseFuture};
 use quorate_net::Caller;
 
-/// The two texts, as they are encoded in the header `grpc-message`.
+/// The texts, as they are encoded in the header `grpc-message`.
 const NO_LEADER: &str = "etcdserver:%20no%20leader";
 const USE_ANOTHER: &str = "this%20member%20cannot%20reach%20a%20leader;%20use%20another";
+const NOT_SENT: &str = "there%20is%20no%20connection%20available";
 
 static PROTOS: Protos = Protos::new(quorate_etcd_proto::DESCRIPTORS);
 
@@ -50,11 +52,14 @@ impl Calls {
             };
         }
         let operation = self.requests.operation(request.uri().path());
-        let streams = operation.is_some_and(|operation| operation.kind == Kind::Stream);
+        let kind = operation.map(|operation| operation.kind);
+        let streams = kind == Some(Kind::Stream);
+        // A change gets `NO_LEADER` only if none of its attempts can take effect.
+        let text = if kind == Some(Kind::Change) { NOT_SENT } else { USE_ANOTHER };
         let answer = self.requests.call(connection, request);
         Box::pin(async move {
             let Ok(mut response) = answer.await;
-            allow_reconnect(response.headers_mut());
+            allow_reconnect(response.headers_mut(), text);
             // Other calls are refused in their headers.
             Ok(if streams { response.map(allow_reconnect_at_end) } else { response })
         })
@@ -62,18 +67,18 @@ impl Calls {
 }
 
 /// Replaces the text that would make a client give up.
-fn allow_reconnect(headers: &mut HeaderMap) {
+fn allow_reconnect(headers: &mut HeaderMap, replacement: &'static str) {
     if let Some(text) = headers.get_mut(Status::GRPC_MESSAGE)
         && *text == NO_LEADER
     {
-        *text = HeaderValue::from_static(USE_ANOTHER);
+        *text = HeaderValue::from_static(replacement);
     }
 }
 
 fn allow_reconnect_at_end(body: Body) -> Body {
     Body::new(body.map_frame(|mut frame| {
         if let Some(trailers) = frame.trailers_mut() {
-            allow_reconnect(trailers);
+            allow_reconnect(trailers, USE_ANOTHER);
         }
         frame
     }))

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::StreamExt as _;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 
 use crate::{connection, request::ListenerShared};
 use quorate_api::Api;
@@ -23,33 +22,14 @@ impl Frontend {
         Self { api, address }
     }
 
-    /// Serves clients until the listener stops, then until the last connection has closed. It ignores
-    /// the listener's gate, because error codes make these clients use another node.
+    /// Serves clients until the listener stops, then until the last connection has closed.
     pub fn serve(self, listener: Listener) -> JoinHandle<()> {
-        let Listener { mut incoming, limits, stop, .. } = listener;
-        tokio::spawn(async move {
-            let shared = Arc::new(ListenerShared::new(self.api, &self.address));
-            let mut connections = JoinSet::new();
-            loop {
-                let next = tokio::select! {
-                    biased;
-                    () = stop.cancelled() => break,
-                    Some(_) = connections.join_next() => continue,
-                    next = incoming.next() => next,
-                };
-                let Some(Ok(socket)) = next else { break };
-                socket.keep_alive(&limits);
-                let (shared, login_timeout) = (Arc::clone(&shared), limits.handshake_timeout);
-                connections.spawn(connection::serve(
-                    socket,
-                    shared,
-                    login_timeout,
-                    stop.child_token(),
-                ));
-            }
-            // This closes the socket, so that new clients try another node.
-            drop(incoming);
-            while connections.join_next().await.is_some() {}
+        let limits = listener.options().limits;
+        let shared = Arc::new(ListenerShared::new(self.api, &self.address));
+        listener.serve_each(move |socket, end| {
+            socket.keep_alive(&limits);
+            let login_timeout = limits.handshake_timeout;
+            connection::serve(socket, Arc::clone(&shared), login_timeout, end.child_token())
         })
     }
 }

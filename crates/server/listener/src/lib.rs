@@ -5,6 +5,7 @@
 //! [`Requests`], which has it admitted and authenticated, bounds its memory and measures it.
 //! This crate has no service and names no front end, and never reaches the replica.
 
+mod accept;
 mod buffers;
 mod http2;
 mod leader;
@@ -21,9 +22,9 @@ mod spans;
 #[cfg(test)]
 mod tests;
 
+pub use accept::{Gate, Listener, ListenerOptions};
 pub use buffers::counted;
 pub use leader::LeaderHint;
-pub use listener::{Gate, Listener};
 pub use protocol::{Protocol, broken, too_large};
 pub use requests::{
     Reporters, Requests,

@@ -9,17 +9,16 @@ use http::{Request, Response};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::task::JoinHandle;
-use tokio_stream::StreamExt as _;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
 use crate::{
+    accept::Listener,
     http2,
     router::{Handler, ResponseFuture},
 };
 use quorate_api::Admission;
-use quorate_health::{Health, Snapshot};
-use quorate_net::{Caller, Connection, ConnectionLimits, Incoming};
+use quorate_net::{Caller, Connection, ConnectionLimits};
 use quorate_types::Duration;
 
 /// How long a connection with HTTP/1.1 may take for the head of its next request. Clients usually
@@ -29,82 +28,12 @@ const REQUEST_HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// The smallest buffer for HTTP/1.1 that hyper accepts, in bytes.
 const BUFFER_BYTES_MIN: u32 = 8 << 10;
 
-/// Closes a listener's connections, and each new one, while a check fails or the node drains.
-///
-/// A gRPC client repeats a failed stream on the same connection. It tries the next address of its
-/// target only if it gets no connection.
-#[derive(Debug)]
-pub struct Gate {
-    /// The node's checks.
-    pub health: Health,
-    /// The name of the check.
-    pub check: &'static str,
-}
-
-impl Gate {
-    fn is_open(&self, now: &Snapshot) -> bool {
-        !now.draining && now.checks.get(self.check).is_some_and(|check| check.state.is_up())
-    }
-
-    /// Waits until the gate is closed; indefinitely if there is none.
-    async fn closed(gate: Option<&Self>) {
-        let Some(gate) = gate else { return std::future::pending().await };
-        // The gate's registry has the sender.
-        let _ = gate.health.watch().wait_for(|now| !gate.is_open(now)).await;
-    }
-}
-
-/// The connections of clients, and how long they are served.
-#[derive(Debug)]
-pub struct Listener {
-    /// The accepted connections.
-    pub incoming: Incoming,
-    /// The limits of each connection.
-    pub limits: ConnectionLimits,
-    /// Closes the socket, and each connection after its last response.
-    pub stop: CancellationToken,
-    /// Closes each connection in the same way, for a time.
-    pub gate: Option<Gate>,
-    /// Counts the memory of the connections.
-    pub admission: Admission,
-}
-
 impl Listener {
-    /// Serves clients until `stop`, then until the last connection has closed.
+    /// Serves clients until the listener stops, then until the last connection has closed.
     pub fn serve(self, handler: impl Handler) -> JoinHandle<()> {
-        let Self { mut incoming, limits, stop, gate, admission } = self;
-        let handler: Arc<dyn Handler> = Arc::new(handler);
-        let connections = TaskTracker::new();
-        tokio::spawn(async move {
-            // Serves the connections that were accepted since the gate opened.
-            let mut current: Option<Arc<Server>> = None;
-            loop {
-                let next = tokio::select! {
-                    biased;
-                    () = stop.cancelled() => break,
-                    () = Gate::closed(gate.as_ref()), if current.is_some() => {
-                        if let Some(server) = current.take() {
-                            server.stop.cancel();
-                        }
-                        continue;
-                    }
-                    next = incoming.next() => next,
-                };
-                let Some(Ok(connection)) = next else { break };
-                if gate.as_ref().is_some_and(|gate| !gate.is_open(&gate.health.watch().borrow())) {
-                    continue;
-                }
-                let server = current.get_or_insert_with(|| {
-                    let (handler, stop) = (Arc::clone(&handler), stop.child_token());
-                    Arc::new(Server { handler, limits, admission: admission.clone(), stop })
-                });
-                connections.spawn(Arc::clone(server).serve(connection));
-            }
-            // This closes the socket, so that new clients try another node.
-            drop(incoming);
-            connections.close();
-            connections.wait().await;
-        })
+        let (limits, admission) = (self.options().limits, self.options().admission.clone());
+        let server = Arc::new(Server { handler: Arc::new(handler), limits, admission });
+        self.serve_each(move |connection, end| Arc::clone(&server).serve(connection, end))
     }
 }
 
@@ -113,19 +42,18 @@ struct Server {
     handler: Arc<dyn Handler>,
     limits: ConnectionLimits,
     admission: Admission,
-    stop: CancellationToken,
 }
 
 impl Server {
-    async fn serve(self: Arc<Self>, mut connection: Connection) {
+    async fn serve(self: Arc<Self>, mut connection: Connection, end: CancellationToken) {
         let mut is_http2 = true;
         if self.handler.has_http1() {
-            let sniffed = self.stop.run_until_cancelled(connection.starts_http2()).await;
+            let sniffed = end.run_until_cancelled(connection.starts_http2()).await;
             let Some(Ok(sniffed)) = sniffed else { return };
             is_http2 = sniffed;
         }
         let caller = connection.caller().clone();
-        let stop = self.stop.run_until_cancelled(caller.expired());
+        let stop = end.run_until_cancelled(caller.expired());
         let served = if is_http2 {
             let limits = (&self.limits, &self.admission);
             let served = http2::serve(connection, &*self.handler, limits, stop);

@@ -25,7 +25,9 @@ pub enum Needs {
 impl Needs {
     fn refusal(self, notice: &OutageNotice) -> Option<Refusal> {
         match (self, notice.as_ref()?) {
-            (Self::Nothing, _) | (Self::Leader, (Outage::Stalled, _)) => None,
+            // A leader that cannot commit may still renew sessions.
+            (Self::Nothing, _) | (Self::Leader, (Outage::CannotCommit, _)) => None,
+            (Self::Leader, (outage, _)) if outage.is_of_state() => None,
             (_, (_, refusal)) => Some(refusal.clone()),
         }
     }

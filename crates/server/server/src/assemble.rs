@@ -9,7 +9,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::log_time::repair_log_time;
 use crate::{
-    Adapter, Addresses, Boxed, Error, ValidConfig, admin, auth,
+    Adapter, Addresses, Error, ValidConfig, admin, auth,
     discovery::{DnsSockets, ProbeTargets, probe_share},
     health::NodeHealth,
     join::{self, advertised, join},
@@ -17,11 +17,12 @@ use crate::{
     queries::PersistentQueries,
     registration::Registration,
     settings::secure::dialled_hosts,
+    succession,
 };
 use quorate_api::{Api, ApiOptions, Drain};
 use quorate_api::{joining::once_caught_up, sql::Pool};
 use quorate_grpc::Frontend;
-use quorate_listener::{Listener, Reporters, Spans};
+use quorate_listener::{Listener, ListenerOptions, Reporters, Spans};
 use quorate_metrics::Metrics;
 use quorate_net::ConnectionLimits;
 use quorate_net::{ListenOptions, Tls};
@@ -65,8 +66,8 @@ pub struct Server {
 #[derive(Clone, Debug)]
 pub(crate) struct Certificates {
     client: Option<Arc<Tls>>,
-    peer: Option<Arc<Tls>>,
-    admin: Option<Arc<Tls>>,
+    pub(crate) peer: Option<Arc<Tls>>,
+    pub(crate) admin: Option<Arc<Tls>>,
 }
 
 /// The sockets, bound before anything else happens.
@@ -102,17 +103,13 @@ struct Limits {
 }
 
 impl Server {
-    /// Starts a node. It serves requests when this returns; `/readyz` reports whether it is ready.
-    /// A node that joins waits until the cluster has responded.
-    ///
-    /// # Errors
-    /// If an address is in use, certificates are invalid, or the data directory is in use, belongs
-    /// to another node or is damaged.
-    pub fn start(config: ValidConfig) -> Boxed<'static, Result<Self, Error>> {
-        Box::pin(Self::assemble(config))
-    }
-
-    async fn assemble(mut config: ValidConfig) -> Result<Self, Error> {
+    /// One attempt to start. Sets `own` to the node's addresses for clients and for peers.
+    pub(crate) async fn assemble(
+        mut config: ValidConfig,
+        metrics: &Metrics,
+        own: &mut (String, String),
+    ) -> Result<Self, Error> {
+        let (given_id, metrics) = (config.id, metrics.clone());
         let certificates = Certificates::read(&config)?;
         let first_secret = auth::read_first_token(&config.given.admin_token_file)?;
         // Lock the directory before binding ports: if a node is started twice, that error is more
@@ -128,12 +125,11 @@ impl Server {
         }
         config.id = data.identity().node_id;
         // The list may have a predecessor at this node's address.
-        let own = advertised(&config, bound.addresses).1;
-        config.initial_cluster.retain(|id, address| *id == config.id || *address != own);
+        *own = advertised(&config, bound.addresses);
+        config.initial_cluster.retain(|id, address| *id == config.id || *address != own.1);
         let spans = Spans::open(&config.given.otlp_endpoint, config.id)
             .map_err(|reason| Error::Start(format!("--otlp-endpoint: {reason}")))?;
         let addresses = bound.addresses;
-        let metrics = Metrics::new();
         let pool = Pool::start(config.sql, metrics.clone()).map_err(|reason| Error::Io {
             what: "cannot start the threads for SQL".to_owned(),
             why: reason,
@@ -203,6 +199,13 @@ impl Server {
         );
         let keys = Arc::clone(&server.api).refresh_keys(Arc::new(config.key_fetcher));
         server.leaving.spawn("keys of issuers", keys);
+        succession::spawn(
+            &server.leaving,
+            &handle,
+            &server.transport,
+            &config.given.data_dir,
+            given_id,
+        );
         server.leaving.spawn("recovery", auth::serve_recoveries(handle, config.given.data_dir));
         Ok(server)
     }
@@ -255,20 +258,19 @@ impl Server {
         let tls = [&certificates.client, &certificates.peer, &certificates.admin];
         let [client_options, peer_options, admin_options, dns_options] =
             listeners::options(&limits.connections, &api, tls);
-        let listener = |incoming, gate| Listener {
-            incoming,
-            limits: limits.connections,
-            stop: closing.clone(),
-            gate,
-            admission: api.admission().clone(),
+        let listener = |incoming, has_sticky_clients| {
+            let (stop, gate, admission) = (closing.clone(), health.gate(), api.admission().clone());
+            let limits = limits.connections;
+            let options = ListenerOptions { limits, stop, gate, has_sticky_clients, admission };
+            Listener::new(incoming, options)
         };
         let native = quorate_net::incoming(bound.client, client_options.clone());
         let mut clients = Vec::new();
         for (adapter, socket) in bound.adapters {
             let info = adapter.info();
             let options = ListenOptions { listener: info.name, ..client_options.clone() };
-            let gate = info.has_sticky_clients.then(|| health.gate());
-            let listener = listener(quorate_net::incoming(socket, options), gate);
+            let listener =
+                listener(quorate_net::incoming(socket, options), info.has_sticky_clients);
             let (api, health) = (Arc::clone(&api), health.registry.clone());
             let reporters = Arc::clone(&reporters);
             clients.push(match adapter {
@@ -290,7 +292,7 @@ impl Server {
                 }
             });
         }
-        clients.push(listener(native, None).serve(grpc.clone()));
+        clients.push(listener(native, false).serve(grpc.clone()));
         let peer_routes = listeners::peer_routes(&transport);
         let peers = consensus.within(|| {
             let stop = tasks.handle().token();
@@ -314,7 +316,7 @@ impl Server {
         );
         leaving.spawn("permissions", once_caught_up(&handle, guard));
         if let Some(dns) = bound.dns {
-            dns.serve(dns_options, handle.clone(), Arc::clone(&api), &tasks);
+            dns.serve(dns_options, health.gate(), handle.clone(), Arc::clone(&api), &tasks);
         }
         let pages = admin::serve(bound.admin, admin_options, health.clone(), Arc::clone(&api));
         tasks.spawn("admin pages", pages);
@@ -418,7 +420,8 @@ async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<BoundSocket
     }
     let dns = match config.discovery.dns_listen {
         Some(address) => {
-            let bound = DnsSockets::bind(address, &config.discovery.dns_domain).await;
+            let domain = &config.discovery.dns_domain;
+            let bound = DnsSockets::bind(address, domain, !config.given.dns_no_stale).await;
             Some(bound.map_err(|reason| Error::Listen { address, why: reason })?)
         }
         None => None,
@@ -440,14 +443,16 @@ fn open(
     for (node, address) in joined.iter().flatten() {
         directory.hint(*node, address);
     }
+    // A successor founds no cluster, also not from a backup in the settings of its predecessor.
+    let is_successor = !DataDir::former_ids(data.path()).is_empty();
     let metrics = options.metrics.clone();
     let transport = PeerTransport::new(Arc::clone(&directory), options);
     let running = quorate_replica::start(NodeOptions {
-        joined: joined.is_some(),
+        joined: joined.is_some() || is_successor,
         directory,
         data,
         listed: config.initial_cluster.keys().copied().collect(),
-        restore: config.restore.clone(),
+        restore: config.restore.clone().filter(|_| !is_successor),
         transport: Arc::clone(&transport) as _,
         consensus,
         tuning: Tuning {
@@ -456,6 +461,7 @@ fn open(
             election_timeout_max: config.given.election_timeout_max,
             retained_log_bytes: config.given.retained_log_bytes,
             min_free_disk: config.given.min_free_disk,
+            clock_jump_delay: config.given.clock_jump_delay,
             index_memory: config.given.index_memory,
             feature_level_max: config.given.feature_level_max,
             calls_max: config.limits.replica_calls_max(),

@@ -7,7 +7,8 @@
 //! must detect themselves.
 //!
 //! The node behaves like any service: it registers with a TTL and renews. It registers again if
-//! the registration is lost. Failures never affect serving; they are retried.
+//! the registration is lost. During an outage it lets the registration expire, so that the other
+//! nodes stop naming it to clients. Failures never affect serving; they are retried.
 
 use tokio::{
     sync::watch,
@@ -20,7 +21,7 @@ use quorate_proto::{
     discovery::v1::{DeregisterRequest, InstanceState, RegisterRequest, SetInstanceStateRequest},
     refusal,
 };
-use quorate_replica::Handle;
+use quorate_replica::{Handle, Needs};
 use quorate_types::{Duration, SessionId};
 
 const SERVICE: &str = NODE_SERVICE;
@@ -66,9 +67,11 @@ impl Registration {
         let mut session = None;
         let mut instance = self.instance.subscribe();
         loop {
-            let kept = match session {
-                Some(session) => self.renew(session).await.map(|()| session),
-                None => self.register().await,
+            let outage = self.handle.outages().current(Needs::CurrentState);
+            let kept = match (outage, session) {
+                (Some(refused), _) => Err(refused),
+                (None, Some(session)) => self.renew(session).await.map(|()| session),
+                (None, None) => self.register().await,
             };
             let pause = match kept {
                 Ok(kept) => {

@@ -76,7 +76,7 @@ pub struct Admission {
     overload: Option<Arc<Overload>>,
     pub(crate) quotas: Arc<Quotas>,
     drain: Arc<Drain>,
-    outages: Outages,
+    pub(crate) outages: Outages,
 }
 
 impl Admission {

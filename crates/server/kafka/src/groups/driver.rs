@@ -2,7 +2,7 @@
 //!
 //! A task loads its group, and then takes one request at a time: it steps, saves, and answers. If a
 //! save fails, the task ends, and clients repeat their requests at a new one. All tasks end with the
-//! Raft term. One that outlives it can change nothing that a later one has saved.
+//! Raft term. One that outlives it saves nothing, and can change nothing that a later one has saved.
 
 use std::{
     collections::BTreeMap,
@@ -130,6 +130,7 @@ impl Table {
             let task = GroupTask {
                 shared: Arc::clone(shared),
                 name: name.to_owned(),
+                term: self.term,
                 requests,
                 waiting: BTreeMap::new(),
                 is_rebalancing: Arc::clone(&is_rebalancing),
@@ -165,6 +166,7 @@ async fn resume(shared: Arc<GroupsShared>) {
 struct GroupTask {
     shared: Arc<GroupsShared>,
     name: String,
+    term: Option<u64>,
     requests: mpsc::Receiver<Message>,
     /// The requests that the coordinator has not answered yet, by ticket.
     waiting: BTreeMap<u64, Reply>,
@@ -226,6 +228,11 @@ impl GroupTask {
             self.account(&mut coordinator);
             let ready = coordinator.step(clock.now(), ticket, input);
             if let Some(save) = ready.save {
+                // A node that was frozen would expire members whose heartbeats went to its successor.
+                api.kafka().load_group(&self.name).await?;
+                if api.kafka().coordinator_term() != self.term {
+                    break;
+                }
                 if let Some(call) = &mut call {
                     call.set_deadline(Some(Instant::now() + RETRY_TIMEOUT));
                 }

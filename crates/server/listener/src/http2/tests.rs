@@ -55,6 +55,7 @@ struct Node {
     address: std::net::SocketAddr,
     admission: Admission,
     bodies: Unread,
+    _serves: quorate_health::Reporter,
     _stop: DropGuard,
 }
 
@@ -84,9 +85,20 @@ impl Node {
             meter: Arc::new(()),
         };
         let (incoming, bodies) = (incoming(socket, options), Unread::default());
-        Listener { incoming, limits, stop: stop.clone(), gate: None, admission: admission.clone() }
-            .serve(bodies.clone());
-        Self { address, admission, bodies, _stop: stop.drop_guard() }
+        let health = quorate_health::Health::new();
+        let mut serves = health.reporter("serves", Default::default()).unwrap();
+        while !health.watch().borrow().checks["serves"].state.is_up() {
+            serves.report(quorate_health::Outcome::passing());
+        }
+        let options = crate::ListenerOptions {
+            limits,
+            stop: stop.clone(),
+            gate: crate::Gate { health, check: "serves" },
+            has_sticky_clients: false,
+            admission: admission.clone(),
+        };
+        Listener::new(incoming, options).serve(bodies.clone());
+        Self { address, admission, bodies, _serves: serves, _stop: stop.drop_guard() }
     }
 
     async fn connect(&self) -> SendRequest<Bytes> {

@@ -14,6 +14,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
+use quorate_raft::{Membership, RoleKind};
 use quorate_state_machine::ApplyFailure;
 use quorate_types::{Duration, Instant, plant};
 
@@ -24,13 +25,21 @@ const ELECTION_TIMEOUTS: u32 = 3;
 /// A follower that lacks committed entries must apply one within this time.
 const APPLY_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A leader with uncommitted entries must commit one within this time.
+const COMMIT_STALL_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Describes the outage; the text follows the node's name.
 impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoLeader => f.write_str("has known no leader for several election timeouts"),
             Self::Stalled => f.write_str("lacks committed entries and does not catch up"),
+            Self::FarBehind => f.write_str("is far behind the leader"),
             Self::Unheard => f.write_str("hears its leader, and cannot reach it"),
+            Self::CannotCommit => f.write_str(
+                "leads, and cannot commit: too few members are up to date and store entries",
+            ),
+            Self::Repairing => f.write_str("applies no entries until its state is repaired"),
             Self::ApplyFailed(index) => write!(f, "{}{}", ApplyFailure::PREFIX, index.value()),
         }
     }
@@ -46,9 +55,22 @@ impl Replica {
     /// The refusal of a stream, or of a call that was not proposed, during an outage.
     pub(crate) fn outage_refusal(&self, outage: Outage) -> Refusal {
         let own_id = self.config.raft.id;
+        let lost = &self.repair.status().lost;
         let refused = match self.status.leader {
+            _ if outage == Outage::Repairing && !lost.is_empty() => {
+                let message = format!(
+                    "node {own_id} cannot apply entries, because no member has an intact copy of {}: \
+                     see `quorate status`",
+                    quorate_state_machine::describe_without_names(&lost[0])
+                );
+                refusal(Reason::NoQuorum, message)
+            }
             // The leader may have stopped too, so it is not recommended.
-            _ if matches!(outage, Outage::ApplyFailed(_)) => {
+            _ if matches!(
+                outage,
+                Outage::ApplyFailed(_) | Outage::Repairing | Outage::CannotCommit
+            ) =>
+            {
                 let message =
                     format!("node {own_id} {outage}: use another node, and see `quorate status`");
                 refusal(Reason::NoQuorum, message)
@@ -64,13 +86,14 @@ impl Replica {
 
     /// Decides whether this node can serve, and ends its open calls when an outage begins.
     pub(super) fn update_outage(&mut self, now: Instant, jobs: &mut Jobs) {
-        let (raft, service) = (&self.config.raft, &mut self.service);
-        let limit = raft.election_timeout_max.saturating_mul(ELECTION_TIMEOUTS);
+        let limit = self.config.raft.election_timeout_max.saturating_mul(ELECTION_TIMEOUTS);
         let limit = limit.max(self.config.leader_timeout);
+        let cannot_commit = self.check_commits(now, limit, jobs);
+        let (raft, service) = (&self.config.raft, &mut self.service);
         service.leaderless_since =
             self.status.leader.is_none().then(|| service.leaderless_since.unwrap_or(now));
-        service.unheard_since =
-            self.raft.is_unheard().then(|| service.unheard_since.unwrap_or(now));
+        let is_unheard = self.raft.is_unheard() || self.raft.is_leader_unreachable();
+        service.unheard_since = is_unheard.then(|| service.unheard_since.unwrap_or(now));
         let lacks = self.applied < self.raft.known_commit();
         let unmoved = service.behind.filter(|&(_, applied)| applied == self.applied);
         service.behind = lacks.then(|| unmoved.unwrap_or((now, self.applied)));
@@ -87,15 +110,48 @@ impl Replica {
             {
                 Some(Outage::Unheard)
             }
+            _ if cannot_commit => Some(Outage::CannotCommit),
             _ => is_stalled.then_some(Outage::Stalled),
         };
-        let outage = service.failed_at.map(Outage::ApplyFailed).or(outage);
+        let is_lasting = |since| now.since(since) >= limit.max(APPLY_STALL_TIMEOUT);
+        let is_far_behind = service.far_behind_since.is_some_and(is_lasting);
+        let outage = outage.or(is_far_behind.then_some(Outage::FarBehind));
+        let outage = service.failure().or(outage);
         if core::mem::replace(&mut service.outage, outage) != outage
-            && let Some(outage) = outage
+            // The entries of a leader may still commit, and no other node would be faster.
+            && let Some(outage) = outage.filter(|outage| *outage != Outage::CannotCommit)
         {
             plant!(WaitersOutliveLeader => return);
             self.end_calls(now, outage, jobs);
         }
+    }
+
+    /// Reports the snapshots that the quorum waits for. Returns whether this node leads and has been
+    /// unable to commit for too long; an idle leader has nothing to commit.
+    fn check_commits(&mut self, now: Instant, limit: Duration, jobs: &mut Jobs) -> bool {
+        let (raft, service) = (&self.raft, &mut self.service);
+        let commit = raft.hard_state().commit;
+        let waits = self.status.role == RoleKind::Leader && commit < raft.last_index();
+        let unmoved = service.uncommitted.filter(|&(_, before)| before == commit);
+        service.uncommitted = waits.then(|| unmoved.unwrap_or((now, commit)));
+        let stalled = service.uncommitted.map_or(Duration::ZERO, |(since, _)| now.since(since));
+        let mut awaited = raft.voters_needing_snapshots();
+        let needs_one = !awaited.is_empty() && !raft.has_quorum_without_snapshots();
+        service.needs_snapshot_since =
+            needs_one.then(|| service.needs_snapshot_since.unwrap_or(now));
+        if stalled >= limit {
+            // A member that responds may still store nothing, as when it waits for a repair's snapshot.
+            let Membership { voters, outgoing, .. } = &self.status.membership;
+            awaited.extend(voters.union(outgoing));
+        } else if !needs_one {
+            awaited.clear();
+        }
+        if awaited != service.awaited {
+            service.awaited.clone_from(&awaited);
+            jobs.awaited_snapshots = Some(awaited);
+        }
+        stalled >= limit.max(COMMIT_STALL_TIMEOUT)
+            || service.needs_snapshot_since.is_some_and(|since| now.since(since) >= limit)
     }
 
     /// Later calls need no such step: they wait for a leader only briefly, and a node that has stalled
@@ -103,7 +159,7 @@ impl Replica {
     fn end_calls(&mut self, now: Instant, outage: Outage, jobs: &mut Jobs) {
         let ended = self.calls.take(|call, _| {
             let needs_state = matches!(call.kind, CallKind::Propose { .. });
-            !is_internal(call.sequence) && (needs_state || outage != Outage::Stalled)
+            !is_internal(call.sequence) && (needs_state || !outage.is_of_state())
         });
         let mut unknown = Vec::new();
         for (call, stage) in ended {

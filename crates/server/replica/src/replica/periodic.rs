@@ -49,6 +49,9 @@ impl Replica {
         self.check_learner(now, jobs);
         if let Some(leader) = self.status.leader {
             let is_far = self.lag.observe(now, self.applied, self.raft.known_commit());
+            let since = self.service.far_behind_since.unwrap_or(now);
+            self.service.far_behind_since =
+                (is_far && leader != self.config.raft.id).then_some(since);
             let is_stalled = self.service.outage.is_some() && !self.has_failed();
             self.is_far_behind = (is_far || is_stalled) && leader != self.config.raft.id;
         }
@@ -59,6 +62,7 @@ impl Replica {
             self.advance_time(now, time, jobs);
         }
         self.purge_files(now, jobs);
+        self.repair_state(now, jobs);
         if self.compactor.wants_persist(now) {
             jobs.persist_state = true;
         }
@@ -67,7 +71,8 @@ impl Replica {
     /// A leader whose state machine makes no progress hands over, like one whose disk stalled (rule
     /// 21). If no node takes over, it keeps leading and tries again later.
     fn check_applier_stall(&mut self, now: Instant, jobs: &mut Jobs) {
-        if self.status.role != RoleKind::Leader || !self.raft.is_applying() || self.has_failed() {
+        let is_stopped = self.has_failed() || self.repair.held_since().is_some();
+        if self.status.role != RoleKind::Leader || !self.raft.is_applying() || is_stopped {
             self.applier_progress_at = now;
         } else if self.applier_progress_at.after(APPLIER_STALL_TIMEOUT) <= now {
             self.applier_progress_at = now;
@@ -84,6 +89,7 @@ impl Replica {
         if (self.founded && self.registered)
             || self.status.leader.is_none()
             || !due
+            || self.repair.is_stuck()
             || self.has_failed()
         {
             return;

@@ -7,7 +7,11 @@ use crate::{
         Call, CallKind, Reply, is_internal,
         stamps::{Sent, SlotId},
     },
-    replica::{Jobs, Replica, levels::Admission, state::Route},
+    replica::{
+        Jobs, Replica,
+        levels::Admission,
+        state::{Outage, Route},
+    },
 };
 use quorate_proto::{
     command::v1::{Command, Origin, Reason, Refusal, command},
@@ -55,6 +59,8 @@ impl Replica {
             Some(_) if self.status.role == RoleKind::Leader => {
                 self.handle_as_leader(now, time, jobs)
             }
+            // The calls would be lost and wait until their deadlines. In the queue they end soon.
+            Some(_) if self.service.outage == Some(Outage::Unheard) => {}
             Some(leader) if leader != self.config.raft.id => self.forward_to_leader(leader, jobs),
             _ => {}
         }
@@ -162,6 +168,9 @@ impl Replica {
         request: ForwardRequest,
         jobs: &mut Jobs,
     ) {
+        if request.accepts_clock_jump && self.status.role == RoleKind::Leader {
+            self.accept_clock_jump(now, jobs);
+        }
         if let Some(space) = &request.space {
             self.on_space_report(now, from, space);
         }
@@ -392,7 +401,7 @@ impl Replica {
             }
             TransferOutcome::TimedOut => {
                 let message = "the target did not take over in time, so the old leader remains: \
-                             check that the target runs and try again";
+                             check that the target runs and reaches a majority, and try again";
                 self.refuse(route, refusal(Reason::TransferAborted, message), jobs);
             }
         }

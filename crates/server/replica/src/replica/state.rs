@@ -1,7 +1,7 @@
 //! The state of a replica. The other files contain the functions that change it.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
@@ -10,7 +10,8 @@ use crate::{
     calls::{Calls, is_internal},
     limits::{disk_space::Shortages, lag::Lag},
     members::{levels::Levels, reconcile::Reconciler},
-    time::{lessor::Lessor, log_clock::LogClock},
+    repair::Repair,
+    time::{cluster_clock::ClusterClock, lessor::Lessor, log_clock::LogClock},
 };
 use quorate_proto::command::v1::command;
 use quorate_raft::{HardMark, Held, LogMark, Raft, Status, Ticket};
@@ -38,6 +39,7 @@ pub struct Replica {
     pub(super) compactor: LogCompactor,
     pub(super) stored: Option<StoredLog>,
     pub(super) log_clock: LogClock,
+    pub(super) cluster_clock: ClusterClock,
     pub(super) levels: Levels,
     /// From when on a higher feature level may be proposed again.
     pub(super) raise_at: Instant,
@@ -57,6 +59,7 @@ pub struct Replica {
     pub(super) is_far_behind: bool,
     pub(super) members: Members,
     pub(super) purge: Purge,
+    pub(super) repair: Repair,
     /// When the applier last reported progress or had nothing to do.
     pub(super) applier_progress_at: Instant,
     pub(super) woken_at: Instant,
@@ -114,6 +117,12 @@ pub(super) struct Purge {
     pub(super) due: Option<u64>,
     /// The number of the last purge that this process has begun.
     pub(super) number: u64,
+    /// The number of the log's last wipe.
+    pub(super) wipe: u64,
+    /// Whether that is for an erasure, and not only for damage.
+    pub(super) is_erasure: bool,
+    /// Whether the log has damage, which the running or the next wipe deletes.
+    pub(super) repairs_log: bool,
     pub(super) stage: PurgeStage,
     /// `None` while a job runs, and if nothing is to be done.
     pub(super) next_step: Option<Instant>,
@@ -131,6 +140,8 @@ pub(super) enum PurgeStage {
     Applying { through: LogIndex },
     /// The store is being purged.
     State { through: LogIndex },
+    /// The store is being made durable, because no erasure purges it.
+    Persisting { through: LogIndex },
     /// The log is cut once the responsive members have those entries, or at the `latest`.
     Cutting { through: LogIndex, latest: Instant },
 }
@@ -142,11 +153,25 @@ pub enum Outage {
     NoLeader,
     /// The node lacks committed entries, and has applied none for several seconds.
     Stalled,
-    /// The node receives the leader's messages, but its responses have been lost for several
-    /// election timeouts.
+    /// The node has been far behind the leader for several seconds (`lag.rs`).
+    FarBehind,
+    /// The node receives the leader's messages, but for several election timeouts its responses have
+    /// been lost, or it has had no connection for requests.
     Unheard,
+    /// The node leads, but has committed nothing for several seconds although entries wait, or its
+    /// quorum waits for a snapshot.
+    CannotCommit,
     /// The node cannot apply the entry with this index.
     ApplyFailed(LogIndex),
+    /// A repair has held the applier for several seconds.
+    Repairing,
+}
+
+impl Outage {
+    /// Whether only the node's state lags, so that the leader still answers its reads and renewals.
+    pub(crate) const fn is_of_state(self) -> bool {
+        matches!(self, Self::Stalled | Self::FarBehind)
+    }
 }
 
 /// Whether this node can serve (`outage.rs`).
@@ -155,16 +180,38 @@ pub(super) struct OutageState {
     pub(super) outage: Option<Outage>,
     /// The entry that this node cannot apply (`apply_failure.rs`).
     pub(super) failed_at: Option<LogIndex>,
+    /// Whether a repair has held the applier so long that the node behaves as after such an entry.
+    pub(super) is_held: bool,
+    /// The last [`Event::Damaged`](super::Event::Damaged).
+    pub(super) has_alarm: bool,
+    /// Whether the core knows that another member should lead.
+    pub(super) is_unfit: bool,
+    /// From when on a leader whose applier is stuck may try to hand over again.
+    pub(super) transfer_at: Instant,
     /// The leader's commit index in the first heartbeat that this process has received.
     pub(super) first_commit: Option<LogIndex>,
     /// Whether this node is a learner that has not applied that index yet.
     pub(super) is_unproven: bool,
     pub(super) leaderless_since: Option<Instant>,
     pub(super) unheard_since: Option<Instant>,
+    pub(super) far_behind_since: Option<Instant>,
     /// Since when this node has lacked committed entries at this applied index.
     pub(super) behind: Option<(Instant, LogIndex)>,
+    /// Since when this leader has had uncommitted entries at this commit index.
+    pub(super) uncommitted: Option<(Instant, LogIndex)>,
+    /// Since when this leader has had no quorum without a member that needs a snapshot.
+    pub(super) needs_snapshot_since: Option<Instant>,
+    /// The members whose snapshots the quorum waits for.
+    pub(super) awaited: BTreeSet<NodeId>,
     /// Since when the leader has answered no renewal of a parked call.
     pub(super) unrenewed_since: Option<Instant>,
+}
+
+impl OutageState {
+    /// Why this node has stopped applying entries.
+    pub(super) fn failure(&self) -> Option<Outage> {
+        self.failed_at.map(Outage::ApplyFailed).or(self.is_held.then_some(Outage::Repairing))
+    }
 }
 
 /// The waiters that this node has redirected to other nodes (`leaving.rs`).

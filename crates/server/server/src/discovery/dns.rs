@@ -1,8 +1,10 @@
 //! Serves DNS over UDP and TCP from this node's own state, so it also answers without a quorum.
 //!
+//! A node that cannot serve answers SERVFAIL if it knows a leader, so that resolvers ask another node.
 //! A query has no credential, so the node acts as the user `dns`.
 
 use std::{
+    cell::Cell,
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -23,9 +25,13 @@ use super::{
     records::{self, Transport},
 };
 use quorate_api::Api;
+use quorate_listener::Gate;
 use quorate_net::{Connection, Incoming, ListenOptions};
-use quorate_proto::{command::v1::Reason, discovery::v1::ResolveRequest};
-use quorate_replica::Handle;
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    discovery::v1::ResolveRequest,
+};
+use quorate_replica::{Handle, awaits_repair};
 use quorate_resilience::layers::scope::Scope;
 use quorate_runtime::tcp::TcpListener;
 use quorate_types::{Duration, Rng};
@@ -34,6 +40,10 @@ use quorate_types::{Duration, Rng};
 const USER: &str = "dns";
 /// The most queries that are answered at once. Other datagrams wait in the socket's buffer.
 const CONCURRENT_QUERIES_MAX: usize = 4;
+/// For each of those, the most queries that wait for a repair.
+const WAITING_QUERIES_MAX: usize = 64;
+/// How long a query waits for a repair. Resolvers give up after 5 seconds.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(4);
 /// The most TCP connections; the oldest make way for new ones.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
 /// The longest query, in bytes.
@@ -50,12 +60,16 @@ const BIND_ATTEMPTS: u32 = 16;
 pub(crate) struct DnsSockets {
     pub(crate) address: SocketAddr,
     domain: Name,
+    /// Whether a node without a leader answers from its last state.
+    allows_stale: bool,
     udp: UdpSocket,
     tcp: TcpListener,
 }
 
 struct Dns {
     domain: Name,
+    allows_stale: bool,
+    gate: Gate,
     udp: UdpSocket,
     node: Handle,
     api: Arc<Api>,
@@ -63,25 +77,60 @@ struct Dns {
     listings: Arc<Listings>,
 }
 
+#[derive(Clone)]
+struct Query {
+    bytes: Arc<[u8]>,
+    transport: Transport,
+    from: Option<IpAddr>,
+}
+
+/// The result of one attempt to answer a query.
+#[derive(Default)]
+struct Attempt {
+    response: Option<Vec<u8>>,
+    /// The damage for which the response is SERVFAIL.
+    damage: Option<Refusal>,
+}
+
 impl DnsSockets {
-    pub(crate) async fn bind(wanted: SocketAddr, domain: &Name) -> io::Result<Self> {
+    pub(crate) async fn bind(
+        wanted: SocketAddr,
+        domain: &Name,
+        allows_stale: bool,
+    ) -> io::Result<Self> {
         let mut attempt = 1;
         loop {
             let tcp = TcpListener::bind(wanted).await?;
             let address = tcp.local_addr()?;
             match UdpSocket::bind(address).await {
                 Err(_) if wanted.port() == 0 && attempt < BIND_ATTEMPTS => attempt += 1,
-                udp => return Ok(Self { address, domain: domain.clone(), udp: udp?, tcp }),
+                udp => {
+                    return Ok(Self {
+                        address,
+                        domain: domain.clone(),
+                        allows_stale,
+                        udp: udp?,
+                        tcp,
+                    });
+                }
             }
         }
     }
 
     /// Answers queries until `tasks` ends.
-    pub(crate) fn serve(self, options: ListenOptions, node: Handle, api: Arc<Api>, tasks: &Scope) {
+    pub(crate) fn serve(
+        self,
+        options: ListenOptions,
+        gate: Gate,
+        node: Handle,
+        api: Arc<Api>,
+        tasks: &Scope,
+    ) {
         tracing::info!(address = %self.address, domain = %self.domain, "answering DNS queries");
         let permits = Arc::new(Semaphore::new(CONCURRENT_QUERIES_MAX));
-        let Self { domain, udp, tcp, .. } = self;
-        let dns = Arc::new(Dns { domain, udp, node, api, permits, listings: Arc::default() });
+        let Self { domain, allows_stale, udp, tcp, .. } = self;
+        let listings = Arc::default();
+        let dns = Arc::new(Dns { domain, allows_stale, gate, udp, node, api, permits, listings });
         for _ in 0..CONCURRENT_QUERIES_MAX {
             tasks.spawn("dns over udp", Arc::clone(&dns).serve_udp());
         }
@@ -91,13 +140,29 @@ impl DnsSockets {
 
 impl Dns {
     async fn serve_udp(self: Arc<Self>) -> ! {
+        let mut waiting = JoinSet::new();
         loop {
             let mut query = Vec::with_capacity(QUERY_BYTES_MAX);
             let Ok((_, from)) = self.udp.recv_buf_from(&mut query).await else {
                 sleep_until(Instant::now() + ERROR_RETRY_DELAY).await;
                 continue;
             };
-            if let Some(response) = self.answer(query, Transport::Udp, Some(from.ip())).await {
+            let query =
+                Query { bytes: query.into(), transport: Transport::Udp, from: Some(from.ip()) };
+            let first = self.try_answer(&query).await;
+            while waiting.try_join_next().is_some() {}
+            let response = if first.damage.is_some() && waiting.len() < WAITING_QUERIES_MAX {
+                let dns = Arc::clone(&self);
+                waiting.spawn(async move {
+                    if let Some(response) = dns.answer_intact(&query, first).await {
+                        let _client_retries = dns.udp.send_to(&response, from).await;
+                    }
+                });
+                None
+            } else {
+                first.response
+            };
+            if let Some(response) = response {
                 let _client_retries = self.udp.send_to(&response, from).await;
             }
         }
@@ -132,49 +197,66 @@ impl Dns {
         let length = usize::from(stream.read_u16().await.ok()?);
         let mut query = (length <= QUERY_BYTES_MAX).then(|| vec![0; length])?;
         stream.read_exact(&mut query).await.ok()?;
-        let response = self.answer(query, Transport::Tcp, from).await?;
+        let query = Query { bytes: query.into(), transport: Transport::Tcp, from };
+        let response = self.answer_intact(&query, self.try_answer(&query).await).await?;
         let length = u16::try_from(response.len()).ok()?.to_be_bytes();
         stream.write_all(&[&length, response.as_slice()].concat()).await.ok()
     }
 
-    async fn answer(
-        &self,
-        query: Vec<u8>,
-        transport: Transport,
-        from: Option<IpAddr>,
-    ) -> Option<Vec<u8>> {
+    /// Whether resolvers should ask another node. Without another leader, there may be no better one.
+    fn sends_away(&self) -> bool {
+        let follows = || self.node.leader().is_some_and(|id| id != self.node.directory().node_id);
+        !self.gate.is_open() && (!self.allows_stale || follows())
+    }
+
+    /// The response, after the repair of any damage that an attempt has met.
+    async fn answer_intact(&self, query: &Query, mut last: Attempt) -> Option<Vec<u8>> {
+        let deadline = Some(Instant::now() + REPAIR_TIMEOUT);
+        while let Some(damage) = last.damage
+            && self.node.await_repair(damage, deadline).await.is_ok()
+        {
+            last = self.try_answer(query).await;
+        }
+        last.response
+    }
+
+    async fn try_answer(&self, query: &Query) -> Attempt {
+        let Query { bytes, transport, from } = query.clone();
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         self.node.metrics().record_dns_query();
         let view = self.node.view();
-        let domain = self.domain.clone();
+        let (domain, sends_away) = (self.domain.clone(), self.sends_away());
         let (listings, api) = (Arc::clone(&self.listings), Arc::clone(&self.api));
         let respond = move || {
             let _permit = permit;
             let open = |name: &str| {
                 let request = ResolveRequest { service: name.into(), ..ResolveRequest::default() };
-                match api
-                    .check_user(USER, &request, ("dns", from))
-                    .map_err(|refusal| refusal.reason())
-                {
+                match api.check_user(USER, &request, ("dns", from)) {
                     Ok(_) => listings.get(&view, name),
                     // A forbidden service gets exactly the response of a missing one.
-                    Err(Reason::PermissionDenied | Reason::Unauthenticated) => {
-                        Some(Arc::new(Listing { instances: Vec::new(), is_complete: true }))
+                    Err(refusal)
+                        if matches!(
+                            refusal.reason(),
+                            Reason::PermissionDenied | Reason::Unauthenticated
+                        ) =>
+                    {
+                        Ok(Arc::new(Listing { instances: Vec::new(), is_complete: true }))
                     }
-                    Err(_) => None,
+                    Err(refusal) => Err(refusal),
                 }
             };
+            let damage = Cell::new(None);
             let services = |prefix: &str, name: &str| {
-                Listings::find_ignoring_case(&view, (prefix, name), open)
+                if sends_away {
+                    return None;
+                }
+                let found = Listings::find_ignoring_case(&view, (prefix, name), open);
+                found.map_err(|refusal| damage.set(Some(refusal).filter(awaits_repair))).ok()
             };
-            records::respond(
-                &services,
-                &domain,
-                &query,
-                transport,
-                &mut Rng::new(quorate_runtime::seed()),
-            )
+            let mut rng = Rng::new(quorate_runtime::seed());
+            let response = records::respond(&services, &domain, &bytes, transport, &mut rng);
+            Attempt { response, damage: damage.take() }
         };
-        quorate_runtime::blocking(respond).await.ok()?
+        quorate_runtime::blocking(respond).await.unwrap_or_default()
     }
 }

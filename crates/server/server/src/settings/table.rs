@@ -102,6 +102,10 @@ settings! {
     ///
     /// At most 100 bytes.
     dns_domain: String = "quorate", value("NAME");
+    /// Answer DNS queries with SERVFAIL while this node has no leader, not from its last state.
+    ///
+    /// Resolvers then ask another node. Without a quorum, no name resolves.
+    dns_no_stale: bool, switch();
     /// Create a new cluster if the data directory is empty; pass it at the first start only.
     bootstrap: bool, switch();
     /// The founding members and their peer addresses; the same on each of them.
@@ -179,6 +183,13 @@ settings! {
     /// At least 1 s otherwise.
     #[serde(deserialize_with = "duration_text")]
     scrub_interval: Duration = "24h", duration();
+    /// A node with a damaged log becomes its own successor at most once in this time; 0 disables that.
+    #[serde(deserialize_with = "duration_text")]
+    self_replace_interval: Duration = "24h", duration();
+    /// How long log time waits before it follows clocks that have jumped ahead by more than 5 minutes; 0 follows
+    /// at once.
+    #[serde(deserialize_with = "duration_text")]
+    clock_jump_delay: Duration = "1h", duration();
     /// Log requests that take at least this long, with the time of each stage; 0 disables it.
     #[serde(deserialize_with = "duration_text")]
     slow_request: Duration = "500ms", duration();
@@ -186,7 +197,7 @@ settings! {
     otlp_endpoint: String, value("http://HOST:PORT");
     /// Maximum bytes per second for sending snapshots; 0 for no limit.
     ///
-    /// For all peers together; at least 1 MiB.
+    /// For all peers together; at least 1 MiB. It does not apply while the quorum waits.
     snapshot_rate: u64 = "67108864", value("BYTES");
     /// Minimum free disk space; below it, writes are rejected; 0 disables the check.
     #[serde(deserialize_with = "bytes_text")]

@@ -158,3 +158,27 @@ fn a_follower_that_applies_nothing_refers_writers_to_the_leader() {
     world.paused_appliers.clear();
     world.until("it serves again", |world| !world.nodes[&node].replica.is_far_behind());
 }
+
+#[test]
+fn a_follower_that_applies_too_slowly_cannot_serve_until_it_has_caught_up() {
+    let (mut world, leader, node, ..) = waiting();
+    world.paused_appliers.insert(node);
+    for _ in 0..crate::LAG_ENTRIES_MAX + 100 {
+        world.propose(leader, put("a", "1"));
+        world.pass();
+    }
+    let mut held = Vec::new();
+    for _second in 0..10 {
+        let unapplied = &mut world.nodes.get_mut(&node).unwrap().unapplied;
+        held.append(unapplied);
+        unapplied.push(held.remove(0));
+        world.paused_appliers.clear();
+        world.pass();
+        world.paused_appliers.insert(node);
+        world.pass_for(Duration::from_secs(1));
+    }
+    assert_eq!(world.nodes[&node].replica.outage(), Some(Outage::FarBehind));
+    world.nodes.get_mut(&node).unwrap().unapplied.splice(..0, held);
+    world.paused_appliers.clear();
+    world.until("it serves again", |world| world.nodes[&node].replica.outage().is_none());
+}

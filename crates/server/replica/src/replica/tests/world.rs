@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::story::Story;
+use super::{disk::Disk, story::Story};
 use crate::{
     calls::{Call, CallKind, Reply, stamps::SlotId},
     replica::{AppliedReport, Event, Installed, Jobs, Recovered, Replica, ReplicaConfig, WalJob},
@@ -23,9 +23,7 @@ use quorate_proto::{
     lock::v1::{AcquireRequest, Lock},
     session::v1::OpenSessionRequest,
 };
-use quorate_raft::{
-    Append, Config, Entry, HardState, LogStart, Membership, Restored, RoleKind, SendSnapshot,
-};
+use quorate_raft::{Config, Entry, Membership, Restored, RoleKind, SendSnapshot};
 use quorate_state_machine::{
     Applied, Machine, MachineConfig, SnapshotLoader, SnapshotWriter, View, testing::MapStore,
 };
@@ -40,7 +38,7 @@ pub(super) struct Node {
     pub(super) machine: Machine,
     pub(super) inbox: VecDeque<Event>,
     /// What waits for the state machine.
-    unapplied: Vec<Entry>,
+    pub(super) unapplied: Vec<Entry>,
     pub(super) outcomes: BTreeMap<u64, Outcome>,
     pub(super) replies: BTreeMap<u64, Reply>,
     /// The calls whose callers have a response.
@@ -54,14 +52,6 @@ pub(super) struct Node {
     disk: Disk,
 }
 
-/// What a node's log holds on disk; it is written at once.
-#[derive(Clone, Default)]
-struct Disk {
-    hard: HardState,
-    start: LogStart,
-    entries: Vec<Entry>,
-}
-
 pub(super) struct World {
     pub(super) now: Instant,
     pub(super) nodes: BTreeMap<NodeId, Node>,
@@ -71,6 +61,11 @@ pub(super) struct World {
     pub(super) deaf: BTreeSet<(NodeId, NodeId)>,
     /// Nodes whose state machine makes no progress.
     pub(super) paused_appliers: BTreeSet<NodeId>,
+    pub(super) loses_appends: bool,
+    /// Whether snapshots never end.
+    pub(super) stalls: bool,
+    /// What the last report of a leader has named as awaited snapshots.
+    pub(super) awaited: BTreeSet<NodeId>,
     /// Whether forwarded requests are lost.
     pub(super) swallow: bool,
     /// How far wall clocks are off, in milliseconds.
@@ -106,6 +101,9 @@ impl World {
             cut: BTreeSet::new(),
             deaf: BTreeSet::new(),
             paused_appliers: BTreeSet::new(),
+            loses_appends: false,
+            stalls: false,
+            awaited: BTreeSet::new(),
             swallow: false,
             clocks_ms: BTreeMap::new(),
             sequence: 0,
@@ -194,11 +192,15 @@ impl World {
                     .push_back(Event::Abandoned { sequence, cancellation: Some(cancellation) });
             }
         }
-        for SendSnapshot { to, term } in jobs.snapshots {
+        self.awaited = jobs.awaited_snapshots.unwrap_or_else(|| self.awaited.clone());
+        let stalls = self.stalls;
+        for SendSnapshot { to, term } in jobs.snapshots.into_iter().filter(|_| !stalls) {
             self.send_snapshot(id, to, term);
         }
         for (to, message) in jobs.messages {
-            self.deliver(id, to, Event::Message { from: id, message });
+            if !(self.loses_appends && matches!(message, quorate_raft::Message::AppendRequest(_))) {
+                self.deliver(id, to, Event::Message { from: id, message });
+            }
         }
         for (to, request) in jobs.forwards {
             if self.swallow {
@@ -397,9 +399,11 @@ impl Node {
             boot: id,
             support: crate::Support::capped_at(0),
             leader_timeout: Duration::from_secs(2),
+            clock_jump_delay: Duration::from_secs(3_600),
             retained_log_bytes: 1 << 20,
             persist_bytes: 1 << 18,
             stored_log_bytes: None,
+            repair: Default::default(),
             new_cluster_id: uuid::Uuid::from_u128(u128::from(id)).to_string(),
             member: RegisterMember {
                 node_id: id,
@@ -531,38 +535,6 @@ impl Node {
         let parked = applied.parked.into_iter().filter(|(origin, _)| ours(origin));
         report.parked = parked.map(|(origin, session)| (origin.sequence, session)).collect();
         report
-    }
-}
-
-impl Disk {
-    fn append(&mut self, append: &Append) {
-        self.hard = append.hard;
-        if let Some(start) = append.reset_to {
-            let connects =
-                self.entries.iter().any(|e| (e.index, e.term) == (start.index, start.term));
-            self.entries.retain(|entry| connects && entry.index > start.index);
-            self.start = start;
-        }
-        if let Some(from) = append.truncate_from {
-            self.entries.retain(|entry| entry.index < from);
-        }
-        self.entries.extend(append.entries.iter().cloned());
-    }
-
-    fn purge(&mut self, start: LogStart) {
-        self.entries.retain(|entry| entry.index > start.index);
-        self.start = start;
-    }
-
-    /// Where a snapshot was installed and the log did not learn of it, the log starts anew there.
-    fn connect(&mut self, machine: &Machine) {
-        let head = machine.head();
-        let at = (head.index, head.term);
-        let connects = self.entries.iter().any(|entry| (entry.index, entry.term) == at);
-        if head.index > self.start.index && !connects {
-            self.entries.clear();
-            self.start = LogStart { index: head.index, term: head.term, time: head.time };
-        }
     }
 }
 
