@@ -2,6 +2,7 @@
 
 mod command;
 pub(crate) mod members;
+pub(crate) mod salvage;
 pub(crate) mod snapshot;
 mod start_command;
 pub(crate) mod status;

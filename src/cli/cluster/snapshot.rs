@@ -23,8 +23,12 @@ use quorate_proto::cluster::v1::{
     SaveSnapshotRequest, SnapshotHeader, SnapshotSummary, StatusRequest,
     save_snapshot_response::Part,
 };
+use quorate_proto::command::v1::Reason;
 use quorate_storage::backup::{self, BackupError, BackupFile, StoppedError, StoppedMember};
 use quorate_types::LogIndex;
+
+/// How often a backup begins if it keeps meeting damage that its node had not found before.
+const ATTEMPTS_MAX: usize = 3;
 
 /// About how many bytes are copied between two progress updates.
 const PROGRESS_BYTES: u64 = 4 << 20;
@@ -160,7 +164,7 @@ async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Erro
 }
 
 /// Whether a path, which need not exist, is in a directory.
-fn is_within(path: &Path, directory: &Path) -> bool {
+pub(super) fn is_within(path: &Path, directory: &Path) -> bool {
     let mut resolved = std::env::current_dir().unwrap_or_default();
     for part in path.components() {
         if part == Component::ParentDir {
@@ -215,6 +219,22 @@ async fn receive(
     if let Some(directory) = &args.data_dir {
         return replay(directory, path, args).await;
     }
+    for _ in 1..ATTEMPTS_MAX {
+        match download(context, path, args).await {
+            Err(Error::Call(error)) if error.reason() == Some(Reason::StateDamaged) => {
+                output::say("the node has met damage and repairs it; starting again");
+            }
+            ended => return ended,
+        }
+    }
+    download(context, path, args).await
+}
+
+async fn download(
+    context: &Context,
+    path: &Path,
+    args: &SaveArgs,
+) -> Result<SnapshotSummary, Error> {
     let request = SaveSnapshotRequest { stale: args.stale };
     let mut parts = context.client.cluster().save_snapshot(request).await?;
     let broken = |what: &str| Error::failed(format!("the snapshot is incomplete: {what}"));

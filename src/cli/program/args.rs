@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use crate::cli::lab::{LabArgs, check, sim, web};
 use crate::cli::{
     Globals, auth, bench,
-    cluster::{self, snapshot, status},
+    cluster::{self, salvage, snapshot, status},
     config, discovery, election, event, kv, lock, node,
     program::{completions, manual},
     saga, session, shard, sql, transaction, up,
@@ -82,6 +82,8 @@ pub enum Command {
     /// Save a backup, or verify one; `up --restore` and `node --restore` restore it
     #[command(subcommand)]
     Backup(snapshot::SnapshotCommand),
+    /// Export the readable keys and events of a stopped node's damaged data directory
+    Salvage(salvage::SalvageArgs),
     /// Turn permissions on, and check what a user may do
     #[command(subcommand)]
     Auth(auth::AuthCommand),

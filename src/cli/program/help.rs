@@ -14,6 +14,7 @@ const HEADINGS: [(&str, &[&str]); 6] = [
         &[
             "cluster",
             "backup",
+            "salvage",
             "auth",
             "user",
             "role",

@@ -19,8 +19,10 @@ use crate::{
 };
 
 /// The log level of commands other than `node`, unless `QUORATE_LOG_LEVEL` is set. Commands print
-/// their errors themselves; a runner of sagas logs what it continues after.
-const LOG_LEVEL_DEFAULT: &str = "error,quorate_saga=warn,quorate_net::denials=warn";
+/// their errors themselves; a runner of sagas logs what it continues after. Only simulated nodes
+/// report lost rows here.
+const LOG_LEVEL_DEFAULT: &str =
+    "error,quorate_saga=warn,quorate_net::denials=warn,quorate_replica::repair=off";
 
 /// The whole program: parses the command line, sets up logging, and runs the command.
 ///
@@ -183,6 +185,7 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Outbox(args) => return Err(args.exec("outbox", &globals)),
         Command::Cluster(command) => command.run(&context()?).await?,
         Command::Backup(command) => command.run(&context()?).await?,
+        Command::Salvage(args) => args.run(&globals)?,
         Command::Auth(command) => return command.run(&globals, context).await,
         Command::User(command) => command.run(&context()?).await?,
         Command::Role(command) => command.run(&context()?).await?,

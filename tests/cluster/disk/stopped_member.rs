@@ -67,7 +67,7 @@ impl Saved {
 }
 
 /// The time of the last change of each file and folder, and the hash of each file.
-fn fingerprint(path: &Path) -> BTreeMap<PathBuf, (SystemTime, Option<u64>)> {
+pub(super) fn fingerprint(path: &Path) -> BTreeMap<PathBuf, (SystemTime, Option<u64>)> {
     let Ok(modified) = fs::metadata(path).and_then(|file| file.modified()) else {
         return [].into();
     };
@@ -101,7 +101,7 @@ fn attempt(mut command: Command, dir: &Path, until: Option<u64>) -> Saved {
 }
 
 /// An entry that writes a key of its own. The term grows after entry 10.
-fn put(index: u64) -> Entry {
+pub(super) fn put(index: u64) -> Entry {
     let put = PutRequest { key: index.to_string().into(), value: "v".into(), ..Default::default() };
     let (version, op) = (COMMAND_VERSION, Some(Op::Put(put)));
     let command = command::Command { version, op, ..Default::default() };
@@ -121,7 +121,7 @@ fn apply_puts(store: Arc<dyn Store>, last: u64) -> Arc<dyn Store> {
 }
 
 /// A directory with the state after `applied` puts, and a log with one write for each entry.
-fn member(applied: u64, commit: u64, log: impl IntoIterator<Item = Entry>) -> TempDir {
+pub(super) fn member(applied: u64, commit: u64, log: impl IntoIterator<Item = Entry>) -> TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     let data = DataDir::open(dir.path(), NodeId::new(1), Bootstrap::Yes).expect("it is free");
     apply_puts(data.open_state().expect("opens"), applied);
@@ -143,7 +143,7 @@ fn member(applied: u64, commit: u64, log: impl IntoIterator<Item = Entry>) -> Te
 }
 
 /// Inverts a byte of the put with this key in the log.
-fn damage(dir: &Path, index: u64) {
+pub(super) fn damage(dir: &Path, index: u64) {
     let segment = dir.join("wal").read_dir().expect("a log").next().expect("a segment");
     let segment = segment.expect("it is readable").path();
     let Payload::Command(payload) = put(index).payload else { unreachable!("it is a put") };

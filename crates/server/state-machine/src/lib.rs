@@ -82,8 +82,12 @@ pub use machine::{ApplyError, ApplyFailure, Machine};
 pub use session::lease::{KEY_BYTES_MAX as LEASE_KEY_BYTES_MAX, KEYS_MAX as LEASE_KEYS_MAX};
 pub use shard::{ShardCounts, shard_event, shard_rows};
 pub use snapshot::census::Census;
-pub use snapshot::delta::{Chunks, Delta, DeltaStep, DeltaWriter, is_delta, summarize};
-pub use snapshot::scrub::skip_newer_rows;
+pub use snapshot::delta::{
+    ChunkIter, Chunks, Delta, DeltaStep, DeltaWriter, ReceivedRows, is_delta, summarize,
+};
+pub use snapshot::describe::describe_rows;
+pub use snapshot::salvage::{Salvaged, Skipped};
+pub use snapshot::scrub::{describe_without_names, skip_newer_rows};
 pub use snapshot::{SnapshotError, SnapshotLoader, SnapshotWriter};
 pub use sql::{
     Assignment, MEMBERS_MAX, OFFER_TTL, QueryRow, QueryShare, REASON_BYTES_MAX, SQL_BYTES_MAX,

@@ -90,7 +90,7 @@ impl Span {
         Ok(self.bytes_end.saturating_sub(later.map(|event| event.size() as u64).sum()))
     }
 
-    pub(super) fn parse((key, row): (bytes::Bytes, bytes::Bytes)) -> Result<Self, StoreError> {
+    pub(crate) fn parse((key, row): (bytes::Bytes, bytes::Bytes)) -> Result<Self, StoreError> {
         let span = Self { last: last_number(&key)?, ..write_buffer::decode(row)? };
         if span.count == 0 || span.count > span.last.min(span.position) {
             return Err(miscounted("events"));
@@ -99,7 +99,7 @@ impl Span {
     }
 }
 
-pub(super) fn span_key(stream: &StreamRow, last_version: u64) -> Key {
+pub(crate) fn span_key(stream: &StreamRow, last_version: u64) -> Key {
     Key::of(Table::StreamEvent).u64(stream.id).u64(last_version)
 }
 

@@ -24,7 +24,7 @@ use quorate_store::{Engine, EngineOptions, StoreError, files::DiskFiles};
 use quorate_types::{LogIndex, Term};
 
 /// How many bytes of entries are read and applied at once.
-const RUN_BYTES: usize = 1 << 20;
+pub(super) const RUN_BYTES: usize = 1 << 20;
 
 /// Why a stopped member yields no state.
 #[derive(Debug, thiserror::Error)]
@@ -171,7 +171,7 @@ impl StoppedMember {
 
 /// Keeps nodes out of the directory, without writing to it. `None` if it has no lock file, and so
 /// no node.
-fn lock_shared(path: &Path) -> Result<Option<File>, StoppedError> {
+pub(super) fn lock_shared(path: &Path) -> Result<Option<File>, StoppedError> {
     let file = path.join(LOCK_FILE);
     let failed = |error| Error::io("lock", file.display().to_string(), error).into();
     let lock = match File::open(&file) {

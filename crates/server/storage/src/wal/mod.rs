@@ -5,7 +5,8 @@
 //! may lose its last batches, because the log can repeat them.
 //!
 //! `format` defines the bytes, `state` what they change, `recover` reads them at the start, `log`
-//! writes them, and `reader` reads old entries for members that catch up.
+//! writes them, and `reader` reads old entries for members that catch up. `salvage` rewrites a log
+//! whose damage the state makes harmless.
 
 mod format;
 #[cfg(test)]
@@ -14,10 +15,12 @@ mod log;
 mod read_only;
 mod reader;
 mod recover;
+mod salvage;
 mod segment;
 mod state;
 
 pub use log::{Wal, WalOptions};
 pub(crate) use read_only::ReadOnlyLog;
 pub use reader::LogReader;
+pub(crate) use salvage::entries_after;
 pub use state::{Loaded, RecoveredLog};
