@@ -170,13 +170,13 @@ func (f *fault) dropOutgoing() {
 	f.cutOffVictim(rule{from: f.hostsOf(f.victim), to: f.hostsOf(f.others()...)})
 }
 
-// blockDialling drops the connections that a node dials, or those that are dialled to it. The others work both ways.
+// blockDialling drops the connections that a node dials, or those that are dialled to it. The others must suffice.
 func (f *fault) blockDialling() {
 	blocked := rule{from: f.hostsOf(f.victim), to: f.hostsOf(f.others()...), only: fmt.Sprint("tcp dport ", cluster.PeerPort)}
 	if f.random.IntN(2) == 0 {
 		blocked.from, blocked.to = blocked.to, blocked.from
 	}
-	f.partition([]rule{blocked}, f.others(), nil)
+	f.partition([]rule{blocked}, f.nodes, nil)
 }
 
 // bridge makes two pairs, which only the fifth node links. Then it cuts the pairs too, so that only this node can lead.
@@ -229,7 +229,7 @@ func (f *fault) move(before, after func()) {
 	f.expect(f.others(), nil)
 	for _, leader := range []*cluster.Node{stale[0], f.victim} {
 		rig.Await(f.t, fmt.Sprintf("node %d leads", leader.ID), func() error {
-			_, err := f.cluster.Quorate("cluster", "transfer", fmt.Sprint(leader.ID))
+			_, err := f.cluster.Quorate("cluster", "transfer", "--to", fmt.Sprint(leader.ID))
 			return err
 		})
 		f.report("led by %d", leader.ID)

@@ -19,6 +19,9 @@ use quorate_types::{NodeId, lock};
 pub(crate) type AppendResult = Result<AppendEntriesResponse, Status>;
 
 /// The newest stream of each peer and kind, for responses.
+///
+/// A stream that is displaced ends. It may be the one that the peer uses, because the first message
+/// of an abandoned stream can arrive late; the peer would then wait indefinitely for responses.
 #[derive(Debug, Default)]
 pub(crate) struct ResponseStreams {
     streams: AtomicU64,
@@ -94,7 +97,10 @@ impl ResponseStreams {
     ) -> u64 {
         let number = self.streams.fetch_add(1, Ordering::Relaxed);
         let stream = AppendStream { number, introduced: false, sender };
-        lock(&self.appends).insert((from, kind), stream);
+        if let Some(displaced) = lock(&self.appends).insert((from, kind), stream) {
+            // A peer that reads no responses loses its connection anyway.
+            let _ = displaced.sender.try_send(Err(Status::aborted("another stream has begun")));
+        }
         number
     }
 
