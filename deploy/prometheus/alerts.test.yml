@@ -64,6 +64,18 @@ tests:
           - { value: 1, labels: '{alertname="QuorateNodeDown", cluster="a", instance="n2"}' }
           - { value: 1, labels: '{alertname="QuorateNodeDown", cluster="a", instance="n3"}' }
 
+  - name: a leader without commits pages, unless its quorum is back soon
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x12 }
+      - { series: 'quorate_raft_cannot_commit{job="quorate", cluster="a", instance="n1"}', values: 0 1 0x3 1x6 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 3m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNoCommits", cluster="a"}' }
+
   - name: a leader that is not scraped pages only once its followers have lost it
     interval: 1m
     input_series:
@@ -375,17 +387,52 @@ tests:
               summary: 'n1 cannot apply entry 123456789: the command Put of user ada panicked.'
               runbook_url: docs/operations/runbook.md#quorateapplyfailed
 
-  - name: a state differs
+  - name: a state differs for long, and then its rows are saved
     interval: 1m
     input_series:
-      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x9 }
-      - { series: 'quorate_scrub_state_differs{job="quorate", cluster="a", instance="n1"}', values: 0x4 1x4 }
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x30 }
+      - { series: 'quorate_scrub_state_differs{job="quorate", cluster="a", instance="n1"}', values: 0x4 1x19 0x5 }
+      - { series: 'quorate_scrub_saved_files{job="quorate", cluster="a", instance="n1"}', values: 0x24 1x5 }
     promql_expr_test:
-      - { expr: *firing, eval_time: 4m, exp_samples: [] }
+      - { expr: *firing, eval_time: 19m, exp_samples: [] }
       - expr: *firing
-        eval_time: 5m
+        eval_time: 21m
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateStateDiffers", cluster="a", instance="n1"}' }
+      - expr: *firing
+        eval_time: 26m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateRowsSaved", cluster="a", instance="n1"}' }
+
+  - name: a repair succeeds, the next one stalls, and then its rows are lost
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x60 }
+      - { series: 'quorate_repair_active{job="quorate", cluster="a", instance="n1"}', values: 1 1 0x7 1x50 }
+      - { series: 'quorate_repair_lost_ranges{job="quorate", cluster="a", instance="n1"}', values: 0x49 1x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m, exp_samples: [] }
+      - { expr: *firing, eval_time: 35m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 45m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateRepairStalled", cluster="a", instance="n1"}' }
+      - expr: *firing
+        eval_time: 55m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateDataLost", cluster="a"}' }
+
+  - name: a disk needs its third repair in a week
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x150 }
+      - { series: 'quorate_repairs_recent{job="quorate", cluster="a", instance="n1"}', values: 2x79 3x70 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 75m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 145m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateRepeatedRepairs", cluster="a", instance="n1"}' }
 
   - name: a certificate has 14 days left, a CA 2 days, and both are renewed
     interval: 1m
@@ -441,6 +488,23 @@ tests:
         eval_time: 10m
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateSettingsInvalid", cluster="a", instance="n1"}' }
+
+  - name: a node cannot store, then the clocks jump
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x20 }
+      - { series: 'quorate_cannot_store{job="quorate", cluster="a", instance="n1"}', values: 0 1x3 0x15 }
+      - { series: 'quorate_clock_jump_seconds{job="quorate", cluster="a", instance="n1"}', values: 0x9 900x10 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateCannotStore", cluster="a", instance="n1"}' }
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateClockJump", cluster="a"}' }
 
   - name: a clock is wrong, then log time
     interval: 1m

@@ -27,6 +27,15 @@ groups:
           summary: '{{ or $labels.cluster $labels.job }} has no leader.'
           runbook_url: docs/operations/runbook.md#quoratenoleader
 
+      # The range bridges the elections between leaders that fail in the same way.
+      - alert: QuorateNoCommits
+        expr: max by (job, cluster) (max_over_time(quorate_raft_cannot_commit[1m])) == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has a leader, but commits nothing.'
+          runbook_url: docs/operations/runbook.md#quoratenocommits
+
       - alert: QuorateApplyFailed
         expr: quorate_apply_failed_index > 0
         labels: { severity: critical }
@@ -176,10 +185,42 @@ groups:
 
       - alert: QuorateStateDiffers
         expr: quorate_scrub_state_differs == 1
+        for: 15m
         labels: { severity: critical }
         annotations:
-          summary: 'The state of {{ $labels.instance }} is damaged or differs from that of the others.'
+          summary: 'The state of {{ $labels.instance }} differs from that of the others.'
           runbook_url: docs/operations/runbook.md#quoratestatediffers
+
+      - alert: QuorateRowsSaved
+        expr: quorate_scrub_saved_files > 0
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} was outvoted, and has saved the rows that differed.'
+          runbook_url: docs/operations/runbook.md#quoraterowssaved
+
+      - alert: QuorateDataLost
+        expr: max by (job, cluster) (quorate_repair_lost_ranges) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has damaged rows of which no member has a copy.'
+          runbook_url: docs/operations/runbook.md#quoratedatalost
+
+      - alert: QuorateRepairStalled
+        expr: quorate_repair_active == 1 unless quorate_repair_lost_ranges > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} has been repairing its data for 30 minutes.'
+          runbook_url: docs/operations/runbook.md#quoraterepairstalled
+
+      - alert: QuorateRepeatedRepairs
+        expr: quorate_repairs_recent >= 3
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} has needed {{ $value }} repairs in 7 days; replace its disk.'
+          runbook_url: docs/operations/runbook.md#quoraterepeatedrepairs
 
       - alert: QuorateScrubOverdue
         expr: |
@@ -245,6 +286,22 @@ groups:
         annotations:
           summary: 'The nodes of {{ or $labels.cluster $labels.job }} run {{ $value }} versions.'
           runbook_url: docs/operations/runbook.md#quoratemixedversions
+
+      - alert: QuorateCannotStore
+        expr: quorate_cannot_store == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} cannot store; its next write or start would fail.'
+          runbook_url: docs/operations/runbook.md#quoratecannotstore
+
+      - alert: QuorateClockJump
+        expr: max by (job, cluster) (quorate_clock_jump_seconds) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'The clocks of {{ or $labels.cluster $labels.job }} have jumped ahead by {{ $value | humanizeDuration }}; log time follows soon.'
+          runbook_url: docs/operations/runbook.md#quorateclockjump
 
       - alert: QuorateClockWrong
         expr: quorate_clock_deviation_seconds > 5 or quorate_log_time_lead_seconds > 5

@@ -48,9 +48,9 @@ pub enum ClusterCommand {
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         revision: u64,
     },
-    /// Compare all members' state row by row; exits with 1 if one differs or was not compared
+    /// Verify and repair all members' files, and compare their states; exits with 1 if one stays damaged, differs or was not compared
     #[command(
-        after_help = "Example:\n  quorate cluster scrub\n\nWrites continue meanwhile. It takes at least a minute per GiB of state."
+        after_help = "Example:\n  quorate cluster scrub\n\nWrites continue meanwhile. It takes at least 100 seconds per GiB of state."
     )]
     Scrub,
     /// Discard the history of locks, instances and documents, to free disk space
@@ -65,7 +65,11 @@ pub enum ClusterCommand {
     #[command(
         after_help = "Example:\n  quorate cluster repair-time\n\nCorrect the nodes' clocks first: the repair uses the clocks of a majority. It changes nothing if\nlog time is correct."
     )]
-    RepairTime,
+    RepairTime {
+        /// Instead let log time follow clocks that have jumped ahead; all that is due by then expires
+        #[arg(long)]
+        accept_jump: bool,
+    },
 }
 
 impl ClusterCommand {
@@ -79,7 +83,7 @@ impl ClusterCommand {
             Self::Compact => compact(context).await,
             Self::Scrub => scrub(context).await,
             Self::Snapshot(command) => command.run(context).await,
-            Self::RepairTime => repair_time(context).await,
+            Self::RepairTime { accept_jump } => repair_time(context, accept_jump).await,
         }
     }
 }
@@ -100,16 +104,20 @@ async fn compact(context: &Context) -> Result<(), Error> {
     })
 }
 
-async fn repair_time(context: &Context) -> Result<(), Error> {
-    let answer = context.client.cluster().repair_time(RepairTimeRequest {}).await?;
+async fn repair_time(context: &Context, accept_jump: bool) -> Result<(), Error> {
+    let answer = context.client.cluster().repair_time(RepairTimeRequest { accept_jump }).await?;
     context.show.answer(&answer, |answer| {
         let lead = answer.lead.filter(|lead| *lead != prost_types::Duration::default());
-        match lead {
-            Some(lead) => format!(
+        match (lead, answer.accepted_jump) {
+            (_, Some(jump)) => {
+                format!("log time has followed the jump of {}", output::duration(Some(&jump)))
+            }
+            (_, None) if accept_jump => "the clocks have not jumped, nothing to accept".to_owned(),
+            (Some(lead), None) => format!(
                 "repaired log time: it was {} ahead of the clocks",
                 output::duration(Some(&lead))
             ),
-            None => "log time is correct, nothing to repair".to_owned(),
+            (None, None) => "log time is correct, nothing to repair".to_owned(),
         }
         .into()
     })
@@ -119,23 +127,27 @@ async fn scrub(context: &Context) -> Result<(), Error> {
     let answer = context.client.cluster().scrub(ScrubRequest {}).await?;
     let shown = context.show.answer(&answer, |answer| {
         let equal: Vec<_> = answer.equal_node_ids.iter().map(u64::to_string).collect();
-        if equal.is_empty() {
-            return "too few members could be read to the end".to_owned().into();
-        }
         let (nodes, rows, revision) = (equal.join(", "), answer.rows, answer.revision);
         let verdict = match equal.len() {
-            1 => format!("node {nodes} has an intact state"),
-            _ => format!("nodes {nodes} have the same state"),
+            0 => "too few members could be read to the end".to_owned(),
+            1 => format!("node {nodes} has an intact state: {rows} rows, revision {revision}"),
+            _ => format!("nodes {nodes} have the same state: {rows} rows, revision {revision}"),
         };
-        format!("{verdict}: {rows} rows, revision {revision}").into()
+        let repaired = answer.damage.iter().filter(|found| found.repaired);
+        let repaired = repaired
+            .map(|found| format!("node {} has repaired {}\n", found.node_id, found.message));
+        String::from_iter(repaired.chain([verdict])).into()
     });
     shown.or_else(Error::unless_closed)?;
     let skipped = answer
         .skipped
         .iter()
         .map(|node| format!("node {} was not compared: {}", node.node_id, node.reason));
-    let all: Vec<_> =
-        answer.differences.into_iter().map(|found| found.message).chain(skipped).collect();
+    let damaged = answer.damage.iter().filter(|found| !found.repaired);
+    let damaged =
+        damaged.map(|found| format!("node {} could not repair {}", found.node_id, found.message));
+    let differences = answer.differences.iter().map(|found| found.message.clone());
+    let all = Vec::from_iter(damaged.chain(differences).chain(skipped));
     if all.is_empty() { Ok(()) } else { Err(Error::failed(all.join("; "))) }
 }
 

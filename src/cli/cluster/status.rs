@@ -14,8 +14,8 @@ use crate::cli::{
 use quorate_proto::{
     NODE_SERVICE,
     cluster::v1::{
-        Alarm, ListMembersRequest, Member, MemberState, NodeStatus, Role, StatusRequest,
-        StatusResponse,
+        Alarm, FailingLink, ListMembersRequest, Member, MemberState, NodeStatus, Role,
+        StatusRequest, StatusResponse,
     },
     discovery::v1::{Instance, ResolveRequest},
 };
@@ -34,7 +34,7 @@ const CLEAR: &[u8] = b"\x1b[2J\x1b[H";
 /// Flags of `status`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate status\n  quorate status --watch\n\nBEHIND is the number of committed entries that a node has not applied. `quorate cluster describe ID`\nshows more of one node.\n\nExit code: 0 if there is a leader and all nodes answer, can vote, keep up and have valid settings, 1 if not, 78 if no node can be reached."
+    after_help = "Examples:\n  quorate status\n  quorate status --watch\n\nBEHIND is the number of committed entries that a node has not applied. `quorate cluster describe ID`\nshows more of one node.\n\nExit code: 0 if there is a leader and all nodes answer, reach each other, can vote, keep up and have valid settings, 1 if not, 78 if no node can be reached."
 )]
 pub struct StatusArgs {
     /// Refresh every second
@@ -49,7 +49,7 @@ impl StatusArgs {
             let roster = Roster::read(context).await;
             let shown = context.show.answer(&answer, |answer| table(answer, &roster).into());
             shown.or_else(Error::unless_closed)?;
-            answer.nodes.iter().filter_map(size_warning).for_each(|warning| say(&warning));
+            warn(&answer);
             return match trouble(&answer) {
                 None => Ok(()),
                 Some(what) if answer.nodes.iter().any(cannot_apply) => Err(Error::with_hint(
@@ -71,7 +71,7 @@ impl StatusArgs {
             match answer {
                 Ok(answer) => {
                     context.show.message(&answer, |answer| table(answer, &roster).into())?;
-                    answer.nodes.iter().filter_map(size_warning).for_each(|warning| say(&warning));
+                    warn(&answer);
                 }
                 Err(error) => say(&format!("error: {error}")),
             }
@@ -135,6 +135,7 @@ pub(super) async fn describe(context: &Context, node_id: u64) -> Result<(), Erro
         facts.extend([
             ("role", role(node, &roster.members).0),
             ("problem", node.problem.clone()),
+            ("repair", node.repair.clone()),
             ("version", node.version.clone()),
             ("feature level", level(node)),
             ("term", node.term.to_string()),
@@ -153,6 +154,30 @@ pub(super) async fn describe(context: &Context, node_id: u64) -> Result<(), Erro
     context.show.answer(node, |_| fields(facts))
 }
 
+/// Describes an alarm that makes the exit code 1, unless [`trouble`] has another source for it.
+fn urgent(node: &NodeStatus, alarm: Alarm) -> Option<String> {
+    let id = node.node_id;
+    Some(match alarm {
+        Alarm::SettingsInvalid => {
+            format!("node {id} would not start again: see `quorate node --check` there")
+        }
+        Alarm::DataLost => format!(
+            "node {id} {} (follow QuorateDataLost in docs/operations/runbook.md)",
+            node.repair
+        ),
+        Alarm::RowsSaved => format!(
+            "node {id} was outvoted, and has saved the rows that differed: examine and remove the files in saved-rows/ of its data directory"
+        ),
+        Alarm::NoSpace => format!("node {id} has too little disk space"),
+        Alarm::CannotStore => format!("node {id} cannot store: {}", node.storage_problem),
+        Alarm::ClockJump => format!(
+            "the clocks have jumped ahead by {}: correct them, or run `quorate cluster repair-time --accept-jump`",
+            crate::cli::output::duration(node.clock_jump.as_ref())
+        ),
+        _ => return None,
+    })
+}
+
 /// The problems that make the exit code 1: no leader, or nodes that do not answer, cannot serve
 /// or are damaged.
 fn trouble(answer: &StatusResponse) -> Option<String> {
@@ -168,14 +193,54 @@ fn trouble(answer: &StatusResponse) -> Option<String> {
     let unfit =
         answering().filter(|node| (is_led && !node.problem.is_empty()) || cannot_apply(node));
     let unfit = unfit.map(|node| format!("node {} {}", node.node_id, node.problem));
-    let invalid =
-        answering().filter(|node| node.alarms().any(|alarm| alarm == Alarm::SettingsInvalid));
-    let invalid = invalid.map(|node| {
-        format!("node {} would not start again: see `quorate node --check` there", node.node_id)
-    });
-    let all = leaderless.into_iter().chain(silent).chain(unfit).chain(damaged).chain(invalid);
+    let alarms = answering().flat_map(|node| node.alarms().filter_map(|alarm| urgent(node, alarm)));
+    let all = leaderless
+        .into_iter()
+        .chain(silent)
+        .chain(separated(answer))
+        .chain(unfit)
+        .chain(damaged)
+        .chain(alarms);
     let all = Vec::from_iter(all);
     (!all.is_empty()).then(|| all.join(", "))
+}
+
+/// The pairs of answering nodes that have no connection in either direction.
+fn separated(answer: &StatusResponse) -> impl Iterator<Item = String> {
+    let missing = || failing_links(answer).filter(|(_, link)| !link.connected);
+    let mutual = missing().filter(move |(from, link)| {
+        *from < link.node_id
+            && missing().any(|(other, back)| (other, back.node_id) == (link.node_id, *from))
+    });
+    mutual.map(|(from, link)| format!("nodes {from} and {} cannot reach each other", link.node_id))
+}
+
+/// Each node's failures to resolve or dial a peer that runs. Other peers are listed as unreachable.
+fn failing_links(answer: &StatusResponse) -> impl Iterator<Item = (u64, &FailingLink)> {
+    let links = answer
+        .nodes
+        .iter()
+        .flat_map(|node| node.failing_links.iter().map(|link| (node.node_id, link)));
+    let runs = |id| answer.nodes.iter().any(|node| node.node_id == id && node.reachable);
+    links.filter(move |(_, link)| link.connected || runs(link.node_id))
+}
+
+/// Prints what needs attention, and does not fit into the table.
+fn warn(answer: &StatusResponse) {
+    let links = failing_links(answer).map(|(from, FailingLink { node_id, connected, reason })| {
+        let what = if *connected { "is connected to" } else { "has no connection to" };
+        let but = if *connected { ", but cannot dial its address" } else { "" };
+        format!("warning: node {from} {what} node {node_id}{but}: {reason}")
+    });
+    answer.nodes.iter().filter_map(size_warning).chain(links).for_each(|warning| say(&warning));
+    answer.nodes.iter().filter_map(repair_note).for_each(|note| say(&note));
+}
+
+/// Describes a repair that needs no operator.
+fn repair_note(node: &NodeStatus) -> Option<String> {
+    let is_lost = node.alarms().any(|alarm| alarm == Alarm::DataLost);
+    (!node.repair.is_empty() && !is_lost)
+        .then(|| format!("note: node {} {}", node.node_id, node.repair))
 }
 
 /// Whether a node has stopped at an entry.
@@ -265,7 +330,7 @@ fn role(node: &NodeStatus, members: &[Member]) -> (String, Paint) {
         _ if cannot_apply(node) => {
             (format!("{text}, {}{}", ApplyFailure::PREFIX, node.applied_index + 1), Paint::Bad)
         }
-        Role::Follower if is_unfit => (format!("{text}, not ready"), Paint::Bad),
+        Role::Follower | Role::Leader if is_unfit => (format!("{text}, not ready"), Paint::Bad),
         _ => (text.to_owned(), paint),
     };
     let short = node.catch_up_needs_bytes.div_ceil(1 << 20);
@@ -275,9 +340,16 @@ fn role(node: &NodeStatus, members: &[Member]) -> (String, Paint) {
         Alarm::IndexFull => Some("index full"),
         Alarm::LogTimeAhead => Some("log time ahead"),
         Alarm::StateDiffers => Some("state differs"),
+        Alarm::RowsSaved => Some("rows saved"),
         Alarm::SettingsInvalid => Some("settings invalid"),
+        Alarm::ClockJump => Some("clocks jumped"),
+        Alarm::CannotStore => Some("cannot store"),
+        Alarm::DataLost => Some("data lost"),
         Alarm::Unspecified => None,
     });
+    let is_repairing =
+        !node.repair.is_empty() && !node.alarms().any(|alarm| alarm == Alarm::DataLost);
+    let alarms = alarms.chain(is_repairing.then_some("repairing"));
     let problems = Vec::from_iter(short.as_deref().into_iter().chain(alarms));
     let paint = if problems.is_empty() { paint } else { Paint::Bad };
     let parts = [&*text].into_iter().chain(node.draining.then_some("draining")).chain(problems);
@@ -355,6 +427,26 @@ mod tests {
         let expected =
             "the cluster has no leader, node 1 cannot apply entry 8: the timer erasure panicked";
         assert_eq!(trouble(&answer).as_deref(), Some(expected));
+    }
+
+    #[test]
+    fn followers_without_any_connection_between_them_are_trouble() {
+        let of = |links: [&[(u64, bool)]; 3]| {
+            let nodes = (1..).zip(links).map(|(node_id, links)| {
+                let link = |&(node_id, connected)| FailingLink {
+                    node_id,
+                    connected,
+                    ..Default::default()
+                };
+                let role = if node_id == 1 { Role::Leader } else { Role::Follower }.into();
+                let failing_links = links.iter().map(link).collect();
+                NodeStatus { node_id, role, reachable: true, failing_links, ..Default::default() }
+            });
+            trouble(&StatusResponse { nodes: nodes.collect(), ..Default::default() })
+        };
+        assert_eq!(of([&[], &[(3, true)], &[(2, true)]]), None);
+        let separated = of([&[], &[(3, false)], &[(2, false)]]);
+        assert_eq!(separated.as_deref(), Some("nodes 2 and 3 cannot reach each other"));
     }
 
     #[test]

@@ -67,13 +67,13 @@ pub(super) fn parse(rpc: &str, text: &str) -> DynamicMessage {
 
 /// What a node has sent in one call.
 #[derive(Debug, Default)]
-pub(super) struct Answer {
+pub(crate) struct Answer {
     /// The responses as JSON.
-    pub(super) messages: Vec<Value>,
+    pub(crate) messages: Vec<Value>,
     /// The headers, the encoded responses, the trailers and the status with its details.
-    pub(super) wire: String,
+    pub(crate) wire: String,
     /// The message and the metadata of an error.
-    pub(super) error: String,
+    pub(crate) error: String,
     /// `OK`, the reason of an error, or its code; empty while the call is open.
     pub(super) reason: String,
 }
@@ -153,7 +153,7 @@ pub(super) fn json(message: &DynamicMessage) -> Value {
 
 /// A connection to one node, and a credential.
 #[derive(Clone)]
-pub(super) struct Caller {
+pub(crate) struct Caller {
     channel: Channel,
     /// The node's etcd listener, if the test uses it.
     etcd: Option<(SocketAddr, Channel)>,
@@ -164,12 +164,12 @@ pub(super) struct Caller {
 
 impl Caller {
     /// A caller without a credential.
-    pub(super) fn new(endpoint: &str) -> Self {
+    pub(crate) fn new(endpoint: &str) -> Self {
         let endpoint = Channel::from_shared(format!("http://{endpoint}")).expect("an address");
         Self { channel: endpoint.connect_lazy(), etcd: None, uses_gateway: false, token: None }
     }
 
-    pub(super) fn connect_etcd(&mut self, address: SocketAddr) {
+    pub(crate) fn connect_etcd(&mut self, address: SocketAddr) {
         self.etcd = Some((address, Self::new(&address.to_string()).channel));
     }
 
@@ -185,7 +185,7 @@ impl Caller {
     }
 
     /// Another credential on the same connection, so that a node cannot keep one for a connection.
-    pub(super) fn with(&self, token: Option<&str>) -> Self {
+    pub(crate) fn with(&self, token: Option<&str>) -> Self {
         Self { token: token.map(str::to_owned), ..self.clone() }
     }
 
@@ -260,23 +260,23 @@ impl Caller {
         call.answer.conclude()
     }
 
-    pub(super) async fn call(&self, rpc: &str, text: &str) -> Answer {
+    pub(crate) async fn call(&self, rpc: &str, text: &str) -> Answer {
         self.send(rpc, parse(rpc, text)).await
     }
 
     /// Makes a call that must end with this reason.
-    pub(super) async fn gets(&self, reason: &str, rpc: &str, text: &str) -> Answer {
+    pub(crate) async fn gets(&self, reason: &str, rpc: &str, text: &str) -> Answer {
         let answer = self.call(rpc, text).await;
         assert_eq!(answer.reason, reason, "{rpc} {text}: {answer:?}");
         answer
     }
 
     /// The first response of a call that must succeed.
-    pub(super) async fn ok(&self, rpc: &str, text: &str) -> Value {
+    pub(crate) async fn ok(&self, rpc: &str, text: &str) -> Value {
         self.gets("OK", rpc, text).await.messages.into_iter().next().unwrap_or_default()
     }
 
-    pub(super) async fn is_denied(&self, rpc: &str, text: &str) {
+    pub(crate) async fn is_denied(&self, rpc: &str, text: &str) {
         let answer = self.gets("PERMISSION_DENIED", rpc, text).await;
         assert!(answer.messages.is_empty(), "{rpc} {text}: {answer:?}");
     }

@@ -6,7 +6,7 @@
 
 mod administration;
 mod attacks;
-mod caller;
+pub(crate) mod caller;
 mod etcd;
 mod fields;
 mod gateway;

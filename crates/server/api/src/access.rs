@@ -81,6 +81,17 @@ impl Api {
         call: &mut Call,
         permission: &Permission,
     ) -> Result<(), Refusal> {
+        while let Err(refusal) = self.try_credential(call, permission).await {
+            self.node.await_repair(refusal, call.deadline).await?;
+        }
+        Ok(())
+    }
+
+    async fn try_credential(
+        &self,
+        call: &mut Call,
+        permission: &Permission,
+    ) -> Result<(), Refusal> {
         let what = call.label();
         let view = self.node.view();
         let rights = self.auth.rights(&view, &call.principal, None);
@@ -127,12 +138,12 @@ impl Api {
         call.login = Some(user.unwrap_or_default().into());
         call.principal = if call.is_confidential() {
             Principal::of_token(token.as_bytes(), call.connection.as_ref())
-        } else if self.anonymous_rights()?.head().version == 0 {
+        } else if self.rights_of(&Principal::Anonymous, call.deadline).await?.head().version == 0 {
             Principal::Anonymous
         } else {
             Principal::ExposedToken
         };
-        let rights = self.auth.rights(&self.node.view(), &call.principal, None);
+        let rights = self.rights_of(&call.principal, call.deadline).await;
         call.rights = Some(rights.map_err(|refusal| self.auth.refused("", call.label(), refusal))?);
         let rights = self.authorize(&call, &Requirement::AnyMode).await?;
         if rights.verified_jwt().is_some() || user.is_none_or(|user| user == rights.user()) {
@@ -185,11 +196,12 @@ impl Api {
                 Some((Principal::Token(secret.sha256[..].try_into().ok()?), signature))
             }))
         };
-        if find()?.is_none() {
+        if self.node.read_intact(call.deadline, find).await?.is_none() {
             self.barrier(Some(Instant::now() + CATCH_UP_MAX)).await?;
         }
         // A wrong proof is refused like an unknown token.
-        let (principal, signature) = find()?.unwrap_or((Principal::Token([0; 32]), Vec::new()));
+        let found = self.node.read_intact(call.deadline, find).await?;
+        let (principal, signature) = found.unwrap_or((Principal::Token([0; 32]), Vec::new()));
         (call.principal, call.rights) = (principal, None);
         self.authorize(&call, &Requirement::AnyMode).await?;
         Ok((call.principal, signature))
@@ -201,12 +213,18 @@ impl Api {
     /// `NO_QUORUM`.
     pub async fn enforcement(&self, call: &Call) -> Result<(bool, u64), Refusal> {
         self.barrier(call.deadline).await?;
-        let rights = self.anonymous_rights()?;
+        let rights = self.rights_of(&Principal::Anonymous, call.deadline).await?;
         Ok((rights.is_restricted(), rights.head().version))
     }
 
-    fn anonymous_rights(&self) -> Result<Arc<Rights>, Refusal> {
-        self.auth.rights(&self.node.view(), &Principal::Anonymous, None)
+    async fn rights_of(
+        &self,
+        principal: &Principal,
+        deadline: Option<Instant>,
+    ) -> Result<Arc<Rights>, Refusal> {
+        self.node
+            .read_intact(deadline, || self.auth.rights(&self.node.view(), principal, None))
+            .await
     }
 
     /// Authorizes a request of a call that nothing else serves, such as for metrics, on this node's
@@ -227,8 +245,30 @@ impl Api {
     ///
     /// # Errors
     /// As [`Api::check`].
-    pub fn check_call(&self, call: &Call, request: &dyn Requires) -> Result<(), Refusal> {
-        self.check(&call.principal, request, (call.operation.name, call.address())).map(drop)
+    pub async fn check_call(
+        &self,
+        call: &Call,
+        request: &(dyn Requires + Sync),
+    ) -> Result<(), Refusal> {
+        let what = (call.operation.name, call.address());
+        let check = || self.check(&call.principal, request, what).map(drop);
+        self.node.read_intact(call.deadline, check).await
+    }
+
+    /// Checks the credential of a connection without a call, and [recognizes](Api::recognize) it.
+    ///
+    /// # Errors
+    /// As [`Api::check`].
+    pub async fn check_connection(
+        &self,
+        principal: &Principal,
+        what: &'static str,
+        caller: &Caller,
+    ) -> Result<(), Refusal> {
+        let check = || self.check(principal, &Permission::Credential, (what, caller.address()));
+        self.node.read_intact(None, check).await?;
+        self.recognize(principal, caller);
+        Ok(())
     }
 
     /// Like [`Api::check`], for a part of this node that acts as a user.
@@ -269,6 +309,14 @@ impl Api {
 
     /// Authorizes a request before anything is done for it.
     pub(crate) async fn authorize(
+        &self,
+        call: &Call,
+        request: &(impl Requires + Sync),
+    ) -> Result<Arc<Rights>, Refusal> {
+        self.node.run_intact(call.deadline, || self.try_authorize(call, request)).await
+    }
+
+    async fn try_authorize(
         &self,
         call: &Call,
         request: &(impl Requires + Sync),

@@ -1,8 +1,8 @@
 //! Reads that this node cannot serve because it knows no leader, cannot reach it, or lags behind.
 //!
 //! Such a read waits here and is sent to another node at the same time; the first response wins.
-//! Only unary linearizable reads are forwarded, and only once: a node that receives a forwarded
-//! read refuses it immediately if it would have to wait too.
+//! So does a read that has met damage. Only unary reads are forwarded, as linearizable ones, and only once:
+//! a node that receives a forwarded read refuses it immediately if it would have to wait too.
 
 use std::fmt;
 
@@ -80,8 +80,22 @@ pub(crate) async fn find<R: Unary>(
     }
 }
 
-/// Another node's response. Retries until a node has one.
+/// Another node's response, which is requested after a delay unless a problem is known.
 async fn read_from_peer<R: Unary>(
+    peer_reads: &dyn PeerReads,
+    request: &R,
+    call: &Call,
+) -> Result<R::Response, Refusal> {
+    if !peer_reads.is_needed() {
+        let now = Instant::now();
+        let half = call.deadline.map(|deadline| deadline.saturating_duration_since(now) / 2);
+        sleep_until(now + half.map_or(FORWARD_DELAY, |half| half.min(FORWARD_DELAY))).await;
+    }
+    ask_peers(peer_reads, request, call).await
+}
+
+/// Another node's response. Retries until a node has one.
+pub(crate) async fn ask_peers<R: Unary>(
     peer_reads: &dyn PeerReads,
     request: &R,
     call: &Call,
@@ -89,11 +103,6 @@ async fn read_from_peer<R: Unary>(
     let deadline = call.deadline;
     if request.encoded_len() > FORWARDED_BYTES_MAX {
         return core::future::pending().await;
-    }
-    if !peer_reads.is_needed() {
-        let now = Instant::now();
-        let half = deadline.map(|deadline| deadline.saturating_duration_since(now) / 2);
-        sleep_until(now + half.map_or(FORWARD_DELAY, |half| half.min(FORWARD_DELAY))).await;
     }
     let message = Bytes::from(request.encode_to_vec());
     let mut failures = 0;

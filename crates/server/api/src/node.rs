@@ -182,7 +182,14 @@ impl Api {
         {
             self.node.admit_reserve()?;
         }
-        let recalled = match self.rates.admit(&self.node, rights, &op, rate)? {
+        // Batches must enter the log in their order, so one that meets damage is refused at once.
+        let until = if matches!(op, command::Op::Produce(_)) {
+            Some(Instant::now())
+        } else {
+            call.deadline
+        };
+        let admit = || self.rates.admit(&self.node, rights, &op, rate);
+        let recalled = match self.node.read_intact(until, admit).await? {
             Some(limited) => {
                 Box::pin(self.beyond_rate(&op, limited, rights, call)).await.map_err(denied)?
             }
@@ -219,8 +226,9 @@ impl Api {
             if !self.frees(op, rights, call).await? {
                 // The state is current now.
                 let (op, rights) = (op.clone(), Arc::clone(rights));
-                let recall = move |view: &View| view.recall(&op, rights).map_err(to_refusal);
-                let recalled = self.reads.run(call.tenant, self.node.view(), recall).await?;
+                let recall =
+                    move |view: &View| view.recall(&op, Arc::clone(&rights)).map_err(to_refusal);
+                let recalled = self.scan(call.tenant, call.deadline, recall).await?;
                 return recalled.map(Some).ok_or(refusal);
             }
         } else if rate != (Rate::Commit { has_writes: false })
@@ -252,11 +260,14 @@ impl Api {
         call: &Call,
     ) -> Result<bool, Refusal> {
         for stale in [true, false] {
-            let view = self.view(stale, call).await?;
+            if !stale {
+                self.barrier(call.deadline).await?;
+            }
             let (op, rights) = (op.clone(), Arc::clone(rights));
-            let now = rights.log_time(self.auth.jwts.clock.read(self.node.wall()));
-            let trial = move |view: &View| view.frees(&op, rights, now).map_err(to_refusal);
-            if self.reads.run(call.tenant, view, trial).await? {
+            let now = rights.log_time(self.node.time_of_day());
+            let trial =
+                move |view: &View| view.frees(&op, Arc::clone(&rights), now).map_err(to_refusal);
+            if self.scan(call.tenant, call.deadline, trial).await? {
                 return Ok(true);
             }
         }
@@ -269,7 +280,8 @@ impl Api {
     /// # Errors
     /// If the state cannot be read.
     pub async fn pace(&self, names: &[&str]) -> Result<(), Refusal> {
-        if let Some(until) = self.rates.reserve(&self.node, names)? {
+        let reserve = || self.rates.reserve(&self.node, names);
+        if let Some(until) = self.node.read_intact(None, reserve).await? {
             tokio::time::sleep_until(until).await;
         }
         Ok(())
@@ -291,7 +303,16 @@ impl Api {
         &self,
         call: &Call,
         request: &(impl Requires + Sync),
-        find: impl Fn(&View) -> Result<Option<SessionId>, StoreError>,
+        find: impl Fn(&View) -> Result<Option<SessionId>, StoreError> + Sync,
+    ) -> Result<Renewed, Refusal> {
+        self.node.run_intact(call.deadline, || self.try_renew(call, request, &find)).await
+    }
+
+    async fn try_renew(
+        &self,
+        call: &Call,
+        request: &(impl Requires + Sync),
+        find: &(dyn Fn(&View) -> Result<Option<SessionId>, StoreError> + Sync),
     ) -> Result<Renewed, Refusal> {
         let find = |view: &View| find(view).map_err(to_refusal);
         let is_own = |view: &View, session| {

@@ -1,7 +1,10 @@
 //! Reads of the replicated state that have one response. Any node can serve them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use prost::Message as _;
+use tokio::time::Instant;
 
 use crate::{
     admission::Arrival,
@@ -12,8 +15,12 @@ use crate::{
     node::{Api, invalid},
     operation::{Class, Kind, Operation, Permission},
 };
-use quorate_proto::{Unary, command::v1::Refusal};
-use quorate_replica::Needs;
+use quorate_proto::{
+    Unary,
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_replica::{Needs, awaits_repair};
 use quorate_state_machine::{Requires, View};
 use quorate_types::{Duration, NodeId};
 
@@ -46,6 +53,10 @@ pub trait Read: Unary<Response: 'static> + Listed + Requires + Default + 'static
 pub trait Listed {
     /// Whether the caller accepts this node's state without a check that it is current.
     fn is_stale(&self) -> bool;
+
+    /// The same request without `stale`.
+    #[must_use]
+    fn to_linearizable(&self) -> Self;
 }
 
 /// A request without the field `stale` is always linearizable.
@@ -58,11 +69,26 @@ macro_rules! is_stale {
     };
 }
 
+macro_rules! to_linearizable {
+    ($request:expr) => {{
+        let mut request = Clone::clone($request);
+        request.stale = false;
+        request
+    }};
+    ($request:expr, linearizable) => {
+        Clone::clone($request)
+    };
+}
+
 macro_rules! reads {
     ($($request:ty $(: $always:tt)?,)*) => {
         $(impl Listed for $request {
             fn is_stale(&self) -> bool {
                 is_stale!(self $(, $always)?)
+            }
+
+            fn to_linearizable(&self) -> Self {
+                to_linearizable!(self $(, $always)?)
             }
         })*
 
@@ -85,7 +111,8 @@ static FORWARDED: Operation =
 
 impl Api {
     /// Serves a read. Unless it is stale, the response includes everything that was acknowledged
-    /// before the call. If this node cannot confirm that in time, another node serves the read.
+    /// before the call. If this node cannot confirm that in time, or its rows are damaged, another node
+    /// serves the read.
     ///
     /// # Errors
     /// The refusal of the request, `NO_QUORUM`, or `DEADLINE_EXCEEDED`.
@@ -96,30 +123,85 @@ impl Api {
             // responds.
             let local = self.catch_up(call.deadline, Needs::Leader);
             let source = forward::find(&*self.peer_reads, &request, &call, local).await;
-            // The node that denies a forwarded read does not know the client's address.
-            let source = source.map_err(|refusal| {
-                let user = call.rights.as_ref().map_or("", |rights| rights.user());
-                self.auth.refused(user, call.label(), refusal)
-            })?;
-            if let ReadSource::Peer(response) = source {
+            if let ReadSource::Peer(response) =
+                source.map_err(|why| self.refused_by_peer(&call, why))?
+            {
                 return Ok(response);
             }
         }
-        let view = self.authorized_view(self.node.view(), &call, &request)?;
-        let mut response = if request.is_short() {
-            request.run(&view)?
+        let view = self.authorized_view(self.node.view(), &call, &request);
+        let (request, refusal) = if request.is_short() {
+            match view.and_then(|view| request.run(&view)) {
+                Ok(response) => return Ok(self.completed::<R>(response)),
+                Err(refusal) if awaits_repair(&refusal) => (Arc::new(request), refusal),
+                Err(refusal) => return Err(refusal),
+            }
         } else {
-            self.reads.run(call.tenant, view, move |view| request.run(view)).await?
+            let request = Arc::new(request);
+            match self.read_on_thread(view, &request, &call).await {
+                Err(refusal) if awaits_repair(&refusal) => (request, refusal),
+                result => return result,
+            }
         };
+        Box::pin(self.read_damaged(&request, refusal, &call)).await
+    }
+
+    async fn read_on_thread<R: Read>(
+        &self,
+        view: Result<View, Refusal>,
+        request: &Arc<R>,
+        call: &Call,
+    ) -> Result<R::Response, Refusal> {
+        let (view, request) = (view?, Arc::clone(request));
+        let response = self.reads.run(call.tenant, view, move |view| request.run(view)).await?;
+        Ok(self.completed::<R>(response))
+    }
+
+    fn completed<R: Read>(&self, mut response: R::Response) -> R::Response {
         R::complete(&mut response, self);
-        Ok(response)
+        response
+    }
+
+    /// Serves a read that has met damage: by another node, or here after the repair if that is sooner.
+    async fn read_damaged<R: Read>(
+        &self,
+        request: &Arc<R>,
+        refusal: Refusal,
+        call: &Call,
+    ) -> Result<R::Response, Refusal> {
+        if matches!(call.principal, Principal::Forwarded(..)) {
+            // This only starts the repair. The sender has other nodes to ask.
+            self.node.await_repair(refusal.clone(), Some(Instant::now())).await?;
+            return Err(refusal);
+        }
+        let local = async {
+            self.node.await_repair(refusal, call.deadline).await?;
+            let view = || self.authorized_view(self.node.view(), call, &**request);
+            let attempt = || self.read_on_thread(view(), request, call);
+            self.node.run_intact(call.deadline, attempt).await
+        };
+        // The state of another node may be older than what this one has shown to the caller.
+        let forwarded = request.to_linearizable();
+        tokio::select! {
+            biased;
+            response = local => response,
+            response = forward::ask_peers(&*self.peer_reads, &forwarded, call) => {
+                response.map_err(|refusal| self.refused_by_peer(call, refusal))
+            }
+        }
+    }
+
+    /// Reports a denial here, because the node that has decided it does not know the client's address.
+    fn refused_by_peer(&self, call: &Call, refusal: Refusal) -> Refusal {
+        let user = call.rights.as_ref().map_or("", |rights| rights.user());
+        self.auth.refused(user, call.label(), refusal)
     }
 
     /// Admits and serves a read that another node has forwarded for its client, through
     /// [`PeerReads`](crate::PeerReads).
     ///
     /// # Errors
-    /// As [`Api::read`]; `NOT_LEADER` if this node would have to forward it too.
+    /// As [`Api::read`]; `NOT_LEADER` if this node would have to forward it too, or its state differs.
     pub async fn read_for(
         &self,
         (from, client): (NodeId, Principal),
@@ -131,6 +213,12 @@ impl Api {
             return Err(invalid(format!(
                 "a forwarded read has at most {FORWARDED_BYTES_MAX} bytes"
             )));
+        }
+        if !self.node.status().state_difference.is_empty() {
+            return Err(refusal(
+                Reason::NotLeader,
+                "the state of the fallback node differs from the others",
+            ));
         }
         let (admitted, ticket) = self.admission().admit(Arrival {
             operation: &FORWARDED,

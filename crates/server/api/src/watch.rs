@@ -16,9 +16,10 @@ pub trait Watch: Requires + Send + Sync + 'static {
     /// One response.
     type Response: Send + 'static;
 
-    /// Checks the request, and starts the task that produces the responses.
+    /// Checks the request, and starts the task that produces the responses. If it meets damage, it is
+    /// called again after the repair.
     fn open(
-        self,
+        self: Arc<Self>,
         api: &Arc<Api>,
         call: Call,
     ) -> impl Future<Output = Result<Updates<Self::Response>, Refusal>> + Send;
@@ -36,14 +37,25 @@ impl Api {
         request: W,
         mut call: Call,
     ) -> Result<Updates<W::Response>, Refusal> {
-        if !W::IS_GUARDED {
-            return request.open(self, call).await;
+        let (request, deadline) = (Arc::new(request), call.deadline);
+        if W::IS_GUARDED {
+            let rights = self.authorize(&call, &*request).await?;
+            call.guard =
+                Some(Arc::new(self.guard(&call, Some(rights), required_accesses(&*request))));
         }
-        let rights = self.authorize(&call, &request).await?;
-        let guard = Arc::new(self.guard(&call, Some(rights), required_accesses(&request)));
-        call.guard = Some(Arc::clone(&guard));
-        let opened = request.open(self, call).await;
+        let opened = loop {
+            let refusal = match Arc::clone(&request).open(self, call.clone()).await {
+                Ok(updates) => break Ok(updates),
+                Err(refusal) => refusal,
+            };
+            if let Err(refusal) = self.node.await_repair(refusal, deadline).await {
+                break Err(refusal);
+            }
+        };
         // `open` may have read a newer state, and even a refusal reveals something about it.
-        guard.check().and(opened)
+        if let Some(guard) = call.guard.as_ref().filter(|_| W::IS_GUARDED) {
+            self.node.read_intact(deadline, || guard.check()).await?;
+        }
+        opened
     }
 }

@@ -128,7 +128,7 @@ impl Requests {
             let (limit, slow) = (Instant::now() + REQUEST_READ_TIMEOUT, |_| TOO_SLOW);
             let size = timeout_at(limit, frames::size(&mut self.input)).await.map_err(slow)??;
             if size > SMALL_BYTES_MAX {
-                self.authenticate()?;
+                self.authenticate().await?;
             }
             if size > self.memory.message_bytes_max() {
                 // Boxed, so that the task of every connection stays small.
@@ -162,7 +162,7 @@ impl Requests {
             if let Ok(read) = timeout(self.login_timeout, self.input.fill_buf()).await {
                 return Ok(read.is_ok_and(|bytes| !bytes.is_empty()));
             }
-            self.authenticate()?;
+            self.authenticate().await?;
             if self.pipeline.available_permits() < PIPELINED_MAX as usize {
                 since = Instant::now();
             } else if since.elapsed() >= IDLE_TIMEOUT {
@@ -188,12 +188,11 @@ impl Requests {
     }
 
     /// Checks the credential of a caller that has not made an authenticated request yet.
-    fn authenticate(&mut self) -> Decoded<()> {
+    async fn authenticate(&mut self) -> Decoded<()> {
         if !self.is_authenticated {
             let (api, principal) = (&self.shared.api, self.login.principal());
-            let what = ("/kafka", self.caller.address());
-            api.check(principal, &Permission::Credential, what).map_err(|_| UNAUTHENTICATED)?;
-            api.recognize(principal, &self.caller);
+            let checked = Box::pin(api.check_connection(principal, "/kafka", &self.caller));
+            checked.await.map_err(|_| UNAUTHENTICATED)?;
             self.is_authenticated = true;
         }
         Ok(())

@@ -75,6 +75,8 @@ impl Code {
             Reason::OutOfSequence => Self::OUT_OF_ORDER_SEQUENCE_NUMBER,
             Reason::UnknownProducer => Self::UNKNOWN_PRODUCER_ID,
             Reason::ProducerFenced => Self::INVALID_PRODUCER_EPOCH,
+            // Clients would retry after KAFKA_STORAGE_ERROR, and never report it.
+            Reason::DataLost => Self::CORRUPT_MESSAGE,
             Reason::TooLarge => Self::MESSAGE_TOO_LARGE,
             Reason::NoSpace | Reason::ErasureRunning => Self::KAFKA_STORAGE_ERROR,
             Reason::InvalidArgument => Self::INVALID_REQUEST,
@@ -149,6 +151,7 @@ pub(crate) const fn is_transient(reason: Reason) -> bool {
             | Reason::RateLimited
             | Reason::RequestForgotten
             | Reason::TokenNotChecked
+            | Reason::StateDamaged
     )
 }
 

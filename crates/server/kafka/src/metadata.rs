@@ -39,9 +39,9 @@ pub(crate) struct Broker {
 }
 
 /// The cluster as this node knows it, for an admitted caller.
-pub(crate) fn cluster(context: &Context) -> Result<Cluster, Refusal> {
+pub(crate) async fn cluster(context: &Context) -> Result<Cluster, Refusal> {
     context.admitted.as_ref().map_err(Refusal::clone)?;
-    let known = context.api.kafka().brokers(&context.address)?;
+    let known = context.api.kafka().brokers(&context.address).await?;
     let brokers = known.nodes.into_iter().filter_map(|node| {
         let (host, port) = node.address.rsplit_once(':')?;
         let (id, host) = (node.id.try_into().ok()?, host.trim_matches(['[', ']']).to_owned());
@@ -79,7 +79,7 @@ pub(crate) async fn handle(
         (Some(names), creates) => named(context, &call, &names, creates).await,
         (None, _) => all(context, &call).await,
     };
-    let (topics, cluster) = (topics.map_err(refused)?, cluster(context).map_err(refused)?);
+    let (topics, cluster) = (topics.map_err(refused)?, cluster(context).await.map_err(refused)?);
     if version >= 3 {
         response.throttle();
     }

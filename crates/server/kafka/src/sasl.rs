@@ -146,7 +146,9 @@ impl Login {
         let reply = self.advance(context, message).await;
         // Clients do not retry a failed login, but they do reconnect.
         let reason = reply.as_ref().err().map(Refusal::reason);
-        if reason.is_some_and(|reason| is_transient(reason) || is_outcome_unknown(reason)) {
+        if reason.is_some_and(|reason| is_transient(reason) || is_outcome_unknown(reason))
+            || reason == Some(Reason::DataLost)
+        {
             return Err(Malformed("this node cannot check a credential now"));
         }
         response.code(if reply.is_ok() { Code::NONE } else { failure });

@@ -25,6 +25,25 @@ impl Metrics {
         self.inner.settings.pending.set(pending.try_into().unwrap_or(i64::MAX));
     }
 
+    /// Sets whether a probe of the data directory fails.
+    pub fn set_cannot_store(&self, fails: bool) {
+        self.inner.outputs.cannot_store.set(fails.into());
+    }
+
+    /// Sets how many log lines this process has dropped.
+    pub fn set_log_lines_dropped(&self, total: u64) {
+        self.inner
+            .outputs
+            .dropped_lines
+            .inner()
+            .fetch_max(total, core::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Sets the jump of the clocks that log time has not followed.
+    pub fn set_clock_jump(&self, jump: Duration) {
+        self.inner.clocks.jump.set(jump.as_secs_f64());
+    }
+
     /// Sets the number of members that are in a state.
     pub fn set_members(&self, state: &'static str, members: usize) {
         self.inner.cluster.members.get_or_create(&[("state", state)]).set(clamp(members as u64));
@@ -249,14 +268,39 @@ impl Metrics {
         self.inner.stored_log.failures.inc();
     }
 
+    /// Sets the number of files with saved rows.
+    pub fn set_saved_files(&self, files: usize) {
+        self.inner.scrub.saved_files.set(files.try_into().unwrap_or(i64::MAX));
+    }
+
     /// Counts a comparison of this node's state by a scrub.
     pub fn record_scrub(&self) {
         self.inner.scrub.comparisons.inc();
     }
 
-    /// Sets whether this node's state differs from that of the others or has failed a checksum.
+    /// Sets whether this node's state differs from that of the others.
     pub fn set_state_differs(&self, differs: bool) {
         self.inner.scrub.differs.set(differs.into());
+    }
+
+    /// Counts a completed repair.
+    pub fn record_repair(&self, kind: &'static str) {
+        self.inner.repairs.completed.get_or_create(&[("kind", kind)]).inc();
+    }
+
+    /// Sets how many repairs this disk has needed recently.
+    pub fn set_recent_repairs(&self, count: usize) {
+        self.inner.repairs.recent.set(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+
+    /// Sets whether a repair is in progress.
+    pub fn set_repairing(&self, is_active: bool) {
+        self.inner.repairs.active.set(is_active.into());
+    }
+
+    /// Sets the number of damaged ranges of which no member has a copy.
+    pub fn set_lost_ranges(&self, count: usize) {
+        self.inner.repairs.lost.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
     /// Counts requests that this node forwarded to the leader.
@@ -313,6 +357,21 @@ impl Metrics {
     /// Counts a snapshot transfer that this node resumed after its stream broke.
     pub fn record_snapshot_resumed(&self) {
         self.inner.snapshots.resumed.inc();
+    }
+
+    /// Counts the bytes of an interrupted snapshot that this node keeps for the next one.
+    pub fn record_snapshot_reused(&self, bytes: u64) {
+        self.inner.snapshots.reused.inc_by(bytes);
+    }
+
+    /// Sets the number of peers that this node cannot resolve or dial.
+    pub fn set_failing_links(&self, count: usize) {
+        self.inner.links.failing.set(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+
+    /// Sets whether this node leads and cannot commit.
+    pub fn set_cannot_commit(&self, cannot: bool) {
+        self.inner.links.cannot_commit.set(cannot.into());
     }
 
     /// Sets the feature level of the state, and the highest that this program supports.

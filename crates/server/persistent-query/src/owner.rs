@@ -88,7 +88,7 @@ impl Owner {
     /// that showed the assignment.
     ///
     /// # Errors
-    /// If the store cannot be read.
+    /// If the store cannot be read. The step may be repeated.
     pub fn step(&mut self, now: Instant, view: &View) -> Result<OwnerStep, StoreError> {
         let Some(row) = view.owned_query(self.of.id, self.of.epoch)? else {
             return Ok(OwnerStep::Stop);

@@ -90,9 +90,12 @@ impl Run {
     pub(crate) fn load(&mut self, view: &View) -> Result<Result<(), Failure>, StoreError> {
         let mut bytes = 0;
         while bytes < LOADED_BYTES_PER_STEP
-            && let Some(from) = self.loading.take()
-            && let Some((checkpoint, next)) = view.query_checkpoint(self.of.id, from)?
+            && let Some(from) = self.loading
         {
+            // If this read fails, the next step repeats it.
+            let found = view.query_checkpoint(self.of.id, from)?;
+            self.loading = None;
+            let Some((checkpoint, next)) = found else { break };
             if let Err(error) = self.engine.restore(&checkpoint) {
                 return Ok(Err(self.failure(&error, None)));
             }

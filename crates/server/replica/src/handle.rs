@@ -1,6 +1,7 @@
 //! The interface of a node for the services and for the node's own tasks.
 
 mod confirm_grant;
+pub(crate) mod intact;
 pub(crate) mod proposal;
 
 use std::{
@@ -274,10 +275,17 @@ impl Handle {
         self.shared.space.admit_reserve()
     }
 
-    /// This node's wall clock.
+    /// The time of day by this node's clock, or by the cluster's if that clock is more than 5 s wrong. It does not
+    /// follow a jump of the clocks that log time has not followed.
     #[must_use]
-    pub fn wall(&self) -> LogTime {
-        self.shared.faults.wall()
+    pub fn time_of_day(&self) -> LogTime {
+        self.shared.time_of_day()
+    }
+
+    /// Asks the leader to accept the jump of the clocks, and returns its size; `None` if there is none. The
+    /// request may be lost, so repeat it until then.
+    pub fn accept_clock_jump(&self) -> Option<Duration> {
+        self.shared.clock_jump().inspect(|_| self.shared.send(Event::AcceptClockJump))
     }
 
     /// The status of this node.
@@ -327,6 +335,12 @@ impl Handle {
     #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<NodeStatus> {
         self.shared.status_changes.subscribe()
+    }
+
+    /// The status of the repair of this node's state, with notifications.
+    #[must_use]
+    pub fn watch_repair(&self) -> watch::Receiver<crate::repair::RepairStatus> {
+        self.shared.repair.subscribe()
     }
 
     /// The applied changes, for watchers.

@@ -24,7 +24,9 @@ use quorate_api::{
 use quorate_metrics::QueryKind;
 use quorate_net::{FairSemaphore, Tenant};
 use quorate_persistent_query::{EntrySize, Owner, OwnerStep};
-use quorate_proto::command::v1::{AssignQueries, Refusal, ResumeQuery, command::Op, outcome};
+use quorate_proto::command::v1::{
+    AssignQueries, Reason, Refusal, ResumeQuery, command::Op, outcome,
+};
 use quorate_replica::{Handle, streaming::for_tenant, to_refusal};
 use quorate_state_machine::{Assignment, OFFER_TTL};
 use quorate_types::{SessionId, lock};
@@ -159,8 +161,9 @@ impl PersistentQueries {
         if query.awaited_bytes == 0 {
             tracing::info!(query = query.name, epoch = query.epoch, "running a query");
         }
-        // If the state cannot be read, the first step reports that.
-        let tenant = self.api.tenants().of_query(&query).unwrap_or_default();
+        // If the state cannot be repaired, the first step reports that.
+        let tenant = self.node.read_intact(None, || self.api.tenants().of_query(&query));
+        let tenant = tenant.await.unwrap_or_default();
         let lease = self.pool.persistent(tenant);
         let running = lease.unless_evicted(self.drive(&query, tenant, &lease));
         let Err(refusal) = for_tenant(tenant, running).await else { return };
@@ -224,7 +227,8 @@ impl PersistentQueries {
         let mut next_read = started;
         loop {
             // A waiting query first appends the output that it has committed.
-            if is_waiting && !self.has_pending_output(query)? {
+            let has_output = || self.node.read_intact(None, || self.has_pending_output(query));
+            if is_waiting && unless_damaged(has_output().await)? == Some(false) {
                 (reserved, is_waiting) = (self.resume(query, tenant, lease).await?, false);
             }
             let owner = held.owner.take().expect("each step returns it");
@@ -232,11 +236,18 @@ impl PersistentQueries {
             let owner = held.owner.insert(owner);
             lease.check()?;
             lease.set_memory(owner.memory_bytes().max(reserved))?;
+            let step = match step {
+                Ok(step) => step,
+                Err(refusal) => {
+                    unless_damaged(self.node.await_repair(refusal, None).await)?;
+                    continue;
+                }
+            };
             match step {
                 OwnerStep::Continue => {}
                 OwnerStep::Stop => return Ok(()),
                 OwnerStep::Propose(op) => {
-                    self.api.pace(&[&query.name, &query.streams.output]).await?;
+                    unless_damaged(self.api.pace(&[&query.name, &query.streams.output]).await)?;
                     self.propose(tenant, op).await?;
                 }
                 OwnerStep::Read { after, until, from_feed } => {
@@ -256,7 +267,7 @@ impl PersistentQueries {
                         Some(until) => timeout_at(until, input.next()).await.ok(),
                         None => Some(input.next().await),
                     };
-                    let Some(batch) = read.transpose()? else { continue };
+                    let Some(batch) = unless_damaged(read.transpose())?.flatten() else { continue };
                     if batch.caught_up {
                         next_read = Instant::now() + POLL_INTERVAL;
                     }
@@ -271,7 +282,7 @@ impl PersistentQueries {
         lease: &Lease,
         mut owner: Box<Owner>,
         age: Duration,
-    ) -> Result<(Box<Owner>, OwnerStep), Refusal> {
+    ) -> Result<(Box<Owner>, Result<OwnerStep, Refusal>), Refusal> {
         let node = self.node.clone();
         let job = move || {
             let before = owner.counts();
@@ -284,9 +295,9 @@ impl PersistentQueries {
                     new.skipped - old.skipped,
                 );
             }
-            Ok((owner, step.map_err(to_refusal)?))
+            (owner, step.map_err(to_refusal))
         };
-        lease.run(job).await?
+        lease.run(job).await
     }
 
     /// Proposes a command once no other commit is in flight. Returns whether it is known to be
@@ -320,6 +331,14 @@ impl PersistentQueries {
             }
         }
         Ok(true)
+    }
+}
+
+/// `None` if a repair takes long. The query keeps trying, because a pause would need an operator.
+fn unless_damaged<T>(result: Result<T, Refusal>) -> Result<Option<T>, Refusal> {
+    match result {
+        Err(refusal) if refusal.reason() == Reason::StateDamaged => Ok(None),
+        other => other.map(Some),
     }
 }
 

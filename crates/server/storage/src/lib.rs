@@ -14,21 +14,32 @@ mod error;
 mod fuzz;
 mod identity;
 mod joined;
+mod known_members;
+mod peer_addresses;
+mod probe;
 mod received;
+mod repair;
+mod repairs;
+pub mod saved_rows;
 mod sealed;
+mod space;
 mod steps;
+mod succession;
 mod wal;
 
 pub use chunk_file::ChunkFile;
-pub use data_dir::{
-    Bootstrap, DataDir, PendingState, WeakDataDir, disk_bytes, free_bytes, with_advice,
-};
+pub use data_dir::{Bootstrap, DataDir, PendingState, WeakDataDir, with_advice};
 pub use disks::Disks;
 pub use draft::record_draft;
 pub use error::Error;
-pub use error::LOST_MEMBER;
+pub use error::{LOST_MEMBER, without_advice};
 pub use identity::Identity;
+pub use known_members::KnownMembers;
+pub use probe::{StorageProbe, StorageProblem};
+pub use repairs::{recent_repairs, record_repair};
+pub use space::{disk_bytes, free_bytes};
 #[cfg(any(test, feature = "simulated"))]
 pub use steps::KILL_AT;
 pub use steps::{Step, reached};
+pub use succession::Succession;
 pub use wal::{Loaded, LogReader, RecoveredLog, Wal, WalOptions};

@@ -329,7 +329,11 @@ const fn alarm_text(alarm: Alarm) -> &'static str {
         Alarm::IndexFull => "the index of keys is full",
         Alarm::LogTimeAhead => "log time is ahead of the clocks",
         Alarm::StateDiffers => "the state differs from that of other members",
+        Alarm::RowsSaved => "rows that differed from a majority are saved",
         Alarm::SettingsInvalid => "the settings file is invalid",
+        Alarm::ClockJump => "the clocks have jumped, and log time does not follow",
+        Alarm::CannotStore => "the node cannot store",
+        Alarm::DataLost => "no member has a copy of some damaged rows",
         Alarm::Unspecified => "unknown",
     }
 }

@@ -132,8 +132,8 @@ impl ClusterAdmin {
         self.client.call(request).await
     }
 
-    /// Compares the states of all members and returns the differences. Takes at least a minute per
-    /// GiB of state; the client's timeout limits only the search for a node.
+    /// Verifies the files of all members, compares their states, and returns what was found. Takes at
+    /// least 100 seconds per GiB of state; the client's timeout limits only the search for a node.
     ///
     /// Cancel-safe: if dropped, the scrub ends.
     ///

@@ -4,10 +4,15 @@
 //! A connection leaves it with its first valid credential, in every mode, so that it stays open when
 //! permissions are enforced later. It never returns. From then on it counts against its tenant's share.
 
+use tokio::time::{Duration, Instant, sleep_until};
+
 use crate::{auth::principal::Principal, node::Api, operation::Class};
 use quorate_net::{Caller, Full};
 use quorate_proto::{auth::v1::Mode, command::v1::Refusal};
 use quorate_state_machine::Rights;
+
+/// The delay before a state is read again that could not be read.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Api {
     /// Authenticates a connection if this node's state knows the credential. It neither waits nor
@@ -59,15 +64,19 @@ impl Api {
         let (node, admission) = (self.node.clone(), self.admission().clone());
         let (mut changes, requires_auth) = (node.feed().watch_permissions(), self.requires_auth);
         let apply = move || {
-            if let Ok(head) = node.view().auth_head() {
-                let is_early = requires_auth && head.version == 0;
-                admission.connection_memory().set_enforced(is_early || head.mode == Mode::Enforce);
-            }
+            let Ok(head) = node.view().auth_head() else { return false };
+            let is_early = requires_auth && head.version == 0;
+            admission.connection_memory().set_enforced(is_early || head.mode == Mode::Enforce);
+            true
         };
         apply();
         async move {
-            while changes.changed().await.is_ok() {
-                apply();
+            loop {
+                if !apply() {
+                    sleep_until(Instant::now() + RETRY_DELAY).await;
+                } else if changes.changed().await.is_err() {
+                    return;
+                }
             }
         }
     }

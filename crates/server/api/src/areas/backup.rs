@@ -4,6 +4,9 @@
 //! All chunks are read from one view of the state, while writes continue. A view keeps replaced
 //! pages on disk as long as it is held, so the number of views is limited, and a reader that
 //! stalls or is too slow loses its view.
+//!
+//! Rows from after a repair do not belong to an earlier view. So the node verifies and repairs its file
+//! before it sends the first byte.
 
 use std::sync::Arc;
 
@@ -48,7 +51,7 @@ impl Watch for SaveSnapshotRequest {
     type Response = SaveSnapshotResponse;
 
     async fn open(
-        self,
+        self: Arc<Self>,
         api: &Arc<Api>,
         call: Call,
     ) -> Result<Updates<SaveSnapshotResponse>, Refusal> {
@@ -62,7 +65,7 @@ impl Watch for SaveSnapshotRequest {
             let description = format!("use another node for the backup, because {difference}");
             return Err(refusal(Reason::NoQuorum, description));
         }
-        let recorded = api.record(record_call::Call::SaveSnapshot(self), &call);
+        let recorded = api.record(record_call::Call::SaveSnapshot(*self), &call);
         if !self.stale {
             recorded.await?;
         } else if !timeout_at(Instant::now() + AUDIT_TIMEOUT, recorded)
@@ -73,11 +76,19 @@ impl Watch for SaveSnapshotRequest {
             // backups most.
             tracing::warn!(user = api.rights(&call)?.user(), "backup without an audit event");
         }
-        let view = api.view(self.stale, &call).await?;
-        let header = header(&view)?;
+        let replacements = api.node.replacements();
+        let mut view = api.view(self.stale, &call).await?;
+        header(&view)?;
         let node = api.node.clone();
         let produce = move |queue| async move {
-            stream(view, header, queue, permit).await?;
+            node.prepare_backup().await;
+            if node.replacements() != replacements {
+                view = node.view();
+            }
+            if let Err(refusal) = stream(view, queue, permit).await {
+                // This starts the repair for the client's next attempt, or finds that the rows are lost.
+                return node.await_repair(refusal, Some(Instant::now())).await;
+            }
             node.metrics().record_backup(node.status().clock.unwrap_or_default().seconds);
             Ok::<_, Refusal>(())
         };
@@ -93,10 +104,10 @@ fn header(view: &View) -> Result<SnapshotHeader, Refusal> {
 
 async fn stream(
     view: View,
-    header: SnapshotHeader,
     queue: Queue<SaveSnapshotResponse>,
     mut permit: OwnedSemaphorePermit,
 ) -> Result<(), Refusal> {
+    let header = header(&view)?;
     let mut writer = SnapshotWriter::new(Arc::clone(view.reader()));
     drop(view);
     let started = Instant::now();

@@ -26,6 +26,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// shows how far log time is ahead.
 const REPAIRS_MAX: u32 = 3;
 
+/// How long the leader may take to accept a jump of the clocks.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The node that serves a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Responder {
@@ -77,8 +80,8 @@ impl Api {
         let _ = self.barrier(Some(call.deadline.map_or(timeout, |at| at.min(timeout)))).await;
         let hash =
             move |view: &View| view.hash_of_keys(Revision::new(revision)).map_err(to_refusal);
-        let (hash, newest, oldest) =
-            self.reads.run_hash(call.tenant, self.node.view(), hash).await?;
+        let attempt = || self.reads.run_hash(call.tenant, self.node.view(), hash);
+        let (hash, newest, oldest) = self.node.run_intact(call.deadline, attempt).await?;
         Ok(KeysHash { hash, revision: newest.value(), compact_revision: oldest.value() })
     }
 
@@ -138,9 +141,9 @@ impl Api {
         call: Call,
     ) -> Result<StateHashResponse, Refusal> {
         let revision = Revision::new(request.revision);
-        let hash = self.reads.run_hash(call.tenant, self.node.view(), move |view| {
-            view.state_hash(revision).map_err(to_refusal)
-        });
+        let hash = move |view: &View| view.state_hash(revision).map_err(to_refusal);
+        let attempt = || self.reads.run_hash(call.tenant, self.node.view(), hash);
+        let hash = self.node.run_intact(call.deadline, attempt);
         let node_id = self.node.directory().node_id.value();
         Ok(StateHashResponse { node_id, ..hash.await? })
     }
@@ -154,7 +157,8 @@ impl Api {
         _request: ScrubRequest,
         call: Call,
     ) -> Result<ScrubResponse, Refusal> {
-        self.authorized_view(self.view(false, &call).await?, &call, &call.operation.permission)?;
+        self.barrier(call.deadline).await?;
+        self.scan_as(&call, &call.operation.permission, |_| Ok(())).await?;
         let report = self.node.outages().guard(Needs::CurrentState, self.peers.scrub()).await;
         report.flatten().map_err(|refusal| self.refused(refusal))
     }
@@ -180,18 +184,22 @@ impl Api {
         Ok(TransferLeadershipResponse { leader_id, term })
     }
 
-    /// Sets the time of day back to the clocks of the members, after log time ran ahead.
+    /// Sets the time of day back to the clocks of the members, after log time ran ahead; or accepts a jump of the clocks.
     ///
     /// # Errors
     /// `CLOCKS_DIFFER`, or as [`Api::execute`].
     pub async fn repair_time(
         &self,
-        _request: RepairTimeRequest,
+        request: RepairTimeRequest,
         call: Call,
     ) -> Result<RepairTimeResponse, Refusal> {
         let mut lead = Duration::ZERO;
         // The last entry of an idle log is old; this one has the current log time.
         self.propose(Op::AdvanceTime(AdvanceTime {}), &call).await?;
+        if request.accept_jump {
+            let accepted_jump = self.accept_clock_jump(request, &call).await?;
+            return Ok(RepairTimeResponse { lead: None, accepted_jump });
+        }
         for _ in 0..REPAIRS_MAX {
             let view = self.view(false, &call).await?;
             let head = view.head().map_err(to_refusal)?;
@@ -201,7 +209,34 @@ impl Api {
             self.propose(Op::SetTimeOffset(repair), &call).await?;
         }
         let lead = prost_types::Duration::try_from(lead).ok();
-        Ok(RepairTimeResponse { lead })
+        Ok(RepairTimeResponse { lead, accepted_jump: None })
+    }
+
+    /// Returns the size of the jump once log time follows the clocks again.
+    async fn accept_clock_jump(
+        &self,
+        request: RepairTimeRequest,
+        call: &Call,
+    ) -> Result<Option<prost_types::Duration>, Refusal> {
+        let Some(jump) = self.nodes(call.deadline).await.iter().find_map(|node| node.clock_jump)
+        else {
+            return Ok(None);
+        };
+        // Level 1 has no audit event for it.
+        if self.node.status().feature_level >= 2 {
+            self.record(record_call::Call::AcceptClockJump(request), call).await?;
+        }
+        let until = Instant::now() + ACCEPT_TIMEOUT;
+        while Instant::now() < until {
+            tokio::time::sleep_until(Instant::now() + STATUS_TIMEOUT / 10).await;
+            if self.node.accept_clock_jump().is_none() {
+                return Ok(Some(jump));
+            }
+        }
+        Err(refusal(
+            Reason::OutcomeUnknown,
+            "the leader has not confirmed it: see `quorate status`",
+        ))
     }
 
     /// Authorizes an administrative call through the log and audits it, if the cluster has users.
@@ -217,10 +252,7 @@ impl Api {
     }
 
     /// Asks all nodes for their wall clocks. That of a node that does not respond is zero.
-    pub(crate) async fn clocks(
-        &self,
-        deadline: Option<Instant>,
-    ) -> impl Fn(NodeId) -> LogTime + use<> {
+    async fn clocks(&self, deadline: Option<Instant>) -> impl Fn(NodeId) -> LogTime + use<> {
         let nodes = self.nodes(deadline).await;
         move |id: NodeId| {
             let node = nodes.iter().find(|node| node.node_id == id.value());
@@ -251,8 +283,9 @@ impl Api {
         successor: Option<&str>,
         call: &Call,
     ) -> Result<(), Refusal> {
-        let view = self.view(false, call).await?;
-        let roster = view.roster().map_err(to_refusal)?;
+        self.barrier(call.deadline).await?;
+        let roster = || self.node.view().roster().map_err(to_refusal);
+        let roster = self.node.read_intact(call.deadline, roster).await?;
         let voters = roster.members().filter(|member| member.state() == MemberState::Voter);
         let (leaving, rest): (Vec<u64>, Vec<u64>) =
             voters.map(|member| member.node_id).partition(|id| *id == node_id);
@@ -327,6 +360,7 @@ impl Read for ListMembersRequest {
 /// Removes what may quote a key or name a user from the status of a node.
 fn hide_names(status: &mut NodeStatus) {
     status.problem = ApplyFailure::without_user(&status.problem);
+    status.repair.truncate(status.repair.find(": ").unwrap_or(usize::MAX));
     if !status.state_difference.is_empty() {
         const HIDDEN: &str = "the state differs or is damaged; an administrator sees where";
         status.problem = status.problem.replace(&status.state_difference, HIDDEN);

@@ -54,9 +54,19 @@ impl Api {
     pub async fn read_documents(
         self: &Arc<Self>,
         call: Call,
-        render: impl FnOnce(FindDocument<'_>) -> Result<String, Refusal> + Send + 'static,
+        render: impl Fn(FindDocument<'_>) -> Result<String, Refusal> + Send + Sync + 'static,
     ) -> Result<String, Refusal> {
-        let view = self.view(false, &call).await?;
+        self.barrier(call.deadline).await?;
+        let render = Arc::new(render);
+        self.node.run_intact(call.deadline, || self.render(call.clone(), Arc::clone(&render))).await
+    }
+
+    async fn render(
+        self: &Arc<Self>,
+        call: Call,
+        render: Arc<impl Fn(FindDocument<'_>) -> Result<String, Refusal> + Send + Sync + 'static>,
+    ) -> Result<String, Refusal> {
+        let view = self.node.view();
         // The thread's own view cuts scans short once the caller is gone, so authorization must use
         // the complete view.
         let (api, whole, tenant) = (Arc::clone(self), view.clone(), call.tenant);
@@ -83,12 +93,14 @@ impl Api {
         let mut validations = 0;
         loop {
             validations += 1;
-            let op = op.clone();
-            let view = self.view(false, call).await?;
-            let view =
-                view.clone().for_viewer(self.auth.rights(&view, &call.principal, Some(rights))?);
-            let checked =
-                self.reads.run_validation(call.tenant, view, |view| with_check(op, view)).await?;
+            self.barrier(call.deadline).await?;
+            let check = || async {
+                let (op, view) = (op.clone(), self.node.view());
+                let rights = self.auth.rights(&view, &call.principal, Some(rights))?;
+                let view = view.for_viewer(rights);
+                self.reads.run_validation(call.tenant, view, |view| with_check(op, view)).await
+            };
+            let checked = self.node.run_intact(call.deadline, check).await?;
             match self.propose_allowed(checked, rights, call).await {
                 Err(why)
                     if why.reason() == Reason::SchemaChanged && validations < VALIDATIONS_MAX => {}
@@ -235,10 +247,14 @@ impl Read for ListRequest {
 impl Watch for WatchRequest {
     type Response = WatchResponse;
 
-    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<WatchResponse>, Refusal> {
-        let Self { name, prefix } = self;
+    async fn open(
+        self: Arc<Self>,
+        api: &Arc<Api>,
+        call: Call,
+    ) -> Result<Updates<WatchResponse>, Refusal> {
+        let (name, prefix) = (&self.name, self.prefix);
         if !name.is_empty() {
-            machine::check_document_name(&name)?;
+            machine::check_document_name(name)?;
         } else if !prefix {
             return Err(invalid("`name` is empty; to watch all documents, use an empty prefix"));
         }

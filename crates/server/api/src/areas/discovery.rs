@@ -79,8 +79,9 @@ impl Api {
             Renewed::For(ttl) => prost_types::Duration::try_from(ttl).ok(),
             Renewed::WithoutSession => None,
             Renewed::Gone => {
-                let other = self.node.view().instance(&service, &instance_id);
-                if let Some(other) = other.map_err(to_refusal)? {
+                let other =
+                    || self.node.view().instance(&service, &instance_id).map_err(to_refusal);
+                if let Some(other) = self.node.read_intact(call.deadline, other).await? {
                     check_registration(&other, registration_id)?;
                 }
                 return Err(gone());
@@ -122,8 +123,12 @@ impl Read for ListMaintenanceRequest {
 impl Watch for WatchRequest {
     type Response = WatchResponse;
 
-    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<WatchResponse>, Refusal> {
-        let service = self.service;
+    async fn open(
+        self: Arc<Self>,
+        api: &Arc<Api>,
+        call: Call,
+    ) -> Result<Updates<WatchResponse>, Refusal> {
+        let service = &self.service;
         if service.contains(SEPARATOR) {
             return Err(invalid("service contains a zero byte"));
         }

@@ -105,7 +105,7 @@ impl Watch for ObserveRequest {
     type Response = Vec<ObserveResponse>;
 
     async fn open(
-        self,
+        self: Arc<Self>,
         api: &Arc<Api>,
         call: Call,
     ) -> Result<Updates<Vec<ObserveResponse>>, Refusal> {

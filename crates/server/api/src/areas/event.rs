@@ -77,15 +77,15 @@ impl Api {
             // refusal.
             let missing = move |view: &View| {
                 let mut missing = Vec::new();
-                for event in events {
+                for event in &events {
                     let id = Uuid::try_parse(&event.id).unwrap_or_default();
                     if !view.has_event(&stream, id).map_err(to_refusal)? {
-                        missing.push(event);
+                        missing.push(event.clone());
                     }
                 }
                 Ok(missing)
             };
-            events = self.reads.run(call.tenant, self.node.view(), missing).await?;
+            events = self.scan(call.tenant, call.deadline, missing).await?;
         }
         Err(refusal(Reason::Overloaded, "other callers keep appending the same events; try again"))
     }
@@ -95,7 +95,7 @@ impl Watch for ReadRequest {
     type Response = WithEvents<ReadResponse>;
 
     async fn open(
-        mut self,
+        self: Arc<Self>,
         api: &Arc<Api>,
         call: Call,
     ) -> Result<Updates<Self::Response>, Refusal> {
@@ -114,6 +114,7 @@ impl Watch for ReadRequest {
             bounds.start(&self.stream, self.from)?;
             bounds.last
         };
+        let mut request = Self::clone(&self);
         match self.from_time {
             Some(time) if self.backwards => {
                 let stream = self.stream.clone();
@@ -121,12 +122,12 @@ impl Watch for ReadRequest {
                 last = api.reads.run(call.tenant, view, search).await?;
             }
             Some(time) => {
-                self.from = first_since(api, &call, view, self.stream.clone(), time).await?
+                request.from = first_since(api, &call, view, self.stream.clone(), time).await?
             }
             None => {}
         }
         let (task_api, tenant) = (Arc::clone(api), call.tenant);
-        let produce = move |queue| read_all(task_api, tenant, last, self, queue);
+        let produce = move |queue| read_all(task_api, tenant, last, request, queue);
         Ok(updates(api.scope(call), produce))
     }
 }
@@ -134,7 +135,11 @@ impl Watch for ReadRequest {
 impl Watch for SubscribeRequest {
     type Response = WithEvents<SubscribeResponse>;
 
-    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<Self::Response>, Refusal> {
+    async fn open(
+        self: Arc<Self>,
+        api: &Arc<Api>,
+        call: Call,
+    ) -> Result<Updates<Self::Response>, Refusal> {
         check_from(self.from, self.from_end, self.from_time)?;
         if !self.stream.is_empty() {
             check_stream(&self.stream)?;
@@ -159,7 +164,7 @@ impl Watch for SubscribeRequest {
             let view = api.view(false, &call).await?;
             let head = view.head().map_err(to_refusal)?;
             // Log time does not advance while the cluster is idle.
-            check_past(time, head.time_of_day().max(api.node.wall()))?;
+            check_past(time, head.time_of_day().max(api.node.time_of_day()))?;
             from = first_since(api, &call, view, self.stream.clone(), time).await?;
         }
         let view = match (self.from_end, self.deletions) {
@@ -177,7 +182,7 @@ impl Watch for SubscribeRequest {
         };
         let read_position =
             SubscriptionPosition { events, next_notice: first_notice(&view, &self, from)? };
-        let source = Events::new(api.node.clone(), &self.stream, self.filters);
+        let source = Events::new(api.node.clone(), &self.stream, self.filters.clone());
         let cursor = Subscription::cursor(source, read_position, self.from_end);
         let cluster_id = Cell::new(cluster_id);
         let respond = move |update| subscribe_response(update, cluster_id.take());
@@ -310,7 +315,7 @@ async fn read_all(
             let (stream, filters) = &*selection;
             page(view, &Selection { stream, filters, backwards }, start, count_max)
         };
-        let page = api.reads.run(tenant, api.node.view(), read).await?;
+        let page = api.scan(tenant, None, read).await?;
         let EventPage { mut events, through, more, .. } = page;
         events.retain(|event| order_in(&of.0, event) <= last);
         left = left.saturating_sub(events.len() as u64);

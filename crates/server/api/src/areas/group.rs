@@ -48,8 +48,14 @@ impl Api {
         let mut outage = core::pin::pin!(self.node.outages().wait(Needs::CurrentState));
         loop {
             head.borrow_and_update();
-            let deliveries =
-                self.try_deliver(&request, &mut *fetch_lock.lock().await, call).await?;
+            let tried = self.try_deliver(&request, &mut *fetch_lock.lock().await, call).await;
+            let deliveries = match tried {
+                Ok(deliveries) => deliveries,
+                Err(refusal) => {
+                    self.node.await_repair(refusal, call.deadline).await?;
+                    continue;
+                }
+            };
             if !deliveries.is_empty() {
                 return Ok(deliveries);
             }
@@ -117,7 +123,7 @@ impl Api {
 
     async fn contents(&self, given: Deliveries, call: &Call) -> Result<Vec<Delivery>, Refusal> {
         let read = move |view: &View| view.deliveries(&given).map_err(to_refusal);
-        self.reads.run(call.tenant, self.node.view(), read).await
+        self.scan(call.tenant, call.deadline, read).await
     }
 }
 

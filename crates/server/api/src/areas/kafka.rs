@@ -150,7 +150,11 @@ impl Kafka<'_> {
     ///
     /// # Errors
     /// If the state cannot be read.
-    pub fn brokers(self, own_address: &str) -> Result<Brokers, Refusal> {
+    pub async fn brokers(self, own_address: &str) -> Result<Brokers, Refusal> {
+        self.api.node.read_intact(None, || self.read_brokers(own_address)).await
+    }
+
+    fn read_brokers(self, own_address: &str) -> Result<Brokers, Refusal> {
         let (own, raft_leader) = (self.node_id(), self.api.node.leader().map(|id| id.value()));
         let request = ResolveRequest { service: NODE_SERVICE.into(), ..Default::default() };
         let instances = self.api.node.view().resolve(&request).map_err(to_refusal)?;
@@ -175,13 +179,11 @@ impl Kafka<'_> {
     }
 
     /// How many nodes have synced a record when it is acknowledged: a majority of the voters.
-    ///
-    /// # Errors
-    /// If the state cannot be read.
-    pub fn majority(self) -> Result<usize, Refusal> {
-        let roster = self.api.node.view().roster().map_err(to_refusal)?;
+    #[must_use]
+    pub fn majority(self) -> usize {
+        let roster = self.api.node.directory().roster();
         let voters = roster.members().filter(|member| member.state() == MemberState::Voter).count();
-        Ok(voters / 2 + 1)
+        voters / 2 + 1
     }
 
     /// The Raft term, if this node coordinates the groups now. The coordinator's state of groups
@@ -190,7 +192,7 @@ impl Kafka<'_> {
     pub fn coordinator_term(self) -> Option<u64> {
         let own = self.node_id();
         let coordinates = self.api.node.leader()?.value() == own
-            || self.brokers("").is_ok_and(|brokers| brokers.leader == Some(own));
+            || self.read_brokers("").is_ok_and(|brokers| brokers.leader == Some(own));
         coordinates.then(|| self.api.node.term().value())
     }
 
@@ -203,9 +205,9 @@ impl Kafka<'_> {
     pub async fn topics(self, names: Vec<String>, call: &Call) -> Result<Each<TopicInfo>, Refusal> {
         check_count(names.len())?;
         let is_current = self.try_catch_up(call).await;
-        let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
         let read = move |view: &View| view.topics(&names).map_err(to_refusal);
-        Ok(replace_unconfirmed(self.api.reads.run(call.tenant, view, read).await?, &is_current))
+        let topics = self.api.scan_as(call, &Permission::Credential, read).await?;
+        Ok(replace_unconfirmed(topics, &is_current))
     }
 
     /// The topics of the caller's namespace that it may read or write, ordered by name and without
@@ -217,10 +219,9 @@ impl Kafka<'_> {
     pub async fn all_topics(self, call: &Call) -> Result<Vec<TopicInfo>, Refusal> {
         call.admit_list()?;
         let _ = self.try_catch_up(call).await;
-        let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
         let prefix = self.namespace(call);
         let read = move |view: &View| view.all_topics(&prefix).map_err(to_refusal);
-        let (topics, is_cut) = self.api.reads.run(call.tenant, view, read).await?;
+        let (topics, is_cut) = self.api.scan_as(call, &Permission::Credential, read).await?;
         if is_cut {
             tracing::warn!(listed = topics.len(), "list of topics cut, clients must name the rest");
         }
@@ -241,7 +242,8 @@ impl Kafka<'_> {
         let (access, partition) = (Access::Write, Some(partition));
         let wanted = Requirement::Partitions { access, topic, partition, writes };
         let rights = self.api.authorize(call, &wanted).await.map_err(|error| (error, None))?;
-        let limited = self.api.rates.admit_batch(&self.api.node, &rights, &wanted);
+        let admit = || self.api.rates.admit_batch(&self.api.node, &rights, &wanted);
+        let limited = self.api.node.read_intact(call.deadline, admit).await;
         let Some(limited) = limited.map_err(|error| (error, None))? else { return Ok(()) };
         let refusal = self.api.auth.refused(rights.user(), call.label(), limited.refusal);
         Err((refusal, Some(limited.until)))
@@ -299,7 +301,8 @@ impl Kafka<'_> {
         let (fetch, mut is_current, mut is_due) = (Arc::new(fetch), None, false);
         let mut outage = core::pin::pin!(self.api.node.outages().wait(Needs::CurrentState));
         loop {
-            let (found, position, is_enough) = self.fetch_once(&fetch, call).await?;
+            let (found, (position, is_enough)) =
+                self.api.run_each_intact(call, || self.fetch_once(&fetch, call)).await?;
             if found.iter().any(Result::is_err) {
                 match is_current {
                     Some(is_current) => {
@@ -340,7 +343,7 @@ impl Kafka<'_> {
         self,
         fetch: &Arc<Fetch>,
         call: &Call,
-    ) -> Result<(Each<Fetched>, Position, bool), Refusal> {
+    ) -> Result<(Each<Fetched>, (Position, bool)), Refusal> {
         let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
         if fetch.partitions.len() <= SHORT_PARTITIONS_MAX {
             let located = locate(&view, fetch);
@@ -368,14 +371,15 @@ impl Kafka<'_> {
         call: &Call,
     ) -> Result<Each<Option<FoundOffset>>, Refusal> {
         check_count(places.len())?;
-        let view = self.api.authorized_view(
-            self.api.view(false, call).await?,
-            call,
-            &Permission::Credential,
-        )?;
-        let read =
-            move |view: &View| Ok(places.iter().map(|place| find_offset(view, place)).collect());
-        Ok(self.report_denial(self.api.reads.run(call.tenant, view, read).await?, call))
+        self.api.barrier(call.deadline).await?;
+        let places = Arc::new(places);
+        let attempt = || {
+            let places = Arc::clone(&places);
+            self.api.scan_as(call, &Permission::Credential, move |view| {
+                Ok((places.iter().map(|place| find_offset(view, place)).collect(), ()))
+            })
+        };
+        Ok(self.report_denial(self.api.run_each_intact(call, attempt).await?.0, call))
     }
 
     /// Checks that the caller may be a member of a group.
@@ -420,7 +424,8 @@ impl Kafka<'_> {
     /// `NO_QUORUM` or `DEADLINE_EXCEEDED`.
     pub async fn load_group(self, name: &str) -> Result<Option<(Group, u64)>, Refusal> {
         self.api.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
-        self.api.node.view().kafka_group(name).map_err(to_refusal)
+        let read = || self.api.node.view().kafka_group(name).map_err(to_refusal);
+        self.api.node.read_intact(None, read).await
     }
 
     /// The names of at most `limit` groups that have members, for the node itself as the coordinator.
@@ -430,7 +435,7 @@ impl Kafka<'_> {
     pub async fn occupied_groups(self, limit: usize) -> Result<Vec<String>, Refusal> {
         self.api.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
         let read = move |view: &View| view.occupied_kafka_groups(limit).map_err(to_refusal);
-        self.api.reads.run(Tenant::UNLIMITED, self.api.node.view(), read).await
+        self.api.scan(Tenant::UNLIMITED, None, read).await
     }
 
     /// A group with its revision, after everything that was acknowledged before the call.
@@ -438,7 +443,9 @@ impl Kafka<'_> {
     /// # Errors
     /// `PERMISSION_DENIED` if the caller may neither read nor write it; `UNAUTHENTICATED`, `NO_QUORUM`.
     pub async fn group(self, name: &str, call: &Call) -> Result<Option<(Group, u64)>, Refusal> {
-        self.view_of_group(name, call).await?.kafka_group(name).map_err(to_refusal)
+        self.api.barrier(call.deadline).await?;
+        let read = || self.view_of_group(name, call)?.kafka_group(name).map_err(to_refusal);
+        self.api.node.read_intact(call.deadline, read).await
     }
 
     /// The committed offsets of a group, at most 2 MiB, ordered by topic and partition. The result
@@ -447,11 +454,10 @@ impl Kafka<'_> {
     /// # Errors
     /// As [`Kafka::group`].
     pub async fn committed(self, group: &str, call: &Call) -> Result<Vec<Offset>, Refusal> {
-        let (view, group) = (self.view_of_group(group, call).await?, group.to_owned());
-        self.api
-            .reads
-            .run(call.tenant, view, move |view| view.committed_offsets(&group).map_err(to_refusal))
-            .await
+        self.api.barrier(call.deadline).await?;
+        let (view, name) = (|| self.view_of_group(group, call), group.to_owned());
+        let read = move |view: &View| view.committed_offsets(&name).map_err(to_refusal);
+        self.api.scan_views(call.tenant, call.deadline, view, read).await
     }
 
     /// The groups of the caller's namespace that it may read, ordered by name.
@@ -460,28 +466,18 @@ impl Kafka<'_> {
     /// `UNAUTHENTICATED`, `NO_QUORUM`, `OVERLOADED`; `TOO_LARGE` above 10,000 groups.
     pub async fn groups(self, call: &Call) -> Result<Vec<GroupSummary>, Refusal> {
         call.admit_list()?;
-        let view = self.api.authorized_view(
-            self.api.view(false, call).await?,
-            call,
-            &Permission::Credential,
-        )?;
+        self.api.barrier(call.deadline).await?;
         let prefix = self.namespace(call);
-        self.api
-            .reads
-            .run(call.tenant, view, move |view| view.kafka_groups(&prefix).map_err(to_refusal))
-            .await
+        let read = move |view: &View| view.kafka_groups(&prefix).map_err(to_refusal);
+        self.api.scan_as(call, &Permission::Credential, read).await
     }
 
     fn node_id(self) -> u64 {
         self.api.node.directory().node_id.value()
     }
 
-    async fn view_of_group(self, name: &str, call: &Call) -> Result<View, Refusal> {
-        let view = self.api.authorized_view(
-            self.api.view(false, call).await?,
-            call,
-            &Permission::Credential,
-        )?;
+    fn view_of_group(self, name: &str, call: &Call) -> Result<View, Refusal> {
+        let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
         let wanted = |access| RequiredAccess::new(access, Kind::Group, Names::exact(name));
         if view.viewer().is_some_and(|rights| rights.allows(&wanted(Access::Write))) {
             return Ok(view);
@@ -548,7 +544,7 @@ fn read_records(
     view: &View,
     fetch: &Fetch,
     located: Each<(Partition, u64)>,
-) -> Result<(Each<Fetched>, Position, bool), Refusal> {
+) -> Result<(Each<Fetched>, (Position, bool)), Refusal> {
     let (mut bytes, mut is_full) = (0, false);
     let bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
     let mut read = |(partition, offset): (Partition, u64), from: &FetchFrom| {
@@ -571,7 +567,7 @@ fn read_records(
     let found = located.into_iter().zip(&fetch.partitions).map(|(at, from)| read(at?, from));
     let found = found.collect();
     let position = view.head().map_err(to_refusal)?.position;
-    Ok((found, position, is_full || bytes >= fetch.bytes_min.min(bytes_max)))
+    Ok((found, (position, is_full || bytes >= fetch.bytes_min.min(bytes_max))))
 }
 
 fn find_offset(

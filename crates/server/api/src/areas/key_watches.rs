@@ -40,9 +40,13 @@ impl Requires for LocalWatch {
 impl Watch for LocalWatch {
     type Response = WatchResponse;
 
-    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<WatchResponse>, Refusal> {
-        let Self { request, demand } = self;
-        check_watch(&request)?;
+    async fn open(
+        self: Arc<Self>,
+        api: &Arc<Api>,
+        call: Call,
+    ) -> Result<Updates<WatchResponse>, Refusal> {
+        let Self { request, demand } = &*self;
+        check_watch(request)?;
         let range = KeyRange::from_wire(&request.key, &request.range_end);
         let changes =
             Changes::new(api.node.clone(), Keyspace::User, range).with_prev(request.prev_kv);
@@ -54,7 +58,7 @@ impl Watch for LocalWatch {
             changes.caught_up(after)
         };
         if let Some(demand) = demand {
-            cursor = cursor.on_demand(demand);
+            cursor = cursor.on_demand(demand.clone());
         }
         Ok(follow(api.scope(call), Vec::new(), cursor, WatchResponse::from))
     }
@@ -93,8 +97,13 @@ impl Api {
         demand: watch::Receiver<u64>,
         mut call: Call,
     ) -> Result<Updates<WatchResponse>, Refusal> {
-        let rights = self.auth.rights(&self.node.view(), &call.principal, call.rights.as_ref())?;
-        call.tenant = self.tenants.of(&rights)?;
+        let find = || -> Result<_, Refusal> {
+            let rights =
+                self.auth.rights(&self.node.view(), &call.principal, call.rights.as_ref())?;
+            Ok((self.tenants.of(&rights)?, rights))
+        };
+        let (tenant, rights) = self.node.read_intact(call.deadline, find).await?;
+        call.tenant = tenant;
         (call.permit, call.rights) = (Some(call.another_permit()?), Some(rights));
         self.watch(LocalWatch { request, demand: Some(demand) }, call).await
     }

@@ -52,7 +52,11 @@ impl Read for GetRetentionRequest {
 impl Watch for WatchRequest {
     type Response = WatchResponse;
 
-    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<WatchResponse>, Refusal> {
+    async fn open(
+        self: Arc<Self>,
+        api: &Arc<Api>,
+        call: Call,
+    ) -> Result<Updates<WatchResponse>, Refusal> {
         check_watch(&self)?;
         let range = KeyRange::from_wire(&self.key, &self.range_end);
         let changes = Changes::new(api.node.clone(), Keyspace::User, range).with_prev(self.prev_kv);
@@ -83,25 +87,30 @@ impl Api {
             return self.read(request, call).await;
         }
         request.check(&call)?;
-        let view = self.authorized_view(self.view(request.stale, &call).await?, &call, &request)?;
-        let (memory, mut held) = (Memory::of(&call), None);
-        let mut reserve = move |bytes| memory.hold_read(&mut held, bytes);
-        self.reads
-            .run(call.tenant, view, move |view| {
-                view.range_whole(&request, &mut reserve).map_err(to_refusal)
-            })
-            .await
+        if !request.stale {
+            self.barrier(call.deadline).await?;
+        }
+        let (memory, request) = (Memory::of(&call), Arc::new(request));
+        let range = Arc::clone(&request);
+        let read = move |view: &View| {
+            let mut held = None;
+            let mut reserve = |bytes| memory.hold_read(&mut held, bytes);
+            view.range_whole(&range, &mut reserve).map_err(to_refusal)
+        };
+        self.scan_as(&call, &*request, read).await
     }
 
     /// Executes a read-only transaction, which needs no log entry, and does not delay writes.
     pub(crate) async fn read_txn(&self, op: Op, call: &Call) -> Result<outcome::Result, Refusal> {
         call.admit_list()?;
-        let view = self.authorized_view(self.view(false, call).await?, call, &op)?;
-        let Op::Txn(request) = op else { unreachable!("the caller has matched it") };
-        self.reads
-            .run(call.tenant, view, move |view| view.txn(&request).map_err(to_refusal))
-            .await
-            .map(outcome::Result::Txn)
+        self.barrier(call.deadline).await?;
+        let op = Arc::new(op);
+        let txn = Arc::clone(&op);
+        let read = move |view: &View| {
+            let Op::Txn(request) = &*txn else { unreachable!("the caller has matched it") };
+            view.txn(request).map_err(to_refusal)
+        };
+        self.scan_as(call, &*op, read).await.map(outcome::Result::Txn)
     }
 }
 

@@ -43,7 +43,7 @@ impl Api {
     /// `UNAUTHENTICATED` or `NO_QUORUM`.
     pub async fn lease(&self, lease_id: i64, call: &Call) -> Result<Option<SessionInfo>, Refusal> {
         self.barrier(call.deadline).await?;
-        find(&self.view_of_leases(call)?, lease_id)
+        self.node.read_intact(call.deadline, || find(&self.view_of_leases(call)?, lease_id)).await
     }
 
     /// The ids of the caller's leases.
@@ -52,10 +52,7 @@ impl Api {
     /// As [`Api::lease`]; `TOO_LARGE` if they are too many for a response.
     pub async fn lease_ids(&self, call: &Call) -> Result<Vec<i64>, Refusal> {
         self.barrier(call.deadline).await?;
-        self.reads
-            .run(call.tenant, self.view_of_leases(call)?, |view| {
-                view.lease_ids().map_err(to_refusal)
-            })
+        self.scan_as(call, &Permission::Credential, |view| view.lease_ids().map_err(to_refusal))
             .await
     }
 
@@ -76,7 +73,7 @@ impl Api {
         let mut keys = Vec::new();
         if with_keys {
             let read = move |view: &View| view.lease_keys(session).map_err(to_refusal);
-            keys = self.reads.run(call.tenant, self.view_of_leases(call)?, read).await?;
+            keys = self.scan_as(call, &Permission::Credential, read).await?;
         }
         let left = self.unless_ended(self.node.time_left(session, call.deadline).await)?;
         Ok(left.map(|left| LeaseTime { left, ttl, keys }))
@@ -114,7 +111,8 @@ async fn renew(api: Arc<Api>, call: Arc<Call>, lease_id: i64) -> Result<LeaseRen
     let mut is_current = false;
     loop {
         let revision = api.applied_revision();
-        let ttl = match renewable(&api, &call, lease_id)? {
+        let session = api.node.read_intact(deadline, || renewable(&api, &call, lease_id)).await?;
+        let ttl = match session {
             Some(session) => api.unless_ended(api.node.renew(session, deadline).await)?,
             None => None,
         };

@@ -72,7 +72,11 @@ impl Read for ListRequest {
 impl Watch for WatchRequest {
     type Response = WatchResponse;
 
-    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<WatchResponse>, Refusal> {
+    async fn open(
+        self: Arc<Self>,
+        api: &Arc<Api>,
+        call: Call,
+    ) -> Result<Updates<WatchResponse>, Refusal> {
         if self.name.is_empty() && !self.prefix {
             return Err(invalid("name is empty; to watch all locks, use an empty prefix"));
         }

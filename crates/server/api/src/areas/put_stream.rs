@@ -267,10 +267,13 @@ where
     async fn offer(&mut self, request: PutStreamRequest) {
         let (api, call) = (&self.api, &mut self.call);
         let limited = async {
-            call.rights =
-                Some(api.auth.rights(&api.node.view(), &call.principal, call.rights.as_ref())?);
+            let rights =
+                || api.auth.rights(&api.node.view(), &call.principal, call.rights.as_ref());
+            let rights = api.node.read_intact(call.deadline, rights).await?;
+            call.rights = Some(rights);
             let rights = api.authorize(call, &request.puts).await?;
-            api.rates.admit_batch(&api.node, &rights, &request.puts)
+            let admit = || api.rates.admit_batch(&api.node, &rights, &request.puts);
+            api.node.read_intact(call.deadline, admit).await
         };
         match limited.await {
             Err(refusal) => self.finish(Err(refusal)),

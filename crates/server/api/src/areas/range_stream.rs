@@ -40,8 +40,12 @@ impl Requires for RangeStream {
 impl Watch for RangeStream {
     type Response = RangeResponse;
 
-    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<RangeResponse>, Refusal> {
-        let request = self.0;
+    async fn open(
+        self: Arc<Self>,
+        api: &Arc<Api>,
+        call: Call,
+    ) -> Result<Updates<RangeResponse>, Refusal> {
+        let request = self.0.clone();
         request.check(&call)?;
         if request.whole.is_some() {
             let reader = Arc::clone(api);
@@ -69,7 +73,7 @@ async fn send(
         let (part, is_last) = loop {
             let request = pages.next.clone();
             let read = move |view: &View| view.range(&request).map_err(to_refusal);
-            let page = api.reads.run(tenant, api.node.view(), read).await?;
+            let page = api.scan(tenant, None, read).await?;
             let is_last = !page.more;
             if let Some(part) = pages.add(page) {
                 break (part, is_last);

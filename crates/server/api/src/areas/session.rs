@@ -178,10 +178,10 @@ async fn renew(
         // The leader knows sessions that this node does not yet, but not their users.
         Ok(may.or(view.viewer().is_some_and(|rights| !rights.is_restricted()).then_some(true)))
     };
-    let mut may = may_use()?;
+    let mut may = api.node.read_intact(Some(deadline), may_use).await?;
     if may.is_none() {
         api.barrier(Some(deadline)).await?;
-        may = may_use()?;
+        may = api.node.read_intact(Some(deadline), may_use).await?;
     }
     if may != Some(true) {
         return Ok(gone);

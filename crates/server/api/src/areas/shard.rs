@@ -35,7 +35,11 @@ impl Read for ListRequest {
 impl Watch for WatchRequest {
     type Response = WatchResponse;
 
-    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<WatchResponse>, Refusal> {
+    async fn open(
+        self: Arc<Self>,
+        api: &Arc<Api>,
+        call: Call,
+    ) -> Result<Updates<WatchResponse>, Refusal> {
         let view = api.view(false, &call).await?;
         view.shard_set(&self.name).map_err(to_refusal)?;
         let revision = revision(&view, Keyspace::Shards)?;

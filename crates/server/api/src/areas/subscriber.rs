@@ -99,10 +99,12 @@ impl Subscriber {
             wanted.extend(required_accesses(&WatchRequest { service: service.clone() }));
             wanted.extend(required_accesses(&GetRequest { name, ..GetRequest::default() }));
         }
-        let current = revision(&api.view(false, call).await?, Keyspace::Instances)?;
+        api.barrier(call.deadline).await?;
+        let current = || revision(&api.node.view(), Keyspace::Instances);
+        let current = api.node.read_intact(call.deadline, current).await?;
         *lock(&self.wanted.0) = wanted;
         *lock(&self.guard.allowed) = None;
-        self.guard.check()?;
+        self.guard.check_intact().await?;
         self.hold_permits(services.len().saturating_sub(1))?;
         Ok(current.value())
     }
@@ -155,9 +157,9 @@ impl ServiceReader {
     pub async fn read(&mut self) -> Result<ServiceState, Refusal> {
         self.tenant = self.api.tenants.of_name(&self.service);
         let (service, known) = (self.service.clone(), self.policy.clone());
-        let work = move |view: &View| read(view, service, known).map_err(to_refusal);
-        let (policy_revision, state) =
-            self.api.reads.run(self.tenant, self.api.node.view(), work).await?;
+        let work =
+            move |view: &View| read(view, service.clone(), known.clone()).map_err(to_refusal);
+        let (policy_revision, state) = self.api.scan(self.tenant, None, work).await?;
         self.policy = (policy_revision, Arc::clone(&state.policy));
         Ok(state)
     }

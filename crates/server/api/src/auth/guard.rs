@@ -74,14 +74,19 @@ impl Guard for CallGuard {
         self.reauthorize().map(drop)
     }
 
+    fn check_intact(&self) -> Pending<'_, Result<(), Refusal>> {
+        Box::pin(self.authorizer.node.read_intact(None, || self.check()))
+    }
+
     fn denied(&self) -> Pending<'_, Refusal> {
         Box::pin(async {
             let mut changes = self.authorizer.node.feed().watch_permissions();
             loop {
-                let valid_for = match self.reauthorize() {
-                    Ok(valid_for) => valid_for,
-                    Err(denial) => return denial,
-                };
+                let valid_for =
+                    match self.authorizer.node.read_intact(None, || self.reauthorize()).await {
+                        Ok(valid_for) => valid_for,
+                        Err(denial) => return denial,
+                    };
                 let expiry = async {
                     match valid_for {
                         Some(span) => sleep_until(Instant::now() + span.min(EXPIRY_WAIT_MAX)).await,

@@ -40,8 +40,12 @@ impl Watch for ExecuteRequest {
 
     type Response = ExecuteResponse;
 
-    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<ExecuteResponse>, Refusal> {
-        api.authorize(&call, &self).await?;
+    async fn open(
+        self: Arc<Self>,
+        api: &Arc<Api>,
+        call: Call,
+    ) -> Result<Updates<ExecuteResponse>, Refusal> {
+        api.authorize(&call, &*self).await?;
         let lease = api.pool.interactive(call.connection.as_ref(), call.tenant)?;
         // A request that is too large is refused only after it has waited.
         lease.set_memory(self.encoded_len())?;
@@ -125,9 +129,13 @@ async fn list_streams(
 ) -> Result<(), Refusal> {
     let mut token = String::new();
     loop {
-        let view = api.authorized_view(api.node.view(), &call, &ExecuteRequest::default())?;
+        let page = || async {
+            let view = api.authorized_view(api.node.view(), &call, &ExecuteRequest::default())?;
+            let token = token.clone();
+            lease.run(move || show::streams(&view, token)).await?
+        };
         let headers = usize::from(!token.is_empty());
-        let (parts, next) = lease.run(move || show::streams(&view, token)).await??;
+        let (parts, next) = api.node.run_intact(call.deadline, page).await?;
         for part in parts.into_iter().skip(headers) {
             send(&queue, show::response(part)).await?;
         }

@@ -112,7 +112,8 @@ impl Input {
             sleep_until(until).await;
         }
         // Events after this head are recorded at its time or later.
-        let head = self.node.view().head().map_err(to_refusal)?;
+        let head =
+            self.node.read_intact(None, || self.node.view().head().map_err(to_refusal)).await?;
         let (mut page, trimmed) = match self.live() {
             Some(page) => (page, 0),
             None => self.history().await?,
@@ -229,7 +230,7 @@ impl Input {
             }
             Ok((page, versions, ends, 0))
         };
-        let (page, versions, ends, trimmed) = catch_up(read).await?;
+        let (page, versions, ends, trimmed) = catch_up(&self.node, read).await?;
         (self.versions, self.ends) = (versions, ends);
         Ok((page, trimmed))
     }

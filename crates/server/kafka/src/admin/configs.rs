@@ -27,7 +27,7 @@ pub(super) async fn find(context: &Context, name: &str) -> Result<TopicInfo, Fai
 pub(super) async fn execute(context: &Context, op: Op, validate_only: bool) -> Result<(), Failure> {
     let call = context.call()?;
     if validate_only {
-        context.api.check_call(&call, &op)?;
+        context.api.check_call(&call, &op).await?;
     } else {
         context.api.execute_retried(op, call).await?;
     }
@@ -91,7 +91,7 @@ async fn alter_one(
     validate_only: bool,
 ) -> Result<(), Failure> {
     let name = name?;
-    check_replicas(edits, context.api.kafka().majority()?)?;
+    check_replicas(edits, context.api.kafka().majority())?;
     let (limits, configs) = Settings::alter(&find(context, &name).await?, edits)?;
     let request = AlterTopicRequest { name, limits: Some(limits), configs, ..Default::default() };
     execute(context, Op::AlterTopic(request), validate_only).await

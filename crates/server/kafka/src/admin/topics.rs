@@ -63,7 +63,7 @@ async fn create_one(
         let message = format!("a replication factor of {}: leave it out", new.replicas);
         return Err(Failure::new(Code::INVALID_REPLICATION_FACTOR, message));
     }
-    check_replicas(&new.edits, context.api.kafka().majority()?)?;
+    check_replicas(&new.edits, context.api.kafka().majority())?;
     let (limits, configs) = Settings::default().change(&new.edits)?;
     if validate_only {
         match find(context, &name).await {

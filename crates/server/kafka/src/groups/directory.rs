@@ -18,7 +18,7 @@ use quorate_proto::{
 /// Once a response has this many bytes, the client must ask again for the other groups.
 const DESCRIBED_BYTES_MAX: usize = 4 << 20;
 
-fn coordinator(context: &Context, key_type: i8) -> Result<(i32, String, i32), Failure> {
+async fn coordinator(context: &Context, key_type: i8) -> Result<(i32, String, i32), Failure> {
     if key_type != 0 {
         // Only at this code do both Java and librdkafka give up at once and print the message. Java
         // drops it at TRANSACTIONAL_ID_AUTHORIZATION_FAILED, and librdkafka retries at the others.
@@ -26,6 +26,7 @@ fn coordinator(context: &Context, key_type: i8) -> Result<(i32, String, i32), Fa
         return Err(Failure::new(Code::CLUSTER_AUTHORIZATION_FAILED, message));
     }
     let found = cluster(context)
+        .await
         .map_err(|refusal| Failure::new(Code::of_coordinator(&refusal), refusal.message));
     let leader = found?.leader.map(|leader| (leader.id, leader.host, leader.port));
     leader.ok_or_else(|| Failure::new(Code::COORDINATOR_NOT_AVAILABLE, "there is no leader now"))
@@ -38,7 +39,7 @@ pub(crate) async fn find(
     response: &mut Writer,
 ) -> Decoded<()> {
     let (_key, is_typed) = (request.string()?, context.version >= 1);
-    let found = coordinator(context, if is_typed { request.i8()? } else { 0 });
+    let found = coordinator(context, if is_typed { request.i8()? } else { 0 }).await;
     if is_typed {
         response.throttle();
         response.outcome(&found);

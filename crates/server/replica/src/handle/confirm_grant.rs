@@ -13,6 +13,7 @@ use crate::{
     handle::within,
     replica::Event,
     threads::shared::NodeShared,
+    to_refusal,
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},
@@ -88,8 +89,14 @@ impl Handle {
                 self.renew(grant.session(), until),
                 within(until, self.confirmed_head()),
             );
-            if !grant.is_in(&self.view()).map_err(|error| error.to_string())? {
-                return Ok(false);
+            match grant.is_in(&self.view()) {
+                Ok(true) => {}
+                Ok(false) => return Ok(false),
+                Err(error) => {
+                    let repaired = self.await_repair(to_refusal(error), None).await;
+                    repaired.map_err(|refusal| refusal.message)?;
+                    continue;
+                }
             }
             let reason = match renewed {
                 Ok(_) if head.is_some() && grant.is_confirmed_in(began.elapsed()) => {

@@ -44,7 +44,9 @@ fn difference(node: NodeId, row: &ScrubbedRow, outvoted: bool) -> StateDifferenc
         format!("key \"{}\"", key.escape_ascii())
     };
     let advice = if outvoted {
-        format!("stop it and run `quorate cluster replace {node}`")
+        format!(
+            "it repairs itself if a majority of all voters agrees and all run one version; otherwise run `quorate cluster replace {node}`"
+        )
     } else {
         "no majority shows which node is damaged, so run `quorate cluster scrub` with at least three members".to_owned()
     };

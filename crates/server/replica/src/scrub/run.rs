@@ -1,4 +1,4 @@
-//! The scrub: compares the states of all members, block by block (decision 27).
+//! The scrub: has all members verify their files, and compares their states block by block (decision 27).
 //!
 //! The members take views after the same log entry, so that any difference is damage. New views are
 //! taken every few seconds. A member without such a view is skipped, never blamed.
@@ -6,8 +6,8 @@
 #![expect(clippy::disallowed_methods, reason = "the pauses limit the rate of scrubs")]
 
 use std::{
-    collections::BTreeSet,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -17,9 +17,11 @@ use tokio::{
 };
 
 use crate::scrub::compare::{Blocks, first_difference};
-use crate::{Handle, threads::scrub_state::Pin};
+use crate::{
+    Handle, repair::RepairEvent, replica::Event, supported_level, threads::scrub_state::Pin,
+};
 use quorate_proto::{
-    cluster::v1::{ScrubResponse, SkippedNode, StateDifference},
+    cluster::v1::{FoundDamage, ScrubResponse, SkippedNode, StateDifference},
     command::v1::{Reason, Refusal},
     raft::v1::{ScrubStepResponse, scrub_step_request::Step},
     refusal,
@@ -30,15 +32,13 @@ use quorate_types::{Duration, LogIndex, NodeId};
 /// The maximum read rate of a scrub on each member, in bytes per second.
 const BYTES_PER_SECOND: f64 = (16 << 20) as f64;
 /// How long the same views are used.
-const VIEW_LIFETIME: Duration = Duration::from_secs(2);
+pub(super) const VIEW_LIFETIME: Duration = Duration::from_secs(2);
 /// How long a member may take to apply the marker.
-const MARKER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const MARKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a marker is proposed, so that a scrub survives a change of the leader.
 const MARKER_ATTEMPTS: usize = 3;
-/// How often a node checks whether a scrub is due; the first one is due at the first check.
-const CHECK_INTERVAL: Duration = Duration::from_secs(600);
-/// How many checks are skipped at most while a member lags.
-const POSTPONEMENTS_MAX: usize = 6;
+/// How often a member verifies its files in one scrub, if its views keep meeting damage.
+const VERIFICATIONS_MAX: u32 = 3;
 
 /// Sends the steps of a scrub to other members.
 pub trait ScrubPeers: Send + Sync + 'static {
@@ -54,52 +54,16 @@ pub trait ScrubPeers: Send + Sync + 'static {
 }
 
 impl Handle {
-    /// Runs a scrub whenever none has verified this node's state for `interval`, unless that is
-    /// zero.
-    pub async fn scrub_periodically(self, peers: Arc<impl ScrubPeers>, interval: Duration) {
-        if interval.is_zero() {
-            return;
-        }
-        // Members that were started together must not all begin at once.
-        let offset = (self.shared.boot % 1_000) as f64 / 2_000.0;
-        loop {
-            // A member that lags would be skipped, and needs the disks to catch up.
-            for _ in 0..=POSTPONEMENTS_MAX {
-                sleep(interval.min(CHECK_INTERVAL).mul_f64(1.0 + offset)).await;
-                if !self.shared.holds_log.load(Relaxed) {
-                    break;
-                }
-            }
-            let (state, now) = (&self.shared.scrub, self.shared.clock.now());
-            let idle = state
-                .read_at
-                .load()
-                .as_deref()
-                .is_none_or(|at| now.since(*at) >= interval.min(4 * MARKER_TIMEOUT));
-            if idle
-                && state.verified_at.load_full().is_none_or(|at| now.since(*at) >= interval)
-                && let Err(refusal) = self.scrub(&peers).await
-            {
-                tracing::warn!(reason = refusal.message, "scrub failed");
-            }
-        }
-    }
-
-    /// Compares the states of all members, after any scrub that this node already runs.
+    /// Has all members verify and repair their files, and compares their states, after any scrub that
+    /// this node already runs. The members must run [`Handle::scrub_periodically`].
     ///
     /// # Errors
     /// If there is no quorum, or this node lags.
     pub async fn scrub(&self, peers: &Arc<impl ScrubPeers>) -> Result<ScrubResponse, Refusal> {
         let _running = self.shared.scrub.running.lock().await;
-        self.read_barrier(Some(Instant::now() + MARKER_TIMEOUT)).await?;
-        let began = self.view().head().map_err(|error| interrupted(error.message()))?;
-        let report = ScrubResponse { revision: began.kv_revision().value(), ..Default::default() };
-        let mut members = began.membership.members();
-        members.retain(|&member| !self.directory().is_removed(member));
-        let (members_min, witnesses) = (members.len().clamp(1, 2), BTreeSet::new());
-        let mut scrub = Scrub { node: self, peers, members, members_min, witnesses, report };
-        let result = scrub.run(&began).await;
-        scrub.send(began.membership.members(), None).await;
+        let mut scrub = Scrub::begin(self, peers).await?;
+        let result = scrub.run().await;
+        scrub.release().await;
         result.map(|()| scrub.report)
     }
 
@@ -113,38 +77,50 @@ impl Handle {
         step: Option<Step>,
     ) -> Result<ScrubStepResponse, String> {
         let (state, now) = (&self.shared.scrub, self.shared.clock.now());
-        let list = matches!(step, Some(Step::List(_)));
+        let (has_values, list) =
+            (matches!(step, Some(Step::Read(_))), !matches!(step, Some(Step::Hash(_))));
         match step {
             None => state.pins.send_modify(|pins| drop(pins.remove(&from))),
             Some(Step::Expect(marker)) => {
                 state.pins.send_modify(|pins| {
                     drop(pins.insert(from, Pin { marker, since: now, view: None }))
                 });
+                return Ok(ScrubStepResponse { version: version(), ..Default::default() });
             }
-            Some(Step::Hash(start) | Step::List(start)) => {
+            Some(Step::Hash(start) | Step::List(start) | Step::Read(start)) => {
                 let (index, view) = self.pinned(from).await?;
                 state.read_at.store(Some(Arc::new(now)));
                 let block = quorate_runtime::blocking(move || view.scrub_block(&start, list)).await;
-                let block = block.map_err(|error| error.to_string())?.map_err(|error| {
-                    if !error.is_corruption() {
-                        return error.to_string();
+                let mut block = match block.map_err(|error| error.to_string())? {
+                    Ok(block) => block,
+                    Err(error) if error.damaged_range().is_some() => {
+                        self.shared.notice_damage();
+                        return Ok(ScrubStepResponse { unfinished: true, ..Default::default() });
                     }
-                    // A failed checksum needs no majority.
-                    state.verified_at.store(Some(Arc::new(now)));
-                    self.shared.report_damage("state", error.message())
-                })?;
+                    Err(error) => return Err(error.to_string()),
+                };
+                if !has_values {
+                    block.rows.iter_mut().for_each(|row| row.value.clear());
+                }
                 return Ok(ScrubStepResponse { index: index.value(), ..block });
             }
+            Some(Step::Verify(begins)) => return Ok(self.verify_step(begins).await),
             Some(Step::Verdict(difference)) => self.record_comparison(difference),
         }
         Ok(ScrubStepResponse::default())
     }
 
     /// Raises the alarm, or clears it if `difference` is empty.
-    fn record_comparison(&self, difference: String) {
+    pub(super) fn record_comparison(&self, difference: String) {
         let differs = !difference.is_empty();
         self.shared.metrics.record_scrub();
         self.shared.set_damage_alarm(differs.then_some(difference));
+        if differs {
+            self.shared.scrub.blamed.notify_one();
+        } else {
+            let cleared = RepairEvent::Verdict { is_outvoted: false, sources: BTreeSet::new() };
+            self.shared.send(Event::Repair(cleared));
+        }
         self.shared.scrub.verified_at.store(Some(Arc::new(self.shared.clock.now())));
     }
 
@@ -156,16 +132,33 @@ impl Handle {
     }
 }
 
+/// What must be equal on members whose states may replace each other.
+fn version() -> String {
+    format!("{}, feature level {}", env!("CARGO_PKG_VERSION"), supported_level())
+}
+
+/// Limits the rate of a scrub.
+pub(super) async fn pause_after(block: &ScrubStepResponse) {
+    sleep(Duration::from_secs_f64(block.size_bytes as f64 / BYTES_PER_SECOND)).await;
+}
+
 fn interrupted(reason: &str) -> Refusal {
     refusal(Reason::NoQuorum, format!("this node cannot run the scrub: {reason}; use another node"))
 }
 
 /// A scrub that this node runs.
-struct Scrub<'a, P> {
-    node: &'a Handle,
+pub(super) struct Scrub<'a, P> {
+    pub(super) node: &'a Handle,
     peers: &'a Arc<P>,
+    pub(super) began: Head,
     /// The members that have been equal so far.
-    members: BTreeSet<NodeId>,
+    pub(super) members: BTreeSet<NodeId>,
+    /// The version of each member that has answered.
+    pub(super) versions: BTreeMap<NodeId, String>,
+    /// The members that must verify their files before the next views are taken.
+    unverified: BTreeSet<NodeId>,
+    /// How often each member may still do that.
+    verifications_left: BTreeMap<NodeId, u32>,
     /// The scrub ends if fewer members are left. The only member of a cluster is read for its
     /// checksums.
     members_min: usize,
@@ -174,18 +167,40 @@ struct Scrub<'a, P> {
     report: ScrubResponse,
 }
 
-impl<P: ScrubPeers> Scrub<'_, P> {
-    async fn run(&mut self, began: &Head) -> Result<(), Refusal> {
+impl<'a, P: ScrubPeers> Scrub<'a, P> {
+    pub(super) async fn begin(node: &'a Handle, peers: &'a Arc<P>) -> Result<Self, Refusal> {
+        node.read_barrier(Some(Instant::now() + MARKER_TIMEOUT)).await?;
+        let began =
+            node.read_intact(None, || node.view().head().map_err(crate::to_refusal)).await?;
+        let mut members = began.membership.members();
+        members.retain(|&member| !node.directory().is_removed(member));
+        Ok(Self {
+            node,
+            peers,
+            versions: [(node.directory().node_id, version())].into(),
+            unverified: members.clone(),
+            verifications_left: members.iter().map(|id| (*id, VERIFICATIONS_MAX)).collect(),
+            members_min: members.len().clamp(1, 2),
+            members,
+            witnesses: BTreeSet::new(),
+            report: ScrubResponse { revision: began.kv_revision().value(), ..Default::default() },
+            began,
+        })
+    }
+
+    /// Releases the views of all members.
+    pub(super) async fn release(&self) {
+        self.send(self.began.membership.members(), None).await;
+    }
+
+    async fn run(&mut self) -> Result<(), Refusal> {
         let mut start = Bytes::new();
-        while self.members.len() >= self.members_min {
-            let mut pinned = self.pin().await;
-            for _ in 1..MARKER_ATTEMPTS {
-                if pinned.is_err() {
-                    sleep(VIEW_LIFETIME).await;
-                    pinned = self.pin().await;
-                }
+        loop {
+            self.verify_files().await;
+            if self.members.len() < self.members_min {
+                return Ok(());
             }
-            let (head, since) = (pinned?, Instant::now());
+            let ((head, _), since) = (self.pin().await?, Instant::now());
             while since.elapsed() < VIEW_LIFETIME
                 && let Some(block) = self.compare(&start, head.index).await
             {
@@ -196,30 +211,69 @@ impl<P: ScrubPeers> Scrub<'_, P> {
                     tracing::info!(rows = self.report.rows, equal = ?self.report.equal_node_ids, "scrub ended");
                     return Ok(());
                 }
-                start = skip_newer_rows(block.next, began, &head);
-                sleep(Duration::from_secs_f64(block.size_bytes as f64 / BYTES_PER_SECOND)).await;
+                pause_after(&block).await;
+                start = skip_newer_rows(block.next, &self.began, &head);
             }
         }
-        Ok(())
     }
 
-    /// Makes all members take a view after the same entry.
-    async fn pin(&mut self) -> Result<Head, Refusal> {
+    /// Has members verify their files, waits for their repairs, and reports what they have found.
+    async fn verify_files(&mut self) {
+        let mut begins = true;
+        while !self.unverified.is_empty() {
+            let step = Step::Verify(core::mem::take(&mut begins));
+            for (id, response) in self.send(self.unverified.clone(), Some(step)).await {
+                match response {
+                    Ok(response) if response.unfinished => continue,
+                    Ok(response) => self.report_damage(id, response),
+                    Err(reason) => self.skip(id, reason),
+                }
+                self.unverified.remove(&id);
+            }
+        }
+    }
+
+    fn report_damage(&mut self, id: NodeId, response: ScrubStepResponse) {
+        let left = self.verifications_left.entry(id).or_default();
+        *left = if response.unrepaired.is_empty() { left.saturating_sub(1) } else { 0 };
+        for (repaired, messages) in [(true, response.repaired), (false, response.unrepaired)] {
+            let found = |message| FoundDamage { node_id: id.value(), message, repaired };
+            self.report.damage.extend(messages.into_iter().map(found));
+        }
+    }
+
+    /// Makes all members take a view after the same entry, and returns this node's.
+    pub(super) async fn pin(&mut self) -> Result<(Head, View), Refusal> {
+        for _ in 1..MARKER_ATTEMPTS {
+            if let Ok(pinned) = self.try_pin().await {
+                return Ok(pinned);
+            }
+            sleep(VIEW_LIFETIME).await;
+        }
+        self.try_pin().await
+    }
+
+    async fn try_pin(&mut self) -> Result<(Head, View), Refusal> {
         let own_id = self.node.directory().node_id;
         let (marker, propose) = self.node.marker(MARKER_TIMEOUT)?;
         // This node needs the index even if it is no longer compared.
         self.send(&self.witnesses | &[own_id].into(), Some(Step::Expect(marker.clone()))).await;
-        self.query_members(Step::Expect(marker), LogIndex::ZERO).await;
+        let expecting = self.query_members(Step::Expect(marker), LogIndex::ZERO).await;
+        self.versions.extend(expecting.into_iter().map(|(id, response)| (id, response.version)));
         propose.await?;
         let (_, view) = self.node.pinned(own_id).await.map_err(interrupted)?;
-        view.head().map_err(|error| interrupted(error.message()))
+        Ok((view.head().map_err(|error| interrupted(error.message()))?, view))
     }
 
-    /// Reports and drops the members that differ in a block. Returns it if enough are left.
+    /// Reports and drops the members that differ in a block. Returns it if enough are left, and
+    /// none must be repaired first.
     async fn compare(&mut self, start: &Bytes, index: LogIndex) -> Option<ScrubStepResponse> {
         let mut blocks = self.query_members(Step::Hash(start.clone()), index).await;
         if blocks.values().any(|block| Some(block) != blocks.values().next()) {
             blocks = self.query_members(Step::List(start.clone()), index).await;
+        }
+        if !self.unverified.is_empty() {
+            return None;
         }
         while let found = first_difference(&blocks)
             && !found.is_empty()
@@ -264,11 +318,17 @@ impl<P: ScrubPeers> Scrub<'_, P> {
         if decided.is_empty() { found } else { decided }
     }
 
-    /// The responses of the members at an index; the other members are skipped from now on.
-    async fn query_members(&mut self, step: Step, index: LogIndex) -> Blocks {
+    /// The responses of the members at an index. Of the other members, those with damage must verify
+    /// their files, and the rest is skipped from now on.
+    pub(super) async fn query_members(&mut self, step: Step, index: LogIndex) -> Blocks {
         let mut blocks = Blocks::new();
         for (id, response) in self.send(self.members.clone(), Some(step)).await {
             let reason = match response {
+                Ok(block) if block.unfinished && self.verifications_left[&id] > 0 => {
+                    self.unverified.insert(id);
+                    continue;
+                }
+                Ok(block) if block.unfinished => "it has damage that is not repaired".to_owned(),
                 Ok(block) if block.index == index.value() => {
                     blocks.insert(id, block);
                     continue;
@@ -276,11 +336,20 @@ impl<P: ScrubPeers> Scrub<'_, P> {
                 Ok(_) => "it took its view at another entry".to_owned(),
                 Err(reason) => reason,
             };
-            tracing::warn!(peer = id.value(), reason, "scrub skips a member");
-            self.members.remove(&id);
-            self.report.skipped.push(SkippedNode { node_id: id.value(), reason });
+            self.skip(id, reason);
         }
         blocks
+    }
+
+    fn skip(&mut self, id: NodeId, reason: String) {
+        tracing::warn!(peer = id.value(), reason, "scrub skips a member");
+        self.members.remove(&id);
+        self.report.skipped.push(SkippedNode { node_id: id.value(), reason });
+    }
+
+    /// The response of one member.
+    pub(super) async fn ask(&self, id: NodeId, step: Step) -> Result<ScrubStepResponse, String> {
+        self.send([id].into(), Some(step)).await.remove(0).1
     }
 
     async fn send(

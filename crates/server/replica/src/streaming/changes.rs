@@ -58,6 +58,10 @@ impl<N: Local> Changes<N> {
         Self { piece_bytes_max, ..self }
     }
 
+    pub(super) const fn node(&self) -> &N {
+        &self.node
+    }
+
     /// The next piece of the existing rows that were written at `since` or before.
     pub(crate) fn rows(&self, from: &[u8], since: Revision) -> Result<RowList, StoreError> {
         self.node.view().rows(&self.filter, from, since, self.piece_bytes_max)

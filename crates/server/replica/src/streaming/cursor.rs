@@ -17,7 +17,7 @@ use crate::{
     FeedHead, Handle,
     streaming::{
         queue::READ_BYTES,
-        steps::{CursorCore, CursorStep, Piece, Source, Update},
+        steps::{CursorCore, CursorStep, Source, Update},
     },
     to_refusal,
 };
@@ -134,7 +134,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// Waits for the next update. Dropping the call loses nothing.
     ///
     /// # Errors
-    /// If history is no longer kept, the state cannot be read, or the node has stopped.
+    /// If history is no longer kept, the state cannot be read or repaired, or the node has stopped.
     pub async fn next(&mut self) -> Result<Update<S>, Refusal> {
         loop {
             self.core.skip_unmatched();
@@ -166,7 +166,15 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
                 }
                 CursorStep::ReadHistory(after) => {
                     self.acquire_memory().await;
-                    let piece = read_history(self.core.source().clone(), after).await?;
+                    let source = self.core.source().clone();
+                    let piece = match (read(move || source.history(after)).await, &self.node) {
+                        (Err(refusal), Some(node)) => {
+                            self.held = None;
+                            node.await_repair(refusal, None).await?;
+                            continue;
+                        }
+                        (piece, _) => piece?,
+                    };
                     self.find_live_end(head).await;
                     let update = self.core.take_history(piece);
                     self.report_position();
@@ -282,19 +290,19 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     }
 }
 
-async fn read_history<S>(source: S, after: S::Position) -> Result<Piece<S>, Refusal>
-where
-    S: Source + Send + Sync + 'static,
-{
-    catch_up(move || source.history(after)).await
-}
-
-/// Reads the state on a blocking thread, for a reader that catches up. The number of threads is
-/// limited, and divided among [tenants](for_tenant).
+/// Reads the state on a blocking thread, for a reader that catches up, and again after each repair
+/// that it needs. The number of threads is limited, and divided among [tenants](for_tenant).
 ///
 /// # Errors
-/// If the state cannot be read, or the refusal of the read.
+/// As [`Handle::await_repair`].
 pub async fn catch_up<T: Send + 'static>(
+    node: &Handle,
+    attempt: impl FnOnce() -> Result<T, Error> + Clone + Send + Sync + 'static,
+) -> Result<T, Refusal> {
+    node.run_intact(None, || read(attempt.clone())).await
+}
+
+async fn read<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Refusal> {
     let tenant = TENANT.try_with(|tenant| *tenant).unwrap_or(Tenant::UNLIMITED);

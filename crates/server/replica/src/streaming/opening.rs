@@ -34,7 +34,7 @@ pub fn follow_rows<R: Send + 'static>(
         while let Some(from) = next {
             let Ok(slot) = queue.reserve_read().await else { return Ok(()) };
             let rows = changes.clone();
-            let list = catch_up(move || Ok(rows.rows(&from, since)?)).await?;
+            let list = catch_up(changes.node(), move || Ok(rows.rows(&from, since)?)).await?;
             next = list.next;
             if !list.rows.is_empty() {
                 slot.send(respond(Update {

@@ -15,10 +15,10 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, MissedTickBehavior, interval_at},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
-    Needs, Outages,
+    Needs, Outages, awaits_repair,
     streaming::{
         cursor::{Cursor, for_tenant},
         queue::{Queue, Queued},
@@ -49,7 +49,12 @@ pub trait Guard: core::fmt::Debug + Send + Sync {
     /// The refusal that ends the stream.
     fn check(&self) -> Result<(), Refusal>;
 
-    /// Waits until [`Guard::check`] fails.
+    /// As [`Guard::check`], after the repair of the permissions that it needs.
+    fn check_intact(&self) -> Pin<Box<dyn Future<Output = Result<(), Refusal>> + Send + '_>> {
+        Box::pin(core::future::ready(self.check()))
+    }
+
+    /// Waits until [`Guard::check_intact`] fails.
     fn denied(&self) -> Pin<Box<dyn Future<Output = Refusal> + Send + '_>>;
 }
 
@@ -82,6 +87,15 @@ pub struct Updates<R> {
     queue: mpsc::Receiver<Queued<R>>,
     end: Option<oneshot::Receiver<Result<(), Refusal>>>,
     guard: Option<Arc<dyn Guard>>,
+    unchecked: Option<Box<Unchecked<R>>>,
+}
+
+/// A response whose authorization waits for a repair.
+#[derive(Debug)]
+struct Unchecked<R> {
+    response: R,
+    _memory: Option<Permit>,
+    check: AbortOnDropHandle<Result<(), Refusal>>,
 }
 
 /// Streams the responses that a producer adds to its queue. The producer is dropped when the caller
@@ -120,7 +134,7 @@ where
         let _ = end_sender.send(end);
         drop((sender, permit));
     });
-    Updates { queue, end: Some(end), guard }
+    Updates { queue, end: Some(end), guard, unchecked: None }
 }
 
 /// Streams `opening`, then the updates of the cursor, each converted into a response.
@@ -192,17 +206,40 @@ async fn deliver_paced<S: Source + Send + Sync + 'static, R: Send>(
     }
 }
 
+impl<R> Updates<R> {
+    /// The next queued response, if the guard allows it.
+    fn poll_checked(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<R, Refusal>>> {
+        if self.unchecked.is_none() {
+            let Some((response, _memory)) = ready!(self.queue.poll_recv(cx)) else {
+                return Poll::Ready(None);
+            };
+            let Some(guard) = &self.guard else { return Poll::Ready(Some(Ok(response))) };
+            let checked = guard.check();
+            if !checked.as_ref().is_err_and(awaits_repair) {
+                return Poll::Ready(Some(checked.map(|()| response)));
+            }
+            let guard = Arc::clone(guard);
+            let check =
+                AbortOnDropHandle::new(tokio::spawn(async move { guard.check_intact().await }));
+            self.unchecked = Some(Box::new(Unchecked { response, _memory, check }));
+        }
+        let unchecked = self.unchecked.as_mut().expect("it was set above");
+        let checked = ready!(Pin::new(&mut unchecked.check).poll(cx));
+        let checked = checked.unwrap_or_else(|_| Err(task_ended()));
+        Poll::Ready(self.unchecked.take().map(|unchecked| checked.map(|()| unchecked.response)))
+    }
+}
+
 impl<R> Stream for Updates<R> {
     type Item = Result<R, Refusal>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some((response, _memory)) = ready!(self.queue.poll_recv(cx)) {
-            let Some(Err(denial)) = self.guard.as_ref().map(|guard| guard.check()) else {
-                return Poll::Ready(Some(Ok(response)));
-            };
-            // This response may be newer than the revocation, so it is dropped with all later ones.
-            (self.queue, self.end) = (mpsc::channel(1).1, None);
-            return Poll::Ready(Some(Err(denial)));
+        if let Some(checked) = ready!(self.poll_checked(cx)) {
+            if checked.is_err() {
+                // This response may be newer than the revocation, so it is dropped with all later ones.
+                (self.queue, self.end) = (mpsc::channel(1).1, None);
+            }
+            return Poll::Ready(Some(checked));
         }
         let Some(end) = &mut self.end else { return Poll::Ready(None) };
         let end = ready!(Pin::new(end).poll(cx));
@@ -210,7 +247,7 @@ impl<R> Stream for Updates<R> {
         Poll::Ready(match end {
             Ok(Ok(())) => None,
             Ok(Err(refusal)) => Some(Err(refusal)),
-            Err(_) => Some(Err(refusal(Reason::Internal, "the stream's task ended unexpectedly"))),
+            Err(_) => Some(Err(task_ended())),
         })
     }
 }
@@ -229,6 +266,10 @@ pub fn starved(metrics: &Metrics) -> Refusal {
     let message = "the stream has waited too long for memory (--buffer-memory) of this node or this \
                    connection: resume after the last delivered position, also on another node";
     refusal(Reason::Overloaded, message).with("resource", "bytes").with("stream", "ended")
+}
+
+fn task_ended() -> Refusal {
+    refusal(Reason::Internal, "the stream's task ended unexpectedly")
 }
 
 fn draining() -> Refusal {

@@ -22,7 +22,8 @@ use crate::{
         stamps::{Sent, SentKind},
     },
     limits::disk::Disk,
-    replica::{Event, Jobs, Replica, WalJob},
+    repair::{RepairJobs, WorkerJob},
+    replica::{Event, Jobs, Outage, Replica, WalJob},
     threads::{
         clock_monitor::ClockMonitor,
         shared::{ApplierJob, DriverInput, NodeShared},
@@ -50,6 +51,9 @@ pub(crate) struct Driver {
     pub(crate) wal: Sender<WalJobs>,
     pub(crate) log_reader: Sender<ReadLog>,
     pub(crate) applier: Sender<ApplierJob>,
+    pub(crate) repairer: Sender<WorkerJob>,
+    /// The damage of the state that the replica knows.
+    pub(crate) damage: Vec<quorate_store::Damage>,
     pub(crate) disk: Disk,
     pub(crate) clocks: ClockMonitor,
     /// Whether the replica knows of the alarm for damaged data.
@@ -103,18 +107,21 @@ impl Driver {
     /// Passes the events to the replica and executes the resulting jobs.
     pub(crate) fn turn(&mut self, events: &mut Vec<Event>) {
         let (now, wall) = (self.shared.clock.now(), self.shared.faults.wall());
+        events.extend(self.clocks.suspension());
         if let Some(change) = self.disk.check(now, self.shared.tuning.disk_stall_timeout) {
             events.push(Event::DiskStalled(change));
         }
-        if self.shared.check_damage() != self.damaged {
+        let cannot_store = self.shared.storage_problem.load().is_some();
+        if (self.shared.check_damage() || cannot_store) != self.damaged {
             self.damaged = !self.damaged;
             events.push(Event::Damaged(self.damaged));
         }
+        self.shared.collect_damage(&mut self.damage, events);
         self.shared.metrics.observe_turn(events.len());
         let mut jobs = Jobs::default();
         self.replica.handle(now, wall, events.drain(..), &mut jobs);
         // The outage is published first, so that a caller whose call it ends can read it.
-        let outage_changed = self.publish_outage(jobs.role_changed);
+        let outage_changed = self.publish_outage(jobs.role_changed || jobs.repair.status.is_some());
         self.execute(now, jobs);
         if outage_changed {
             self.publish_status();
@@ -157,6 +164,7 @@ impl Driver {
                     // The observer may have timed out.
                     let _ = reply.send(newest.cloned().collect());
                 }
+                DriverInput::Wake => {}
                 DriverInput::Stop => return false,
             }
         }
@@ -179,6 +187,9 @@ impl Driver {
         for (to, response) in jobs.answers {
             self.transport.answer(to, response);
         }
+        if let Some(awaited) = jobs.awaited_snapshots {
+            self.transport.set_awaited(awaited);
+        }
         for send in jobs.snapshots {
             let _ = self.applier.send(ApplierJob::Send(send));
         }
@@ -188,6 +199,7 @@ impl Driver {
         if !jobs.apply.is_empty() {
             let _ = self.applier.send(ApplierJob::Apply(jobs.apply, now));
         }
+        self.execute_repairs(jobs.repair);
         for sent in jobs.sent {
             self.count_sent(now, sent);
         }
@@ -212,6 +224,10 @@ impl Driver {
         if let Some(number) = jobs.purge_state {
             self.in_background("purge", move |shared| purge_state(shared, number));
         }
+        if jobs.log_repaired {
+            tracing::warn!("repaired the log: the state contains its damaged entries");
+            self.in_background("record", |shared| shared.record_repair("log"));
+        }
         if let Some(diverged) = jobs.diverged {
             self.shared.fail(divergence_message(diverged));
         }
@@ -233,17 +249,36 @@ impl Driver {
         }
     }
 
+    fn execute_repairs(&mut self, jobs: RepairJobs) {
+        // The status comes first, because it admits the snapshot that a message asks for.
+        jobs.status.into_iter().for_each(|status| self.shared.publish_repair(status));
+        for (to, message) in jobs.messages {
+            self.transport.send_repair(to, message);
+        }
+        let sends = jobs.snapshots.into_iter().map(ApplierJob::SendForRepair);
+        for job in jobs.applier.into_iter().map(ApplierJob::Hold).chain(sends) {
+            let _ = self.applier.send(job);
+        }
+        for job in jobs.work {
+            let _ = self.repairer.send(job);
+        }
+        if let Some(kind) = jobs.completed {
+            self.in_background("record", move |shared| shared.record_repair(kind));
+        }
+    }
+
     /// Notifies streams and waiting calls if this node cannot serve. Returns whether that changed.
-    fn publish_outage(&self, role_changed: bool) -> bool {
+    fn publish_outage(&self, refusal_changed: bool) -> bool {
         let outage = self.replica.outage();
         let changed = self.shared.outage.borrow().as_ref().map(|notice| notice.0) != outage;
         match outage {
             Some(outage) if changed => tracing::warn!(?outage, "cannot serve: ending streams"),
             None if changed => tracing::info!("serves again"),
-            // The refusal names the leader.
-            Some(_) if role_changed => {}
+            // The refusal names the leader, or lost rows.
+            Some(_) if refusal_changed => {}
             Some(_) | None => return false,
         }
+        self.shared.metrics.set_cannot_commit(outage == Some(Outage::CannotCommit));
         self.shared.outage.send_replace(outage.map(|outage| {
             let refusal = self.replica.outage_refusal(outage);
             let leader =
@@ -375,8 +410,12 @@ impl Driver {
 /// purge waits for its end. A later transfer of such a snapshot is refused.
 fn purge_state(shared: &NodeShared, number: u64) {
     let step = || -> Result<bool, quorate_storage::Error> {
+        if let Err(error) = shared.scrub.purge_saved_rows(shared.data.path(), number) {
+            tracing::warn!(%error, "an erasure waits, because the saved rows cannot be removed");
+            return Ok(false);
+        }
         let is_done = shared.store.load_full().purge(number).map_err(with_advice)?;
-        Ok(is_done && !shared.data.has_incoming()?)
+        Ok(is_done && !shared.data.has_incoming()? && !shared.data.has_predecessor()?)
     };
     match step() {
         Ok(is_done) => shared.send(Event::StatePurged { is_done }),

@@ -39,7 +39,8 @@ impl NodeShared {
         let view = self.view();
         let is_new = |key: &Bytes| {
             let request = RangeRequest { key: key.clone(), count_only: true, ..Default::default() };
-            !matches!(view.range(&request), Ok(found) if found.count > 0)
+            // A key that cannot be read may exist, and must not be refused for that.
+            view.range(&request).is_ok_and(|found| found.count == 0)
         };
         if !matches!(policy(op).precheck, Precheck::NewKeys(keys) if keys.any(is_new)) {
             return Ok(());

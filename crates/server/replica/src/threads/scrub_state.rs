@@ -1,14 +1,15 @@
 //! What a node keeps for scrubs: its alarm, and views of its state at agreed entries.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io, path::Path, sync::atomic::AtomicBool};
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, Notify, watch};
 
 use quorate_raft::{Entry, Payload};
 use quorate_state_machine::{Machine, View};
-use quorate_types::{Duration, Instant, LogIndex, NodeId};
+use quorate_storage::saved_rows;
+use quorate_types::{Duration, Instant, LogIndex, NodeId, lock};
 
 /// A view keeps the store from reusing pages, so it is dropped after this time if it is not released.
 const PIN_TTL: Duration = Duration::from_secs(60);
@@ -29,6 +30,17 @@ impl Pin {
     }
 }
 
+/// The verification of this node's files.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FileCheck {
+    /// Whether one is wanted or runs. The other fields are those of the one before.
+    pub(crate) is_pending: bool,
+    pub(crate) ended_at: Option<Instant>,
+    /// The damage that it found, as text.
+    pub(crate) repaired: Vec<String>,
+    pub(crate) unrepaired: Vec<String>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct ScrubState {
     /// At most one for each member.
@@ -41,9 +53,26 @@ pub(crate) struct ScrubState {
     pub(crate) verified_at: ArcSwapOption<Instant>,
     /// Held while this node runs a scrub.
     pub(crate) running: Mutex<()>,
+    pub(crate) files: watch::Sender<FileCheck>,
+    /// Notified when a scrub has raised the alarm.
+    pub(crate) blamed: Notify,
+    /// Whether the data directory has files with saved rows.
+    pub(crate) has_saved_rows: AtomicBool,
+    /// The last purge that has erased the saved rows. It is held while their files change.
+    pub(crate) last_purge: std::sync::Mutex<Option<u64>>,
 }
 
 impl ScrubState {
+    /// Erases the saved rows, once for each purge. Blocks.
+    pub(crate) fn purge_saved_rows(&self, data: &Path, number: u64) -> io::Result<()> {
+        let mut last = lock(&self.last_purge);
+        if *last != Some(number) {
+            saved_rows::erase(data)?;
+            *last = Some(number);
+        }
+        Ok(())
+    }
+
     /// The entries that may be applied in one batch: a marker ends it.
     pub(crate) fn until_marker<'e>(&self, entries: &'e [Entry]) -> &'e [Entry] {
         let pins = self.pins.borrow();

@@ -18,6 +18,7 @@ use crate::{
     calls::{Call, capacity::Capacity, confirm::Confirmations, pending::Pending, stamps::Stamps},
     limits::{disk_space::SpaceStatus, snapshot_space::SnapshotSpace},
     outages::OutageNotice,
+    repair::{HoldJob, RepairStatus},
     replica::Event,
     threads::{inputs::Inputs, scrub_state::ScrubState},
 };
@@ -26,7 +27,7 @@ use quorate_proto::cluster::v1::{Alarm, NodeStatus, Role};
 use quorate_raft::{Entry, HardMark, LogMark, RoleKind, SendSnapshot, Status};
 use quorate_runtime::Clock;
 use quorate_state_machine::{ApplyFailure, Delta, Head, View};
-use quorate_storage::{DataDir, PendingState};
+use quorate_storage::{DataDir, LogReader, PendingState};
 use quorate_store::Store;
 use quorate_types::{Instant, NodeId, Term, lock};
 
@@ -40,6 +41,7 @@ const MESSAGES_QUEUE_MAX: usize = FORWARDS_QUEUE_MAX + 4_096;
 
 /// Inputs of the driver.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all inputs are events")]
 pub(crate) enum DriverInput {
     /// An event for the replica.
     Event(Event),
@@ -47,6 +49,8 @@ pub(crate) enum DriverInput {
     Synced { hard: HardMark, log: LogMark, batches: u64 },
     /// Requests the last entries of the log, newest first.
     Tail(oneshot::Sender<Vec<Entry>>),
+    /// Only causes a turn.
+    Wake,
     /// Ends the task.
     Stop,
 }
@@ -60,6 +64,10 @@ pub(crate) enum ApplierJob {
     Install(Box<Prepared>, oneshot::Sender<Result<(), String>>),
     /// Sends a snapshot of the state.
     Send(SendSnapshot),
+    /// Sends a full one that a member has asked for.
+    SendForRepair(SendSnapshot),
+    /// Stops or continues for a repair.
+    Hold(HoldJob),
     /// Ends the thread.
     Stop,
 }
@@ -101,6 +109,7 @@ impl IndexLimit {
 pub(crate) struct NodeShared {
     pub(crate) directory: Arc<Directory>,
     pub(crate) data: Arc<DataDir>,
+    pub(crate) log: LogReader,
     pub(crate) tuning: Tuning,
     pub(crate) metrics: Metrics,
     pub(crate) feed: Arc<Feed>,
@@ -144,6 +153,12 @@ pub(crate) struct NodeShared {
     pub(crate) min_free_disk: AtomicU64,
     /// Whether log time is ahead of the clocks, as this node sees it while it leads.
     pub(crate) log_time_ahead: AtomicBool,
+    /// The cluster's time of day when this node's monotonic clock was zero; 0 if it is unknown.
+    pub(crate) time_at_start_ms: AtomicU64,
+    /// The jump of the clocks that log time has not followed; 0 if there is none.
+    pub(crate) clock_jump_ms: AtomicU64,
+    /// Why this node's next write or start would fail.
+    pub(crate) storage_problem: ArcSwapOption<String>,
     pub(crate) settings_invalid: AtomicBool,
     pub(crate) confirmations: Confirmations,
     /// Held while a received snapshot becomes the state.
@@ -151,6 +166,7 @@ pub(crate) struct NodeShared {
     pub(crate) status: Mutex<Status>,
     pub(crate) status_changes: watch::Sender<NodeStatus>,
     pub(crate) outage: watch::Sender<OutageNotice>,
+    pub(crate) repair: watch::Sender<RepairStatus>,
     pub(crate) fatal: watch::Sender<Option<String>>,
 }
 
@@ -231,15 +247,30 @@ impl NodeShared {
         commit.since(self.feed.head().index)
     }
 
+    /// The jump of the clocks that log time has not followed.
+    pub(crate) fn clock_jump(&self) -> Option<core::time::Duration> {
+        let millis = self.clock_jump_ms.load(Ordering::Relaxed);
+        (millis > 0).then(|| core::time::Duration::from_millis(millis))
+    }
+
+    /// Only the leader reports it.
+    fn own_clock_jump(&self) -> Option<core::time::Duration> {
+        self.clock_jump().filter(|_| lock(&self.status).role == RoleKind::Leader)
+    }
+
     /// Conditions that an operator should handle.
     fn alarms(&self) -> impl Iterator<Item = Alarm> {
         let short = self.space.shortage().map(|_| Alarm::NoSpace);
         let ahead = self.log_time_ahead.load(Ordering::Relaxed).then_some(Alarm::LogTimeAhead);
         let differs = self.scrub.difference.load().is_some().then_some(Alarm::StateDiffers);
+        let saved = self.scrub.has_saved_rows.load(Ordering::Relaxed).then_some(Alarm::RowsSaved);
         let full = self.index.is_reached().then_some(Alarm::IndexFull);
         let invalid = self.settings_invalid.load(Ordering::Relaxed);
         let invalid = invalid.then_some(Alarm::SettingsInvalid);
-        [short, full, ahead, differs, invalid].into_iter().flatten()
+        let jump = self.own_clock_jump().map(|_| Alarm::ClockJump);
+        let broken = self.storage_problem.load().is_some().then_some(Alarm::CannotStore);
+        let lost = (!self.repair.borrow().lost.is_empty()).then_some(Alarm::DataLost);
+        [lost, short, broken, jump, full, ahead, differs, saved, invalid].into_iter().flatten()
     }
 
     /// Why this node cannot serve or vote; the text follows the node's name.
@@ -296,8 +327,13 @@ impl NodeShared {
             catch_up_needs_bytes: self.space.catch_up_needs(),
             state_difference: self.scrub.difference.load().as_deref().cloned().unwrap_or_default(),
             alarms: self.alarms().map(i32::from).collect(),
+            leader_unreachable: status.leader_unreachable,
+            failing_links: self.directory.failing_links(),
+            repair: self.repair.borrow().text.clone(),
             problem: self.problem().unwrap_or_default(),
             clock: Some(self.faults.wall().to_timestamp()),
+            clock_jump: self.own_clock_jump().and_then(|jump| jump.try_into().ok()),
+            storage_problem: self.storage_problem.load().as_deref().cloned().unwrap_or_default(),
         }
     }
 }

@@ -9,7 +9,11 @@ use std::{
 use prost::Message as _;
 use tokio::time::Instant;
 
-use quorate_proto::discovery::v1::{Instance, ResolveRequest};
+use quorate_proto::{
+    command::v1::Refusal,
+    discovery::v1::{Instance, ResolveRequest},
+};
+use quorate_replica::to_refusal;
 use quorate_state_machine::View;
 use quorate_types::{Duration, lock};
 
@@ -35,17 +39,20 @@ pub(super) struct Listings(Mutex<BTreeMap<String, (Instant, Arc<Listing>)>>);
 
 impl Listings {
     /// The first service with instances among the spellings of `prefix` and `name`, which is in
-    /// lower case. `open` lists one spelling. `None` if the state cannot be read.
+    /// lower case. `open` lists one spelling.
     pub(super) fn find_ignoring_case(
         view: &View,
         (prefix, name): (&str, &str),
-        open: impl Fn(&str) -> Option<Arc<Listing>>,
-    ) -> Option<Arc<Listing>> {
+        open: impl Fn(&str) -> Result<Arc<Listing>, Refusal>,
+    ) -> Result<Arc<Listing>, Refusal> {
         let lower = format!("{prefix}{name}");
         let mut listing = open(&lower)?;
         if listing.instances.is_empty() {
-            for spelling in
-                view.spellings(prefix, name).ok()?.iter().filter(|spelling| **spelling != lower)
+            for spelling in view
+                .spellings(prefix, name)
+                .map_err(to_refusal)?
+                .iter()
+                .filter(|spelling| **spelling != lower)
             {
                 listing = open(spelling)?;
                 if !listing.instances.is_empty() {
@@ -53,22 +60,21 @@ impl Listings {
                 }
             }
         }
-        Some(listing)
+        Ok(listing)
     }
 
-    /// `None` if the state cannot be read.
-    pub(super) fn get(&self, view: &View, service: &str) -> Option<Arc<Listing>> {
+    pub(super) fn get(&self, view: &View, service: &str) -> Result<Arc<Listing>, Refusal> {
         let kept = || lock(&self.0);
         if let Some((until, listing)) = kept().get(service)
             && Instant::now() < *until
         {
-            return Some(Arc::clone(listing));
+            return Ok(Arc::clone(listing));
         }
         let mut request = ResolveRequest { service: service.into(), ..Default::default() };
         let mut instances = Vec::new();
         let mut bytes = 0;
         for _ in 0..PAGES_MAX {
-            let page = view.resolve(&request).ok()?;
+            let page = view.resolve(&request).map_err(to_refusal)?;
             bytes += page.encoded_len();
             for Instance { address, zone, weight, health, .. } in page.instances {
                 instances.push(Instance { address, zone, weight, health, ..Instance::default() });
@@ -88,7 +94,7 @@ impl Listings {
                 kept.insert(request.service, (now + CACHE_TTL, Arc::clone(&listing)));
             }
         }
-        Some(listing)
+        Ok(listing)
     }
 }
 

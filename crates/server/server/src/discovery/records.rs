@@ -299,7 +299,7 @@ mod tests {
         }
         let domain = Name::from_ascii("q.").unwrap();
         let listings = crate::discovery::listing::Listings::default();
-        let services = |_: &str, name: &str| listings.get(&h.view(), name);
+        let services = |_: &str, name: &str| listings.get(&h.view(), name).ok();
         for (name, expected) in [
             ("web.service.q.", "A AAAA SRV SRV SRV"),
             ("_web._tcp.service.q.", "A AAAA SRV SRV SRV"),
@@ -351,7 +351,7 @@ mod tests {
         }
         let domain = Name::from_ascii("q.").unwrap();
         let listings = crate::discovery::listing::Listings::default();
-        let services = |_: &str, name: &str| listings.get(&h.view(), name);
+        let services = |_: &str, name: &str| listings.get(&h.view(), name).ok();
         for (service, kind, code, expected) in [
             ("far", Type::A, Code::NoError, "CNAME CNAME A"),
             ("far", Type::CNAME, Code::NoError, "CNAME"),
@@ -388,7 +388,7 @@ mod tests {
             query.set_edns(Edns::new()).to_vec().unwrap()
         });
         let listings = crate::discovery::listing::Listings::default();
-        let services = |_: &str, name: &str| listings.get(&h.view(), name);
+        let services = |_: &str, name: &str| listings.get(&h.view(), name).ok();
         quorate_fuzz::Target::new("dns queries", 2_000).allocating(64, 4 << 20).made(
             |rng| quorate_fuzz::mutate(&good, rng),
             |query, rng| {

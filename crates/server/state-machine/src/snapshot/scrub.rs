@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use super::describe::describe_rows;
 use crate::core::{
     Fields, Key, Keyspace, Table, View,
     rows::{
@@ -17,6 +18,7 @@ use crate::core::{
 };
 use quorate_proto::raft::v1::{ScrubStepResponse, ScrubbedRow};
 use quorate_store::StoreError;
+use quorate_types::KeyRange;
 
 /// A block ends with the row that reaches this size.
 const BLOCK_BYTES: u64 = 512 << 10;
@@ -43,6 +45,7 @@ impl View {
                 let mut row = ScrubbedRow {
                     row: key.clone(),
                     hash: xxh3_64(&value),
+                    value: value.clone(),
                     revision,
                     ..Default::default()
                 };
@@ -76,6 +79,21 @@ fn describe(key: &Bytes, value: &Bytes, row: &mut ScrubbedRow) -> Result<(), Sto
         row.key = Bytes::copy_from_slice(fields.rest());
     }
     Ok(())
+}
+
+/// Describes a range of rows to a caller that may not read all names.
+#[must_use]
+pub fn describe_without_names(range: &KeyRange) -> String {
+    let is_one_table = range.end.as_ref().is_some_and(|end| end.first() == range.start.first());
+    match range.start.first().map(|byte| Table::from_byte(*byte)) {
+        // Their keys are revisions and positions.
+        Some(Ok(Table::Change | Table::KvChange | Table::Event)) if is_one_table => {
+            describe_rows(range)
+        }
+        Some(Ok(Table::Current)) => "some rows of the index of keys".to_owned(),
+        Some(Ok(table)) => format!("some rows of the table {table:?}"),
+        Some(Err(_)) | None => "some rows of the state".to_owned(),
+    }
 }
 
 /// Moves the start of a block past the changes or events that were written since a scrub `began`, so

@@ -161,8 +161,11 @@ impl Refreshes {
     pub(crate) async fn run(&self, node: &Handle, source: Arc<dyn KeySource>) {
         let (mut changes, mut running) = (node.feed().watch_permissions(), JoinSet::new());
         loop {
-            // A state that cannot be read raises its own alarm.
-            let rows = node.view().issuer_rows().unwrap_or_default();
+            let Ok(rows) = node.view().issuer_rows() else {
+                // The node repairs its state meanwhile, or raises an alarm.
+                sleep_until(Instant::now() + TICK).await;
+                continue;
+            };
             let failing = rows.iter().filter(|row| !row.issuer.refresh_error.is_empty());
             node.metrics().set_failing_issuers(failing.count());
             for issuer in self.begin_due(&rows, node.leader() == Some(node.directory().node_id)) {

@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use super::*;
+use crate::streaming::steps::Piece;
 use quorate_state_machine::Error;
 use quorate_types::Revision;
 

@@ -5,6 +5,8 @@ use tokio_stream::StreamExt as _;
 use super::*;
 use crate::streaming::cursor::tests::Numbers;
 use quorate_net::{Quota, Resource};
+use quorate_store::{Damage, StoreError};
+use quorate_types::KeyRange;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -149,6 +151,42 @@ async fn a_producers_own_end_ends_the_stream() {
 async fn a_producer_that_dies_is_an_error_and_not_an_end() {
     let mut updates = updates(scope(), async |_queue: Queue<Response>| panic!("on purpose"));
     assert_eq!(next(&mut updates).await.unwrap_err().reason(), Reason::Internal);
+}
+
+/// Permissions that are damaged until a repair ends with this verdict.
+#[derive(Debug)]
+struct Damaged(Result<(), Refusal>);
+
+impl Guard for Damaged {
+    fn check(&self) -> Result<(), Refusal> {
+        let damage = Damage { range: KeyRange::prefix(b"\x90"), reason: String::new() };
+        Err(crate::to_refusal(StoreError::from(damage)))
+    }
+
+    fn check_intact(&self) -> Pin<Box<dyn Future<Output = Result<(), Refusal>> + Send + '_>> {
+        Box::pin(async { self.0.clone() })
+    }
+
+    fn denied(&self) -> Pin<Box<dyn Future<Output = Refusal> + Send + '_>> {
+        Box::pin(core::future::pending())
+    }
+}
+
+#[tokio::test]
+async fn a_response_waits_for_the_repair_of_its_permissions_and_obeys_them() {
+    let denial = refusal(Reason::PermissionDenied, "revoked");
+    for (verdict, expected) in
+        [(Ok(()), vec![Ok(1), Ok(2)]), (Err(denial.clone()), vec![Err(denial)])]
+    {
+        let scope = StreamScope { guard: Some(Arc::new(Damaged(verdict))), ..scope() };
+        let responses = updates(scope, async |queue: Queue<u8>| {
+            for response in [1, 2] {
+                let _denied = queue.send(response).await;
+            }
+            Ok(())
+        });
+        assert_eq!(responses.collect::<Vec<_>>().await, expected);
+    }
 }
 
 /// A source where everything passes by and nothing concerns the reader.
