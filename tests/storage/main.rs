@@ -8,3 +8,4 @@ mod store;
 mod wal;
 mod wal_faults;
 mod wal_reads;
+mod wal_repair;

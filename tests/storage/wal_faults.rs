@@ -8,7 +8,7 @@ use quorate_types::Rng;
 use crate::wal::{Model, OPTIONS};
 
 /// A log of some segments; closed, so that all of it is known durable.
-fn closed(seed: u64) -> (MemoryFiles, RecoveredLog) {
+pub(crate) fn closed(seed: u64) -> (MemoryFiles, RecoveredLog) {
     let mut model = Model::new(seed);
     for _ in 0..30 {
         model.append();
@@ -19,14 +19,14 @@ fn closed(seed: u64) -> (MemoryFiles, RecoveredLog) {
     (files, now)
 }
 
-fn segments(files: &MemoryFiles) -> Vec<String> {
+pub(crate) fn segments(files: &MemoryFiles) -> Vec<String> {
     let names = files.list().expect("lists").into_iter();
     let mut names: Vec<_> = names.filter(|name| name.ends_with(".wal")).collect();
     names.sort();
     names
 }
 
-fn copy(files: &MemoryFiles) -> MemoryFiles {
+pub(crate) fn copy(files: &MemoryFiles) -> MemoryFiles {
     let copy = MemoryFiles::new();
     for name in files.list().expect("lists") {
         copy.put(&name, &files.read(&name).expect("is there"));

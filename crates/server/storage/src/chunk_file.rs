@@ -83,8 +83,14 @@ impl Chunks for ChunkFile {
 /// Opens an incremental snapshot whose merge was interrupted, and verifies it again: the store may
 /// have been lost or replaced meanwhile.
 pub(crate) fn open_verified_delta(store: &dyn Store, file: &Path) -> Result<Delta, StoreError> {
-    let damaged = |error| StoreError::Failed(format!("{}: {error}; {LOST_MEMBER}", file.display()));
+    let damaged =
+        |error| StoreError::Corrupt(format!("{}: {error}; {LOST_MEMBER}", file.display()));
     let delta = ChunkFile::open(file).map_err(Into::into).and_then(Delta::open).map_err(damaged)?;
-    delta.verify_result(store.snapshot()).map_err(damaged)?;
-    Ok(delta)
+    match delta.verify_result(store.snapshot()) {
+        // The changes were verified before their file got its name, and the rows are repaired later.
+        Ok(_) | Err(quorate_state_machine::SnapshotError::Store(StoreError::Damaged(_))) => {
+            Ok(delta)
+        }
+        Err(error) => Err(damaged(error)),
+    }
 }

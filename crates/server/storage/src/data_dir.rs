@@ -6,10 +6,13 @@
 //! disks       the disks of other members that this node has met
 //! draft       the draft of the feature level, until that is released
 //! joined      the members when this node joined; founders do not have it
+//! members     the peer addresses of the other members, for a repair at a start
+//! succession  this node's last request to become its own successor
 //! reserve     empty, but holds the disk space for one more segment of the log
 //! wal/        the log
 //! state/      the state store: rows, and incoming or delta during an installation
 //! snapshots/  snapshots on their way in
+//! damaged/    the log and state of a predecessor, until its successor has taken over
 //! ```
 
 use std::{
@@ -23,11 +26,14 @@ use std::{
 use rustix::fs::{Access, FlockOperation, access, flock};
 
 use crate::{
-    Disks, Error, Identity, LOST_MEMBER, RecoveredLog, Step, Wal, WalOptions,
+    Disks, Error, Identity, LOST_MEMBER, Loaded, RecoveredLog, Step, Wal, WalOptions,
     chunk_file::open_verified_delta,
     joined::{self, JOINED_FILE},
+    known_members::MEMBERS_FILE,
     reached,
+    succession::SUCCESSION_FILE,
 };
+use quorate_raft::LogStart;
 use quorate_runtime::private;
 use quorate_state_machine::Delta;
 use quorate_store::{
@@ -87,7 +93,7 @@ struct Inner {
 /// A lock on the directory, released when it is dropped. Closing the file is not enough: a forked
 /// child that has not executed its program yet holds a copy of it.
 #[derive(Debug)]
-struct Lock(File);
+pub(crate) struct Lock(File);
 
 impl Drop for Lock {
     fn drop(&mut self) {
@@ -312,25 +318,27 @@ impl DataDir {
     /// # Errors
     /// If the log is missing, corrupt or of an unknown version, or if the disk fails.
     pub fn open_wal(&self, options: WalOptions) -> Result<(Wal, RecoveredLog), Error> {
-        self.open_wal_loading(options, crate::Loaded::default())
+        let opened = self.open_wal_repairing(options, Loaded::default(), LogStart::default());
+        opened.map(|(wal, log, _)| (wal, log))
     }
 
-    /// Like [`DataDir::open_wal`], but leaves old entries on the disk.
+    /// Like [`DataDir::open_wal`], by [`Wal::open_repairing`].
     ///
     /// # Errors
     /// As [`DataDir::open_wal`].
-    pub fn open_wal_loading(
+    pub fn open_wal_repairing(
         &self,
         options: WalOptions,
-        loaded: crate::Loaded,
-    ) -> Result<(Wal, RecoveredLog), Error> {
+        loaded: Loaded,
+        state: LogStart,
+    ) -> Result<(Wal, RecoveredLog, Option<Error>), Error> {
         let path = self.inner.path.join(WAL_DIRECTORY);
         let files = DiskFiles::open(&path)
             .map_err(|error| Error::io("open", path.display().to_string(), error))?;
         let files = files.with_reserve(self.inner.path.join(RESERVE_FILE));
         let begun = self.identity().log_begun;
         let options = WalOptions { salt: salt(), begun, ..options };
-        let opened = Wal::open_loading(files, options, loaded)?;
+        let opened = Wal::open_repairing(files, options, loaded, state)?;
         self.inner.change_identity(|identity| {
             identity.log_begun = true;
             Ok(())
@@ -404,7 +412,7 @@ impl DataDir {
 
     /// Deletes the delta and syncs the directory, because a repeated merge would undo later
     /// entries.
-    fn remove_delta(&self) -> Result<(), Error> {
+    pub(crate) fn remove_delta(&self) -> Result<(), Error> {
         let file = self.inner.state(DELTA_FILE);
         remove(&file).map_err(|error| Error::io("remove", file.display().to_string(), error))?;
         self.sync_state_directory()
@@ -496,25 +504,6 @@ impl Inner {
     }
 }
 
-/// How many bytes this process can still write to the file system of a path.
-///
-/// # Errors
-/// If the file system does not report it.
-pub fn free_bytes(path: &Path) -> io::Result<u64> {
-    let stat = rustix::fs::statvfs(path)?;
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
-}
-
-/// How many bytes this process could write to the file system of a path if that were empty.
-///
-/// # Errors
-/// If the file system does not report it.
-pub fn disk_bytes(path: &Path) -> io::Result<u64> {
-    let stat = rustix::fs::statvfs(path)?;
-    let for_root = stat.f_bfree.saturating_sub(stat.f_bavail);
-    Ok(stat.f_blocks.saturating_sub(for_root).saturating_mul(stat.f_frsize))
-}
-
 /// A random salt for the log, never 0, which means no salt.
 fn salt() -> u32 {
     let seed = quorate_runtime::seed();
@@ -537,8 +526,9 @@ fn begin(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Identity,
     if bootstrap == Bootstrap::No {
         return Err(Error::Empty { path: path.into() });
     }
-    let joined = path.join(JOINED_FILE);
-    remove(&joined).map_err(|error| Error::io("remove", joined.display().to_string(), error))?;
+    for file in [JOINED_FILE, MEMBERS_FILE, SUCCESSION_FILE].map(|name| path.join(name)) {
+        remove(&file).map_err(|error| Error::io("remove", file.display().to_string(), error))?;
+    }
     let node_id = if bootstrap == Bootstrap::Join { NodeId::ZERO } else { node_id };
     let incarnation = Incarnation::new(quorate_runtime::random());
     let identity = Identity { node_id, incarnation, cluster_id: None, log_begun: false };
@@ -552,7 +542,7 @@ fn begin(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Identity,
 }
 
 /// Locks a directory against other processes.
-fn lock(path: &Path) -> Result<Lock, Error> {
+pub(crate) fn lock(path: &Path) -> Result<Lock, Error> {
     let file = path.join(LOCK_FILE);
     let io = |error| Error::io("lock", file.display().to_string(), error);
     let open = private::options().read(true).write(true).create(true).truncate(false).open(&file);

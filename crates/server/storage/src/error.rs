@@ -5,6 +5,8 @@
 
 use std::{io, path::PathBuf};
 
+use rustix::io::Errno;
+
 use quorate_types::NodeId;
 
 /// Advice for a member whose data is missing or corrupt.
@@ -12,7 +14,7 @@ pub const LOST_MEMBER: &str = "never start a node on a copy of a member's direct
      `quorate cluster replace ID` once, then start it with an empty one; without a majority, \
      restore a backup (docs/operations/cluster.md)";
 
-/// An error of this crate. None may be retried: the node stops.
+/// An error of this crate. None may be retried: the node repairs the damage, or stops.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// An error of the operating system.
@@ -141,6 +143,33 @@ impl Error {
     pub(crate) fn io(doing: &'static str, file: impl Into<String>, source: io::Error) -> Self {
         Self::Io { doing, file: file.into(), source }
     }
+
+    /// Whether a file other than the state store is corrupt, missing or unreadable, so that only a
+    /// repair helps.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Corrupt { .. } | Self::Missing { .. } => true,
+            Self::Io { doing, source, .. } => *doing == "read" && is_unreadable(source),
+            _ => false,
+        }
+    }
+}
+
+/// The text of an error without [`LOST_MEMBER`], for damage that the node repairs by itself.
+#[must_use]
+pub fn without_advice(error: &dyn std::error::Error) -> String {
+    let text = error.to_string().replace(&format!("; {LOST_MEMBER}"), "");
+    text.replace("; the node must not vote with this log", "")
+}
+
+/// Whether a read has failed because its bytes are lost, and not for a lack of memory or rights.
+pub(crate) fn is_unreadable(error: &io::Error) -> bool {
+    // File systems report failed checksums as EBADMSG, or on Linux as EUCLEAN.
+    const EUCLEAN: i32 = 117;
+    let lost = [Errno::IO.raw_os_error(), Errno::BADMSG.raw_os_error(), EUCLEAN];
+    matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound)
+        || error.raw_os_error().is_some_and(|code| lost.contains(&code))
 }
 
 #[cfg(test)]

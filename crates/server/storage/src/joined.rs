@@ -29,15 +29,20 @@ pub(crate) fn read(directory: &Path) -> Result<Option<BTreeMap<NodeId, String>>,
 
 /// Writes the file durably.
 pub(crate) fn write(directory: &Path, peers: &BTreeMap<NodeId, String>) -> Result<(), Error> {
-    let mut text = format!(
+    let text = format!(
         "# The members when this node joined. Written by quorate; not to be edited.\n\
-         format = {FORMAT_VERSION}\n\
-         peers = [\n"
+         format = {FORMAT_VERSION}\n"
     );
+    sealed::replace(directory, JOINED_FILE, &sealed::seal(text + &encode_peers(peers)))
+}
+
+/// The field `peers`.
+pub(crate) fn encode_peers(peers: &BTreeMap<NodeId, String>) -> String {
+    let mut text = "peers = [\n".to_owned();
     // Other characters would need escapes, and are in no address that can be reached.
     let plain = |c: char| c.is_ascii_graphic() && c != '\'';
     for (node, address) in peers.iter().filter(|(_, address)| address.chars().all(plain)) {
         text.push_str(&format!("  [{node}, '{address}'],\n"));
     }
-    sealed::replace(directory, JOINED_FILE, &sealed::seal(text + "]\n"))
+    text + "]\n"
 }

@@ -171,14 +171,13 @@ impl BatchHeader {
         (rest.u32()? == id.salt).then_some(Self { crc, chain, durable, records_bytes })
     }
 
-    /// The salt in the first batch of a segment whose header is damaged. Only the log writes at
-    /// that offset, never a client. `None` if the first batch does not belong to this segment
-    /// either.
-    pub(super) fn salt_of_first(segment: &[u8], sequence: u64) -> Option<u32> {
-        let end = SECTOR as usize + BATCH_HEADER;
+    /// The salt in a batch of a segment whose header is damaged; `None` if the segment has no batch
+    /// there. Only at the offset of the first batch can it never be a part of a client's value.
+    pub(super) fn salt_at(segment: &[u8], sequence: u64, offset: u64) -> Option<u32> {
+        let end = usize::try_from(offset).ok()? + BATCH_HEADER;
         let salt = segment.get(end - 4..end)?.try_into().expect("four bytes");
         let id = SegmentId { sequence, salt: u32::from_le_bytes(salt) };
-        Self::decode(segment, id, SECTOR).map(|_| id.salt)
+        Self::decode(segment, id, offset).map(|_| id.salt)
     }
 
     /// The offset of the next batch.

@@ -10,7 +10,7 @@ use crate::{
     wal::{
         format::{self, BATCH_HEADER, SECTOR, SegmentHeader, SegmentId, SegmentOffset},
         reader::{LogReader, Span},
-        recover,
+        recover, salvage,
         segment::{Segment, Spare, Tail, segment_name, spare_name},
         state::{LiveLog, Loaded, LogState, RecoveredLog},
     },
@@ -75,6 +75,8 @@ pub struct Wal {
     proven: SegmentOffset,
     /// Whether there are records that no later batch proves to be durable yet.
     unproven: bool,
+    /// Whether the last batch may have entries.
+    ends_with_entries: bool,
     recycled: u64,
     /// The number of the last wipe, and the last segment that it deletes.
     wipe: Option<(u64, u64)>,
@@ -103,7 +105,39 @@ impl Wal {
         options: WalOptions,
         loaded: Loaded,
     ) -> Result<(Self, RecoveredLog), Error> {
+        Self::open_shared(Arc::new(files), options, loaded)
+    }
+
+    /// Like [`Wal::open_loading`], but first rewrites a damaged log without its damaged part if that
+    /// loses no term, vote or entry after `state`, the last entry in the durable state. The log then
+    /// starts after that part. Also returns the damage that it has repaired.
+    ///
+    /// # Errors
+    /// As [`Wal::open`]. After an error that [is damage](Error::is_damage), the files are unchanged.
+    pub fn open_repairing(
+        files: impl Files + 'static,
+        options: WalOptions,
+        loaded: Loaded,
+        state: LogStart,
+    ) -> Result<(Self, RecoveredLog, Option<Error>), Error> {
         let files: Arc<dyn Files> = Arc::new(files);
+        let damage = match Self::open_shared(Arc::clone(&files), options, loaded) {
+            Err(damage) if damage.is_damage() => damage,
+            opened => return opened.map(|(wal, log)| (wal, log, None)),
+        };
+        let spare_bytes = options.segment_bytes.next_multiple_of(SECTOR);
+        if !salvage::rewrite(files.as_ref(), (state, loaded), spare_bytes)? {
+            return Err(damage);
+        }
+        let (wal, log) = Self::open_shared(files, options, loaded)?;
+        Ok((wal, log, Some(damage)))
+    }
+
+    fn open_shared(
+        files: Arc<dyn Files>,
+        options: WalOptions,
+        loaded: Loaded,
+    ) -> Result<(Self, RecoveredLog), Error> {
         let recovered = recover::read(files.as_ref(), options.begun, loaded)?;
         let live = LiveLog::recovered(&recovered.log);
         let tail = match recovered.tail {
@@ -125,6 +159,7 @@ impl Wal {
             buffered: LogIndex::ZERO,
             proven: SegmentOffset::default(),
             unproven: true,
+            ends_with_entries: true,
             recycled: 0,
             wipe: None,
             failed: None,
@@ -254,7 +289,7 @@ impl Wal {
         self.wipe.is_some_and(|(_, last)| segment.sequence <= last)
     }
 
-    /// Syncs, and writes an empty batch if the last one with records is not proven durable yet.
+    /// Syncs, and writes a batch that changes nothing if the last one is not proven durable yet.
     /// After a crash, damage in a proven batch is corruption; in an unproven one it is a torn tail,
     /// which is cut. Call it when the log becomes idle and when it is closed.
     ///
@@ -264,6 +299,11 @@ impl Wal {
         self.sync()?;
         if self.is_proven() {
             return Ok(());
+        }
+        if self.ends_with_entries {
+            // Term, vote and the log's end then survive damage in the last entries (`salvage.rs`).
+            let LogState { hard, leader_term, last, .. } = self.synced;
+            format::put_append(&mut self.buffer, (hard, leader_term), Some(last.next()), None, &[]);
         }
         self.write_batch(None).inspect_err(|error| self.failed = Some(error.to_string()))?;
         self.unproven = false;
@@ -336,6 +376,7 @@ impl Wal {
         self.durable = SegmentOffset { offset: tail.offset, ..place };
         tail.segment.note(std::mem::take(&mut self.buffered));
         let span = Span { id, start: place.offset, end: tail.offset };
+        self.ends_with_entries = !self.first_indexes.is_empty();
         for first in self.first_indexes.drain(..) {
             self.reader.extents().note(first, span);
         }
@@ -404,6 +445,8 @@ impl Wal {
             let known = self.spares.iter().any(|kept| kept.name == spare);
             let is_recyclable = standard && !known && !self.is_wiped(oldest);
             let keep = is_recyclable && self.spares.len() < self.options.spare_segments_max;
+            // First, so that a reader does not take the missing file for damage.
+            self.reader.extents().forget(oldest.sequence);
             let freed =
                 if keep { self.files.rename(&name, &spare) } else { self.files.remove(&name) };
             // The segment was to be discarded anyway.
@@ -417,7 +460,6 @@ impl Wal {
                 self.spares.push(Spare { name: spare, bytes: oldest.bytes });
             }
             freed_bytes += oldest.bytes;
-            self.reader.extents().forget(oldest.sequence);
             self.full.pop_front();
         }
         Ok(())

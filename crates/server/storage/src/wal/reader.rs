@@ -89,6 +89,12 @@ impl LogReader {
         Self { files, extents: Arc::new(Mutex::new(extents)) }
     }
 
+    /// The name of the segment with the newest entry, if the log has one.
+    #[must_use]
+    pub fn newest_segment(&self) -> Option<String> {
+        self.extents().0.back().map(|(_, span)| segment_name(span.id.sequence))
+    }
+
     pub(super) fn extents(&self) -> MutexGuard<'_, Extents> {
         lock(&self.extents)
     }
@@ -120,6 +126,25 @@ impl LogReader {
             }
         }
         Ok(entries)
+    }
+
+    /// Verifies the batches around an entry: about 256 KiB, or one larger batch. Returns the entry to
+    /// continue with and the bytes that were read; `None` at the end of the log.
+    ///
+    /// # Errors
+    /// If a checksum is wrong, or the disk fails.
+    pub fn verify(&self, index: LogIndex) -> Result<Option<(LogIndex, u64)>, Error> {
+        let found = self.extents().find(index);
+        let Some((span, next)) = found else {
+            return Ok(self.extents().0.front().map(|&(first, _)| (first, 0)));
+        };
+        match self.load(span) {
+            // Otherwise the segment was freed meanwhile.
+            Err(error) if self.extents().find(index).is_some_and(|now| now.0.id == span.id) => {
+                Err(error)
+            }
+            _ => Ok(next.map(|next| (next, span.end - span.start))),
+        }
     }
 
     fn load(&self, span: Span) -> Result<BTreeMap<LogIndex, Entry>, Error> {

@@ -96,7 +96,7 @@ fn missing_segment(files: &dyn Files, sequence: u64) -> Error {
 }
 
 /// The sequence numbers of the segments, ascending.
-fn sequences(names: &[String]) -> Vec<u64> {
+pub(super) fn sequences(names: &[String]) -> Vec<u64> {
     let number = |name: &String| u64::from_str_radix(name.strip_suffix(".wal")?, 16).ok();
     let mut sequences: Vec<u64> = names.iter().filter_map(number).collect();
     sequences.sort_unstable();
@@ -129,17 +129,17 @@ struct LogEnd {
 }
 
 /// A batch with a valid header and damaged records.
-struct Damage {
+pub(super) struct Damage {
     offset: u64,
     batch_end: u64,
 }
 
 /// The records of a valid batch, as ranges of the segment, and the CRC of the last one.
-struct Batch {
-    records: Vec<std::ops::Range<usize>>,
-    chain: u32,
+pub(super) struct Batch {
+    pub(super) records: Vec<std::ops::Range<usize>>,
+    pub(super) chain: u32,
     durable: SegmentOffset,
-    end: u64,
+    pub(super) end: u64,
 }
 
 struct Reader<'a> {
@@ -225,7 +225,7 @@ impl Reader<'_> {
         let header = self.header(sequence, bytes)?;
         salt = header
             .map(|header| header.id.salt)
-            .or_else(|| BatchHeader::salt_of_first(bytes, sequence))
+            .or_else(|| BatchHeader::salt_at(bytes, sequence, SECTOR))
             .or(salt);
         let known = |sequence, salt: Option<u32>| salt.map(|salt| SegmentId { sequence, salt });
         let mut proven = known(sequence, salt)
@@ -237,7 +237,7 @@ impl Reader<'_> {
                 proven = proven.max(SegmentOffset { sequence, offset: 0 });
                 salt = Some(header.id.salt);
             } else {
-                salt = BatchHeader::salt_of_first(&bytes, sequence).or(salt);
+                salt = BatchHeader::salt_at(&bytes, sequence, SECTOR).or(salt);
             }
             if let Some(id) = known(sequence, salt) {
                 proven = proven.max(proven_position(&bytes, id, 0));
@@ -430,7 +430,12 @@ fn opening(header: &SegmentHeader, bytes: &[u8]) -> Option<Batch> {
 }
 
 /// The batch at an offset, with every record verified; `None` if the log does not continue there.
-fn batch(bytes: &[u8], id: SegmentId, offset: u64, chain: u32) -> Option<Result<Batch, Damage>> {
+pub(super) fn batch(
+    bytes: &[u8],
+    id: SegmentId,
+    offset: u64,
+    chain: u32,
+) -> Option<Result<Batch, Damage>> {
     let header = BatchHeader::decode(bytes, id, offset)?;
     let continues = header.chain == chain;
     plant!(RecycledSegmentReadAsNew => let continues = true);

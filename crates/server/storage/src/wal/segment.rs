@@ -49,7 +49,11 @@ impl Segment {
             file.write_at(&mark, self.limit())?;
             file.sync_data()
         };
-        close().map_err(|error| Error::io("close", files.path_of(&name), error))
+        match close() {
+            // The file was deleted under the node. A start notices the gap.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            closed => closed.map_err(|error| Error::io("close", files.path_of(&name), error)),
+        }
     }
 
     /// Records that entries up to `last` are in this segment.
