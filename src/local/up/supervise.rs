@@ -174,6 +174,7 @@ impl Supervisor {
                 return Ok(());
             }
         };
+        self.nodes.iter_mut().for_each(|(spec, _)| members::follow_successor(spec));
         let ready = leader.and_then(|leader| {
             directory.found()?;
             directory.write_endpoints(&self.specs(), self.tls.as_ref())?;
@@ -244,9 +245,12 @@ impl Supervisor {
         mut orders: mpsc::Receiver<Order>,
         interrupts: &mut Interrupts,
     ) -> Result<(), Error> {
-        let own: Vec<u64> =
-            self.nodes.iter().filter(|node| node.1.is_some()).map(|node| node.0.id).collect();
+        let mut own = BTreeSet::new();
         loop {
+            for (spec, _) in self.nodes.iter_mut().filter(|(_, process)| process.is_some()) {
+                members::follow_successor(spec);
+                own.insert(spec.id);
+            }
             let follow = async {
                 members.refresh(directory).await;
                 sleep_until(Instant::now() + MEMBERS_INTERVAL).await;

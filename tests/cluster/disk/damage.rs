@@ -1,7 +1,8 @@
 //! One file of one node is damaged while a second node is behind (Ganesan et al., FAST 2017).
 //!
-//! The node repairs itself, raises its alarm, or stops and names the remedy. No write is lost and no
-//! intact node exits. A sample of the matrix runs; `QUORATE_DAMAGE_MATRIX` selects more: `all`,
+//! The node repairs itself; only without its identity does it stop and name the remedy. No write is lost
+//! and no intact node exits.
+//! A sample of the matrix runs; `QUORATE_DAMAGE_MATRIX` selects more: `all`,
 //! or a part of the names of files. It runs on directories with keys, and on directories that an erasure
 //! has purged, with blocks of events, a compacted stream, a topic and a committed offset.
 
@@ -71,7 +72,7 @@ const DAMAGES: [Damage; 13] = [
     OlderCopy,
 ];
 
-const SAMPLE: [(u64, &str, Damage); 9] = [
+const SAMPLE: [(u64, &str, Damage); 11] = [
     (FOLLOWER, NEWEST_SEGMENT, Deleted),
     (FOLLOWER, NEWEST_SEGMENT, Truncated(50)),
     (FOLLOWER, NEWEST_SEGMENT, OlderCopy),
@@ -80,7 +81,9 @@ const SAMPLE: [(u64, &str, Damage); 9] = [
     (LEADER, "state/rows", OlderCopy),
     (LEADER, "identity", OlderCopy),
     (LEADER, "disks", Deleted),
-    (FOLLOWER, "joined", Deleted),
+    (FOLLOWER, "joined", Flipped(70)),
+    (LEADER, FULL_SEGMENT, Truncated(50)),
+    (FOLLOWER, "state/rows", Truncated(0)),
 ];
 
 /// After a purge, the newest segment is the only one.
@@ -98,9 +101,9 @@ const COMMIT_OFFSET: &[u8] = b"\0\x08\0\x07\0\0\0\x01\0\0\0\x01g\xff\xff\xff\xff
 const FETCH_OFFSET: &[u8] = b"\0\x09\0\x05\0\0\0\x01\0\0\0\x01g\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0";
 
 /// The contents of the files of a data directory, by their path in it.
-type Files = BTreeMap<String, Vec<u8>>;
+pub(crate) type Files = BTreeMap<String, Vec<u8>>;
 
-fn read(dir: &Path) -> Files {
+pub(crate) fn read(dir: &Path) -> Files {
     let entries = ["", "wal", "state"].map(|part| fs::read_dir(dir.join(part)).expect("listed"));
     let paths = entries.into_iter().flatten().map(|entry| entry.expect("listed").path());
     let name = |path: &PathBuf| path.strip_prefix(dir).expect("inside").display().to_string();
@@ -109,6 +112,7 @@ fn read(dir: &Path) -> Files {
 }
 
 fn write(dir: &Path, files: &Files) {
+    let _absent = fs::remove_dir_all(dir.join("damaged"));
     for name in read(dir).keys() {
         fs::remove_file(dir.join(name)).expect("removed");
     }
@@ -265,10 +269,9 @@ async fn classify_recovery(cluster: &mut Cluster, damaged: u64, case: &str) -> &
         has_all(damaged).await?;
         let scrub = cluster.client_at(BEHIND).cluster().scrub(Default::default()).await.ok()?;
         assert_eq!(scrub.differences, [], "{case}");
-        let alarm = || cluster.log(damaged)[logged..].contains("is damaged (");
-        (scrub.equal_node_ids.len() == 3)
-            .then_some("is repaired")
-            .or(alarm().then_some("raises its alarm"))
+        let is_same = scrub.equal_node_ids.contains(&damaged);
+        (scrub.equal_node_ids.len() == 3 && !cluster.data_dir(damaged).join("damaged").exists())
+            .then_some(if is_same { "is repaired" } else { "becomes its own successor" })
     })
     .await
 }
@@ -301,7 +304,11 @@ async fn run_matrix(purges: bool) {
         }
         spoil(&cluster.data_dir(id).join(name), damage, &older[&id][name]);
         let case = format!("{name} of node {id}: {damage:?}");
-        println!("{case}: it {}", classify_recovery(&mut cluster, id, &case).await);
+        let outcome = classify_recovery(&mut cluster, id, &case).await;
+        println!("{case}: it {outcome}");
+        let other = if name == "identity" { "stops" } else { "becomes its own successor" };
+        let may_differ = name == "identity" || name.ends_with(".wal");
+        assert!(outcome == "is repaired" || may_differ && outcome == other, "{case}: it {outcome}");
         if purges {
             eventually(
                 &format!("the events and the end of the erasure after {case}"),
@@ -318,7 +325,7 @@ async fn run_matrix(purges: bool) {
 }
 
 #[tokio::test]
-async fn a_leader_that_cannot_read_its_state_for_a_snapshot_raises_the_alarm_and_hands_over() {
+async fn a_leader_that_cannot_read_its_state_for_a_snapshot_repairs_it_and_blocks_no_replacement() {
     let settings = "retained_log_bytes = 1048576";
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(settings).start().await;
     let kv = cluster.client().with_timeout(LIMIT).kv();
@@ -341,7 +348,14 @@ async fn a_leader_that_cannot_read_its_state_for_a_snapshot_raises_the_alarm_and
 
     // The successor needs a snapshot, and becomes a voter without an operator.
     cluster.replace(1).await;
-    assert_eq!(metric(&cluster, 2, "scrub_state_differs"), 1);
-    assert!(cluster.log(2).contains("quorate cluster replace 2"));
-    assert_ne!(cluster.wait_for_leader().await, 2);
+    let is_counted = async || (metric(&cluster, 2, "repairs_recent") == 1).then_some(());
+    eventually("the repair to be counted", is_counted).await;
+    assert_eq!(metric(&cluster, 2, "scrub_state_differs"), 0, "no alert fires");
+    assert!(
+        cluster.log(2).contains("repaired the state")
+            && !cluster.log(2).contains("cluster replace")
+    );
+    cluster.restart(2).await;
+    let is_counted = async || (metric(&cluster, 2, "repairs_recent") == 1).then_some(());
+    eventually("the count to survive a restart", is_counted).await;
 }

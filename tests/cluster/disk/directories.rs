@@ -7,6 +7,9 @@ use tokio::{process::Command, time::timeout};
 
 use crate::{LIMIT, PROGRAM, eventually};
 
+/// With these flags, a node with a damaged log stops instead of becoming its own successor.
+const NO_SUCCESSOR: [&str; 2] = ["--self-replace-interval", "0"];
+
 #[tokio::test]
 async fn an_emptied_directory_is_refused() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
@@ -41,7 +44,7 @@ async fn a_partly_emptied_directory_is_refused() {
     assert!(words.contains("no identity file") && words.contains("cluster replace"), "{words}");
 
     fs::remove_dir_all(cluster.data_dir(2).join("wal")).expect("it was there");
-    let words = refused(&cluster, 2, cluster.data_dir(2), &[]).await;
+    let words = refused(&cluster, 2, cluster.data_dir(2), &NO_SUCCESSOR).await;
     assert!(words.contains("missing: the log") && words.contains("cluster replace"), "{words}");
 }
 
@@ -82,31 +85,33 @@ async fn another_clusters_directory_is_refused() {
 }
 
 #[tokio::test]
-async fn a_bit_that_rots_in_the_last_write_of_an_idle_node_is_refused_after_a_kill() {
+async fn a_bit_that_rots_in_the_last_write_of_an_idle_node_is_noticed_after_a_kill() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
-    cluster.client().kv().set("a", "1").await.expect("written");
+    cluster.client().kv().set("a", "the last write").await.expect("written");
     let segment = cluster.data_dir(2).join("wal/0000000000000001.wal");
-    let proven = async || batches(&segment).last().is_some_and(|last| last.1 == 0).then_some(());
-    eventually("the idle log to prove its last batch", proven).await;
+    let proven = async || {
+        let bytes = fs::read(&segment).ok()?;
+        let at = bytes.windows(14).take(1 << 20).position(|part| part == b"the last write")?;
+        (last_batch(&bytes)? > at).then_some(at)
+    };
+    let at = eventually("the idle log to prove its last batch", proven).await;
     cluster.kill(2).await;
 
-    let batches = batches(&segment);
-    let (at, _) = *batches.iter().rfind(|batch| batch.1 > 0).expect("there are records");
     let mut bytes = fs::read(&segment).expect("it is there");
-    bytes[at + 60] ^= 0x10;
+    bytes[at] ^= 0x10;
     fs::write(&segment, bytes).expect("it is writable");
-    let words = refused(&cluster, 2, cluster.data_dir(2), &[]).await;
+    // The state must not have the entry.
+    fs::remove_file(cluster.data_dir(2).join("state/rows")).expect("it was there");
+    let words = refused(&cluster, 2, cluster.data_dir(2), &NO_SUCCESSOR).await;
     assert!(words.contains("corrupt"), "{words}");
 }
 
-/// The positions of the batches in a segment that was never recycled, each with its number of bytes
-/// (the layout is in `crates/server/storage/src/wal/format.rs`).
-fn batches(segment: &Path) -> Vec<(usize, u32)> {
-    let bytes = fs::read(segment).unwrap_or_default();
+/// The position of the last batch in a segment that was never recycled (the layout is in
+/// `crates/server/storage/src/wal/format.rs`).
+fn last_batch(bytes: &[u8]) -> Option<usize> {
     let number = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-    let sectors = (512..bytes.len()).step_by(512);
-    let headers = sectors.filter(|&at| (number(at), number(at + 8)) == (40, 1));
-    headers.filter(|&at| number(at + 16) as usize == at).map(|at| (at, number(at + 40))).collect()
+    let mut sectors = (512..bytes.len()).step_by(512);
+    sectors.rfind(|&at| (number(at), number(at + 8), number(at + 16) as usize) == (40, 1, at))
 }
 
 /// Starts a node of the cluster with a directory; returns its error when it exits.

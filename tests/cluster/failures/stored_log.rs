@@ -85,8 +85,12 @@ async fn a_member_gets_a_snapshot_if_the_log_on_disk_is_damaged() {
         (metric(&cluster, away, "snapshot_installed_total") == 1).then_some(())
     })
     .await;
-    assert_eq!(metric(&cluster, leader, "wal_read_failures_total"), 1);
-    assert!(cluster.log(leader).contains(&format!("the log of node {leader} is damaged")));
+    assert!(metric(&cluster, leader, "wal_read_failures_total") >= 1);
+    eventually("the log to be cut behind the state", async || {
+        (metric(&cluster, leader, "repairs_total{kind=\"log\"}") == 1).then_some(())
+    })
+    .await;
+    assert!(!cluster.data_dir(leader).join("wal/0000000000000001.wal").exists());
     cluster.restart(intact).await;
     cluster.wait_until_ready().await;
     same_state(&cluster).await;

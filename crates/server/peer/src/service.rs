@@ -4,23 +4,29 @@
 //! Nodes outside the cluster get a truthful response but have no effect. This module does not
 //! interpret the requests; the Raft core does.
 
+mod damaged;
+
 use std::sync::Arc;
 
 use prost::Message as _;
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::{Semaphore, mpsc},
+    time::timeout,
+};
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, warn};
 
 use quorate_net::Caller;
 use quorate_proto::raft::v1::{
-    AppendEntriesRequest, AppendEntriesResponse, CheckFounderRequest, CheckFounderResponse,
-    ForwardRequest, ForwardResponse, HandshakeRequest, HandshakeResponse, Identity,
-    InstallSnapshotRequest, InstallSnapshotResponse, JoinRequest, JoinResponse, NodeStatusRequest,
-    NodeStatusResponse, RequestVoteRequest, RequestVoteResponse, ScrubStepRequest,
-    ScrubStepResponse, ServeReadRequest, ServeReadResponse, SummarizeStateRequest,
-    SummarizeStateResponse, TimeoutNowRequest, TimeoutNowResponse,
-    raft_service_server::RaftService,
+    AppendEntriesRequest, AppendEntriesResponse, AwaitCallbacksRequest, AwaitCallbacksResponse,
+    CheckFounderRequest, CheckFounderResponse, CopyStateRequest, CopyStateResponse, ForwardRequest,
+    ForwardResponse, HandshakeRequest, HandshakeResponse, Identity, InstallSnapshotRequest,
+    InstallSnapshotResponse, JoinRequest, JoinResponse, NodeStatusRequest, NodeStatusResponse,
+    RepairRequest, RepairResponse, ReplaceSelfRequest, ReplaceSelfResponse, RequestVoteRequest,
+    RequestVoteResponse, ScrubStepRequest, ScrubStepResponse, ServeReadRequest, ServeReadResponse,
+    SummarizeStateRequest, SummarizeStateResponse, TimeoutNowRequest, TimeoutNowResponse,
+    TunnelRequest, TunnelResponse, raft_service_server::RaftService,
 };
 use quorate_proto::status::from_refusal;
 use quorate_raft::Message;
@@ -30,12 +36,14 @@ use quorate_types::{Duration, NodeId, lock};
 use crate::{
     batch::Batches,
     faults::{Flow, Kind, MessagePath},
+    handshake::learn_client_address,
     inbound::{self, RESPONSES_MAX},
     inbox::Inbox,
-    lanes::{NODE_METADATA, learn_client_address},
+    lanes::NODE_METADATA,
     members, serve_read,
     shared::{CLUSTER_ID_METADATA, TransportShared},
     snapshot::receive,
+    tunnel::{self, Responses},
 };
 
 /// How long a voter may take to write its vote to disk.
@@ -45,11 +53,13 @@ pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub(crate) struct PeerService {
     shared: Arc<TransportShared>,
+    /// The copies of the state that may still be sent at once.
+    copies: Arc<Semaphore>,
 }
 
 impl PeerService {
-    pub(crate) const fn new(shared: Arc<TransportShared>) -> Self {
-        Self { shared }
+    pub(crate) fn new(shared: Arc<TransportShared>) -> Self {
+        Self { shared, copies: Arc::new(Semaphore::new(damaged::COPIES_MAX)) }
     }
 
     /// The node, if it is running.
@@ -135,6 +145,9 @@ fn cut() -> Status {
 impl RaftService for PeerService {
     type AppendEntriesStream = ReceiverStream<Result<AppendEntriesResponse, Status>>;
     type InstallSnapshotStream = ReceiverStream<Result<InstallSnapshotResponse, Status>>;
+    type AwaitCallbacksStream = Responses<AwaitCallbacksResponse>;
+    type TunnelStream = Responses<TunnelResponse>;
+    type CopyStateStream = ReceiverStream<Result<CopyStateResponse, Status>>;
     type ForwardStream =
         std::pin::Pin<Box<dyn Stream<Item = Result<ForwardResponse, Status>> + Send>>;
 
@@ -185,6 +198,26 @@ impl RaftService for PeerService {
         self.inbox()?.join(request.into_inner()).await.map(Response::new).map_err(from_refusal)
     }
 
+    async fn replace_self(
+        &self,
+        request: Request<ReplaceSelfRequest>,
+    ) -> Result<Response<ReplaceSelfResponse>, Status> {
+        let inbox = self.inbox()?;
+        let joined = damaged::replace(&self.shared, inbox.as_ref(), request.get_ref()).await?;
+        Ok(Response::new(ReplaceSelfResponse { joined: Some(joined) }))
+    }
+
+    async fn copy_state(
+        &self,
+        request: Request<CopyStateRequest>,
+    ) -> Result<Response<Self::CopyStateStream>, Status> {
+        let (inbox, permit) = (self.inbox()?, Arc::clone(&self.copies).try_acquire_owned());
+        let permit = permit.map_err(|_| Status::unavailable("it sends its state to others"))?;
+        let chunks = damaged::copy_state(&self.shared, inbox.as_ref(), request.get_ref(), permit)?;
+        connection(&request).authenticate();
+        Ok(Response::new(ReceiverStream::new(chunks)))
+    }
+
     async fn check_founder(
         &self,
         request: Request<CheckFounderRequest>,
@@ -200,7 +233,9 @@ impl RaftService for PeerService {
         self.recognize(&request, request.get_ref().identity.as_ref());
         // After a restart, the state changes until the log is applied. The sender asks again.
         let status = inbox.status();
-        let has_stopped = inbox.node().is_some_and(|node| node.apply_failure().is_some());
+        let has_stopped = inbox.node().is_some_and(|node| {
+            node.apply_failure().is_some() || node.watch_repair().borrow().is_damaged
+        });
         if status.applied_index < status.commit_index && !has_stopped {
             return Err(Status::unavailable("the node still applies its own log"));
         }
@@ -238,7 +273,7 @@ impl RaftService for PeerService {
         request: Request<HandshakeRequest>,
     ) -> Result<Response<HandshakeResponse>, Status> {
         self.recognize(&request, request.get_ref().identity.as_ref());
-        let directory = &self.shared.directory;
+        let (directory, source) = (&self.shared.directory, connection(&request).address());
         let request = request.into_inner();
         let (me, identity) = (directory.node_id, request.identity.unwrap_or_default());
         members::refuse_removed(directory, &identity)?;
@@ -285,6 +320,10 @@ impl RaftService for PeerService {
         self.shared.meet(&identity).map_err(Status::unavailable)?;
         learn_client_address(&self.shared, from, &request.client_address);
         if let Some(link) = self.shared.link(from) {
+            // A tunnel has no address.
+            if let Some(source) = source {
+                *lock(&link.source) = Some(source.to_canonical());
+            }
             link.reconnect.notify_waiters();
         }
         let client_address = directory.client_address.clone();
@@ -294,6 +333,23 @@ impl RaftService for PeerService {
             client_address,
             levels: Some(inbox.levels()),
         }))
+    }
+
+    async fn await_callbacks(
+        &self,
+        request: Request<AwaitCallbacksRequest>,
+    ) -> Result<Response<Self::AwaitCallbacksStream>, Status> {
+        self.recognize(&request, request.get_ref().identity.as_ref());
+        tunnel::register(&self.shared, request.get_ref().identity.as_ref()).map(Response::new)
+    }
+
+    async fn tunnel(
+        &self,
+        request: Request<Streaming<TunnelRequest>>,
+    ) -> Result<Response<Self::TunnelStream>, Status> {
+        let (connection, mut requests) = (connection(&request), request.into_inner());
+        let first = inbound::next(&self.shared, None, &mut requests).await.unwrap_or_default();
+        tunnel::accept(&self.shared, &connection, &first, requests).map(Response::new)
     }
 
     async fn forward(
@@ -332,6 +388,15 @@ impl RaftService for PeerService {
         let inbox = self.inbox()?;
         let node = inbox.node().ok_or_else(|| Status::unavailable("the node is not running"))?;
         node.scrub_step(from, step).await.map(Response::new).map_err(Status::unavailable)
+    }
+
+    async fn repair(
+        &self,
+        request: Request<RepairRequest>,
+    ) -> Result<Response<RepairResponse>, Status> {
+        self.recognize(&request, request.get_ref().identity.as_ref());
+        crate::calls::receive_repair(&self.shared, &*self.inbox()?, request.into_inner()).await?;
+        Ok(Response::new(RepairResponse {}))
     }
 
     async fn node_status(

@@ -8,7 +8,7 @@
 //! replaces the oldest one: if idle ones could lock a supervisor out, it would restart the node.
 //! While permissions are enforced, no page has a name that its caller may not read.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, future::ready, sync::Arc};
 
 use axum::{
     Extension, Router,
@@ -31,8 +31,8 @@ use tower::ServiceExt as _;
 use crate::health::{CHECKS, NodeHealth};
 use quorate_addresses::Readiness;
 use quorate_api::{Api, Principal};
-use quorate_health::Report;
-use quorate_metrics::{CONTENT_TYPE, GroupCounts, Named};
+use quorate_health::{Health, Probe, Report};
+use quorate_metrics::{CONTENT_TYPE, GroupCounts, Metrics, Named};
 use quorate_net::{Caller, ListenOptions};
 use quorate_proto::{
     auth::v1::ListNamespacesRequest,
@@ -43,7 +43,7 @@ use quorate_proto::{
 use quorate_runtime::tcp::TcpListener;
 use quorate_state_machine::{ApplyFailure, RequiredAccess, Rights, View};
 use quorate_store::StoreError;
-use quorate_types::Duration;
+use quorate_types::{Duration, NodeId};
 
 /// The most sockets: those that are served, and those that are about to replace them.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
@@ -93,6 +93,39 @@ pub(crate) async fn serve(
     health: NodeHealth,
     api: Arc<Api>,
 ) {
+    let hint = format!("its port for clients is {}", health.handle.directory().client_address);
+    serve_pages(listener, options, router(health).layer(Extension(api)), &hint).await;
+}
+
+/// Serves the pages of a node that waits for a repair before it can start.
+pub(crate) async fn serve_waiting(
+    listener: TcpListener,
+    options: ListenOptions,
+    health: Health,
+    metrics: Metrics,
+    node: NodeId,
+) {
+    let (probed, scraped) = (health.clone(), health.clone());
+    let readyz = get(move || {
+        let report = probed.report(Probe::Readiness);
+        let reason = report.checks.get("member").map(|check| check.detail.clone());
+        let (reason, node_id) = (reason.unwrap_or_default(), node.value());
+        ready(readiness_page(Readiness { reason, node_id, ..Readiness::default() }, report))
+    });
+    let metrics = get(move || {
+        ready(([(header::CONTENT_TYPE, CONTENT_TYPE)], scraped.metrics() + &metrics.encode()))
+    });
+    let pages = Router::new()
+        .route("/", get(async || PAGES))
+        .route("/readyz", readyz.clone())
+        .route("/health", readyz)
+        .route("/metrics", metrics)
+        .fallback_service(health.router::<()>());
+    serve_pages(listener, options, pages, "the node waits for a repair").await;
+}
+
+/// `hint` is for a client of gRPC.
+async fn serve_pages(listener: TcpListener, options: ListenOptions, pages: Router, hint: &str) {
     let mut server = auto::Builder::new(TokioExecutor::new());
     server
         .http1()
@@ -102,14 +135,11 @@ pub(crate) async fn serve(
         .keep_alive(false);
     server.http2().max_header_list_size(HEAD_BYTES_MAX).max_concurrent_streams(STREAMS_MAX);
     let wrong_port = Status::unimplemented(format!(
-        "this is a node's admin port, which serves only HTTP/1.1; its port for clients is {}",
-        health.handle.directory().client_address
+        "this is a node's admin port, which serves only HTTP/1.1; {hint}"
     ));
-    let pages = router(health);
     let respond = move |mut request: Request<Incoming>, caller: Caller| {
         let (pages, wrong_port) = (pages.clone(), wrong_port.clone());
         request.extensions_mut().insert(caller);
-        request.extensions_mut().insert(Arc::clone(&api));
         async move {
             match request.version() {
                 Version::HTTP_2 => Ok::<Response, Infallible>(wrong_port.into_http()),
@@ -141,6 +171,11 @@ fn router(health: NodeHealth) -> Router {
 }
 
 async fn readyz(State(health): State<NodeHealth>) -> Response {
+    let (status, report) = health.refresh();
+    readiness_page(readiness_of(&status, &report), report)
+}
+
+fn readiness_page(readiness: Readiness, report: Report) -> Response {
     #[derive(Serialize)]
     struct Page {
         #[serde(flatten)]
@@ -148,8 +183,6 @@ async fn readyz(State(health): State<NodeHealth>) -> Response {
         #[serde(flatten)]
         report: Report,
     }
-    let (status, report) = health.refresh();
-    let readiness = readiness_of(&status, &report);
     let code = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body =
         serde_json::to_string(&Page { readiness, report }).expect("plain fields become JSON");
@@ -171,7 +204,8 @@ async fn metrics(
     let principal = has_credential.then(|| Principal::of(authorization, &caller));
     // The view comes first, so that the rights are not older than the names.
     let view = health.handle.view();
-    let now = health.handle.wall();
+    let now = health.handle.time_of_day();
+    health.handle.metrics().set_log_lines_dropped(crate::telemetry::dropped_lines());
     let failure = health.handle.apply_failure();
     let public = failure_series(failure.as_deref(), true);
     let measure = move || {

@@ -17,7 +17,6 @@ use crate::{
     queries::PersistentQueries,
     registration::Registration,
     settings::secure::dialled_hosts,
-    succession,
 };
 use quorate_api::{Api, ApiOptions, Drain};
 use quorate_api::{joining::once_caught_up, sql::Pool};
@@ -109,7 +108,7 @@ impl Server {
         metrics: &Metrics,
         own: &mut (String, String),
     ) -> Result<Self, Error> {
-        let (given_id, metrics) = (config.id, metrics.clone());
+        let metrics = metrics.clone();
         let certificates = Certificates::read(&config)?;
         let first_secret = auth::read_first_token(&config.given.admin_token_file)?;
         // Lock the directory before binding ports: if a node is started twice, that error is more
@@ -199,13 +198,6 @@ impl Server {
         );
         let keys = Arc::clone(&server.api).refresh_keys(Arc::new(config.key_fetcher));
         server.leaving.spawn("keys of issuers", keys);
-        succession::spawn(
-            &server.leaving,
-            &handle,
-            &server.transport,
-            &config.given.data_dir,
-            given_id,
-        );
         server.leaving.spawn("recovery", auth::serve_recoveries(handle, config.given.data_dir));
         Ok(server)
     }

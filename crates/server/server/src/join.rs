@@ -7,13 +7,16 @@
 //! In a join, the disk's incarnation is durable before the request, and the response before the node
 //! sends a Raft message. After a crash in between, the same request gets the same id.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep_until, timeout},
 };
-use tonic::Code;
+use tonic::{Code, transport::Channel};
 
 use crate::{Addresses, Error, ValidConfig};
 use quorate_net::Tls;
@@ -30,7 +33,7 @@ use quorate_proto::{
 use quorate_storage::{Bootstrap, DataDir, Identity};
 use quorate_types::{ClusterId, Duration, NodeId};
 
-/// The time limit for one address.
+/// The time limit for one address, once it is resolved and connected.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node waits for the responses of the founders.
@@ -63,10 +66,13 @@ pub(crate) fn advertised(config: &ValidConfig, bound: Addresses) -> (String, Str
 }
 
 /// The id that the data directory must have; 0 for any. A founder's id may stay in the settings when
-/// its successor has joined.
+/// its successor has joined, and so may any id that the node has given up by itself.
 pub(crate) fn expected_id(config: &ValidConfig) -> NodeId {
-    let is_listed = config.initial_cluster.contains_key(&config.id);
-    if is_listed && DataDir::has_joined(&config.given.data_dir) { NodeId::ZERO } else { config.id }
+    let (path, is_listed) =
+        (&config.given.data_dir, config.initial_cluster.contains_key(&config.id));
+    let is_former =
+        is_listed && DataDir::has_joined(path) || DataDir::former_ids(path).contains(&config.id);
+    if is_former { NodeId::ZERO } else { config.id }
 }
 
 /// Opens the data directory. If its id is then 0, the node has to [`join`].
@@ -84,7 +90,15 @@ pub(crate) async fn open(
         true => query_founders(config, disk, tls).await,
         false => None,
     };
-    config.id = expected_id(config);
+    if has_id {
+        config.id = expected_id(config);
+        // A successor keeps the address that the list has for its predecessor.
+        let former = DataDir::former_ids(&path);
+        let listed = former.iter().find_map(|id| config.initial_cluster.get(id));
+        if config.id.is_zero() && config.peer_advertise.is_none() {
+            config.peer_advertise = listed.cloned();
+        }
+    }
     let bootstrap = match response {
         Some((member, _)) if config.restore.is_some() => {
             return Err(Error::Start(format!(
@@ -141,13 +155,13 @@ async fn query_founders(
     let mut asked = JoinSet::new();
     for address in BTreeSet::from_iter(others) {
         let (address, request, tls) = (address.clone(), request.clone(), tls.cloned());
-        asked.spawn(timeout(FOUNDERS_TIMEOUT, async move {
-            let channel = connect(&address, tls.as_ref()).await.ok()?;
-            let response = RaftServiceClient::new(channel).check_founder(request).await.ok()?;
-            Some((address, response.into_inner()))
-        }));
+        asked.spawn(async move {
+            let mut client = RaftServiceClient::new(connect(&address, tls.as_ref()).await.ok()?);
+            let response = timeout(FOUNDERS_TIMEOUT, client.check_founder(request)).await.ok()?;
+            Some((address, response.ok()?.into_inner()))
+        });
     }
-    let responses = asked.join_all().await.into_iter().flatten().flatten();
+    let responses = asked.join_all().await.into_iter().flatten();
     let responses = responses.filter(|(_, response)| response.taken || response.reserved_id != 0);
     responses.max_by_key(|(_, response)| (response.reserved_id, response.member_id))
 }
@@ -177,7 +191,13 @@ pub(crate) async fn join(
         }
         let mut reasons = Vec::new();
         for address in addresses.clone() {
-            match timeout(ATTEMPT_TIMEOUT, request_join(&address, &request, tls)).await {
+            let reply = match connect(&address, tls).await {
+                Ok(channel) => {
+                    timeout(ATTEMPT_TIMEOUT, request_join(&address, &request, channel)).await
+                }
+                Err(reason) => Ok(Err(reason)),
+            };
+            match reply {
                 Ok(Ok(JoinReply::Joined(response))) => return record(data, response),
                 Ok(Ok(JoinReply::Refused(why))) => return Err(Error::Refused(why)),
                 Ok(Ok(JoinReply::Peers(peers))) => {
@@ -204,9 +224,8 @@ pub(crate) async fn join(
 async fn request_join(
     address: &str,
     request: &JoinRequest,
-    tls: Option<&Arc<Tls>>,
+    channel: Channel,
 ) -> Result<JoinReply, String> {
-    let channel = connect(address, tls).await?;
     let status = match RaftServiceClient::new(channel.clone()).join(request.clone()).await {
         Ok(response) => return Ok(JoinReply::Joined(response.into_inner())),
         Err(status) => status,
@@ -232,17 +251,22 @@ async fn request_join(
 }
 
 fn record(data: &DataDir, response: JoinResponse) -> Result<(), Error> {
+    let (node, cluster, peers) = parse(response)?;
+    data.join(node, cluster, &peers)?;
+    tracing::info!(%node, %cluster, "joined");
+    Ok(())
+}
+
+/// The node's id, the cluster's id, and the members' peer addresses.
+pub(crate) fn parse(
+    response: JoinResponse,
+) -> Result<(NodeId, ClusterId, BTreeMap<NodeId, String>), Error> {
     let node = NodeId::new(response.node_id);
     let cluster = ClusterId::parse(&response.cluster_id).filter(|_| !node.is_zero());
     let cluster =
-        cluster.ok_or_else(|| Error::Start("the answer to --join is malformed".to_owned()))?;
+        cluster.ok_or_else(|| Error::Start("the answer to a join is malformed".to_owned()))?;
     let members =
         response.members.into_iter().filter(|member| member.state() != MemberState::Reserved);
-    data.join(
-        node,
-        cluster,
-        &members.map(|member| (NodeId::new(member.node_id), member.peer_address)).collect(),
-    )?;
-    tracing::info!(%node, %cluster, "joined");
-    Ok(())
+    let peers = members.map(|member| (NodeId::new(member.node_id), member.peer_address));
+    Ok((node, cluster, peers.collect()))
 }

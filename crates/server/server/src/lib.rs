@@ -16,6 +16,7 @@ mod health;
 mod issuer_keys;
 mod join;
 mod listeners;
+mod log_queue;
 mod log_time;
 mod queries;
 mod registration;
@@ -23,6 +24,7 @@ mod reload;
 mod run;
 mod settings;
 mod signals;
+mod start;
 mod supervisor;
 pub mod telemetry;
 

@@ -3,12 +3,12 @@
 use std::{future::Future, pin::Pin};
 
 use crate::{
-    Error, Scope, Server, Sources,
+    Error, Scope, Sources,
     assemble::Certificates,
-    auth, descriptors, join,
+    auth, descriptors, join, log_time,
     reload::Reloader,
     signals::{Request, Signals, Stop},
-    supervisor, telemetry,
+    start, supervisor, telemetry,
 };
 use quorate_storage::{self as storage, DataDir};
 
@@ -20,7 +20,14 @@ use quorate_storage::{self as storage, DataDir};
 /// # Errors
 /// If the node cannot start, its disk fails, or its cluster rejects it.
 pub fn run(sources: Sources) -> Pin<Box<dyn Future<Output = Result<(), Error>>>> {
-    Box::pin(run_until_stopped(sources))
+    Box::pin(async {
+        let result = run_until_stopped(sources).await;
+        if !telemetry::drain() && result.is_err() {
+            // Printing the error would block too.
+            std::process::exit(1);
+        }
+        result
+    })
 }
 
 /// Checks what a start checks, as far as that changes nothing: the settings, the certificates, the
@@ -69,19 +76,21 @@ pub fn check(sources: &Sources) -> Result<String, Error> {
 
 async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
     let (mut settings, config) = Reloader::start(&sources).await?;
-    telemetry::init(config.log_format, &config.log_level)?;
+    telemetry::init_queued(config.log_format, &config.log_level)?;
     let mut config = config.validate()?;
     descriptors::reserve(&mut config)?;
     let mut signals = Signals::take(config.given.stop_on_stdin_close).map_err(|reason| {
         Error::Io { what: "cannot install signal handlers".to_owned(), why: reason }
     })?;
-    let data_dir = config.given.data_dir.clone();
+    let (data_dir, is_lab) = (config.given.data_dir.clone(), config.given.lab);
     let mut server = tokio::select! {
-        started = Server::start(config) => started?,
+        started = start::start(config, true) => started?,
         _ = signals.stop() => return Ok(()),
     };
     auth::warn_if_exposed(&data_dir);
     let (node, mut removal) = (server.handle().directory().node_id, server.removed());
+    // The wrong clocks of a laboratory do not affect certificates.
+    let _clock = (!is_lab).then(|| log_time::share_with_tls(server.handle().clone()));
     let _watchdog = supervisor::started(&server.health.registry);
     let (scope, removed) = loop {
         settings.apply(&server);
@@ -113,6 +122,7 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
     if !whole {
         tracing::warn!("stopped before draining completed");
         // Threads that are blocked on the disk would delay the exit.
+        telemetry::drain();
         std::process::exit(1);
     }
     Ok(())

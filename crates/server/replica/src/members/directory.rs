@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::members::founding::names;
 use quorate_proto::{
-    cluster::v1::MemberState,
+    cluster::v1::{FailingLink, MemberState},
     command::v1::RegisterMember,
     raft::v1::{CheckFounderRequest, CheckFounderResponse, Identity},
 };
@@ -67,6 +67,7 @@ pub struct Directory {
     /// Whether enough other members remember this node's disk (decision 5).
     accepted: AtomicBool,
     accepted_by: Mutex<BTreeSet<NodeId>>,
+    failing_links: Mutex<BTreeMap<NodeId, FailingLink>>,
     changes: watch::Sender<()>,
 }
 
@@ -97,6 +98,7 @@ impl Directory {
             registered: AtomicBool::new(false),
             accepted: AtomicBool::new(true),
             accepted_by: Mutex::default(),
+            failing_links: Mutex::default(),
             changes: watch::Sender::new(()),
         }
     }
@@ -308,6 +310,20 @@ impl Directory {
         let peers = self.peers.load();
         let address = &peers.get(&node)?.client_address;
         (!address.is_empty()).then(|| address.clone())
+    }
+
+    /// Records why a peer cannot be resolved or dialled, or that it can. Returns how many cannot.
+    pub fn set_failing_link(&self, peer: NodeId, failing: Option<FailingLink>) -> usize {
+        let mut links = lock(&self.failing_links);
+        links.remove(&peer);
+        links.extend(failing.map(|failing| (peer, failing)));
+        links.len()
+    }
+
+    /// The peers that cannot be resolved or dialled.
+    #[must_use]
+    pub fn failing_links(&self) -> Vec<FailingLink> {
+        lock(&self.failing_links).values().cloned().collect()
     }
 
     /// Notifies whenever something about a member changes.

@@ -5,3 +5,4 @@ pub(crate) mod founding;
 pub(crate) mod levels;
 pub(crate) mod program;
 pub(crate) mod reconcile;
+pub mod succession;

@@ -4,6 +4,8 @@
 //! The log begins a new segment. Once the entries of the older ones are applied, the store is purged,
 //! which makes them durable in the state. Then the log is cut behind them, and their files are deleted.
 //! Nothing records the progress: until its report is applied, a member begins again after each start.
+//!
+//! Damage in the log is deleted in the same way, except that the store is only made durable.
 
 use crate::replica::{
     Jobs, Replica, WalJob,
@@ -23,12 +25,22 @@ const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 impl Replica {
     /// Takes the next step, if one is due.
     pub(super) fn purge_files(&mut self, now: Instant, jobs: &mut Jobs) {
-        let Purge { due, number, stage, next_step } = self.purge;
+        let Purge { due, number, wipe, repairs_log, stage, next_step, .. } = self.purge;
+        let erasure = due.filter(|due| *due > number);
         // A running purge is never restarted for a later one, so that frequent erasures still end.
-        if let Some(number) = due.filter(|due| *due > number && stage == PurgeStage::Idle) {
-            tracing::info!(purge = number, "purging files for an erasure");
-            self.purge = Purge { due, number, stage: PurgeStage::Rolling, next_step: None };
-            jobs.wal.push(WalJob::Wipe(number));
+        if stage == PurgeStage::Idle && (erasure.is_some() || repairs_log) {
+            if let Some(number) = erasure {
+                tracing::info!(purge = number, "purging files for an erasure");
+            }
+            self.purge = Purge {
+                number: erasure.unwrap_or(number),
+                wipe: wipe + 1,
+                is_erasure: erasure.is_some(),
+                stage: PurgeStage::Rolling,
+                next_step: None,
+                ..self.purge
+            };
+            jobs.wal.push(WalJob::Wipe(wipe + 1));
             return;
         }
         if next_step.is_none_or(|at| now < at) {
@@ -39,11 +51,14 @@ impl Replica {
             PurgeStage::Applying { through } => {
                 // Entries that were not committed may have been replaced by fewer.
                 let through = through.min(self.raft.last_index());
-                if self.applied >= through {
+                if self.applied < through {
+                    self.purge.next_step = Some(now.after(STEP_INTERVAL));
+                } else if self.purge.is_erasure {
                     self.purge.stage = PurgeStage::State { through };
                     jobs.purge_state = Some(number);
                 } else {
-                    self.purge.next_step = Some(now.after(STEP_INTERVAL));
+                    self.purge.stage = PurgeStage::Persisting { through };
+                    jobs.persist_state = true;
                 }
             }
             PurgeStage::State { .. } => jobs.purge_state = Some(number),
@@ -53,16 +68,21 @@ impl Replica {
                     return;
                 }
                 self.step(now, Input::Purge { through }, jobs);
-                jobs.wal.push(WalJob::Wipe(number));
+                jobs.wal.push(WalJob::Wipe(wipe));
             }
             PurgeStage::Idle if due.is_some() => self.report_purge(now),
-            PurgeStage::Idle | PurgeStage::Rolling => {}
+            PurgeStage::Idle | PurgeStage::Rolling | PurgeStage::Persisting { .. } => {}
         }
     }
 
     /// Handles the end of a step of the log's purge. `through` is the last entry in the old
     /// segments, if any are left.
-    pub(super) fn on_log_wiped(&mut self, now: Instant, through: Option<LogIndex>) {
+    pub(super) fn on_log_wiped(
+        &mut self,
+        now: Instant,
+        through: Option<LogIndex>,
+        jobs: &mut Jobs,
+    ) {
         if self.purge.stage == PurgeStage::Rolling {
             let through = through.unwrap_or(LogIndex::ZERO);
             (self.purge.stage, self.purge.next_step) =
@@ -70,9 +90,25 @@ impl Replica {
         } else if through.is_some() {
             self.purge.next_step = Some(now.after(STEP_INTERVAL));
         } else {
-            tracing::info!(purge = self.purge.number, "purged files for an erasure");
             self.purge.stage = PurgeStage::Idle;
-            self.report_purge(now);
+            jobs.log_repaired |= core::mem::take(&mut self.purge.repairs_log);
+            if self.purge.is_erasure {
+                tracing::info!(purge = self.purge.number, "purged files for an erasure");
+                self.report_purge(now);
+            } else {
+                // The report of an earlier purge may still have to be repeated.
+                self.purge.next_step = Some(now);
+            }
+        }
+    }
+
+    /// Continues the repair of the log once the state is durable up to `index`.
+    pub(super) fn cut_damaged_log(&mut self, now: Instant, index: LogIndex) {
+        if let PurgeStage::Persisting { through } = self.purge.stage
+            && index >= through
+        {
+            self.purge.stage = PurgeStage::Cutting { through, latest: now.after(FOLLOWER_TIMEOUT) };
+            self.purge.next_step = Some(now);
         }
     }
 

@@ -22,16 +22,17 @@ use crate::{
     },
     limits::{disk::Disk, disk_space},
     members::founding::{self, Founding},
-    replica::{Recovered, Replica, ReplicaConfig},
+    repair::{Bases, Hold, RepairLimits, Worker},
+    replica::{self, Event, Recovered, Replica, ReplicaConfig},
     start::restore::open_state,
     threads::{
-        applier::{Applier, learn_members},
+        applier::Applier,
         clock_monitor::ClockMonitor,
         complete::feed_head,
         disk_guard,
         driver::Driver,
         inputs::Inputs,
-        log_reader,
+        log_reader, repairer,
         scrub_state::ScrubState,
         shared::{DriverInput, IndexLimit, NodeShared},
         wal_writer::{self, WalJobs},
@@ -157,10 +158,16 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     let machine = Machine::open(store, config.clone())?;
     let wal_options = WalOptions { segment_bytes: tuning.segment_bytes, ..WalOptions::default() };
     let loaded = Loaded { from: machine.head().index, bytes: tuning.memory_log_bytes() };
-    let (mut wal, recovered) = data.open_wal_loading(wal_options, loaded)?;
+    let Head { index, term, time, .. } = *machine.head();
+    let (mut wal, recovered, repaired) =
+        data.open_wal_repairing(wal_options, loaded, LogStart { index, term, time })?;
+    if let Some(damage) = &repaired {
+        let damage = quorate_storage::without_advice(damage);
+        tracing::warn!(damage, "repaired the log: the state contains its damaged entries");
+    }
     let restored = restore(&mut wal, recovered, machine.head(), (!joined).then_some(&listed))?;
 
-    let (applier, applier_jobs) = mpsc::channel();
+    let (applier_queue, applier_jobs) = mpsc::channel();
     let (wal_jobs, wal_inputs) = mpsc::channel::<WalJobs>();
     let (log_reader, log_reads) = mpsc::channel();
     let feed = Feed::new(feed_head(machine.head()));
@@ -168,6 +175,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     let shared = Arc::new(NodeShared {
         directory,
         data: Arc::new(data),
+        log: wal.reader(),
         metrics,
         feed: Arc::new(feed),
         pending: Pending::default(),
@@ -184,7 +192,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         holds_log: AtomicBool::new(false),
         snapshot_space: Mutex::default(),
         driver: Inputs::default(),
-        applier: applier.clone(),
+        applier: applier_queue.clone(),
         sequence: AtomicU64::new(first_sequence(boot)),
         open_calls: AtomicUsize::new(0),
         waiters: AtomicUsize::new(0),
@@ -198,41 +206,47 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         sync_began_ns: AtomicU64::new(0),
         last_sync_ns: AtomicU64::new(0),
         log_time_ahead: AtomicBool::new(false),
+        time_at_start_ms: AtomicU64::new(0),
+        clock_jump_ms: AtomicU64::new(0),
+        storage_problem: Default::default(),
         settings_invalid: AtomicBool::new(false),
         confirmations: Confirmations::default(),
         installing: tokio::sync::Mutex::default(),
         status: Mutex::default(),
         status_changes: watch::Sender::new(NodeStatus::default()),
         outage: watch::Sender::new(None),
+        repair: watch::Sender::default(),
         fatal: watch::Sender::new(None),
         tuning,
     });
+    if repaired.is_some() {
+        shared.record_repair("log");
+    }
     shared.measure_index();
     shared.record_draft(machine.feature_level());
-    let view = shared.view();
-    if let Some(digest) = view.restored_from()? {
-        shared.directory.set_restored_from(digest);
-    }
-    let (founded, registered) = learn_members(&view, &shared)?;
-    shared.directory.start_with(restored.membership.voters.clone());
-    let recovered = Recovered {
-        roster: shared.directory.roster(),
-        raft: restored,
-        sessions: view.sessions()?,
-        founded,
-        registered,
-        next_timer: machine.next_timer(),
-        feature_level: machine.feature_level(),
-        time_offset: machine.head().time_offset,
+    let bases = Arc::new(Bases::new(Arc::clone(machine.store()), RepairLimits::default()));
+    shared.send(Event::Repair(bases.report()));
+    let mut worker = Worker::new(Arc::clone(&bases), config.clone(), RepairLimits::default());
+    let (repairer, worker_jobs) = mpsc::channel();
+    let mut applier = Applier {
+        machine,
+        config,
+        shared: Arc::clone(&shared),
+        transport: Arc::clone(&transport),
+        purge_due: None,
+        hold: Hold::new(bases),
+        held: Vec::new(),
     };
-    let replica = Replica::new(replica_config(&shared), recovered, shared.clock.now());
+    let replica = recover_replica(&mut applier, restored)?;
     let driver = Driver {
         replica,
         shared: Arc::clone(&shared),
-        transport: Arc::clone(&transport),
+        transport,
         wal: wal_jobs,
         log_reader,
-        applier,
+        applier: applier_queue,
+        repairer,
+        damage: Vec::new(),
         disk: Disk::default(),
         clocks: ClockMonitor::default(),
         damaged: false,
@@ -241,15 +255,6 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         taken: Vec::new(),
         persisting: Vec::new(),
     };
-    let mut applier = Applier {
-        machine,
-        config,
-        shared: Arc::clone(&shared),
-        transport,
-        purge_due: None,
-        held: Vec::new(),
-    };
-    applier.notify_purge_due()?;
 
     #[cfg(any(test, feature = "simulated"))]
     if quorate_runtime::simulated::is_on() {
@@ -261,6 +266,8 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
             log_reads,
             applier,
             applier_jobs,
+            worker,
+            worker_jobs,
             shared: Arc::clone(&shared),
         };
         let stepped = Some(crate::threads::stepped::Task::spawn(parts));
@@ -270,14 +277,17 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     }
     let id = shared.directory.node_id;
     let (writer, watched) = (Arc::clone(&shared), Arc::clone(&shared));
-    let (guard, stop) = mpsc::channel();
-    let (reader, reading) = (wal.reader(), Arc::clone(&shared));
-    let read = move |read| log_reader::execute(&reader, read, &reading);
+    let ((guard, stop), probed) = (mpsc::channel(), wal.reader());
+    let reading = Arc::clone(&shared);
+    let read = move |read| log_reader::execute(read, &reading);
+    let repairing = Arc::clone(&shared);
+    let repair = move |job| repairer::execute(&mut worker, job, &repairing);
     let threads = vec![
+        thread(&shared, format!("repair-{id}"), move || worker_jobs.iter().for_each(repair))?,
         thread(&shared, format!("wal-{id}"), move || wal_writer::run(wal, &wal_inputs, &writer))?,
         thread(&shared, format!("log-reader-{id}"), move || log_reads.iter().for_each(read))?,
         thread(&shared, format!("applier-{id}"), move || applier.run(&applier_jobs))?,
-        thread(&shared, format!("space-{id}"), move || disk_guard::run(&watched, &stop))?,
+        thread(&shared, format!("space-{id}"), move || disk_guard::run(&watched, probed, &stop))?,
     ];
     let relayed = Arc::clone(&shared);
     let relay = async move {
@@ -295,6 +305,32 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         #[cfg(any(test, feature = "simulated"))]
         stepped: None,
     })
+}
+
+/// Starts the replica, also if the rows that it needs are damaged: it then votes, stores entries and
+/// serves its intact rows while it repairs the others.
+fn recover_replica(applier: &mut Applier, raft: Restored) -> Result<Replica, Error> {
+    let shared = Arc::clone(&applier.shared);
+    let loaded = applier.load()?;
+    if loaded.is_some() {
+        shared.directory.start_with(raft.membership.voters.clone());
+    }
+    applier.notify_purge_due()?;
+    let replica::Loaded { roster, sessions, founded, registered, next_timer } =
+        loaded.unwrap_or_else(|| replica::Loaded::unknown(&shared.directory));
+    let (feature_level, time_offset) =
+        (applier.machine.feature_level(), applier.machine.head().time_offset);
+    let recovered = Recovered {
+        raft,
+        roster,
+        sessions,
+        founded,
+        registered,
+        next_timer,
+        feature_level,
+        time_offset,
+    };
+    Ok(Replica::new(replica_config(&shared), recovered, shared.clock.now()))
 }
 
 /// Combines the log with the state. If the state is ahead of the log or contradicts it, a snapshot
@@ -375,9 +411,11 @@ fn replica_config(shared: &NodeShared) -> ReplicaConfig {
         boot: shared.boot,
         support: Support::capped_at(tuning.feature_level_max),
         leader_timeout: tuning.leader_wait_timeout,
+        clock_jump_delay: tuning.clock_jump_delay,
         retained_log_bytes: tuning.memory_log_bytes(),
         persist_bytes: tuning.persist_bytes(),
         stored_log_bytes: Some(tuning.retained_log_bytes - tuning.memory_log_bytes()),
+        repair: RepairLimits::default(),
         new_cluster_id: quorate_runtime::random().to_string(),
         member: RegisterMember {
             node_id: directory.node_id.value(),

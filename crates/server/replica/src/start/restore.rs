@@ -12,6 +12,7 @@ use quorate_state_machine as machine;
 use quorate_state_machine::View;
 use quorate_storage::{DataDir, backup};
 use quorate_store::Store;
+use quorate_types::LogIndex;
 
 /// Opens the node's state. In an empty directory, the backup is restored first.
 pub(crate) fn open_state(data: &DataDir, backup: Option<&Path>) -> Result<Arc<dyn Store>, Error> {
@@ -26,11 +27,22 @@ pub(crate) fn open_state(data: &DataDir, backup: Option<&Path>) -> Result<Arc<dy
 /// The directory is in use. That is fine if it was restored from this backup.
 fn check_restored(data: &DataDir, file: &Path) -> Result<Arc<dyn Store>, Error> {
     let used = || RestoreError::Used { path: data.path().into() };
-    if !data.has_state() {
+    // A restored log never begins at 0. The start reports the lost state, and the one after its repair
+    // compares the backups.
+    let needs_state = || !data.log_start().is_ok_and(LogIndex::is_zero);
+    if !data.has_state() && !needs_state() {
         return Err(used().into());
     }
     let store = data.open_state()?;
-    let known = View::new(store.snapshot()).restored_from()?.ok_or_else(used)?;
+    let view = View::new(store.snapshot());
+    let known = match view.restored_from() {
+        Ok(Some(known)) => known,
+        Ok(None) if view.head()?.index.is_zero() && needs_state() => return Ok(store),
+        Ok(None) => return Err(used().into()),
+        // Only a running node can repair the row.
+        Err(quorate_store::StoreError::Damaged(_)) => return Ok(store),
+        Err(error) => return Err(error.into()),
+    };
     match backup::digest_of(file) {
         Ok(given) if given.to_string() == known => {
             tracing::info!(backup = known, "restored before; continuing with the existing state");

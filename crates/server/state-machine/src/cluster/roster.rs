@@ -96,7 +96,8 @@ impl Roster {
     }
 
     /// The smallest id that was never used.
-    pub(crate) fn unused_id(&self) -> NodeId {
+    #[must_use]
+    pub fn unused_id(&self) -> NodeId {
         let mut node = self.used_through.next();
         while self.members.contains_key(&node) || self.removed.contains(&node) {
             node = node.next();
