@@ -504,7 +504,7 @@ impl ::prost::Name for RecoverAdmin {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordCall {
     /// The call.
-    #[prost(oneof = "record_call::Call", tags = "1, 2")]
+    #[prost(oneof = "record_call::Call", tags = "1, 2, 3")]
     pub call: ::core::option::Option<record_call::Call>,
 }
 /// Nested message and enum types in `RecordCall`.
@@ -518,6 +518,9 @@ pub mod record_call {
         /// A backup.
         #[prost(message, tag = "2")]
         SaveSnapshot(super::super::super::cluster::v1::SaveSnapshotRequest),
+        /// The acceptance of a jump of the clocks.
+        #[prost(message, tag = "3")]
+        AcceptClockJump(super::super::super::cluster::v1::RepairTimeRequest),
     }
 }
 impl ::prost::Name for RecordCall {
@@ -1697,6 +1700,10 @@ pub enum Reason {
     MembershipConflict = 62,
     /// The node failed, as on a damaged disk. The status has no details.
     Internal = 81,
+    /// The request needs rows that are damaged on this node, and their repair has not ended in time.
+    StateDamaged = 85,
+    /// The request needs rows that are damaged on all members.
+    DataLost = 86,
     /// The call has no valid credential.
     Unauthenticated = 90,
     /// The user lacks a grant.
@@ -1821,6 +1828,8 @@ impl Reason {
             Self::MemberExists => "REASON_MEMBER_EXISTS",
             Self::MembershipConflict => "REASON_MEMBERSHIP_CONFLICT",
             Self::Internal => "REASON_INTERNAL",
+            Self::StateDamaged => "REASON_STATE_DAMAGED",
+            Self::DataLost => "REASON_DATA_LOST",
             Self::Unauthenticated => "REASON_UNAUTHENTICATED",
             Self::PermissionDenied => "REASON_PERMISSION_DENIED",
             Self::QuotaExceeded => "REASON_QUOTA_EXCEEDED",
@@ -1912,6 +1921,8 @@ impl Reason {
             "REASON_MEMBER_EXISTS" => Some(Self::MemberExists),
             "REASON_MEMBERSHIP_CONFLICT" => Some(Self::MembershipConflict),
             "REASON_INTERNAL" => Some(Self::Internal),
+            "REASON_STATE_DAMAGED" => Some(Self::StateDamaged),
+            "REASON_DATA_LOST" => Some(Self::DataLost),
             "REASON_UNAUTHENTICATED" => Some(Self::Unauthenticated),
             "REASON_PERMISSION_DENIED" => Some(Self::PermissionDenied),
             "REASON_QUOTA_EXCEEDED" => Some(Self::QuotaExceeded),

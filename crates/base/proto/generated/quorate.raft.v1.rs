@@ -40,7 +40,7 @@ pub struct ScrubStepRequest {
     #[prost(message, optional, tag = "1")]
     pub identity: ::core::option::Option<Identity>,
     /// The step; without one, the receiver releases the view that it keeps for the sender.
-    #[prost(oneof = "scrub_step_request::Step", tags = "2, 3, 4, 5")]
+    #[prost(oneof = "scrub_step_request::Step", tags = "2, 3, 4, 5, 6, 7")]
     pub step: ::core::option::Option<scrub_step_request::Step>,
 }
 /// Nested message and enum types in `ScrubStepRequest`.
@@ -60,6 +60,12 @@ pub mod scrub_step_request {
         /// Raise the alarm with this text, or clear it if the text is empty.
         #[prost(string, tag = "5")]
         Verdict(::prost::alloc::string::String),
+        /// Like `list`, with the values of the rows.
+        #[prost(bytes, tag = "6")]
+        Read(::prost::bytes::Bytes),
+        /// Continue to verify the files, and to wait for the repair of their damage. If true, begin again.
+        #[prost(bool, tag = "7")]
+        Verify(bool),
     }
 }
 impl ::prost::Name for ScrubStepRequest {
@@ -93,6 +99,18 @@ pub struct ScrubStepResponse {
     /// The rows, if they were requested.
     #[prost(message, repeated, tag = "6")]
     pub rows: ::prost::alloc::vec::Vec<ScrubbedRow>,
+    /// After `expect`: the receiver's version and feature level. Release 0.1 sends none.
+    #[prost(string, tag = "7")]
+    pub version: ::prost::alloc::string::String,
+    /// Whether the step must be repeated: `verify` has not ended, or the view is damaged and needs `verify`.
+    #[prost(bool, tag = "8")]
+    pub unfinished: bool,
+    /// After the last `verify`: the damage that was repaired, as text.
+    #[prost(string, repeated, tag = "9")]
+    pub repaired: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The same for the damage that remains.
+    #[prost(string, repeated, tag = "10")]
+    pub unrepaired: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ScrubStepResponse {
     const NAME: &'static str = "ScrubStepResponse";
@@ -122,6 +140,9 @@ pub struct ScrubbedRow {
     /// The position of the event that it holds, if any.
     #[prost(uint64, tag = "5")]
     pub position: u64,
+    /// Its value; only after `read`.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub value: ::prost::bytes::Bytes,
 }
 impl ::prost::Name for ScrubbedRow {
     const NAME: &'static str = "ScrubbedRow";
@@ -131,6 +152,297 @@ impl ::prost::Name for ScrubbedRow {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.raft.v1.ScrubbedRow".into()
+    }
+}
+/// A message of a repair of the state.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RepairRequest {
+    /// The sender and the receiver. FAILED_PRECONDITION for nodes outside the cluster.
+    #[prost(message, optional, tag = "1")]
+    pub identity: ::core::option::Option<Identity>,
+    /// The sender's condition.
+    #[prost(message, optional, tag = "2")]
+    pub condition: ::core::option::Option<repair_request::Condition>,
+    /// What the sender asks or answers.
+    #[prost(oneof = "repair_request::Content", tags = "3, 4, 5")]
+    pub content: ::core::option::Option<repair_request::Content>,
+}
+/// Nested message and enum types in `RepairRequest`.
+pub mod repair_request {
+    /// A range of keys of the store.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Range {
+        /// Its first key.
+        #[prost(bytes = "bytes", tag = "1")]
+        pub start: ::prost::bytes::Bytes,
+        /// The key after it; empty if it has no end.
+        #[prost(bytes = "bytes", tag = "2")]
+        pub end: ::prost::bytes::Bytes,
+    }
+    impl ::prost::Name for Range {
+        const NAME: &'static str = "Range";
+        const PACKAGE: &'static str = "quorate.raft.v1";
+        fn full_name() -> ::prost::alloc::string::String {
+            "quorate.raft.v1.RepairRequest.Range".into()
+        }
+        fn type_url() -> ::prost::alloc::string::String {
+            "/quorate.raft.v1.RepairRequest.Range".into()
+        }
+    }
+    /// The progress and the damage of a member's state.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Condition {
+        /// The last entry that it has applied.
+        #[prost(uint64, tag = "1")]
+        pub applied_index: u64,
+        /// The last entry in its durable state.
+        #[prost(uint64, tag = "2")]
+        pub durable_index: u64,
+        /// Whether it knows of damaged rows.
+        #[prost(bool, tag = "3")]
+        pub damaged: bool,
+        /// Whether it cannot apply the next entry before they are repaired.
+        #[prost(bool, tag = "4")]
+        pub stuck: bool,
+        /// Whether a scrub has found its state wrong. Nobody takes its rows then.
+        #[prost(bool, tag = "5")]
+        pub outvoted: bool,
+        /// The first of the damaged ranges that it has failed to repair, ascending.
+        #[prost(message, repeated, tag = "6")]
+        pub unrepaired: ::prost::alloc::vec::Vec<Range>,
+    }
+    impl ::prost::Name for Condition {
+        const NAME: &'static str = "Condition";
+        const PACKAGE: &'static str = "quorate.raft.v1";
+        fn full_name() -> ::prost::alloc::string::String {
+            "quorate.raft.v1.RepairRequest.Condition".into()
+        }
+        fn type_url() -> ::prost::alloc::string::String {
+            "/quorate.raft.v1.RepairRequest.Condition".into()
+        }
+    }
+    /// Asks for rows as they were after one entry.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Fetch {
+        /// That entry.
+        #[prost(uint64, tag = "1")]
+        pub index: u64,
+        /// The ranges, ascending.
+        #[prost(message, repeated, tag = "2")]
+        pub ranges: ::prost::alloc::vec::Vec<Range>,
+    }
+    impl ::prost::Name for Fetch {
+        const NAME: &'static str = "Fetch";
+        const PACKAGE: &'static str = "quorate.raft.v1";
+        fn full_name() -> ::prost::alloc::string::String {
+            "quorate.raft.v1.RepairRequest.Fetch".into()
+        }
+        fn type_url() -> ::prost::alloc::string::String {
+            "/quorate.raft.v1.RepairRequest.Fetch".into()
+        }
+    }
+    /// A row of the store.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Row {
+        /// Its key.
+        #[prost(bytes = "bytes", tag = "1")]
+        pub key: ::prost::bytes::Bytes,
+        /// Its value.
+        #[prost(bytes = "bytes", tag = "2")]
+        pub value: ::prost::bytes::Bytes,
+    }
+    impl ::prost::Name for Row {
+        const NAME: &'static str = "Row";
+        const PACKAGE: &'static str = "quorate.raft.v1";
+        fn full_name() -> ::prost::alloc::string::String {
+            "quorate.raft.v1.RepairRequest.Row".into()
+        }
+        fn type_url() -> ::prost::alloc::string::String {
+            "/quorate.raft.v1.RepairRequest.Row".into()
+        }
+    }
+    /// A range with all its rows.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Part {
+        /// The range.
+        #[prost(message, optional, tag = "1")]
+        pub range: ::core::option::Option<Range>,
+        /// The rows, ascending.
+        #[prost(message, repeated, tag = "2")]
+        pub rows: ::prost::alloc::vec::Vec<Row>,
+    }
+    impl ::prost::Name for Part {
+        const NAME: &'static str = "Part";
+        const PACKAGE: &'static str = "quorate.raft.v1";
+        fn full_name() -> ::prost::alloc::string::String {
+            "quorate.raft.v1.RepairRequest.Part".into()
+        }
+        fn type_url() -> ::prost::alloc::string::String {
+            "/quorate.raft.v1.RepairRequest.Part".into()
+        }
+    }
+    /// The answer to a Fetch.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Page {
+        /// The entry after which the rows were read. They are valid for no other.
+        #[prost(uint64, tag = "1")]
+        pub index: u64,
+        /// Whether rows were read.
+        #[prost(enumeration = "page::Outcome", tag = "2")]
+        pub outcome: i32,
+        /// The readable parts of the ranges, ascending.
+        #[prost(message, repeated, tag = "3")]
+        pub parts: ::prost::alloc::vec::Vec<Part>,
+        /// The key up to which the ranges were read; empty if that is the end of all keys.
+        #[prost(bytes = "bytes", tag = "4")]
+        pub next: ::prost::bytes::Bytes,
+    }
+    /// Nested message and enum types in `Page`.
+    pub mod page {
+        /// Whether rows were read.
+        #[derive(
+            Clone,
+            Copy,
+            Debug,
+            PartialEq,
+            Eq,
+            Hash,
+            PartialOrd,
+            Ord,
+            ::prost::Enumeration
+        )]
+        #[repr(i32)]
+        pub enum Outcome {
+            /// Not valid.
+            Unspecified = 0,
+            /// They were read. What `parts` leaves out below `next` is damaged here too.
+            Read = 1,
+            /// The sender is behind the index, or busy.
+            Later = 2,
+            /// The sender cannot produce its state at that index.
+            Unable = 3,
+        }
+        impl Outcome {
+            /// String value of the enum field names used in the ProtoBuf definition.
+            ///
+            /// The values are not transformed in any way and thus are considered stable
+            /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+            pub fn as_str_name(&self) -> &'static str {
+                match self {
+                    Self::Unspecified => "OUTCOME_UNSPECIFIED",
+                    Self::Read => "OUTCOME_READ",
+                    Self::Later => "OUTCOME_LATER",
+                    Self::Unable => "OUTCOME_UNABLE",
+                }
+            }
+            /// Creates an enum from field names used in the ProtoBuf definition.
+            pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+                match value {
+                    "OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+                    "OUTCOME_READ" => Some(Self::Read),
+                    "OUTCOME_LATER" => Some(Self::Later),
+                    "OUTCOME_UNABLE" => Some(Self::Unable),
+                    _ => None,
+                }
+            }
+        }
+    }
+    impl ::prost::Name for Page {
+        const NAME: &'static str = "Page";
+        const PACKAGE: &'static str = "quorate.raft.v1";
+        fn full_name() -> ::prost::alloc::string::String {
+            "quorate.raft.v1.RepairRequest.Page".into()
+        }
+        fn type_url() -> ::prost::alloc::string::String {
+            "/quorate.raft.v1.RepairRequest.Page".into()
+        }
+    }
+    /// A message without data.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Signal {
+        /// Not valid.
+        Unspecified = 0,
+        /// Only reports the sender's condition.
+        Report = 1,
+        /// Asks for a report.
+        Poll = 2,
+        /// Asks for a full snapshot that is not behind the sender's state.
+        SendSnapshot = 3,
+        /// That snapshot has failed, or cannot be made.
+        NoSnapshot = 4,
+    }
+    impl Signal {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "SIGNAL_UNSPECIFIED",
+                Self::Report => "SIGNAL_REPORT",
+                Self::Poll => "SIGNAL_POLL",
+                Self::SendSnapshot => "SIGNAL_SEND_SNAPSHOT",
+                Self::NoSnapshot => "SIGNAL_NO_SNAPSHOT",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "SIGNAL_UNSPECIFIED" => Some(Self::Unspecified),
+                "SIGNAL_REPORT" => Some(Self::Report),
+                "SIGNAL_POLL" => Some(Self::Poll),
+                "SIGNAL_SEND_SNAPSHOT" => Some(Self::SendSnapshot),
+                "SIGNAL_NO_SNAPSHOT" => Some(Self::NoSnapshot),
+                _ => None,
+            }
+        }
+    }
+    /// What the sender asks or answers.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Content {
+        /// A message without data.
+        #[prost(enumeration = "Signal", tag = "3")]
+        Signal(i32),
+        /// A request for rows.
+        #[prost(message, tag = "4")]
+        Fetch(Fetch),
+        /// Its answer.
+        #[prost(message, tag = "5")]
+        Page(Page),
+    }
+}
+impl ::prost::Name for RepairRequest {
+    const NAME: &'static str = "RepairRequest";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.RepairRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.RepairRequest".into()
+    }
+}
+/// The response to a RepairRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepairResponse {}
+impl ::prost::Name for RepairResponse {
+    const NAME: &'static str = "RepairResponse";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.RepairResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.RepairResponse".into()
     }
 }
 /// Requests a vote.
@@ -211,6 +523,9 @@ pub struct RequestVoteResponse {
     /// Whether the voter could lead, and its log is more up to date than the candidate's.
     #[prost(bool, tag = "10")]
     pub outranks: bool,
+    /// The cluster's time of day, as the voter knows it.
+    #[prost(message, optional, tag = "20")]
+    pub time: ::core::option::Option<TimeReport>,
 }
 impl ::prost::Name for RequestVoteResponse {
     const NAME: &'static str = "RequestVoteResponse";
@@ -220,6 +535,29 @@ impl ::prost::Name for RequestVoteResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.raft.v1.RequestVoteResponse".into()
+    }
+}
+/// The cluster's time of day: that of a quorum's clocks, without a jump that is not accepted yet.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeReport {
+    /// The time in milliseconds since the Unix epoch; 0 if unknown.
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    /// How far the clocks of a quorum have jumped ahead of it, in milliseconds; 0 if they have not.
+    #[prost(uint64, tag = "2")]
+    pub jump_ms: u64,
+    /// How long ago they jumped, in milliseconds.
+    #[prost(uint64, tag = "3")]
+    pub jump_age_ms: u64,
+}
+impl ::prost::Name for TimeReport {
+    const NAME: &'static str = "TimeReport";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.TimeReport".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.TimeReport".into()
     }
 }
 /// A log entry.
@@ -344,6 +682,9 @@ pub struct AppendEntriesRequest {
     /// In a heartbeat: whether the leader has had no answer from the receiver for an election timeout.
     #[prost(bool, tag = "15")]
     pub unheard: bool,
+    /// In a heartbeat: the cluster's time of day.
+    #[prost(message, optional, tag = "20")]
+    pub time: ::core::option::Option<TimeReport>,
 }
 impl ::prost::Name for AppendEntriesRequest {
     const NAME: &'static str = "AppendEntriesRequest";
@@ -396,6 +737,12 @@ pub struct AppendEntriesResponse {
     /// lead.
     #[prost(bool, tag = "13")]
     pub damaged: bool,
+    /// In the response to a heartbeat: whether the follower has connections to no quorum.
+    #[prost(bool, tag = "170")]
+    pub reaches_no_quorum: bool,
+    /// The same for a quorum without the leader.
+    #[prost(bool, tag = "171")]
+    pub reaches_no_other_quorum: bool,
 }
 impl ::prost::Name for AppendEntriesResponse {
     const NAME: &'static str = "AppendEntriesResponse";
@@ -419,7 +766,7 @@ pub struct InstallSnapshotRequest {
     /// The leader's term.
     #[prost(uint64, tag = "3")]
     pub term: u64,
-    /// The leader.
+    /// The leader; 0 if the receiver has asked for the snapshot to repair its state.
     #[prost(uint64, tag = "4")]
     pub leader_id: u64,
     /// The index of the last log entry that the snapshot includes.
@@ -447,6 +794,9 @@ pub struct InstallSnapshotRequest {
     /// In the head: the bytes of all chunks; 0 unless the receiver has set `wants_size`.
     #[prost(uint64, tag = "110")]
     pub size_bytes: u64,
+    /// In the head: whether the quorum waits for this snapshot. It then replaces one of an earlier term.
+    #[prost(bool, tag = "170")]
+    pub awaited: bool,
 }
 impl ::prost::Name for InstallSnapshotRequest {
     const NAME: &'static str = "InstallSnapshotRequest";
@@ -689,6 +1039,80 @@ impl ::prost::Name for HandshakeResponse {
         "/quorate.raft.v1.HandshakeResponse".into()
     }
 }
+/// Offers to dial the receiver whenever it needs a connection to the sender.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitCallbacksRequest {
+    /// The sender and the receiver.
+    #[prost(message, optional, tag = "1")]
+    pub identity: ::core::option::Option<Identity>,
+}
+impl ::prost::Name for AwaitCallbacksRequest {
+    const NAME: &'static str = "AwaitCallbacksRequest";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.AwaitCallbacksRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.AwaitCallbacksRequest".into()
+    }
+}
+/// Requests a tunnel.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitCallbacksResponse {
+    /// A random number that the tunnel must present.
+    #[prost(fixed64, tag = "1")]
+    pub token: u64,
+}
+impl ::prost::Name for AwaitCallbacksResponse {
+    const NAME: &'static str = "AwaitCallbacksResponse";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.AwaitCallbacksResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.AwaitCallbacksResponse".into()
+    }
+}
+/// Opens a tunnel, or carries its bytes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TunnelRequest {
+    /// The sender and the receiver. Only set in the first message, which has no data.
+    #[prost(message, optional, tag = "1")]
+    pub identity: ::core::option::Option<Identity>,
+    /// The token of the request for this tunnel. Only set in the first message.
+    #[prost(fixed64, tag = "2")]
+    pub token: u64,
+    /// The next bytes.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: ::prost::bytes::Bytes,
+}
+impl ::prost::Name for TunnelRequest {
+    const NAME: &'static str = "TunnelRequest";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.TunnelRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.TunnelRequest".into()
+    }
+}
+/// Bytes of a tunnel.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TunnelResponse {
+    /// The next bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+}
+impl ::prost::Name for TunnelResponse {
+    const NAME: &'static str = "TunnelResponse";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.TunnelResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.TunnelResponse".into()
+    }
+}
 /// Asks to become a member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
@@ -739,6 +1163,83 @@ impl ::prost::Name for JoinResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.raft.v1.JoinResponse".into()
+    }
+}
+/// Asks for a successor in the place of the sender.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaceSelfRequest {
+    /// The member and its registered disk; `to_node` is ignored.
+    #[prost(message, optional, tag = "1")]
+    pub identity: ::core::option::Option<Identity>,
+    /// The successor's disk and addresses; `node_id` is ignored.
+    #[prost(message, optional, tag = "2")]
+    pub join: ::core::option::Option<JoinRequest>,
+    /// Whether only an id may be used that is already reserved for the successor's address.
+    #[prost(bool, tag = "3")]
+    pub only_if_reserved: bool,
+}
+impl ::prost::Name for ReplaceSelfRequest {
+    const NAME: &'static str = "ReplaceSelfRequest";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.ReplaceSelfRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.ReplaceSelfRequest".into()
+    }
+}
+/// The response to a ReplaceSelfRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplaceSelfResponse {
+    /// The successor's id and the members.
+    #[prost(message, optional, tag = "1")]
+    pub joined: ::core::option::Option<JoinResponse>,
+}
+impl ::prost::Name for ReplaceSelfResponse {
+    const NAME: &'static str = "ReplaceSelfResponse";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.ReplaceSelfResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.ReplaceSelfResponse".into()
+    }
+}
+/// Asks for the whole state.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyStateRequest {
+    /// The member and its registered disk; `to_node` is ignored.
+    #[prost(message, optional, tag = "1")]
+    pub identity: ::core::option::Option<Identity>,
+    /// The state must include the entries up to this index.
+    #[prost(uint64, tag = "2")]
+    pub min_index: u64,
+}
+impl ::prost::Name for CopyStateRequest {
+    const NAME: &'static str = "CopyStateRequest";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.CopyStateRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.CopyStateRequest".into()
+    }
+}
+/// A part of the state.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyStateResponse {
+    /// The next chunk of a snapshot, which ends with a hash of all chunks.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub chunk: ::prost::bytes::Bytes,
+}
+impl ::prost::Name for CopyStateResponse {
+    const NAME: &'static str = "CopyStateResponse";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.CopyStateResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.CopyStateResponse".into()
     }
 }
 /// Names a founder and its disk.
@@ -811,6 +1312,9 @@ pub struct ForwardRequest {
     /// Set every second while the sender's disk is nearly full, and once when it no longer is.
     #[prost(message, optional, tag = "10")]
     pub space: ::core::option::Option<forward_request::Space>,
+    /// An operator accepts the jump of the clocks. There is no response.
+    #[prost(bool, tag = "20")]
+    pub accepts_clock_jump: bool,
 }
 /// Nested message and enum types in `ForwardRequest`.
 pub mod forward_request {
@@ -1391,6 +1895,60 @@ pub mod raft_service_client {
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Handshake"));
             self.inner.unary(req, path, codec).await
         }
+        /// Receives the callee's requests to dial it, which it sends if it cannot dial the caller.
+        /// FAILED_PRECONDITION unless the caller is a member whose disk the callee knows.
+        pub async fn await_callbacks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AwaitCallbacksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::AwaitCallbacksResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/AwaitCallbacks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.raft.v1.RaftService", "AwaitCallbacks"),
+                );
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Carries an HTTP/2 connection in the other direction, on which the caller serves this service.
+        /// FAILED_PRECONDITION as for AwaitCallbacks; NOT_FOUND if the callee has not requested the tunnel.
+        pub async fn tunnel(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::TunnelRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::TunnelResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/Tunnel",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Tunnel"));
+            self.inner.streaming(req, path, codec).await
+        }
         /// Binds an empty disk to a member's id, through the log. Safe to repeat with the same disk.
         /// ALREADY_EXISTS if the id or the address belongs to a member with another disk.
         pub async fn join(
@@ -1440,6 +1998,58 @@ pub mod raft_service_client {
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "CheckFounder"));
             self.inner.unary(req, path, codec).await
         }
+        /// Gives a member whose log is damaged a successor, and binds a new disk to that. Safe to repeat
+        /// with the same disk. NOT_FOUND if the member was removed; any other refusal may be retried.
+        pub async fn replace_self(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReplaceSelfRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceSelfResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/ReplaceSelf",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "ReplaceSelf"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sends the whole state to a member that has lost its own but kept its log. Needs no leader.
+        /// NOT_FOUND if the member was removed; any other refusal may be retried.
+        pub async fn copy_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CopyStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::CopyStateResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/CopyState",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "CopyState"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Forwards requests from a follower to the leader, in batches.
         pub async fn forward(
             &mut self,
@@ -1488,6 +2098,29 @@ pub mod raft_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "ScrubStep"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Delivers a message of a repair of the state. An answer is another call, in the other direction.
+        /// Release 0.1 answers UNIMPLEMENTED.
+        pub async fn repair(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RepairRequest>,
+        ) -> std::result::Result<tonic::Response<super::RepairResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/Repair",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Repair"));
             self.inner.unary(req, path, codec).await
         }
         /// Describes the answering node.
@@ -1625,6 +2258,33 @@ pub mod raft_service_server {
             tonic::Response<super::HandshakeResponse>,
             tonic::Status,
         >;
+        /// Server streaming response type for the AwaitCallbacks method.
+        type AwaitCallbacksStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::AwaitCallbacksResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Receives the callee's requests to dial it, which it sends if it cannot dial the caller.
+        /// FAILED_PRECONDITION unless the caller is a member whose disk the callee knows.
+        async fn await_callbacks(
+            &self,
+            request: tonic::Request<super::AwaitCallbacksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::AwaitCallbacksStream>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the Tunnel method.
+        type TunnelStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::TunnelResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Carries an HTTP/2 connection in the other direction, on which the caller serves this service.
+        /// FAILED_PRECONDITION as for AwaitCallbacks; NOT_FOUND if the callee has not requested the tunnel.
+        async fn tunnel(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::TunnelRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::TunnelStream>, tonic::Status>;
         /// Binds an empty disk to a member's id, through the log. Safe to repeat with the same disk.
         /// ALREADY_EXISTS if the id or the address belongs to a member with another disk.
         async fn join(
@@ -1640,6 +2300,27 @@ pub mod raft_service_server {
             tonic::Response<super::CheckFounderResponse>,
             tonic::Status,
         >;
+        /// Gives a member whose log is damaged a successor, and binds a new disk to that. Safe to repeat
+        /// with the same disk. NOT_FOUND if the member was removed; any other refusal may be retried.
+        async fn replace_self(
+            &self,
+            request: tonic::Request<super::ReplaceSelfRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceSelfResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the CopyState method.
+        type CopyStateStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::CopyStateResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Sends the whole state to a member that has lost its own but kept its log. Needs no leader.
+        /// NOT_FOUND if the member was removed; any other refusal may be retried.
+        async fn copy_state(
+            &self,
+            request: tonic::Request<super::CopyStateRequest>,
+        ) -> std::result::Result<tonic::Response<Self::CopyStateStream>, tonic::Status>;
         /// Server streaming response type for the Forward method.
         type ForwardStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ForwardResponse, tonic::Status>,
@@ -1659,6 +2340,12 @@ pub mod raft_service_server {
             tonic::Response<super::ScrubStepResponse>,
             tonic::Status,
         >;
+        /// Delivers a message of a repair of the state. An answer is another call, in the other direction.
+        /// Release 0.1 answers UNIMPLEMENTED.
+        async fn repair(
+            &self,
+            request: tonic::Request<super::RepairRequest>,
+        ) -> std::result::Result<tonic::Response<super::RepairResponse>, tonic::Status>;
         /// Describes the answering node.
         async fn node_status(
             &self,
@@ -2031,6 +2718,100 @@ pub mod raft_service_server {
                     };
                     Box::pin(fut)
                 }
+                "/quorate.raft.v1.RaftService/AwaitCallbacks" => {
+                    #[allow(non_camel_case_types)]
+                    struct AwaitCallbacksSvc<T: RaftService>(pub Arc<T>);
+                    impl<
+                        T: RaftService,
+                    > tonic::server::ServerStreamingService<super::AwaitCallbacksRequest>
+                    for AwaitCallbacksSvc<T> {
+                        type Response = super::AwaitCallbacksResponse;
+                        type ResponseStream = T::AwaitCallbacksStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AwaitCallbacksRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftService>::await_callbacks(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AwaitCallbacksSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.raft.v1.RaftService/Tunnel" => {
+                    #[allow(non_camel_case_types)]
+                    struct TunnelSvc<T: RaftService>(pub Arc<T>);
+                    impl<
+                        T: RaftService,
+                    > tonic::server::StreamingService<super::TunnelRequest>
+                    for TunnelSvc<T> {
+                        type Response = super::TunnelResponse;
+                        type ResponseStream = T::TunnelStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::TunnelRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftService>::tunnel(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TunnelSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/quorate.raft.v1.RaftService/Join" => {
                     #[allow(non_camel_case_types)]
                     struct JoinSvc<T: RaftService>(pub Arc<T>);
@@ -2119,6 +2900,97 @@ pub mod raft_service_server {
                     };
                     Box::pin(fut)
                 }
+                "/quorate.raft.v1.RaftService/ReplaceSelf" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReplaceSelfSvc<T: RaftService>(pub Arc<T>);
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::ReplaceSelfRequest>
+                    for ReplaceSelfSvc<T> {
+                        type Response = super::ReplaceSelfResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReplaceSelfRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftService>::replace_self(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReplaceSelfSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.raft.v1.RaftService/CopyState" => {
+                    #[allow(non_camel_case_types)]
+                    struct CopyStateSvc<T: RaftService>(pub Arc<T>);
+                    impl<
+                        T: RaftService,
+                    > tonic::server::ServerStreamingService<super::CopyStateRequest>
+                    for CopyStateSvc<T> {
+                        type Response = super::CopyStateResponse;
+                        type ResponseStream = T::CopyStateStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CopyStateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftService>::copy_state(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CopyStateSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/quorate.raft.v1.RaftService/Forward" => {
                     #[allow(non_camel_case_types)]
                     struct ForwardSvc<T: RaftService>(pub Arc<T>);
@@ -2197,6 +3069,51 @@ pub mod raft_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScrubStepSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.raft.v1.RaftService/Repair" => {
+                    #[allow(non_camel_case_types)]
+                    struct RepairSvc<T: RaftService>(pub Arc<T>);
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::RepairRequest>
+                    for RepairSvc<T> {
+                        type Response = super::RepairResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RepairRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftService>::repair(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RepairSvc(inner);
                         let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

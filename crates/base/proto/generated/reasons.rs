@@ -56,6 +56,8 @@ reasons! {
     MembershipConflict => FailedPrecondition, Reversible, 0;
     FeatureLevelTooLow => FailedPrecondition, Reversible, 0;
     Internal => Internal, InDoubt, 0;
+    StateDamaged => Unavailable, Transient, 500;
+    DataLost => DataLoss, Reversible, 0;
     Unauthenticated => Unauthenticated, Reversible, 0;
     PermissionDenied => PermissionDenied, Reversible, 0;
     QuotaExceeded => ResourceExhausted, Reversible, 0;

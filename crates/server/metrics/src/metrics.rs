@@ -25,6 +25,7 @@ use crate::{
     histogram::{COUNTS, Histogram, SIZES, TIMES},
     index::Index,
     levels::Levels,
+    links::Links,
     methods::{Completed, Durations, InFlight, Methods},
     overload::Overload,
     process::Process,
@@ -81,6 +82,7 @@ pub(super) struct Inner {
     pub(super) discovery: Discovery,
     pub(super) scrub: Scrub,
     pub(super) stored_log: StoredLog,
+    pub(super) links: Links,
     pub(super) index: Index,
     /// The free space, the required space, and whether there is a shortage.
     pub(super) disk: [Gauge; 3],
@@ -90,6 +92,8 @@ pub(super) struct Inner {
     pub(super) transactions: Transactions,
     pub(super) connections: Connections,
     pub(super) settings: Settings,
+    pub(super) repairs: crate::scrub::Repairs,
+    pub(super) outputs: crate::outputs::Outputs,
     pub(super) overload: Overload,
     pub(super) sql: Sql,
     pub(super) denials: Denials,
@@ -228,6 +232,7 @@ impl Metrics {
         inner.process.register_collector(Box::new(Process));
         inner.snapshots.register(&mut inner.registry);
         inner.stored_log.register(&mut inner.registry);
+        inner.links.register(&mut inner.registry);
         inner.index.register(&mut inner.registry);
         inner.scrub.register(&mut inner.registry);
         inner.discovery.register(&mut inner.registry);
@@ -236,6 +241,8 @@ impl Metrics {
         inner.cluster.register(&mut inner.registry);
         inner.transactions.register(&mut inner.registry);
         inner.settings.register(&mut inner.registry);
+        inner.repairs.register(&mut inner.registry);
+        inner.outputs.register(&mut inner.registry);
         inner.connections.register(&mut inner.registry);
         inner.overload.register(&mut inner.registry);
         inner.sql.register(&mut inner.registry);

@@ -1,19 +1,24 @@
-//! Unary calls to a peer over its control connection: votes, requests to start an election, status.
+//! Unary calls to a peer over its control connection: votes, requests to start an election, status,
+//! and the messages of repairs.
 
 use std::sync::Arc;
 
 use prost::Message as _;
 use tokio::time::{Instant as Deadline, timeout, timeout_at};
-use tonic::transport::Channel;
+use tonic::{Status, transport::Channel};
 use tracing::debug;
 
-use quorate_proto::{cluster::v1::NodeStatus, raft::v1::NodeStatusRequest};
+use quorate_proto::{
+    cluster::v1::NodeStatus,
+    raft::v1::{NodeStatusRequest, RepairRequest},
+};
 use quorate_raft::{Message, VoteRequest};
 use quorate_replica::{Directory, wire::raft as wire};
 use quorate_types::{Duration, NodeId};
 
 use crate::{
     channel::{client, text},
+    faults::{Flow, Kind, MessagePath},
     inbox::Inbox,
     link::Link,
     shared::TransportShared,
@@ -21,6 +26,8 @@ use crate::{
 
 /// The time limit of a call. Longer than a vote may take, see [`super::service::VOTE_TIMEOUT`].
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Repairs leave this many of a link's permits for votes.
+const VOTE_PERMITS: usize = 4;
 
 /// Starts a call for a vote request or a request to start an election. Returns `false` if it
 /// cannot be sent.
@@ -96,7 +103,12 @@ pub(crate) async fn node_status(
     deadline: Deadline,
 ) -> Result<NodeStatus, String> {
     let peer = link.peer;
-    let channel = link.control().ok_or_else(|| format!("no connection to node {peer}"))?;
+    let channel = link.control().ok_or_else(|| {
+        let failing =
+            directory.failing_links().into_iter().find(|link| link.node_id == peer.value());
+        let reason = failing.map(|failing| format!(": {}", failing.reason));
+        format!("no connection to node {peer}{}", reason.unwrap_or_default())
+    })?;
     let request = NodeStatusRequest { identity: Some(directory.identity(peer)) };
     let mut client = client(channel);
     let Ok(response) = timeout_at(deadline, client.node_status(request)).await else {
@@ -105,4 +117,42 @@ pub(crate) async fn node_status(
     let response = response.map_err(|status| text(&status))?.into_inner();
     NodeStatus::decode(response.status)
         .map_err(|error| format!("malformed status from node {peer}: {error}"))
+}
+
+/// Starts the call for a message of a repair, unless the peer is not connected or has too many. A page
+/// is small enough not to delay a heartbeat, and the replica repeats what is lost.
+pub(crate) fn send_repair(shared: &Arc<TransportShared>, to: NodeId, mut message: RepairRequest) {
+    let started = shared.started.load();
+    let (Some(started), Some(link)) = (started.as_ref(), shared.link(to)) else { return };
+    let channel = link.control().filter(|_| link.calls.available_permits() > VOTE_PERMITS);
+    let (Some(channel), Ok(permit)) = (channel, Arc::clone(&link.calls).try_acquire_owned()) else {
+        return;
+    };
+    message.identity = Some(shared.directory.identity(to));
+    let context = Arc::clone(shared);
+    let call = async move {
+        if context.hold(MessagePath::to(to, Kind::Control)).await
+            && let Ok(Err(status)) = timeout(CALL_TIMEOUT, client(channel).repair(message)).await
+        {
+            debug!(peer = %to, reason = text(&status), "message of a repair not delivered");
+        }
+        drop(permit);
+    };
+    shared.tasks.spawn_on(shared.stop.clone().run_until_cancelled_owned(call), &started.runtime);
+}
+
+/// Delivers a member's message of a repair.
+pub(crate) async fn receive_repair(
+    shared: &TransportShared,
+    inbox: &dyn Inbox,
+    message: RepairRequest,
+) -> Result<(), Status> {
+    let from = shared.directory.check(message.identity.as_ref());
+    let from = from.map_err(Status::failed_precondition)?;
+    let is_kept = shared.hold(MessagePath::from(from, Kind::Control)).await;
+    if !is_kept || shared.rejects(from, Flow::From) {
+        return Err(Status::unavailable("the lab cut the link"));
+    }
+    inbox.repair(from, message);
+    Ok(())
 }

@@ -10,13 +10,14 @@ use quorate_proto::{
     cluster::v1::NodeStatus,
     command::v1::{Reason, Refusal, command::Op, outcome},
     raft::v1::{
-        FeatureLevels, ForwardRequest, ForwardResponse, JoinRequest, JoinResponse,
+        FeatureLevels, ForwardRequest, ForwardResponse, JoinRequest, JoinResponse, RepairRequest,
         SummarizeStateRequest, SummarizeStateResponse,
     },
     refusal,
 };
 use quorate_raft::Message;
 use quorate_replica::{Handle, Mailbox, NoSpace, SnapshotOffer, SnapshotSize, Support};
+use quorate_state_machine::ReceivedRows;
 use quorate_types::{Duration, LogIndex, NodeId};
 
 /// The time limit for committing a join; the caller then asks again.
@@ -41,10 +42,16 @@ pub(crate) trait Inbox: Send + Sync + 'static {
     fn connected(&self, peer: NodeId);
     /// As [`Mailbox::disconnected`].
     fn disconnected(&self, peer: NodeId);
+    /// As [`Mailbox::reachable`].
+    fn reachable(&self, _peer: NodeId, _is_reachable: bool) {}
     /// As [`Mailbox::snapshot_sent`].
     fn snapshot_sent(&self, peer: NodeId, installed: Option<LogIndex>);
-    /// As [`Mailbox::summarize`].
-    fn summarize(&self, request: &SummarizeStateRequest) -> Result<SummarizeStateResponse, String>;
+    /// As [`Mailbox::summarize_with`].
+    fn summarize(
+        &self,
+        request: &SummarizeStateRequest,
+        received: Option<&ReceivedRows>,
+    ) -> Result<SummarizeStateResponse, String>;
     /// As [`Mailbox::admit_snapshot`].
     fn admit_snapshot(&self, size: SnapshotSize) -> Result<(), NoSpace>;
     /// As [`Mailbox::snapshot_received`].
@@ -52,6 +59,12 @@ pub(crate) trait Inbox: Send + Sync + 'static {
     /// # Errors
     /// Why the snapshot was not installed.
     async fn snapshot_received(&self, offer: SnapshotOffer) -> Result<(), String>;
+    /// As [`Mailbox::repair`].
+    fn repair(&self, _from: NodeId, _message: RepairRequest) {}
+    /// Whether the node waits for a snapshot that repairs its state.
+    fn wants_snapshot(&self) -> bool {
+        self.node().is_some_and(|node| node.watch_repair().borrow().wants_snapshot)
+    }
     /// As [`Mailbox::forwarded`].
     fn forwarded(&self, from: NodeId, request: ForwardRequest);
     /// As [`Mailbox::answered`].
@@ -114,8 +127,16 @@ impl Inbox for NodeInbox {
         self.mailbox.snapshot_sent(peer, installed);
     }
 
-    fn summarize(&self, request: &SummarizeStateRequest) -> Result<SummarizeStateResponse, String> {
-        self.mailbox.summarize(request)
+    fn reachable(&self, peer: NodeId, is_reachable: bool) {
+        self.mailbox.reachable(peer, is_reachable);
+    }
+
+    fn summarize(
+        &self,
+        request: &SummarizeStateRequest,
+        received: Option<&ReceivedRows>,
+    ) -> Result<SummarizeStateResponse, String> {
+        self.mailbox.summarize_with(request, received)
     }
 
     fn admit_snapshot(&self, size: SnapshotSize) -> Result<(), NoSpace> {
@@ -124,6 +145,10 @@ impl Inbox for NodeInbox {
 
     async fn snapshot_received(&self, offer: SnapshotOffer) -> Result<(), String> {
         self.mailbox.snapshot_received(offer).await
+    }
+
+    fn repair(&self, from: NodeId, message: RepairRequest) {
+        self.mailbox.repair(from, message);
     }
 
     fn forwarded(&self, from: NodeId, request: ForwardRequest) {

@@ -3,7 +3,12 @@
 
 mod blocking;
 mod budget;
+mod dialling;
+mod displaced;
 mod faults;
+mod identity;
+mod repairs;
+mod resumed;
 mod simulated;
 mod snapshots;
 
@@ -63,6 +68,7 @@ enum Event {
     Forwarded(NodeId, ForwardRequest),
     Answered(ForwardResponse),
     ForwardBroken(NodeId),
+    Repair(NodeId, Box<quorate_proto::raft::v1::RepairRequest>),
 }
 
 /// Records what arrives, instead of a node.
@@ -70,6 +76,7 @@ enum Event {
 struct Recorder {
     events: mpsc::UnboundedSender<Event>,
     snapshots: Mutex<Vec<(SnapshotOffer, Vec<u8>)>>,
+    wants_snapshot: Mutex<bool>,
 }
 
 impl Recorder {
@@ -93,7 +100,11 @@ impl Inbox for Recorder {
     fn snapshot_sent(&self, _: NodeId, installed: Option<LogIndex>) {
         self.note(Event::SnapshotSent(installed));
     }
-    fn summarize(&self, _: &SummarizeStateRequest) -> Result<SummarizeStateResponse, String> {
+    fn summarize(
+        &self,
+        _: &SummarizeStateRequest,
+        _: Option<&quorate_state_machine::ReceivedRows>,
+    ) -> Result<SummarizeStateResponse, String> {
         Err("no state".to_owned())
     }
     fn admit_snapshot(&self, _: SnapshotSize) -> Result<(), NoSpace> {
@@ -113,6 +124,12 @@ impl Inbox for Recorder {
     }
     fn answered(&self, _: NodeId, response: ForwardResponse) {
         self.note(Event::Answered(response));
+    }
+    fn repair(&self, from: NodeId, message: quorate_proto::raft::v1::RepairRequest) {
+        self.note(Event::Repair(from, message.into()));
+    }
+    fn wants_snapshot(&self) -> bool {
+        *self.wants_snapshot.lock().unwrap()
     }
     fn forward_broken(&self, leader: NodeId) {
         self.note(Event::ForwardBroken(leader));
@@ -144,20 +161,28 @@ impl Node {
         snapshot_rate: u64,
         lab: Option<Arc<LinkLab>>,
     ) -> Self {
+        Self::start_on(directory, listener, snapshot_rate, lab, Default::default())
+    }
+
+    fn start_on(
+        directory: Directory,
+        listener: TcpListener,
+        snapshot_rate: u64,
+        lab: Option<Arc<LinkLab>>,
+        data: quorate_storage::WeakDataDir,
+    ) -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let (sender, events) = mpsc::unbounded_channel();
-        let recorder = Arc::new(Recorder { events: sender, snapshots: Mutex::default() });
+        let recorder = Arc::new(Recorder {
+            events: sender,
+            snapshots: Mutex::default(),
+            wants_snapshot: false.into(),
+        });
         let incoming_dir = TempDir::new().unwrap();
         let metrics = Metrics::new();
         let dir = incoming_dir.path().to_owned();
-        let options = PeerOptions {
-            incoming_dir: dir,
-            snapshot_rate,
-            metrics,
-            tls: None,
-            lab,
-            data: Default::default(),
-        };
+        let options =
+            PeerOptions { incoming_dir: dir, snapshot_rate, metrics, tls: None, lab, data };
         let (id, address) = (directory.node_id, listener.local_addr().unwrap());
         let transport = PeerTransport::new(Arc::new(directory), options);
 
@@ -334,6 +359,7 @@ async fn each_lane_keeps_its_order_and_answers_come_back() {
         round: 1,
         clock: CLOCK,
         damaged: false,
+        reach: quorate_raft::Reach::WithLeader,
     });
     for response in [matched, alive] {
         two.transport.send(ONE, response.clone());
@@ -385,6 +411,7 @@ async fn a_vote_is_answered_when_the_voter_answers() {
     let vote = VoteResponse {
         unverified: false,
         outranks: false,
+        time: Default::default(),
         committed: Default::default(),
         term: TERM,
         granted: true,
@@ -414,118 +441,6 @@ async fn a_vote_that_is_not_decided_in_time_is_no_refusal() {
     let status = client.request_vote(request).await.unwrap_err();
     assert_eq!(status.code(), Code::DeadlineExceeded);
     assert!(one.transport.shared.votes.waiting.lock().unwrap().is_empty(), "no call is parked");
-}
-
-#[tokio::test]
-async fn a_stranger_is_answered_truthfully_and_changes_nothing() {
-    let (mut one, _two) = pair().await;
-    let mut client = client(connect(&one.address.to_string(), None).await.unwrap());
-    let foreign = Identity { cluster_id: cluster_id(2).to_string(), ..identity_of_two() };
-    let wiped = Identity { incarnation: disk(22).to_string(), ..identity_of_two() };
-    let unknown = Identity { from_node: 9, cluster_id: String::new(), ..identity_of_two() };
-    for identity in [None, Some(foreign), Some(wiped), Some(unknown)] {
-        let candidate_id = identity.as_ref().map_or(0, |identity| identity.from_node);
-        let vote = RequestVoteRequest {
-            identity: identity.clone(),
-            term: 900,
-            candidate_id,
-            ..Default::default()
-        };
-        let response = client.request_vote(vote).await.unwrap().into_inner();
-        assert!(!response.vote_granted && !response.reason.is_empty(), "{response:?}");
-        assert_eq!(response.term, TERM.value());
-
-        let append = AppendEntriesRequest {
-            identity,
-            term: 900,
-            leader_id: candidate_id,
-            ..Default::default()
-        };
-        let stream = tokio_stream::iter([append]);
-        let mut responses = client.append_entries(stream).await.unwrap().into_inner();
-        let response = responses.message().await.unwrap().expect("one answer");
-        assert!(!response.success && !response.reason.is_empty(), "{response:?}");
-        assert_eq!(response.term, TERM.value());
-        assert_eq!(responses.message().await.unwrap(), None);
-    }
-    assert!(one.nothing_arrived());
-}
-
-#[tokio::test]
-async fn a_stream_speaks_for_one_node_only() {
-    let (mut one, _two) = pair().await;
-    let mut client = client(connect(&one.address.to_string(), None).await.unwrap());
-    let request = |from| AppendEntriesRequest {
-        identity: Some(Identity { from_node: from, ..identity_of_two() }),
-        leader_id: from,
-        heartbeat: true,
-        ..Default::default()
-    };
-    let stream = tokio_stream::iter([request(2), request(3), request(2)]);
-    let mut responses = client.append_entries(stream).await.unwrap().into_inner();
-    let response = responses.message().await.unwrap().expect("one answer");
-    assert!(response.reason.contains("from another node"), "{response:?}");
-    assert_eq!(responses.message().await.unwrap(), None);
-    assert!(matches!(one.message().await, (TWO, Message::Heartbeat(_))));
-    assert!(one.nothing_arrived());
-}
-
-#[tokio::test]
-async fn a_node_whose_disk_was_wiped_hears_of_it() {
-    let (first, second) = (listener(), listener());
-    let addresses = [first.local_addr().unwrap(), second.local_addr().unwrap()];
-    let known = directory(TWO, 1, &addresses);
-    let (client, peers) = (known.client_address.clone(), known.peers());
-    let own = known.peer_address.clone();
-    let wiped = Directory::new(TWO, disk(22), client, own, None, BTreeMap::clone(&peers));
-    let _one = Node::start(directory(ONE, 1, &addresses), first);
-    let two = Node::start(wiped, second);
-    let words = timeout(DEADLINE, two.transport.refused()).await.expect("a refusal");
-    assert!(words.starts_with("node 1 rejects this node: node 2 is registered"), "{words}");
-}
-
-#[tokio::test]
-async fn rule_20_an_introduction_is_refused_until_the_disk_is_recorded() {
-    let dir = TempDir::new().unwrap();
-    let data = DataDir::open(dir.path(), ONE, Bootstrap::Yes).unwrap();
-    let transport = blocking::transport_of(&data);
-    let two = Identity { from_node: 2, incarnation: disk(2).to_string(), ..Identity::default() };
-    // The file cannot be replaced by a directory's name.
-    let blocked = dir.path().join("disks.new");
-    std::fs::create_dir(&blocked).unwrap();
-    for _ in 0..2 {
-        transport.shared.meet(&two).expect_err("it cannot be written");
-    }
-    std::fs::remove_dir(&blocked).unwrap();
-    transport.shared.meet(&two).expect("it is recorded");
-    assert_eq!(data.disks().met, [(TWO, disk(2))].into());
-}
-
-#[tokio::test]
-async fn one_stray_node_does_not_stop_a_healthy_one() {
-    let (first, second, third) = (listener(), listener(), listener());
-    let addresses = [&first, &second, &third].map(|listener| listener.local_addr().unwrap());
-    let one = Node::start(directory(ONE, 1, &addresses), first);
-    let _stray = Node::start(directory(TWO, 2, &addresses), second);
-    let shared = &one.transport.shared;
-    until("refusal", || !shared.refusals.lock().unwrap().is_empty()).await;
-    assert_eq!(*shared.refused.borrow(), None);
-
-    let _stray = Node::start(directory(NodeId::new(3), 2, &addresses), third);
-    let words = timeout(DEADLINE, one.transport.refused()).await.expect("a majority refuses");
-    assert!(words.contains("belongs to cluster"), "{words}");
-}
-
-#[tokio::test]
-async fn a_handshake_that_went_astray_blames_neither_side() {
-    let (one, _two) = pair().await;
-    let mut client = client(connect(&one.address.to_string(), None).await.unwrap());
-    let identity = Some(Identity { to_node: 3, ..identity_of_two() });
-    let request = HandshakeRequest { identity, ..Default::default() };
-    assert_eq!(client.handshake(request).await.unwrap_err().code(), Code::NotFound);
-    let request = HandshakeRequest { identity: Some(identity_of_two()), ..Default::default() };
-    let response = client.handshake(request).await.unwrap().into_inner();
-    assert_eq!(response.client_address, "client-of-1:1");
 }
 
 #[tokio::test]
@@ -577,7 +492,7 @@ async fn a_peer_reports_its_state_until_it_is_gone() {
     two.kill();
     one.disconnected(TWO).await;
     let error = one.transport.node_status(TWO, Instant::now() + DEADLINE).await.unwrap_err();
-    assert_eq!(error, "no connection to node 2");
+    assert!(error.starts_with("no connection to node 2"), "{error}");
 }
 
 #[tokio::test]

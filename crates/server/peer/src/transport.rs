@@ -2,27 +2,29 @@
 //! It never blocks its caller and does not retry.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     sync::{Arc, Mutex, OnceLock},
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio::{
     runtime,
-    sync::watch,
+    sync::{mpsc, watch},
     time::{Instant, timeout},
 };
+use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::service::Routes;
 use tracing::{debug, warn};
 
 use crate::{
     calls,
-    channel::MESSAGE_BYTES_MAX,
+    channel::{MESSAGE_BYTES_MAX, server_builder},
     faults::{Kind, MessagePath, kind_of},
     inbox::{Inbox, NodeInbox},
     lanes::{Lane, LaneTask},
-    link::Link,
+    link::{Link, TUNNELS_MAX},
     service::PeerService,
     shared::{
         PeerOptions, Started, TransportShared, incoming::remove_leftovers, pace::SnapshotPace,
@@ -42,6 +44,9 @@ use quorate_types::{Duration, NodeId, Rng, lock};
 /// How long a shutdown waits for tasks, such as the installation of a snapshot.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The most concurrent calls in a tunnel.
+const TUNNEL_CALLS_MAX: u32 = 256;
+
 /// How often a new node logs that it waits for other members.
 const UNCONFIRMED_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -55,11 +60,19 @@ impl PeerTransport {
     /// An inactive transport: messages sent before [`PeerTransport::start`] are dropped.
     #[must_use]
     pub fn new(directory: Arc<Directory>, options: PeerOptions) -> Arc<Self> {
+        let last_good = options.data.upgrade().map(|data| data.peer_addresses()).transpose();
+        if let Err(error) = &last_good {
+            warn!(node = %directory.node_id, %error, "ignoring the recorded addresses of the peers");
+        }
         let shared = TransportShared {
             directory,
             clock: Clock::start(),
             activity: Arc::default(),
             snapshot_pace: ArcSwap::from_pointee(SnapshotPace::new(options.snapshot_rate)),
+            awaited: watch::Sender::default(),
+            last_good: Mutex::new(last_good.ok().flatten().unwrap_or_default()),
+            recording: Mutex::default(),
+            tunnel_server: OnceLock::new(),
             incoming: Default::default(),
             options,
             started: ArcSwapOption::empty(),
@@ -104,6 +117,7 @@ impl PeerTransport {
         if let Some(lab) = &shared.options.lab {
             shared.tasks.spawn(Arc::clone(lab).run(shared.stop.clone()));
         }
+        self.serve_tunnels();
         shared.tasks.spawn(log_unconfirmed_voters(Arc::clone(shared)));
         let runtime = runtime::Handle::current();
         let started = Arc::new(Started { links: ArcSwap::default(), inbox, runtime });
@@ -116,6 +130,17 @@ impl PeerTransport {
                 context.update_links(&started);
             }
         }));
+    }
+
+    /// Serves the tunnels that this node opens for verified peers. Their links bound their number.
+    fn serve_tunnels(&self) {
+        let (sender, tunnels) = mpsc::channel(TUNNELS_MAX);
+        // A transport is started once.
+        let _ = self.shared.tunnel_server.set(sender);
+        let mut server = server_builder().max_concurrent_streams(TUNNEL_CALLS_MAX);
+        let tunnels = ReceiverStream::new(tunnels).map(Ok::<_, Infallible>);
+        let served = server.add_routes(self.routes()).serve_with_incoming(tunnels);
+        self.shared.tasks.spawn(self.shared.stop.clone().run_until_cancelled_owned(served));
     }
 
     /// The `raft.v1.RaftService` of this node, for [`serve`](crate::serve).
@@ -193,6 +218,14 @@ impl Transport for PeerTransport {
 
     fn send_snapshot(&self, to: NodeId, snapshot: SnapshotSource) {
         send::start(&self.shared, to, snapshot);
+    }
+
+    fn set_awaited(&self, members: BTreeSet<NodeId>) {
+        self.shared.awaited.send_replace(members);
+    }
+
+    fn send_repair(&self, to: NodeId, message: quorate_proto::raft::v1::RepairRequest) {
+        calls::send_repair(&self.shared, to, message);
     }
 
     fn forward(&self, to: NodeId, request: ForwardRequest) -> bool {

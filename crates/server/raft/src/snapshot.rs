@@ -51,7 +51,12 @@ impl Raft {
         membership: Membership,
         ready: &mut Ready,
     ) {
-        self.accept_leader_message(from, term, ready);
+        if !from.is_zero() {
+            self.accept_leader_message(from, term, ready);
+        } else if term > self.hard.term {
+            // The snapshot repairs the state, and its sender need not lead.
+            self.become_follower(term, None, ready);
+        }
         if start.index <= self.hard.commit {
             let ours = self.log.term(start.index).filter(|ours| *ours != start.term);
             ready.diverged = ours.map(|term| Diverged {

@@ -30,9 +30,11 @@ fn replica() -> Replica {
         boot: 1,
         support: crate::Support::capped_at(0),
         leader_timeout: Duration::from_secs(2),
+        clock_jump_delay: Duration::from_secs(3_600),
         retained_log_bytes: 1 << 20,
         persist_bytes: 1 << 18,
         stored_log_bytes: None,
+        repair: Default::default(),
         new_cluster_id: String::new(),
         member: RegisterMember { node_id: 1, ..RegisterMember::default() },
     };

@@ -7,14 +7,16 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use crate::{
     Support,
     limits::snapshot_space::{Installation, NoSpace, SnapshotSize},
+    repair::RepairEvent,
     replica::Event,
     threads::shared::NodeShared,
     transport::SnapshotOffer,
 };
 use quorate_proto::raft::v1::{
-    ForwardRequest, ForwardResponse, SummarizeStateRequest, SummarizeStateResponse,
+    ForwardRequest, ForwardResponse, RepairRequest, SummarizeStateRequest, SummarizeStateResponse,
 };
 use quorate_raft::Message;
+use quorate_state_machine::ReceivedRows;
 use quorate_storage::free_bytes;
 use quorate_types::{LogIndex, NodeId, lock};
 
@@ -50,6 +52,11 @@ impl Mailbox {
         self.shared.send(Event::Disconnected { peer });
     }
 
+    /// Whether requests can be forwarded to a member; when its link is created, and at each change.
+    pub fn reachable(&self, peer: NodeId, is_reachable: bool) {
+        self.shared.send(Event::Reachable { peer, is_reachable });
+    }
+
     /// The transfer of a snapshot has ended. `installed` is the index that the member has now, or
     /// is receiving from another node.
     pub fn snapshot_sent(&self, peer: NodeId, installed: Option<LogIndex>) {
@@ -64,19 +71,35 @@ impl Mailbox {
         &self,
         request: &SummarizeStateRequest,
     ) -> Result<SummarizeStateResponse, String> {
+        self.summarize_with(request, None)
+    }
+
+    /// Like [`Mailbox::summarize`], with the rows of interrupted snapshots over the state.
+    ///
+    /// # Errors
+    /// Why this node needs a full snapshot.
+    pub fn summarize_with(
+        &self,
+        request: &SummarizeStateRequest,
+        received: Option<&ReceivedRows>,
+    ) -> Result<SummarizeStateResponse, String> {
         let shared = &self.shared;
         if shared.feed.head().index.is_zero() {
             return Err("the node has no state".to_owned());
         }
+        if shared.is_state_damaged() {
+            return Err("the state is damaged".to_owned());
+        }
         if shared.wants_full_snapshot.load(Relaxed) {
             return Err("an incremental snapshot has failed".to_owned());
         }
-        quorate_state_machine::summarize(shared.view().reader().as_ref(), request).map_err(
-            |error| {
-                shared.wants_full_snapshot.store(true, Relaxed);
-                error.to_string()
-            },
-        )
+        let state = Arc::clone(shared.view().reader());
+        let rows =
+            received.map_or_else(|| Arc::clone(&state), |rows| rows.over(Arc::clone(&state)));
+        quorate_state_machine::summarize(rows.as_ref(), request).map_err(|error| {
+            shared.wants_full_snapshot.store(true, Relaxed);
+            error.to_string()
+        })
     }
 
     /// Checks that the disk has space to store and install a snapshot.
@@ -104,6 +127,11 @@ impl Mailbox {
     /// The reason why it was not accepted.
     pub async fn snapshot_received(&self, offer: SnapshotOffer) -> Result<(), String> {
         crate::mailbox::install::receive(&self.shared, offer).await
+    }
+
+    /// A message of a repair from a member whose identity was checked. Dropped if the queue is full.
+    pub fn repair(&self, from: NodeId, message: RepairRequest) {
+        self.shared.try_send(Event::Repair(RepairEvent::Message { from, message }));
     }
 
     /// A follower forwarded requests. Refusals are sent with [`crate::Transport::answer`].

@@ -6,6 +6,7 @@
 
 mod apply_failure;
 mod batch;
+mod clocks;
 mod disk_space;
 mod interface;
 mod leaving;
@@ -15,6 +16,7 @@ mod members;
 mod outage;
 mod periodic;
 mod purge;
+mod repairs;
 mod routing;
 mod state;
 mod stored_log;
@@ -27,13 +29,14 @@ use crate::{
     calls::{CallTimeouts, Calls},
     limits::{disk_space::Shortages, lag::Lag},
     members::levels::Levels,
-    time::{lessor::Lessor, log_clock::LogClock},
+    repair::Repair,
+    time::{cluster_clock::ClusterClock, lessor::Lessor, log_clock::LogClock},
 };
 use quorate_raft::{HardMark, Held, Input, LogMark, Raft, Ready, RoleKind, Status};
-use quorate_types::{Duration, Instant, LogIndex, LogTime};
+use quorate_types::{Instant, LogIndex, LogTime};
 
 pub use self::{
-    interface::{AppliedReport, Event, Installed, Jobs, Recovered, ReplicaConfig, WalJob},
+    interface::{AppliedReport, Event, Installed, Jobs, Loaded, Recovered, ReplicaConfig, WalJob},
     state::{Outage, Replica},
 };
 use self::{
@@ -78,6 +81,7 @@ impl Replica {
             compactor,
             stored,
             log_clock,
+            cluster_clock: ClusterClock::new(config.clock_jump_delay),
             levels: Levels::new(config.raft.id, config.support, recovered.feature_level),
             raise_at: Instant::ZERO,
             next_timer: recovered.next_timer,
@@ -93,6 +97,7 @@ impl Replica {
             is_far_behind: false,
             members: Members { roster: recovered.roster, ..Members::default() },
             purge: Purge::default(),
+            repair: Repair::new(config.repair, applied),
             applier_progress_at: now,
             woken_at: now,
             config,
@@ -162,6 +167,7 @@ impl Replica {
         let mut next = self.raft.next_deadline().min(self.lessor.next_deadline());
         next = next.min(self.calls.next_renewal()).min(self.retry_at);
         next = next.min(self.purge.next_step.unwrap_or(Instant::FAR));
+        next = next.min(self.repair.next_deadline());
         if self.calls.any_queued() {
             next = next.min(now.after(self.config.raft.heartbeat_interval));
         }
@@ -172,30 +178,10 @@ impl Replica {
         next
     }
 
-    /// The log time that an entry proposed now would have.
-    fn log_time(&self, now: Instant) -> LogTime {
-        self.log_clock.read(now, self.raft.quorum_clock(now), self.raft.last_time())
-    }
-
-    /// The time for proposals. Only a leader knows it: what another member knows of the others'
-    /// clocks may date from the last time when it led, and the clocks may have been set since.
-    fn advance_log_clock(&mut self, now: Instant) -> LogTime {
-        let last = self.raft.last_time();
-        if self.status.role != RoleKind::Leader {
-            self.log_clock.follow();
-            return last;
-        }
-        self.log_clock.turn(now, self.raft.quorum_clock(now), last)
-    }
-
-    /// How far log time is ahead of the clocks of a quorum, as the leader sees it.
-    pub(crate) fn log_time_lead(&self, now: Instant) -> Duration {
-        self.log_clock.lead(now, self.raft.quorum_clock(now), self.raft.last_time())
-    }
-
     fn on_event(&mut self, now: Instant, event: Event, jobs: &mut Jobs) {
         match event {
             Event::Message { from, mut message } => {
+                self.hear_time(now, &message);
                 if let quorate_raft::Message::Heartbeat(heartbeat) = &message {
                     self.service.first_commit.get_or_insert(heartbeat.known_commit);
                     self.check_learner(now, jobs);
@@ -233,7 +219,12 @@ impl Replica {
                 self.levels.connected.remove(&peer);
                 self.step(now, Input::Disconnected { peer }, jobs);
             }
+            Event::Reachable { peer, is_reachable } => {
+                self.raft.set_reachable(peer, is_reachable);
+                jobs.role_changed |= self.status.leader == Some(peer);
+            }
             Event::SnapshotSent { peer, installed } => {
+                self.repair.on_snapshot_sent(peer, installed.is_some(), &mut jobs.repair);
                 self.step(now, Input::SnapshotSent { peer, installed }, jobs);
             }
             Event::Installed(installed) => self.on_installed(now, installed, jobs),
@@ -241,15 +232,28 @@ impl Replica {
             Event::Applied(report) => self.on_applied(now, report, jobs),
             Event::ApplyFailed(index) => self.on_apply_failed(now, index, jobs),
             Event::StatePersisted { index } => self.on_state_persisted(now, index, jobs),
+            Event::Repair(event) => self.on_repair(now, event, jobs),
+            Event::Loaded(loaded) => self.on_loaded(loaded),
             Event::PurgeDue(due) => self.purge.due = due,
-            Event::LogWiped { through } => self.on_log_wiped(now, through),
-            Event::StatePurged { is_done } => self.on_state_purged(now, is_done),
+            Event::LogDamaged => self.purge.repairs_log = true,
+            Event::LogWiped { through } => self.on_log_wiped(now, through, jobs),
+            Event::StatePurged { is_done } => {
+                if is_done {
+                    self.repair.on_purged(&mut jobs.repair);
+                }
+                self.on_state_purged(now, is_done);
+            }
             Event::LogRead(read, entries) => self.step(now, Input::LogRead { read, entries }, jobs),
-            Event::LogHeadroom(bytes) => self.trim_stored(now, Some(bytes), jobs),
+            Event::LogHeadroom(bytes) => {
+                self.repair.set_disk_short(bytes < 0);
+                self.trim_stored(now, Some(bytes), jobs);
+            }
             Event::DiskStalled(stalled) => self.step(now, Input::DiskStalled(stalled), jobs),
-            Event::Damaged(damaged) => self.step(now, Input::Damaged(damaged), jobs),
+            Event::Damaged(damaged) => self.on_alarm(now, damaged, jobs),
             Event::DeletionLimit(limit) => self.shortages.own_deletion_limit = limit,
             Event::Space(own) => self.on_disk_space(own, jobs),
+            Event::AcceptClockJump => self.accept_clock_jump(now, jobs),
+            Event::Suspended(span) => self.cluster_clock.add_suspension(span),
             Event::Leaving => self.on_leaving(now, jobs),
         }
     }
@@ -258,6 +262,7 @@ impl Replica {
     fn step(&mut self, now: Instant, input: Input, jobs: &mut Jobs) {
         let mut ready = Ready::default();
         self.raft.step(now, input, &mut ready);
+        self.report_time(now, &mut ready);
         for append in ready.appends {
             self.compactor.appended(&append);
             if let Some(stored) = &mut self.stored {
@@ -371,27 +376,17 @@ impl Replica {
         self.renew_confirmed(now, jobs);
     }
 
-    /// When everything before its term is applied, the leader starts the session timers.
-    fn begin_leading(&mut self, now: Instant) {
-        let ready = self.lead_from.is_some_and(|from| self.applied >= from);
-        if ready && !self.lessor.leading() && !self.has_failed() {
-            self.lessor.lead(now);
-        }
-    }
-
     fn on_installed(&mut self, now: Instant, installed: Installed, jobs: &mut Jobs) {
         let renew_at = now.after(periodic::PARKED_RENEWAL_INTERVAL);
         let overtaken = self.calls.overtaken(&installed.waiting, renew_at);
         let message = "a snapshot replaced this node's state before the answer: retry with the same \
                      request id, or read the state";
         self.end_as_unknown(now, overtaken, message, jobs);
-        self.lessor.restore(installed.sessions);
-        self.next_timer = installed.next_timer;
+        let Installed { roster, sessions, founded, registered, next_timer, .. } = installed;
+        self.on_loaded(Loaded { roster, sessions, founded, registered, next_timer });
         self.levels.applied = installed.feature_level;
         self.log_clock.set_offset(installed.time_offset);
-        self.founded |= installed.founded;
-        self.registered |= installed.registered;
-        self.on_roster(installed.roster);
+        self.repair.on_persisted(installed.index);
         self.applied = self.applied.max(installed.index);
         self.compactor.reset(installed.index);
         let received = Input::SnapshotReceived {
@@ -408,6 +403,8 @@ impl Replica {
     }
 
     fn on_state_persisted(&mut self, now: Instant, index: LogIndex, jobs: &mut Jobs) {
+        self.cut_damaged_log(now, index);
+        self.repair.on_persisted(index);
         if let Some(through) = self.compactor.state_persisted(index, self.raft.retain_after()) {
             let input = if self.stored.is_some() {
                 Input::Evict { through }
@@ -421,7 +418,8 @@ impl Replica {
 
     fn trim_stored(&mut self, now: Instant, headroom: Option<i64>, jobs: &mut Jobs) {
         if let Some(stored) = &mut self.stored {
-            let through = stored.cut(self.raft.stored(), &self.raft.needs(), headroom);
+            let base = self.repair.log_needed_after(self.raft.stored().0);
+            let through = stored.cut(self.raft.stored(), &self.raft.needs(), base, headroom);
             self.step(now, Input::Purge { through }, jobs);
         }
     }

@@ -2,11 +2,11 @@
 //! delivers to [`Mailbox`]. Neither side waits for the other.
 
 use core::fmt;
-use std::{path::PathBuf, sync::Arc};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 
-use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse};
+use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse, RepairRequest};
 use quorate_raft::Message;
 use quorate_store::{Reader, StoreError};
 use quorate_types::{LogIndex, NodeId, Term};
@@ -19,6 +19,8 @@ pub struct SnapshotSource {
     pub index: LogIndex,
     /// That entry's term.
     pub last_term: Term,
+    /// Whether the receiver has asked for it to repair its state. The sender need not lead then.
+    pub is_repair: bool,
     /// The rows for an incremental snapshot; `None` always sends a full one.
     pub state: Option<Arc<dyn Reader>>,
     /// Restarts the sequence of a full snapshot's chunks, which is the same each time.
@@ -47,6 +49,13 @@ pub trait Transport: Send + Sync + fmt::Debug + 'static {
     /// [`Mailbox::snapshot_sent`].
     fn send_snapshot(&self, to: NodeId, snapshot: SnapshotSource);
 
+    /// Names the members whose snapshots the quorum waits for. No rate limit applies to those, also
+    /// if they are in flight.
+    fn set_awaited(&self, _members: BTreeSet<NodeId>) {}
+
+    /// Sends a message of a repair.
+    fn send_repair(&self, to: NodeId, message: RepairRequest);
+
     /// Forwards requests to the leader. `false` if they were certainly not sent.
     fn forward(&self, to: NodeId, request: ForwardRequest) -> bool;
 
@@ -58,7 +67,7 @@ pub trait Transport: Send + Sync + fmt::Debug + 'static {
 /// each after its length (4 bytes, little endian).
 #[derive(Debug)]
 pub struct SnapshotOffer {
-    /// The leader.
+    /// The leader; zero for the snapshot of a repair.
     pub from: NodeId,
     /// Its term.
     pub term: Term,

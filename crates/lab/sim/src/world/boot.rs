@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    fmt::Display,
     sync::{Arc, Mutex},
 };
 
@@ -12,25 +11,25 @@ use crate::{
     store::Unopened,
 };
 use quorate_proto::command::v1::RegisterMember;
-use quorate_raft::Config;
+use quorate_raft::{Config, LogStart};
 use quorate_replica::{
     Directory, Feed, Peer,
     calls::first_sequence,
     limits::disk::Disk,
-    replica::{Event, Recovered, Replica, ReplicaConfig},
-    start::restore,
-    threads::complete::{Learned, feed_head, learn},
+    repair::Bases,
+    replica::{self, Event, Recovered, Replica, ReplicaConfig},
+    start::{Remedy, restore},
+    threads::complete::{Learned, feed_head, load},
 };
-use quorate_state_machine::{Machine, View};
+use quorate_state_machine::{Head, Machine, View};
 use quorate_storage as storage;
-use quorate_storage::{Loaded, Wal, WalOptions};
-use quorate_store::Store;
-use quorate_store::files::Fault;
+use quorate_storage::{Loaded, Wal};
+use quorate_store::{Store, StoreError, files::Fault};
 use quorate_types::{Duration, Incarnation, Instant, NodeId};
 
 use super::{
     World, WorldEvent,
-    node::{Process, uuid},
+    node::{Process, Repairs, uuid},
 };
 
 /// How long calls of a node wait for a leader.
@@ -48,10 +47,7 @@ impl World {
         }
         match self.nodes[node].store.reopened() {
             Ok(store) => self.nodes[node].store = Arc::new(store),
-            Err(Unopened::Failed(error)) => {
-                let failed = !error.is_corruption();
-                return self.cannot_open(node, failed, &quorate_replica::Error::from(error));
-            }
+            Err(Unopened::Failed(error)) => return self.cannot_start(node, &error.into()),
             Err(Unopened::WrongRows) => {
                 let message = format!("node {} finds other rows than it has persisted", node + 1);
                 return Err(Broken::new("state-is-kept", message));
@@ -59,7 +55,7 @@ impl World {
         }
         let mut promised = self.nodes[node].durable.clone();
         match self.open(node) {
-            Ok(process) => {
+            Ok((process, is_loaded)) => {
                 if core::mem::take(&mut self.nodes[node].may_lack_tail) {
                     promised.lost();
                     self.counts.count("started with a log that may lack its end");
@@ -73,12 +69,15 @@ impl World {
                 kept.or_else(|broken| {
                     self.checks.restarted(node, raft, &whole).map_err(|_| broken)
                 })?;
-                self.checks.like_models(node, &View::new(process.store.snapshot()))?;
+                self.checks.like_models(node, &View::new(process.store.readable()))?;
                 self.checks.applied(node, process.machine.head(), process.store.hash())?;
                 self.nodes[node].process = Some(Box::new(process));
                 self.note(Some(node), "starts");
                 if self.nodes[node].has_alarm {
                     self.give(node, Event::Damaged(true));
+                }
+                if !is_loaded {
+                    self.stick(node, true);
                 }
                 self.notice_purge(node);
                 self.reconnect(node);
@@ -100,39 +99,21 @@ impl World {
     }
 
     fn cannot_start(&mut self, node: usize, error: &quorate_replica::Error) -> Result<(), Broken> {
-        if let quorate_replica::Error::Store(error) = error {
-            return self.too_old(node, error.message());
-        }
-        let failed = matches!(error, quorate_replica::Error::Storage(storage::Error::Io { .. }));
-        self.cannot_open(node, failed, error)
-    }
-
-    /// Handles an error of the disk at a start: an operation has `failed`, or data is damaged.
-    fn cannot_open(
-        &mut self,
-        node: usize,
-        failed: bool,
-        error: &dyn Display,
-    ) -> Result<(), Broken> {
-        if failed {
-            // The disk failed once; the supervisor tries again.
-            self.note(Some(node), "cannot start: its disk fails");
-            self.after(START_AGAIN, WorldEvent::Start { node });
-            return Ok(());
-        }
-        if self.nodes[node].damaged {
-            if !error.to_string().contains(storage::LOST_MEMBER) {
-                let message = format!("node {} stops without a remedy: {error}", node + 1);
-                return Err(Broken::new("damage-names-remedy", message));
+        use quorate_replica::Error::{Storage, Store};
+        match (Remedy::of(error), error) {
+            (Some(remedy), _) => self.take_remedy(node, remedy, error),
+            (None, Store(StoreError::TooNew(message))) => self.too_old(node, message),
+            (None, Store(_) | Storage(storage::Error::Io { .. })) => {
+                // The disk failed once; the supervisor tries again.
+                self.note(Some(node), "cannot start: its disk fails");
+                self.after(START_AGAIN, WorldEvent::Start { node });
+                Ok(())
             }
-            self.nodes[node].durable.lost();
-            self.note(Some(node), "does not start: its disk is damaged");
-            self.counts.count("damage found");
-            self.lose(node);
-            return Ok(());
+            (None, _) => {
+                let message = format!("node {} cannot start, and has no remedy: {error}", node + 1);
+                Err(Broken::new("disk-opens", message))
+            }
         }
-        let message = format!("node {} cannot start from an intact disk: {error}", node + 1);
-        Err(Broken::new("disk-opens", message))
     }
 
     /// Marks a node as permanently lost; its disk counts with its last content.
@@ -141,11 +122,9 @@ impl World {
         self.counts.count("disk lost");
     }
 
-    fn open(&mut self, node: usize) -> Result<Process, quorate_replica::Error> {
+    /// The new process, and whether it could read the rows that its replica needs.
+    fn open(&mut self, node: usize) -> Result<(Process, bool), quorate_replica::Error> {
         let settings = &self.plan.settings;
-        let segment_bytes = settings.segment_bytes;
-        let begun = self.nodes[node].log_begun;
-        let options = WalOptions { segment_bytes, salt: 0x5eed, begun, ..WalOptions::default() };
         let founders = settings.founding_nodes();
         let peers = (1..=founders).map(|id| (NodeId::new(id), Peer::default())).collect();
         let config = self.nodes[node].machine(settings);
@@ -154,13 +133,18 @@ impl World {
         let listed = me.listed.clone().unwrap_or_else(members);
         me.boots += 1;
         me.paused_until = None;
-        // The state is opened later, and has at least what its node removed from memory.
+        let mut machine = Machine::open(Arc::clone(&me.store) as Arc<dyn Store>, config)?;
+        // The state has at least what its node removed from memory.
         let loaded = Loaded { from: me.evicted, bytes: settings.retained_log_bytes };
-        let (mut wal, recovered) = Wal::open_loading(me.files.clone(), options, loaded)?;
+        let (options, Head { index, term, time, .. }) = (me.wal_options(settings), machine.head());
+        let state = LogStart { index: *index, term: *term, time: *time };
+        let (mut wal, recovered, damage) =
+            Wal::open_repairing(me.files.clone(), options, loaded, state)?;
+        self.counts.add_events("logs repaired at a start", damage.is_some().into());
+        if let Some(damage) = damage.filter(|_| !me.damaged) {
+            return Err(damage.into());
+        }
         me.log_begun = true;
-        let store = Arc::clone(&me.store);
-        let shared: Arc<dyn Store> = Arc::clone(&store) as Arc<dyn Store>;
-        let machine = Machine::open(shared, config)?;
         let restored = restore(
             &mut wal,
             recovered,
@@ -173,29 +157,50 @@ impl World {
         let directory =
             Directory::new(id, incarnation, String::new(), String::new(), me.cluster, peers);
         directory.remember(me.disks.clone());
-        let view = View::new(machine.store().snapshot());
-        let (founded, registered) = match learn(&view, &directory)? {
-            Learned::Members { registered, .. } => (true, registered),
-            Learned::Nothing => (false, false),
-            Learned::Foreign(message) => return Err(quorate_replica::Error::Fatal(message)),
+        let loaded = match load(&mut machine, &directory) {
+            Ok((_, Learned::Foreign(message))) => {
+                return Err(quorate_replica::Error::Fatal(message));
+            }
+            Err(StoreError::Damaged(_)) => None,
+            loaded => Some(loaded?.0),
         };
-        directory.start_with(restored.membership.voters.clone());
+        let is_loaded = loaded.is_some();
+        if is_loaded {
+            directory.start_with(restored.membership.voters.clone());
+        }
+        let replica::Loaded { roster, sessions, founded, registered, next_timer } =
+            loaded.unwrap_or_else(|| replica::Loaded::unknown(&directory));
         me.cluster = directory.cluster_id();
         let recovered = Recovered {
             raft: restored,
-            roster: directory.roster(),
-            sessions: view.sessions()?,
+            roster,
+            sessions,
             founded,
             registered,
-            next_timer: machine.next_timer(),
+            next_timer,
             feature_level: machine.feature_level(),
             time_offset: machine.head().time_offset,
         };
-        let config = replica_config(&self.plan.settings, id, me, incarnation);
-        let (boot, name) = (me.boots, config.boot);
+        Ok((self.process(node, (machine, wal), directory, recovered), is_loaded))
+    }
+
+    fn process(
+        &mut self,
+        node: usize,
+        (machine, wal): (Machine, Wal),
+        directory: Directory,
+        recovered: Recovered,
+    ) -> Process {
+        let me = &mut self.nodes[node];
+        let incarnation = Incarnation::new(me.incarnation);
+        let config = replica_config(&self.plan, directory.node_id, me, incarnation);
+        let (boot, name, limits) = (me.boots, config.boot, config.repair);
+        me.persisted = me.persisted.max(machine.head().index);
+        let store = Arc::clone(&me.store);
+        let bases = Arc::new(Bases::new(Arc::clone(machine.store()), limits));
         let grown = Grown::at(&recovered.raft);
         let now = me.clock.monotonic(self.now);
-        Ok(Process {
+        Process {
             boot,
             name,
             replica: Replica::new(config, recovered, now),
@@ -205,7 +210,8 @@ impl World {
             store,
             directory,
             wal: Some(wal),
-            inbox: VecDeque::new(),
+            inbox: VecDeque::from([Event::Repair(bases.report())]),
+            repairs: Repairs::new(bases, me.machine(&self.plan.settings), limits),
             wakes_at: Instant::FAR,
             wake: 0,
             disk: Disk::default(),
@@ -226,12 +232,13 @@ impl World {
             grown,
             leaderless_since: None,
             must_refuse: false,
-        })
+        }
     }
 
     /// Ends the process; its written data is kept.
     pub(super) fn kill(&mut self, node: usize) -> bool {
         let Some(process) = self.nodes[node].process.take() else { return false };
+        self.counts.add_events("ended in a repair", process.repairs.hold.is_on().into());
         self.cut_off(node);
         self.nodes[node].paused_until = None;
         if self.plan.settings.stored_log_bytes.is_some() {
@@ -312,11 +319,12 @@ impl World {
 }
 
 fn replica_config(
-    settings: &crate::plan::Settings,
+    plan: &crate::plan::Plan,
     id: NodeId,
     me: &mut super::node::Node,
     incarnation: Incarnation,
 ) -> ReplicaConfig {
+    let settings = &plan.settings;
     ReplicaConfig {
         raft: Config {
             id,
@@ -333,9 +341,11 @@ fn replica_config(
         boot: me.rng.next_u64(),
         support: me.support,
         leader_timeout: LEADER_TIMEOUT,
+        clock_jump_delay: Duration::from_secs(3_600),
         retained_log_bytes: settings.retained_log_bytes,
         persist_bytes: settings.retained_log_bytes / 4,
         stored_log_bytes: settings.stored_log_bytes,
+        repair: plan.repair_limits(),
         new_cluster_id: uuid(&mut me.rng).to_string(),
         member: RegisterMember {
             node_id: id.value(),

@@ -122,7 +122,10 @@ impl Maintenance for Translator {
 fn alarms(node: &NodeStatus) -> Vec<pb::AlarmMember> {
     let has = |alarm: Alarm| node.alarms.contains(&alarm.into());
     let is_full = has(Alarm::NoSpace) || has(Alarm::IndexFull);
-    let all = [(AlarmType::Nospace, is_full), (AlarmType::Corrupt, has(Alarm::StateDiffers))];
+    let all = [
+        (AlarmType::Nospace, is_full),
+        (AlarmType::Corrupt, has(Alarm::StateDiffers) || has(Alarm::DataLost)),
+    ];
     let raised = all.into_iter().filter(|(_, is_raised)| *is_raised);
     raised
         .map(|(kind, _)| pb::AlarmMember { member_id: node.node_id, alarm: kind.into() })

@@ -2,8 +2,8 @@
 //!
 //! Chunks are checked for order and CRC and stored in a file. The node is notified once the file is
 //! complete. If a stream breaks, its chunks are kept for a limited time, so that another stream of
-//! the same snapshot can continue. Nothing is kept across a restart: files of an earlier process
-//! are deleted.
+//! the same snapshot can continue, or another snapshot can use its rows (`resume.rs`). Nothing is kept
+//! across a restart: files of an earlier process are deleted.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -24,6 +24,7 @@ use quorate_proto::raft::v1::{
 };
 use quorate_replica::{NoSpace, SnapshotOffer, SnapshotSize};
 use quorate_runtime::private;
+use quorate_state_machine::ReceivedRows;
 use quorate_types::{Duration, LogIndex, NodeId, Term, lock};
 
 use crate::{
@@ -35,6 +36,7 @@ use crate::{
         TransportShared,
         incoming::{BeginError, IncomingSnapshot, SnapshotKey},
     },
+    snapshot::resume,
 };
 
 /// The maximum number of queued responses. They are cumulative, so the next one makes up for a
@@ -156,7 +158,11 @@ async fn take(
 ) -> Result<(), ReceiveEnd> {
     let shared = responder.shared;
     let from = shared.directory.check(head.identity.as_ref())?;
-    if head.leader_id != from.value() {
+    let is_repair = head.leader_id == 0;
+    if is_repair && !inbox.wants_snapshot() {
+        return Err(format!("node {from} sent a snapshot for which no repair waits").into());
+    }
+    if !is_repair && head.leader_id != from.value() {
         let reason = format!("node {from} sent a snapshot on behalf of node {}", head.leader_id);
         return Err(reason.into());
     }
@@ -166,15 +172,18 @@ async fn take(
         from,
         snapshot_id: head.snapshot_id,
     };
-    if !key.index.is_zero() && inbox.status().applied_index >= key.index.value() {
+    if !is_repair && !key.index.is_zero() && inbox.status().applied_index >= key.index.value() {
         return Ok(()); // Not needed, or installed after the last stream broke.
     }
     let dir = &shared.options.incoming_dir;
     let transfer =
-        shared.incoming.enter(key, Term::new(head.term), dir).map_err(|why| match why {
-            BeginError::Busy(key) => ReceiveEnd::Busy(key),
-            BeginError::Io(error) => ReceiveEnd::Refused(error.to_string()),
+        shared.incoming.enter(key, (Term::new(head.term), head.awaited), dir).map_err(|why| {
+            match why {
+                BeginError::Busy(key) => ReceiveEnd::Busy(key),
+                BeginError::Io(error) => ReceiveEnd::Refused(error.to_string()),
+            }
         })?;
+    resume::begin(shared, &inbox, &transfer);
     let (turn, ended) = transfer.take_over();
     let kept = store_chunks(responder, &transfer, &ended, head.size_bytes, chunks);
     let kept = shared.stop.run_until_cancelled(kept).await;
@@ -191,7 +200,7 @@ async fn take(
             return refused;
         }
     }
-    transfer.install_once(shared, inbox);
+    transfer.install_once(shared, inbox, is_repair);
     transfer.installed(responder).await
 }
 
@@ -244,6 +253,10 @@ async fn store_chunks(
         *lock(&transfer.progress_at) = Instant::now();
         spool.bytes += u64::from(length);
         admit(spool.bytes).map_err(ReceiveEnd::NoSpace)?;
+        let kept = transfer.kept.borrow().clone().flatten();
+        if let Some(kept) = kept {
+            resume::check_space(responder.shared, responder.inbox, kept.bytes + spool.bytes)?;
+        }
         responder.shared.options.metrics.record_snapshot_chunk_received(chunk.data.len());
         responder.request_chunk(spool.next);
     }
@@ -301,7 +314,12 @@ fn delete_if_abandoned(shared: &Arc<TransportShared>, transfer: &Arc<IncomingSna
 impl IncomingSnapshot {
     /// Passes the complete snapshot to the node, in a separate task: the file is kept until the
     /// node has read it, even if the stream breaks.
-    fn install_once(self: &Arc<Self>, shared: &Arc<TransportShared>, inbox: Arc<dyn Inbox>) {
+    fn install_once(
+        self: &Arc<Self>,
+        shared: &Arc<TransportShared>,
+        inbox: Arc<dyn Inbox>,
+        is_repair: bool,
+    ) {
         let begun = self.outcome.send_if_modified(|outcome| {
             let first = outcome.is_none();
             outcome.get_or_insert(None);
@@ -310,8 +328,8 @@ impl IncomingSnapshot {
         if !begun {
             return;
         }
-        let offer = SnapshotOffer {
-            from: self.key.from,
+        let mut offer = SnapshotOffer {
+            from: if is_repair { NodeId::ZERO } else { self.key.from },
             term: self.term,
             index: self.key.index,
             last_term: self.key.last_term,
@@ -322,7 +340,17 @@ impl IncomingSnapshot {
             shared: Arc::clone(shared),
             outcome: Err("the installation was aborted".to_owned()),
         };
-        shared.tasks.spawn(async move { installing.end(inbox.snapshot_received(offer).await) });
+        shared.tasks.spawn(async move {
+            let install = async {
+                let combined = resume::complete(&installing.shared, &installing.transfer).await?;
+                if let Some(file) = &combined {
+                    offer.file.clone_from(&file.0);
+                }
+                inbox.snapshot_received(offer).await
+            };
+            let outcome = install.await;
+            installing.end(outcome);
+        });
     }
 
     /// Waits for the installation, and notifies the sender regularly that it is in progress.
@@ -384,7 +412,16 @@ pub(crate) async fn summarize(
         return Err(Status::unavailable("the lab dropped the request"));
     }
     let asked = request.encoded_len();
-    let summary = quorate_runtime::blocking(move || inbox.summarize(&request)).await;
+    let kept = shared.incoming.kept_for(from).await;
+    let summary = quorate_runtime::blocking(move || {
+        let received = kept.as_ref().map(|kept| &kept.rows);
+        match received.and_then(ReceivedRows::alone) {
+            Some(rows) => quorate_state_machine::summarize(&*rows, &request)
+                .map_err(|error| error.to_string()),
+            None => inbox.summarize(&request, received),
+        }
+    })
+    .await;
     let summary = summary.map_err(|_| Status::unavailable("the node is shutting down"))?;
     let summary = summary.map_err(Status::failed_precondition)?;
     shared.options.metrics.record_snapshot_compared(asked + summary.encoded_len());

@@ -3,7 +3,7 @@
 //! One view of the state is kept as long as the transfer makes progress. Unacknowledged chunks are
 //! kept too, so that a transfer whose stream breaks continues on another connection at the chunk
 //! that the receiver needs. Chunks are read only as fast as the receiver and the rate limit allow;
-//! writes never wait for them. Only a receiver that stops responding ends a transfer, so no time
+//! the limit is lifted while the quorum waits. Only a receiver that stops responding ends a transfer, so no time
 //! limit bounds its size.
 
 use std::{collections::VecDeque, sync::Arc};
@@ -11,7 +11,7 @@ use std::{collections::VecDeque, sync::Arc};
 use tokio::{
     select,
     sync::mpsc,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep_until, timeout, timeout_at},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming, transport::Channel};
@@ -24,7 +24,8 @@ use quorate_replica::SnapshotSource;
 use quorate_types::{Duration, LogIndex, NodeId, Rng};
 
 use crate::{
-    channel::{backoff, client, connect, text},
+    channel::{backoff, client, text},
+    dial,
     faults::{Action, Flow, Kind, MessagePath},
     shared::TransportShared,
     snapshot::chunks::{Chunk, ChunkReceiver, Summaries, make},
@@ -120,6 +121,10 @@ struct OutgoingSnapshot<'a> {
     all_read: bool,
     /// When the rate limit allows the next chunk.
     due: Option<Instant>,
+    /// When the lab allows it.
+    held_until: Option<Instant>,
+    /// Whether the last head said that the quorum waits.
+    was_awaited: bool,
     /// Whether the lab drops the next chunk.
     lost: bool,
     /// Since when an interrupted transfer has made no progress.
@@ -131,7 +136,7 @@ impl<'a> OutgoingSnapshot<'a> {
         let head = InstallSnapshotRequest {
             identity: Some(shared.directory.identity(to)),
             term: source.term.value(),
-            leader_id: shared.directory.node_id.value(),
+            leader_id: if source.is_repair { 0 } else { shared.directory.node_id.value() },
             last_included_index: source.index.value(),
             last_included_term: source.last_term.value(),
             snapshot_id: quorate_runtime::seed(),
@@ -149,6 +154,8 @@ impl<'a> OutgoingSnapshot<'a> {
             next: 0,
             all_read: false,
             due: None,
+            held_until: None,
+            was_awaited: false,
             lost: false,
             stalled_since: None,
         }
@@ -165,8 +172,15 @@ impl<'a> OutgoingSnapshot<'a> {
             let reason = match self.attempt().await {
                 Err(AttemptEnd::Finished(outcome)) => return outcome.map(|()| None),
                 Err(AttemptEnd::Busy(index)) => {
+                    let (shared, to, was_awaited) = (self.shared, self.to, self.was_awaited);
                     drop(self);
-                    sleep_until(Instant::now() + OFFER_RETRY_DELAY).await;
+                    let retry = Instant::now() + OFFER_RETRY_DELAY;
+                    // An offer that the quorum waits for can replace the other snapshot.
+                    if was_awaited {
+                        sleep_until(retry).await;
+                    } else {
+                        until_awaited(shared, to, retry).await;
+                    }
                     return Ok(Some(index));
                 }
                 Err(AttemptEnd::Broken(reason)) => reason,
@@ -200,10 +214,12 @@ impl<'a> OutgoingSnapshot<'a> {
 
     /// Sends on one connection until the receiver ends the transfer or the connection breaks.
     async fn attempt(&mut self) -> Result<std::convert::Infallible, AttemptEnd> {
-        let channel = dial(self.shared, self.to).await?;
+        let channel = dial::open(self.shared, self.to).await?;
         let (stream, requests) = mpsc::channel(1);
+        self.was_awaited = self.is_awaited();
         // The queue has space for one message.
-        let _ = stream.try_send(self.head.clone());
+        let _ = stream
+            .try_send(InstallSnapshotRequest { awaited: self.was_awaited, ..self.head.clone() });
         let call = async {
             let mut client = client(channel);
             let responses = client.install_snapshot(ReceiverStream::new(requests)).await;
@@ -286,6 +302,20 @@ impl<'a> OutgoingSnapshot<'a> {
         Ok(())
     }
 
+    fn is_awaited(&self) -> bool {
+        let is_repair = self.head.leader_id == 0;
+        self.shared.awaited.borrow().contains(&self.to) || (is_repair && self.lacks_majority())
+    }
+
+    /// Whether the members that this node reaches are no majority without the receiver. That applies
+    /// nothing during the snapshot of a repair, and so stops acknowledging entries.
+    fn lacks_majority(&self) -> bool {
+        let members = self.shared.directory.peers();
+        let links =
+            members.keys().filter(|id| **id != self.to).filter_map(|id| self.shared.link(*id));
+        2 * (1 + links.filter(|link| link.control().is_some()).count()) <= members.len()
+    }
+
     fn may_send(&self) -> bool {
         let unsent = self.next < self.confirmed + self.unacknowledged.len() as u64;
         unsent || (!self.all_read && self.unacknowledged.len() < WINDOW_CHUNKS)
@@ -305,11 +335,19 @@ impl<'a> OutgoingSnapshot<'a> {
         }
         let Chunk { data, last } = self.unacknowledged[at].clone();
         if self.due.is_none() {
-            self.due = Some(Instant::now() + self.shared.pace_snapshot(data.len()));
+            let pause = if self.is_awaited() {
+                Duration::ZERO
+            } else {
+                self.shared.pace_snapshot(data.len())
+            };
+            self.due = Some(Instant::now() + pause);
             self.apply_fault_to_next();
         }
         if let Some(due) = self.due {
-            sleep_until(due).await;
+            until_awaited(self.shared, self.to, due).await;
+        }
+        if let Some(held_until) = self.held_until {
+            sleep_until(held_until).await;
         }
         let Ok(slot) = stream.reserve().await else {
             // The responses have the reason.
@@ -332,12 +370,12 @@ impl<'a> OutgoingSnapshot<'a> {
 
     /// Lets a lab delay or drop the next chunk.
     fn apply_fault_to_next(&mut self) {
-        self.lost = false;
+        (self.lost, self.held_until) = (false, None);
         let Some(lab) = &self.shared.options.lab else { return };
         match lab.decide(MessagePath::to(self.to, Kind::Snapshot)) {
             Action::Deliver => {}
             Action::Lost => self.lost = true,
-            Action::Held { copies, .. } => self.due = self.due.max(Some(lab.deadline(copies[0]))),
+            Action::Held { copies, .. } => self.held_until = Some(lab.deadline(copies[0])),
         }
     }
 }
@@ -389,11 +427,11 @@ async fn with_response_timeout<T>(
     timeout(RESPONSE_TIMEOUT, response).await.unwrap_or_else(|_| Err("no response".to_owned()))
 }
 
-/// Opens a connection to a peer for a snapshot.
-async fn dial(shared: &TransportShared, to: NodeId) -> Result<Channel, String> {
-    let peers = shared.directory.peers();
-    let peer = peers.get(&to).ok_or_else(|| "its address is unknown".to_owned())?;
-    connect(&peer.peer_address, shared.options.tls.as_ref()).await
+/// Waits until the quorum waits for a member's snapshot, or until the deadline.
+async fn until_awaited(shared: &TransportShared, member: NodeId, deadline: Instant) {
+    let mut awaited = shared.awaited.subscribe();
+    // Either end will do.
+    let _ = timeout_at(deadline, awaited.wait_for(|members| members.contains(&member))).await;
 }
 
 /// The member whose state is compared.
@@ -412,7 +450,7 @@ impl Summaries for Receiver {
         let (mut backoff, mut rng) = (backoff(), Rng::new(request.seed));
         loop {
             if self.channel.is_none() {
-                self.channel = dial(&self.shared, self.id).await.ok();
+                self.channel = dial::open(&self.shared, self.id).await.ok();
             }
             if let Some(channel) = self.channel.clone()
                 && self.shared.hold(MessagePath::to(self.id, Kind::Control)).await

@@ -11,7 +11,7 @@ use quorate_replica::SnapshotSource;
 
 const LONG: Duration = Duration::from_secs(60);
 
-fn rule(peer: NodeId, flow: Flow, kinds: &[Kind]) -> Rule {
+pub(super) fn rule(peer: NodeId, flow: Flow, kinds: &[Kind]) -> Rule {
     Rule {
         peer,
         flow,
@@ -204,6 +204,7 @@ async fn a_snapshot_gets_over_a_lost_chunk_and_a_late_answer() {
     let chunks = Arc::new(Mutex::new(chunks));
     let source = SnapshotSource {
         term: TERM,
+        is_repair: false,
         index: LogIndex::new(50),
         last_term: TERM,
         state: None,

@@ -160,7 +160,11 @@ where
         .build();
     let mut peer = |id: NodeId, incarnation: u128, snapshot_rate| {
         let (sender, events) = mpsc::unbounded_channel();
-        let recorder = Arc::new(Recorder { events: sender, snapshots: Mutex::default() });
+        let recorder = Arc::new(Recorder {
+            events: sender,
+            snapshots: Mutex::default(),
+            wants_snapshot: false.into(),
+        });
         let running = Rc::new(RefCell::new(None));
         let part = Part {
             directory: Arc::new(move || directory_of(id, incarnation)),
@@ -311,6 +315,7 @@ fn votes_and_what_is_forwarded_are_answered_and_a_lost_vote_is_no_refusal() {
         let vote = VoteResponse {
             unverified: false,
             outranks: false,
+            time: Default::default(),
             term,
             committed: Default::default(),
             granted: true,
@@ -364,8 +369,14 @@ fn a_snapshot_continues_where_cuts_and_a_restart_of_the_stream_left_it() {
             Box::new((0..CHUNKS).map(|number| Ok(vec![number; 100_000].into())))
         };
         let (index, last_term) = (LogIndex::new(50), Term::new(6));
-        let source =
-            SnapshotSource { term: TERM, index, last_term, state: None, chunks: Box::new(chunks) };
+        let source = SnapshotSource {
+            term: TERM,
+            is_repair: false,
+            index,
+            last_term,
+            state: None,
+            chunks: Box::new(chunks),
+        };
         one.transport().send_snapshot(TWO, source);
         // One megabyte per second, and there are four.
         for _ in 0..2 {

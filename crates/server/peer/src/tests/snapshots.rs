@@ -29,7 +29,14 @@ fn source(
     let (index, last_term) = (LogIndex::new(index), Term::new(6));
     // The recorder refuses to summarize, so each test also covers the fallback to these chunks.
     let state = Some(Arc::new(quorate_store::MemoryStore::new()) as _);
-    SnapshotSource { term: TERM, index, last_term, state, chunks: Box::new(chunks) }
+    SnapshotSource {
+        term: TERM,
+        is_repair: false,
+        index,
+        last_term,
+        state,
+        chunks: Box::new(chunks),
+    }
 }
 
 fn snapshot(index: u64, chunks: Vec<Result<Bytes, String>>) -> SnapshotSource {
@@ -38,7 +45,7 @@ fn snapshot(index: u64, chunks: Vec<Result<Bytes, String>>) -> SnapshotSource {
     })
 }
 
-async fn snapshot_end(node: &mut Node) -> Option<LogIndex> {
+pub(super) async fn snapshot_end(node: &mut Node) -> Option<LogIndex> {
     node.wait("end of the snapshot", |event| match event {
         Event::SnapshotSent(installed) => Some(installed),
         _ => None,
@@ -46,17 +53,17 @@ async fn snapshot_end(node: &mut Node) -> Option<LogIndex> {
     .await
 }
 
-fn is_empty(dir: &Path) -> bool {
+pub(super) fn is_empty(dir: &Path) -> bool {
     fs::read_dir(dir).unwrap().next().is_none()
 }
 
 /// The file with these chunks, each after its length.
-fn file_of<'a>(chunks: impl IntoIterator<Item = &'a Bytes>) -> Vec<u8> {
+pub(super) fn file_of<'a>(chunks: impl IntoIterator<Item = &'a Bytes>) -> Vec<u8> {
     let length = |chunk: &Bytes| u32::try_from(chunk.len()).unwrap().to_le_bytes();
     chunks.into_iter().flat_map(|chunk| [&length(chunk)[..], chunk].concat()).collect()
 }
 
-fn counter(node: &Node, name: &str) -> u64 {
+pub(super) fn counter(node: &Node, name: &str) -> u64 {
     let text = node.transport.shared.options.metrics.encode();
     let start = format!("quorate_snapshot_{name}_total ");
     let path = text.lines().find_map(|path| path.strip_prefix(&start));
@@ -178,10 +185,11 @@ impl Proxy {
     }
 }
 
-/// Two nodes; the first one reaches the second through a proxy.
+/// Two nodes; the first one reaches the second through a proxy. It cannot be dialled, so that no
+/// tunnel avoids the proxy.
 async fn proxied_pair() -> (Node, Node, Proxy) {
     let (first, second) = (listener(), listener());
-    let own = first.local_addr().unwrap();
+    let own = SocketAddr::from(([127, 0, 0, 1], 1));
     let proxy = Proxy::to(second.local_addr().unwrap()).await;
     let addresses = [own, proxy.address];
     let mut one = Node::start(directory(ONE, 1, &addresses), first);

@@ -21,8 +21,8 @@ type Failure = Box<dyn std::error::Error>;
 pub(crate) async fn receive(shared: &Arc<NodeShared>, offer: SnapshotOffer) -> Result<(), String> {
     // One at a time, because an old and a new leader may both send one.
     let _turn = shared.installing.lock().await;
-    if offer.index <= shared.feed.head().index {
-        return Ok(()); // Not needed.
+    if !shared.needs_snapshot(offer.from, offer.index)? {
+        return Ok(());
     }
     let prepared = {
         let shared = Arc::clone(shared);

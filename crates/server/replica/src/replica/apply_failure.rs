@@ -7,7 +7,7 @@
 
 use crate::{
     calls::{Call, CallKind, Reply},
-    replica::{Jobs, Replica, state::Outage},
+    replica::{Jobs, Replica},
 };
 use quorate_raft::Input;
 use quorate_types::{Instant, LogIndex};
@@ -15,22 +15,29 @@ use quorate_types::{Instant, LogIndex};
 impl Replica {
     /// Whether this node has stopped applying entries.
     pub(super) const fn has_failed(&self) -> bool {
-        self.service.failed_at.is_some()
+        self.service.failed_at.is_some() || self.service.is_held
     }
 
     /// The open calls end later in this turn, as in any outage. The core hands over.
     pub(super) fn on_apply_failed(&mut self, now: Instant, index: LogIndex, jobs: &mut Jobs) {
         self.service.failed_at = Some(index);
-        // The state no longer shows which sessions exist. The next leader starts all timers again.
-        self.lessor.follow();
-        self.renew_confirmed(now, jobs);
-        self.step(now, Input::ApplyFailed(true), jobs);
+        self.on_failure_changed(now, jobs);
+    }
+
+    /// This node has stopped applying entries, or may have resumed.
+    pub(super) fn on_failure_changed(&mut self, now: Instant, jobs: &mut Jobs) {
+        if self.has_failed() {
+            // The state no longer shows which sessions exist. The next leader starts all timers again.
+            self.lessor.follow();
+            self.renew_confirmed(now, jobs);
+        }
+        self.step(now, Input::ApplyFailed(self.service.is_unproven || self.has_failed()), jobs);
     }
 
     /// A snapshot has replaced the state, so the state has the effects of the failed entry.
     pub(super) fn end_apply_failure(&mut self, now: Instant, jobs: &mut Jobs) {
         if self.service.failed_at.take().is_some() {
-            self.step(now, Input::ApplyFailed(self.service.is_unproven), jobs);
+            self.on_failure_changed(now, jobs);
         }
     }
 
@@ -47,9 +54,9 @@ impl Replica {
 
     /// Accepts a call of this node's services, or refuses it at once.
     pub(super) fn on_call(&mut self, now: Instant, call: Call, jobs: &mut Jobs) {
-        match self.service.failed_at {
-            Some(index) if !matches!(call.kind, CallKind::Transfer { .. }) => {
-                let refusal = self.outage_refusal(Outage::ApplyFailed(index));
+        match self.service.failure() {
+            Some(outage) if !matches!(call.kind, CallKind::Transfer { .. }) => {
+                let refusal = self.outage_refusal(outage);
                 jobs.replies.push((call.sequence, Reply::Refused(refusal)));
             }
             _ => self.calls.insert(now, call),

@@ -1,12 +1,16 @@
 //! The interface of a replica: its settings, the events that it handles, and the jobs that it
 //! returns.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use crate::{
     Support,
     calls::{Call, Cancellation, Reply, stamps::Sent},
     limits::disk_space::Shortage,
+    repair::{RepairEvent, RepairJobs, RepairLimits},
 };
 use quorate_proto::{
     command::v1::{Refusal, command},
@@ -30,6 +34,8 @@ pub struct ReplicaConfig {
     pub support: Support,
     /// How long a call waits for a leader before it is rejected.
     pub leader_timeout: Duration,
+    /// How long log time waits before it follows a jump of the clocks.
+    pub clock_jump_delay: Duration,
     /// How many bytes of log are kept in memory behind the durable state, for followers that lag.
     pub retained_log_bytes: u64,
     /// After how many bytes of log the state is made durable.
@@ -37,6 +43,8 @@ pub struct ReplicaConfig {
     /// How many more bytes of log are kept on disk for an absent member. `None` keeps nothing there
     /// even during a snapshot, for a driver that does not execute [`Jobs::log_reads`].
     pub stored_log_bytes: Option<u64>,
+    /// The sizes of repairs.
+    pub repair: RepairLimits,
     /// The cluster's id if this node founds it.
     pub new_cluster_id: String,
     /// This node's registration.
@@ -111,6 +119,13 @@ pub enum Event {
         /// The member.
         peer: NodeId,
     },
+    /// Whether requests can be sent to a member. Without this event, they can.
+    Reachable {
+        /// The member.
+        peer: NodeId,
+        /// Whether they can.
+        is_reachable: bool,
+    },
     /// The transfer of a snapshot has ended.
     SnapshotSent {
         /// The receiver.
@@ -132,6 +147,10 @@ pub enum Event {
     /// The entry with this index cannot be applied. Nothing more is applied, unless a snapshot is
     /// installed.
     ApplyFailed(LogIndex),
+    /// An input of repairs.
+    Repair(RepairEvent),
+    /// A repair has made the rows readable that a start, a snapshot or an entry could not read.
+    Loaded(Loaded),
     /// The state is durable up to this index.
     StatePersisted {
         /// The last durable entry.
@@ -140,6 +159,8 @@ pub enum Event {
     /// The number of the purge that the state now asks of this member, if any; after a start, and when
     /// it changes.
     PurgeDue(Option<u64>),
+    /// A read has found damage in the log on disk.
+    LogDamaged,
     /// A [`WalJob::Wipe`] has ended.
     LogWiped {
         /// The last entry in the segments that are still to be deleted; `None` if there are none.
@@ -166,12 +187,16 @@ pub enum Event {
     Space(Option<Shortage>),
     /// This node will stop soon: its waiting calls continue on another node.
     Leaving,
+    /// An operator accepts the jump of the clocks.
+    AcceptClockJump,
+    /// The machine was suspended for this long, while the monotonic clock stood still.
+    Suspended(Duration),
 }
 
 /// A snapshot that replaced the state.
 #[derive(Debug)]
 pub struct Installed {
-    /// The leader that sent it.
+    /// The leader that sent it; zero for the snapshot of a repair.
     pub from: NodeId,
     /// Its term.
     pub term: Term,
@@ -199,6 +224,31 @@ pub struct Installed {
     pub feature_level: u32,
     /// How far log time is ahead of the clocks since a repair.
     pub time_offset: Duration,
+}
+
+/// What the replica needs of the state beside its head.
+#[derive(Debug)]
+pub struct Loaded {
+    /// The roster.
+    pub roster: Arc<Roster>,
+    /// The sessions.
+    pub sessions: Vec<SessionInfo>,
+    /// Whether the cluster is founded.
+    pub founded: bool,
+    /// Whether this node's disk is registered.
+    pub registered: bool,
+    /// When the next timer of the state machine is due.
+    pub next_timer: Option<LogTime>,
+}
+
+impl Loaded {
+    /// Stands in for rows that are damaged. No timer runs and nothing is applied until
+    /// [`Event::Loaded`].
+    #[must_use]
+    pub fn unknown(directory: &crate::Directory) -> Self {
+        let (roster, founded) = (directory.roster(), directory.cluster_id().is_some());
+        Self { roster, sessions: Vec::new(), founded, registered: false, next_timer: None }
+    }
 }
 
 /// The applier's report of a run of entries.
@@ -241,10 +291,14 @@ pub struct Jobs {
     pub answers: BTreeMap<NodeId, ForwardResponse>,
     /// Snapshots to send.
     pub snapshots: Vec<SendSnapshot>,
+    /// The members whose snapshots the quorum waits for, if they have changed.
+    pub awaited_snapshots: Option<BTreeSet<NodeId>>,
     /// Reads from the log on disk; completed with [`Event::LogRead`].
     pub log_reads: Vec<ReadLog>,
     /// Entries to apply, in order; completed with [`Event::Applied`].
     pub apply: Vec<Entry>,
+    /// The jobs of repairs.
+    pub repair: RepairJobs,
     /// Responses to calls.
     pub replies: Vec<(u64, Reply)>,
     /// Waiting calls to reject that may have been granted what they wait for, each with its
@@ -255,6 +309,8 @@ pub struct Jobs {
     pub persist_state: bool,
     /// A step of the store's purge with this number; completed with [`Event::StatePurged`].
     pub purge_state: Option<u64>,
+    /// Whether the segments with the damage of an [`Event::LogDamaged`] are gone now.
+    pub log_repaired: bool,
     /// Whether role, term or leader changed.
     pub(crate) role_changed: bool,
     /// The calls that were proposed or forwarded.

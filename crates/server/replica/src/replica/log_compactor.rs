@@ -67,6 +67,8 @@ impl LogCompactor {
     pub(super) fn applied(&mut self, index: LogIndex) {
         let bytes = core::mem::take(&mut self.open_bytes);
         self.chunk_bytes += bytes;
+        // The last persist may have begun between the append and now.
+        self.unpersisted_bytes = self.unpersisted_bytes.max(1);
         self.chunks.push_back(Chunk { index, bytes });
     }
 

@@ -43,7 +43,8 @@ impl Replica {
         }
         self.members.due = now.after(self.config.raft.heartbeat_interval);
         self.status = self.raft.status();
-        if self.lessor.leading() {
+        // A stuck applier may have missed a change of the roster.
+        if self.lessor.leading() && !self.repair.is_stuck() {
             self.change_members(now, time, jobs);
         }
         self.claim_leadership(now);
@@ -76,7 +77,8 @@ impl Replica {
                 );
                 members.due = now.after(TRANSFER_RETRY_INTERVAL);
                 let ticket = self.ticket(Route::Own);
-                self.step(now, Input::Transfer { ticket, target: Some(target) }, jobs);
+                let target = Some(target).filter(|target| !self.raft.is_isolated(*target));
+                self.step(now, Input::Transfer { ticket, target }, jobs);
             }
             None => {}
         }

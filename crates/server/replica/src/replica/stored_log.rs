@@ -18,7 +18,7 @@ pub(super) struct StoredLog {
     limit: u64,
     /// The last index and the bytes of consecutive runs of entries, including those in memory.
     runs: VecDeque<(LogIndex, u64)>,
-    /// The bytes that were only on disk after the last cut.
+    /// The bytes that were only on disk for lagging members after the last cut.
     bytes: u64,
     /// The bytes that were held for the last snapshot, until they are released.
     after_snapshot: u64,
@@ -63,11 +63,12 @@ impl StoredLog {
     }
 
     /// The last index to remove from the disk. The entries after `origin` and up to `evicted` are only
-    /// there; `headroom` is a new measurement of the disk.
+    /// there; `headroom` is a new measurement of the disk. Repairs replay the entries after `base`.
     pub(super) fn cut(
         &mut self,
         (origin, evicted): (LogIndex, LogIndex),
         needs: &[(LogIndex, Need)],
+        base: Option<LogIndex>,
         headroom: Option<i64>,
     ) -> LogIndex {
         if let Some(headroom) = headroom {
@@ -96,8 +97,10 @@ impl StoredLog {
         if !is_catching_up {
             self.after_snapshot = 0;
         }
-        self.runs.drain(..self.runs.partition_point(|&(last, _)| last <= cut));
         self.bytes = self.between(cut, evicted);
+        let fits = |base: &LogIndex| self.between(*base, evicted) < self.limit.min(self.capacity);
+        let cut = base.filter(fits).map_or(cut, |base| base.min(cut));
+        self.runs.drain(..self.runs.partition_point(|&(last, _)| last <= cut));
         cut
     }
 }
@@ -115,8 +118,13 @@ mod tests {
 
     /// The cut if a member has the entries up to 5.
     fn cut(log: &mut StoredLog, evicted: u64, need: Need, headroom: Option<i64>) -> u64 {
-        log.cut((LogIndex::ZERO, LogIndex::new(evicted)), &[(LogIndex::new(5), need)], headroom)
-            .value()
+        log.cut(
+            (LogIndex::ZERO, LogIndex::new(evicted)),
+            &[(LogIndex::new(5), need)],
+            None,
+            headroom,
+        )
+        .value()
     }
 
     #[test]
@@ -136,6 +144,15 @@ mod tests {
         assert_eq!(log.bytes(), 295 << 20);
         assert_eq!(cut(&mut log, 300, Need::Absent, None), 300);
         assert_eq!((log.bytes(), log.after_snapshot), (0, 0));
+    }
+
+    #[test]
+    fn the_log_after_the_base_of_repairs_is_kept_within_the_limit() {
+        for (evicted, expected) in [(3, 3), (14, 5), (15, 15)] {
+            let (mut log, stored) = (log(), (LogIndex::ZERO, LogIndex::new(evicted)));
+            assert_eq!(log.cut(stored, &[], Some(LogIndex::new(5)), None).value(), expected);
+            assert_eq!(log.bytes(), 0, "no member lags");
+        }
     }
 
     #[test]

@@ -5,9 +5,12 @@
 mod script;
 mod clocks;
 mod deletions;
+mod disk;
 mod lag;
 mod levels;
+mod links;
 mod outages;
+mod repairs;
 mod scenarios;
 mod story;
 mod world;

@@ -1,6 +1,6 @@
 //! The thread that owns the state machine. It applies committed entries, completes the calls of
 //! this node and publishes the changes. At an entry that cannot be applied it stops applying, but still
-//! sends and installs snapshots.
+//! sends and installs snapshots. At damaged rows it waits for their repair, and continues there.
 
 use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed, mpsc::Receiver};
 
@@ -9,9 +9,10 @@ use tokio::sync::oneshot;
 use crate::{
     SnapshotSource, Transport,
     calls::pending::{CallResult, StageTimes},
-    replica::Event,
+    repair::{Hold, HoldJob, RepairEvent},
+    replica::{Event, Loaded},
     threads::{
-        complete::{Callers, Learned, complete, feed_head, learn},
+        complete::{Callers, Learned, complete, feed_head, learn, load},
         shared::{ApplierJob, NewState, NodeShared, Prepared},
     },
 };
@@ -35,7 +36,8 @@ pub(crate) struct Applier {
     pub(crate) transport: Arc<dyn Transport>,
     /// The last [`Event::PurgeDue`].
     pub(crate) purge_due: Option<u64>,
-    /// The entry that cannot be applied, and the few batches that the core has handed out after it.
+    pub(crate) hold: Hold,
+    /// The entry that cannot be applied yet, and the few batches that the core has handed out after it.
     /// A snapshot may end among them.
     pub(crate) held: Vec<Entry>,
 }
@@ -70,7 +72,15 @@ impl Applier {
             ApplierJob::Install(prepared, reply) => {
                 self.install(*prepared, reply).map_err(Into::into).and_then(|()| self.resume())
             }
-            ApplierJob::Send(send) => self.send_snapshot(send).map_err(Into::into),
+            ApplierJob::Send(send) => {
+                self.send_snapshot(send, false);
+                Ok(())
+            }
+            ApplierJob::SendForRepair(send) => {
+                self.send_snapshot(send, true);
+                Ok(())
+            }
+            ApplierJob::Hold(job) => self.hold_or_resume(job),
             ApplierJob::Stop => return false,
         };
         if let Err(error) = done {
@@ -85,11 +95,14 @@ impl Applier {
     }
 
     fn apply(&mut self, mut entries: &[Entry], committed: Instant) -> Result<(), ApplyError> {
-        while !entries.is_empty() && self.held.is_empty() {
+        while !entries.is_empty() && self.held.is_empty() && !self.hold.is_on() {
             match self.apply_run(entries, committed) {
                 Err(ApplyError::Failed(failure)) => {
                     self.report(failure);
                     break;
+                }
+                Err(ApplyError::Store(StoreError::Damaged(_))) => {
+                    self.shared.send(Event::Repair(self.hold.stick(false)));
                 }
                 rest => entries = rest?,
             }
@@ -105,7 +118,46 @@ impl Applier {
         self.shared.send(Event::ApplyFailed(index));
     }
 
-    /// Applies the held entries if a snapshot has ended the failure.
+    fn notify(&self, events: impl IntoIterator<Item = RepairEvent>) {
+        events.into_iter().for_each(|event| self.shared.send(Event::Repair(event)));
+    }
+
+    /// The result of a read for the replica; `None` if the rows are damaged. The applier then waits
+    /// for their repair, and reads everything again.
+    fn unless_damaged<T>(&mut self, read: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+        if let Err(StoreError::Damaged(_)) = read {
+            self.shared.send(Event::Repair(self.hold.stick(true)));
+            return Ok(None);
+        }
+        read.map(Some)
+    }
+
+    /// Reads what the replica needs of the state; `None` if that is damaged.
+    pub(crate) fn load(&mut self) -> Result<Option<Loaded>, StoreError> {
+        let read = load(&mut self.machine, &self.shared.directory);
+        let Some((loaded, learned)) = self.unless_damaged(read)? else { return Ok(None) };
+        self.record(learned)?;
+        Ok(Some(loaded))
+    }
+
+    fn hold_or_resume(&mut self, job: HoldJob) -> Result<(), ApplyError> {
+        let HoldJob::Resume(resume) = job else {
+            self.shared.send(Event::Repair(self.hold.pause(&self.machine)));
+            return Ok(());
+        };
+        self.hold.resume(&self.machine, &resume)?;
+        if self.hold.take_reload()
+            && let Some(loaded) = self.load()?
+        {
+            self.shared.send(Event::Loaded(loaded));
+            self.notify_purge_due()?;
+        }
+        self.resume()?;
+        self.notify([self.hold.resumed()]);
+        Ok(())
+    }
+
+    /// Applies the held entries if a snapshot or a repair has ended the failure.
     fn resume(&mut self) -> Result<(), ApplyError> {
         if self.shared.apply_failure.load().is_some() {
             return Ok(());
@@ -121,7 +173,9 @@ impl Applier {
         committed: Instant,
     ) -> Result<&'e [Entry], ApplyError> {
         let before = self.machine.head().clone();
-        let applied = self.machine.apply(self.shared.scrub.until_marker(entries))?;
+        let (run, base) = self.hold.next_run(&before, self.shared.scrub.until_marker(entries));
+        self.notify(base);
+        let applied = self.machine.apply(run)?;
         self.shared.reached_level(applied.feature_level);
         let through = applied.head.index;
         let (entries, rest) =
@@ -137,8 +191,12 @@ impl Applier {
         let mut report =
             complete(applied, &before, &self.shared.feed, (own_id, boot), &mut callers);
         if members {
-            (report.founded, report.registered) = self.learn_members()?;
-            report.roster = Some(self.shared.directory.roster());
+            let read = learn(&View::new(self.machine.store().snapshot()), &self.shared.directory);
+            if let Some(learned) = self.unless_damaged(read)? {
+                (report.founded, report.registered) = learned.founded_and_registered();
+                report.roster = Some(self.shared.directory.roster());
+                self.record(learned)?;
+            }
         }
         self.shared.send(Event::Applied(report));
         self.notify_purge_due()?;
@@ -148,18 +206,27 @@ impl Applier {
     /// Notifies the replica if the state requires from this member another purge.
     pub(crate) fn notify_purge_due(&mut self) -> Result<(), StoreError> {
         let view = View::new(self.machine.store().snapshot());
-        let due = view.purge_due(self.shared.directory.node_id.value())?;
-        if core::mem::replace(&mut self.purge_due, due) != due {
+        let due = view.purge_due(self.shared.directory.node_id.value());
+        if let Some(due) = self.unless_damaged(due)?
+            && core::mem::replace(&mut self.purge_due, due) != due
+        {
             self.shared.send(Event::PurgeDue(due));
         }
         Ok(())
     }
 
-    /// Updates the directory with the cluster and members in the state. Returns whether the cluster
-    /// is founded, and whether this node is registered with its disk and addresses.
-    fn learn_members(&self) -> Result<(bool, bool), StoreError> {
-        let view = View::new(self.machine.store().snapshot());
-        learn_members(&view, &self.shared)
+    /// Updates the identity with the cluster in the state.
+    fn record(&self, learned: Learned) -> Result<(), StoreError> {
+        match learned {
+            Learned::Foreign(message) => self.shared.fail(message),
+            Learned::Members { founded_now: Some(cluster_id), .. } => {
+                let stored = self.shared.data.set_cluster_id(cluster_id);
+                stored.map_err(|error| StoreError::Failed(error.to_string()))?;
+                tracing::info!(cluster = %cluster_id, "the cluster is founded");
+            }
+            Learned::Members { .. } | Learned::Nothing => {}
+        }
+        Ok(())
     }
 
     fn install(
@@ -167,11 +234,12 @@ impl Applier {
         prepared: Prepared,
         reply: oneshot::Sender<Result<(), String>>,
     ) -> Result<(), StoreError> {
-        if prepared.head.index <= self.machine.head().index {
+        let is_needed = self.shared.needs_snapshot(prepared.from, prepared.head.index);
+        if is_needed != Ok(true) {
             // The snapshot is no longer needed, and the sender does not have to know. Its file is
             // deleted before the next snapshot creates one of the same name.
             drop(prepared);
-            let _ = reply.send(Ok(()));
+            let _ = reply.send(is_needed.map(drop));
             return Ok(());
         }
         let head = prepared.head;
@@ -182,7 +250,10 @@ impl Applier {
             let _ = reply.send(Err(SnapshotError::BaseChanged.to_string()));
             return Ok(());
         }
+        self.hold.before_install();
         self.switch(prepared.state, &head)?;
+        let events = self.hold.installed(Arc::clone(self.machine.store()), !incremental);
+        self.notify(events);
         reached(Step::Opened);
         self.shared.apply_failure.store(None);
         self.shared.wants_full_snapshot.store(false, Relaxed);
@@ -190,7 +261,10 @@ impl Applier {
         self.shared.reached_level(self.machine.feature_level());
         tracing::info!(index = head.index.value(), incremental, "installed a snapshot");
         let view = View::new(self.machine.store().snapshot());
-        let (founded, registered) = learn_members(&view, &self.shared)?;
+        let waiting = view.waiting_calls(self.shared.directory.node_id, self.shared.boot);
+        let waiting = self.unless_damaged(waiting)?.unwrap_or_default();
+        let Loaded { roster, sessions, founded, registered, next_timer } =
+            self.load()?.unwrap_or_else(|| Loaded::unknown(&self.shared.directory));
         let installed = crate::replica::Installed {
             from: prepared.from,
             term: prepared.term,
@@ -198,12 +272,12 @@ impl Applier {
             last_term: head.term,
             time: head.time,
             membership: head.membership,
-            roster: self.shared.directory.roster(),
-            sessions: view.sessions()?,
-            waiting: view.waiting_calls(self.shared.directory.node_id, self.shared.boot)?,
+            roster,
+            sessions,
+            waiting,
             founded,
             registered,
-            next_timer: self.machine.next_timer(),
+            next_timer,
             feature_level: self.machine.feature_level(),
             time_offset: head.time_offset,
         };
@@ -240,21 +314,24 @@ impl Applier {
         Ok(())
     }
 
-    fn send_snapshot(&self, send: SendSnapshot) -> Result<(), StoreError> {
-        let reader = self.machine.store().snapshot();
-        let head = View::new(Arc::clone(&reader)).head()?;
+    fn send_snapshot(&self, send: SendSnapshot, is_repair: bool) {
+        if self.shared.is_state_damaged() {
+            // The transfer would fail at the damage. The member asks again after the repair.
+            return self.shared.send(Event::SnapshotSent { peer: send.to, installed: None });
+        }
+        let (reader, head) = (self.machine.store().snapshot(), self.machine.head());
         let source = SnapshotSource {
             term: send.term,
             index: head.index,
             last_term: head.term,
-            state: Some(Arc::clone(&reader)),
+            is_repair,
+            state: (!is_repair).then(|| Arc::clone(&reader)),
             chunks: Box::new(move || {
                 Box::new(quorate_state_machine::SnapshotWriter::new(Arc::clone(&reader)))
             }),
         };
         tracing::debug!(peer = send.to.value(), index = head.index.value(), "sending a snapshot");
         self.transport.send_snapshot(send.to, source);
-        Ok(())
     }
 }
 
@@ -287,24 +364,4 @@ fn gather(entries: &mut Vec<Entry>, jobs: &Receiver<ApplierJob>) -> Option<Appli
         }
     }
     None
-}
-
-/// Updates directory and identity with the cluster and members in the state.
-pub(crate) fn learn_members(view: &View, shared: &NodeShared) -> Result<(bool, bool), StoreError> {
-    match learn(view, &shared.directory)? {
-        Learned::Nothing => Ok((false, false)),
-        Learned::Foreign(message) => {
-            shared.fail(message);
-            Ok((true, false))
-        }
-        Learned::Members { founded_now, registered } => {
-            if let Some(cluster_id) = founded_now {
-                if let Err(error) = shared.data.set_cluster_id(cluster_id) {
-                    return Err(StoreError::Failed(error.to_string()));
-                }
-                tracing::info!(cluster = %cluster_id, "the cluster is founded");
-            }
-            Ok((true, registered))
-        }
-    }
 }

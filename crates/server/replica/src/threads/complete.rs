@@ -3,9 +3,13 @@
 //!
 //! Both the applier's thread and the simulator use these functions.
 
-use crate::{Directory, Feed, FeedHead, Published, calls::is_internal, replica::AppliedReport};
+use crate::{
+    Directory, Feed, FeedHead, Published,
+    calls::is_internal,
+    replica::{AppliedReport, Loaded},
+};
 use quorate_proto::command::v1::{Origin, Outcome, Reason, outcome};
-use quorate_state_machine::{Applied, Head, View, revocation};
+use quorate_state_machine::{Applied, Head, Machine, View, revocation};
 use quorate_store::StoreError;
 use quorate_types::{ClusterId, NodeId};
 
@@ -124,9 +128,39 @@ pub enum Learned {
     },
 }
 
+impl Learned {
+    /// Whether the cluster is founded, and whether this node is registered.
+    #[must_use]
+    pub const fn founded_and_registered(&self) -> (bool, bool) {
+        match *self {
+            Self::Nothing => (false, false),
+            Self::Foreign(_) => (true, false),
+            Self::Members { registered, .. } => (true, registered),
+        }
+    }
+}
+
+/// Reads what the machine and the replica keep in memory, and updates the directory.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn load(machine: &mut Machine, directory: &Directory) -> Result<(Loaded, Learned), StoreError> {
+    machine.load()?;
+    let view = View::new(machine.store().snapshot());
+    let (sessions, next_timer) = (view.sessions()?, machine.next_timer());
+    if let Some(digest) = view.restored_from()? {
+        directory.set_restored_from(digest);
+    }
+    let learned = learn(&view, directory)?;
+    let (founded, registered) = learned.founded_and_registered();
+    Ok((Loaded { roster: directory.roster(), sessions, founded, registered, next_timer }, learned))
+}
+
 /// Updates the directory with the cluster and members in the state.
 pub fn learn(view: &View, directory: &Directory) -> Result<Learned, StoreError> {
     let Some(cluster_id) = view.cluster_id()? else { return Ok(Learned::Nothing) };
+    // All rows are read first, so that damage leaves the directory as it was.
+    let (members, roster) = (view.members()?, view.roster()?);
     let founded_now = match directory.cluster_id() {
         Some(known) if known != cluster_id => {
             return Ok(Learned::Foreign(format!(
@@ -140,9 +174,8 @@ pub fn learn(view: &View, directory: &Directory) -> Result<Learned, StoreError> 
             Some(cluster_id)
         }
     };
-    let members = view.members()?;
     directory.registered(&members);
-    directory.follow(view.roster()?);
+    directory.follow(roster);
     // A node that moved to other addresses registers again.
     let current = members.iter().any(|member| {
         member.node_id == directory.node_id.value()

@@ -16,9 +16,9 @@ use crate::{
         snapshot_space::Installation,
     },
     replica::Event,
-    threads::shared::NodeShared,
+    threads::{shared::NodeShared, storage_monitor::StorageMonitor},
 };
-use quorate_storage::{disk_bytes, free_bytes};
+use quorate_storage::{LogReader, disk_bytes, free_bytes};
 use quorate_types::{Duration, lock};
 
 /// The interval between checks.
@@ -31,11 +31,15 @@ const LOG_MARGIN_BYTES: u64 = 256 << 20;
 /// the index.
 const CHECKS_PER_MERGE: u64 = 5;
 
+/// The recent repairs are counted once in this many checks.
+const CHECKS_PER_REPAIR_COUNT: u64 = 600;
+
 /// The space that is kept for one more segment of the log, in bytes.
 const LOG_RESERVE_BYTES: u64 = 16 << 20;
 
 /// Checks until the other end of `stop` is dropped.
-pub(crate) fn run(shared: &Arc<NodeShared>, stop: &Receiver<()>) {
+pub(crate) fn run(shared: &Arc<NodeShared>, log: LogReader, stop: &Receiver<()>) {
+    let mut storage = StorageMonitor::new(shared, log);
     let releases_blocks = shared.data.can_release_blocks();
     shared.space.releases_blocks.store(releases_blocks, Relaxed);
     let mut was_limited = false;
@@ -44,6 +48,10 @@ pub(crate) fn run(shared: &Arc<NodeShared>, stop: &Receiver<()>) {
     for check_number in 0.. {
         if check_number % CHECKS_PER_MERGE == 0 && shared.index.is_reached() {
             reusable(shared);
+        }
+        storage.tick(check_number, shared);
+        if check_number % CHECKS_PER_REPAIR_COUNT == 0 {
+            shared.measure_repairs();
         }
         shared.measure_index();
         guard.needed = shared.min_free_disk.load(Relaxed);

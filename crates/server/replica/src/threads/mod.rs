@@ -8,8 +8,10 @@ pub(crate) mod driver;
 mod index_limit;
 pub(crate) mod inputs;
 pub(crate) mod log_reader;
+pub(crate) mod repairer;
 pub(crate) mod scrub_state;
 pub(crate) mod shared;
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) mod stepped;
+mod storage_monitor;
 pub mod wal_writer;

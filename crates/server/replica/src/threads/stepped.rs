@@ -33,6 +33,8 @@ pub(crate) struct Parts {
     pub(crate) log_reads: Receiver<quorate_raft::ReadLog>,
     pub(crate) applier: Applier,
     pub(crate) applier_jobs: Receiver<ApplierJob>,
+    pub(crate) worker: crate::repair::Worker,
+    pub(crate) worker_jobs: Receiver<crate::repair::WorkerJob>,
     pub(crate) shared: Arc<NodeShared>,
 }
 
@@ -77,7 +79,10 @@ impl Parts {
                 }
             }
             for read in self.log_reads.try_iter() {
-                crate::threads::log_reader::execute(&self.wal.reader(), read, &self.shared);
+                crate::threads::log_reader::execute(read, &self.shared);
+            }
+            for job in self.worker_jobs.try_iter() {
+                super::repairer::execute(&mut self.worker, job, &self.shared);
             }
             let mut next = self.applier_jobs.try_recv().ok();
             while let Some(job) = next.take() {

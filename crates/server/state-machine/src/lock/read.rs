@@ -38,7 +38,8 @@ impl View {
         let DescribeRequest { name, waiter_owner, .. } = request;
         let head = self.head()?;
         let mut lock = self.lock_summary(name)?;
-        lock.other_holders = self.holders(name).skip(1).collect::<Result<_, _>>()?;
+        lock.other_holders =
+            self.holders(name).collect::<Result<Vec<_>, _>>()?.into_iter().skip(1).collect();
         for hold in holds::all(self.reader().as_ref(), name)? {
             let Hold { owner, fencing_token, delay_end_ms, .. } = hold?;
             if delay_end_ms > 0 {

@@ -20,7 +20,6 @@ use crate::{
         rows::{
             applied::Applied,
             head::{self, Counters, Head},
-            tables::is_miscounted,
             write_buffer::{Finished, timers::first_timer},
         },
         settings::{MachineConfig, PlantedPanic},
@@ -33,6 +32,7 @@ use crate::{
         failure::{self, ApplyFailure, Panic, Work},
         reports::Areas,
         restore, timers,
+        watched::Watched,
     },
     session::ending,
     shard, sql, transaction,
@@ -48,7 +48,8 @@ const RUN_BYTES_MAX: usize = 16 << 20;
 /// Why entries were not applied. The stored state is that before the run.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// The store failed.
+    /// The store failed. After [`StoreError::Damaged`] the same entries can be applied once the rows
+    /// are repaired.
     #[error("the state cannot be stored, this node stops: {0}")]
     Store(#[from] StoreError),
     /// Other nodes may apply what this program would skip.
@@ -77,6 +78,8 @@ pub struct Machine {
     requests: Requests,
     callers: Callers,
     next_timer: Option<LogTime>,
+    /// Whether `requests` and `next_timer` are those of the store.
+    is_loaded: bool,
     /// The entry that panicked; only those before it are still applied.
     panicked: Option<(Entry, Panic)>,
 }
@@ -85,7 +88,8 @@ impl Machine {
     /// Opens the state in a store; an empty store is the state before the first entry.
     ///
     /// # Errors
-    /// If the store cannot be read or has an unknown format.
+    /// If the store cannot be read or has an unknown format. Damaged rows other than the head fail
+    /// only [`Machine::load`].
     pub fn open(store: Arc<dyn Store>, config: MachineConfig) -> Result<Self, StoreError> {
         let (head, counters) = head::load(store.as_ref())?;
         if counters.format > config.supported_level {
@@ -94,18 +98,35 @@ impl Machine {
                 config.supported_level,
             )));
         }
-        let next_timer = first_timer(store.as_ref(), LogTime::ZERO)?.map(|timer| timer.deadline);
-        let requests = dedup::load(store.as_ref())?;
-        Ok(Self {
+        let mut machine = Self {
             store,
             config,
             head,
             counters,
-            requests,
+            requests: Requests::default(),
             callers: Callers::default(),
-            next_timer,
+            next_timer: None,
+            is_loaded: false,
             panicked: None,
-        })
+        };
+        match machine.load() {
+            Ok(()) | Err(StoreError::Damaged(_)) => Ok(machine),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads the remembered requests and the next timer, unless they are in memory.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn load(&mut self) -> Result<(), StoreError> {
+        if !self.is_loaded {
+            let timer = first_timer(self.store.as_ref(), LogTime::ZERO)?;
+            self.next_timer = timer.map(|timer| timer.deadline);
+            self.requests = dedup::load(self.store.as_ref())?;
+            (self.callers, self.is_loaded) = (Callers::default(), true);
+        }
+        Ok(())
     }
 
     /// The position of the state in the log.
@@ -133,8 +154,8 @@ impl Machine {
     }
 
     /// Applies consecutive entries in one atomic batch. Entries at or below the head are skipped. A
-    /// run ends early if it becomes large, and before an entry that panics: [`Applied::head`] is its
-    /// end, and the caller applies the rest.
+    /// run ends early if it becomes large, and before an entry that panics or meets damage:
+    /// [`Applied::head`] is its end, and the caller applies the rest.
     ///
     /// # Errors
     /// If the store fails or an entry is unknown: the node must stop. [`ApplyError::Failed`] if the
@@ -143,6 +164,7 @@ impl Machine {
     /// # Panics
     /// If an entry is missing between the head and the run.
     pub fn apply(&mut self, entries: &[Entry]) -> Result<Applied, ApplyError> {
+        self.load()?;
         let first = entries.partition_point(|entry| entry.index <= self.head.index);
         let mut entries = &entries[first..];
         if let Some((failed, panic)) = &self.panicked {
@@ -160,53 +182,31 @@ impl Machine {
                 ..Applied::default()
             });
         }
-        let requests = core::mem::take(&mut self.requests);
-        let head = self.head.clone();
-        let mut buffer = WriteBuffer::new(
-            self.store.as_ref(),
-            &self.config,
-            &Areas,
-            (head, self.counters),
-            requests,
-        );
-        buffer.expect_timers_from(self.next_timer);
-        buffer.reserve(entries.len());
         let is_gapless =
             entries.iter().zip(1..).all(|(entry, n)| entry.index == self.head.index.forward(n));
         assert!(is_gapless, "entries are applied without a gap");
-        let mut current = &entries[0];
-        let run = failure::catch(|| -> Result<Finished, ApplyError> {
-            for entry in entries {
-                current = entry;
-                apply_entry(&mut buffer, &mut self.callers, entry)
-                    .inspect_err(fail_if_miscounted)?;
-                if buffer.weight > RUN_BYTES_MAX {
-                    break;
-                }
-            }
-            Ok(buffer.finish())
-        });
+        let (last, run) = self.run(entries);
         let Finished { batch, mut applied, counters, requests, timers_moved, timers_from } =
             match run {
+                Ok(Err(ApplyError::Store(StoreError::Damaged(_)))) if last > 0 => {
+                    return self.apply(&entries[..last]);
+                }
                 Ok(finished) => finished?,
                 Err(panic) => {
-                    // The run has changed only these two caches, so its earlier entries can be
-                    // applied again.
-                    self.requests = dedup::load(self.store.as_ref())?;
-                    self.callers = Callers::default();
-                    plant!(UnknownCommandSkipped => return apply_without(self, entries, current));
-                    self.panicked = Some((current.clone(), panic));
+                    plant!(UnknownCommandSkipped => return apply_without(self, entries, &entries[last]));
+                    self.panicked = Some((entries[last].clone(), panic));
                     return self.apply(entries);
                 }
             };
         assert!(applied.head.time >= self.head.time, "log time never goes back");
         self.store.commit_changes(batch)?;
+        self.is_loaded = true;
         if timers_moved {
-            let timer = match timers_from {
-                Some(from) => first_timer(self.store.as_ref(), from)?,
-                None => None,
-            };
-            self.next_timer = timer.map(|timer| timer.deadline);
+            match timers_from.map_or(Ok(None), |from| first_timer(self.store.as_ref(), from)) {
+                Ok(timer) => self.next_timer = timer.map(|timer| timer.deadline),
+                // The batch is stored, so its outcomes must be returned. The next run fails instead.
+                Err(_) => (self.next_timer, self.is_loaded) = (timers_from, false),
+            }
         }
         self.head = applied.head.clone();
         self.counters = counters;
@@ -215,13 +215,38 @@ impl Machine {
         self.requests = requests;
         Ok(applied)
     }
+
+    /// Applies entries to a buffer, and returns the position of the last one that it began. That
+    /// changes only the caches, which are loaded again unless the caller stores the result.
+    fn run(&mut self, entries: &[Entry]) -> (usize, Result<Result<Finished, ApplyError>, Panic>) {
+        self.is_loaded = false;
+        let (rows, requests) =
+            (Watched::new(self.store.as_ref()), core::mem::take(&mut self.requests));
+        let state = (self.head.clone(), self.counters);
+        let mut buffer = WriteBuffer::new(&rows, &self.config, &Areas, state, requests);
+        buffer.expect_timers_from(self.next_timer);
+        buffer.reserve(entries.len());
+        let mut last = 0;
+        let run = failure::catch(|| -> Result<Finished, ApplyError> {
+            for (position, entry) in entries.iter().enumerate() {
+                last = position;
+                apply_entry(&mut buffer, &mut self.callers, entry).inspect_err(fail_if_corrupt)?;
+                rows.check()?;
+                if buffer.weight > RUN_BYTES_MAX {
+                    break;
+                }
+            }
+            Ok(buffer.finish())
+        });
+        // A failed read explains whatever followed it, also a panic.
+        (last, rows.check().map_or_else(|error| Ok(Err(error.into())), |()| run))
+    }
 }
 
-/// A state that contradicts itself does so on every member, so it must not end the process either.
-fn fail_if_miscounted(error: &ApplyError) {
-    if let ApplyError::Store(error) = error
-        && is_miscounted(error)
-    {
+/// Rows with the right checksums that contradict each other may do so on every member, so they must not
+/// end the process either.
+fn fail_if_corrupt(error: &ApplyError) {
+    if let ApplyError::Store(error @ StoreError::Corrupt(_)) = error {
         tracing::error!(%error, "the state contradicts itself");
         panic!("{error}");
     }

@@ -14,6 +14,7 @@ pub(crate) mod restore;
 mod timers;
 pub(crate) mod trace;
 mod trial;
+mod watched;
 
 pub use apply::{ApplyError, Machine};
 pub use failure::ApplyFailure;

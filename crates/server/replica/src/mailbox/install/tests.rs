@@ -69,6 +69,7 @@ struct Mute;
 
 impl Transport for Mute {
     fn send(&self, _: NodeId, _: Message) {}
+    fn send_repair(&self, _: NodeId, _: quorate_proto::raft::v1::RepairRequest) {}
     fn send_snapshot(&self, _: NodeId, _: SnapshotSource) {}
     fn forward(&self, _: NodeId, _: ForwardRequest) -> bool {
         false

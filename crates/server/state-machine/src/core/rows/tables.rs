@@ -536,15 +536,8 @@ pub(crate) fn last_number(key: &[u8]) -> Result<u64, StoreError> {
 
 /// The error for rows that are counted but missing.
 pub(crate) fn miscounted(what: &str) -> StoreError {
-    StoreError::Corrupt(format!("{MISCOUNTED}{what} than it has"))
+    StoreError::Corrupt(format!("the state counts more {what} than it has"))
 }
-
-/// Whether an error is one of [`miscounted`]. The rows were intact then, so a bug has caused it.
-pub(crate) fn is_miscounted(error: &StoreError) -> bool {
-    error.message().starts_with(MISCOUNTED)
-}
-
-const MISCOUNTED: &str = "the state counts more ";
 
 fn malformed() -> StoreError {
     StoreError::Corrupt("a row is malformed".to_owned())

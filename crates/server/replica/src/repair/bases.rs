@@ -1,0 +1,177 @@
+//! The older states from which a member replays its log, to serve rows at the index of another member.
+//!
+//! They are taken at *anchors*, which the log alone determines, so all members have them at the same
+//! indexes. A member whose base is damaged can therefore patch it from one that cannot replay either.
+//! The store retains the oldest through restarts; the newer ones are candidates in memory.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+};
+
+use super::interface::{RepairEvent, RepairLimits};
+use quorate_raft::Entry;
+use quorate_state_machine::{Head, View};
+use quorate_store::{Checkpoint, MemoryStore, Reader, Store, StoreError};
+use quorate_types::{LogIndex, LogTime, lock};
+
+/// The most candidates. Each keeps a write buffer, and the pages that were replaced since.
+const CANDIDATES_MAX: usize = 3;
+/// What an entry counts towards an anchor beside its payload, in bytes.
+const ENTRY_BYTES: u64 = 64;
+
+/// The bases of a member, which its applier and its worker share.
+#[derive(Debug)]
+pub struct Bases {
+    limits: RepairLimits,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    /// `None` while a snapshot is installed.
+    store: Option<Arc<dyn Store>>,
+    retained: Option<LogIndex>,
+    candidates: BTreeMap<LogIndex, Arc<dyn Checkpoint>>,
+}
+
+/// The index of a state, unless its head is damaged.
+pub(super) fn index_of(rows: Arc<dyn Reader>) -> Option<LogIndex> {
+    View::new(rows).head().ok().map(|head| head.index)
+}
+
+impl Inner {
+    /// The current state, with its index.
+    fn current(&self) -> Option<(LogIndex, Arc<dyn Checkpoint>)> {
+        let checkpoint = self.store.as_ref()?.checkpoint()?;
+        Some((index_of(Arc::clone(&checkpoint) as _)?, checkpoint))
+    }
+
+    fn add(&mut self, base: Option<(LogIndex, Arc<dyn Checkpoint>)>) {
+        let is_new = |index: LogIndex| index > self.retained.unwrap_or_default();
+        if let Some((index, checkpoint)) = base.filter(|(index, _)| is_new(*index)) {
+            // The oldest ones are those that a lagging member will pass first.
+            if self.candidates.len() >= CANDIDATES_MAX {
+                self.candidates.pop_last();
+            }
+            self.candidates.insert(index, checkpoint);
+        }
+    }
+}
+
+impl Bases {
+    /// The bases of a store that was just opened.
+    #[must_use]
+    pub fn new(store: Arc<dyn Store>, limits: RepairLimits) -> Self {
+        let bases = Self { limits, inner: Mutex::default() };
+        bases.open(store);
+        bases
+    }
+
+    /// The indexes of the bases.
+    #[must_use]
+    pub fn report(&self) -> RepairEvent {
+        let inner = lock(&self.inner);
+        let candidates = inner.candidates.keys().copied().collect();
+        RepairEvent::Bases { retained: inner.retained, candidates }
+    }
+
+    pub(super) fn open(&self, store: Arc<dyn Store>) {
+        let retained = store.retained().and_then(|retained| index_of(retained));
+        *lock(&self.inner) = Inner { store: Some(store), retained, candidates: BTreeMap::new() };
+        if retained.is_none() {
+            self.mark();
+        }
+    }
+
+    /// Drops all bases, because the log will no longer lead from them to the state.
+    pub(super) fn close(&self) {
+        let inner = core::mem::take(&mut *lock(&self.inner));
+        if let Some(store) = inner.store {
+            store.retain(None);
+        }
+    }
+
+    pub(super) fn store(&self) -> Option<Arc<dyn Store>> {
+        lock(&self.inner).store.clone()
+    }
+
+    /// Makes the current state a base.
+    pub(super) fn mark(&self) {
+        let mut inner = lock(&self.inner);
+        // A purge drops the retained base.
+        inner.retained =
+            inner.retained.filter(|_| inner.store.iter().any(|store| store.retained().is_some()));
+        let current = inner.current();
+        inner.add(current);
+    }
+
+    /// The entries before the next anchor. If the state is at an anchor, it becomes a base.
+    pub(super) fn next_run<'e>(&self, head: &Head, entries: &'e [Entry]) -> (&'e [Entry], bool) {
+        let RepairLimits { anchor_bytes, anchor_period, .. } = self.limits;
+        let period_ms = u64::try_from(anchor_period.as_millis()).unwrap_or(u64::MAX).max(1);
+        let period = |time: LogTime| time.as_millis() / period_ms;
+        // No entry of the run opens a period, except its first.
+        let follows_anchor = |entry: &Entry, before: LogTime| {
+            let hash = entry.index.value().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+            (hash * anchor_bytes) >> 32 < entry.payload.len() as u64 + ENTRY_BYTES
+                || period(entry.time) != period(before)
+        };
+        let first = entries.partition_point(|entry| entry.index <= head.index);
+        let Some(next) = entries.get(first) else { return (entries, false) };
+        let is_anchor = follows_anchor(next, head.time);
+        if is_anchor {
+            let mut inner = lock(&self.inner);
+            let checkpoint = inner.store.as_ref().and_then(|store| store.checkpoint());
+            inner.add(checkpoint.map(|checkpoint| (head.index, checkpoint)));
+        }
+        let more =
+            entries[first + 1..].iter().take_while(|entry| !follows_anchor(entry, next.time));
+        (&entries[..first + 1 + more.count()], is_anchor)
+    }
+
+    /// Retains the base at an index, which may be the current state, and drops the older ones.
+    pub(super) fn retain(&self, index: LogIndex) -> Result<(), StoreError> {
+        let inner = lock(&self.inner);
+        let current = || inner.current().filter(|(at, _)| *at == index).map(|(_, current)| current);
+        let base = inner.candidates.get(&index).cloned().or_else(current);
+        let store =
+            inner.store.clone().filter(|store| base.is_some() && store.retain(base.as_ref()));
+        drop((inner, base));
+        store.map_or(Ok(()), |store| self.persist(&store))?;
+        lock(&self.inner).candidates.retain(|at, _| *at > index);
+        Ok(())
+    }
+
+    fn persist(&self, store: &Arc<dyn Store>) -> Result<(), StoreError> {
+        store.persist()?;
+        let retained = store.retained().and_then(|retained| index_of(retained));
+        let mut inner = lock(&self.inner);
+        if inner.store.as_ref().is_some_and(|current| Arc::ptr_eq(current, store)) {
+            inner.retained = retained;
+        }
+        Ok(())
+    }
+
+    pub(super) fn drop_candidates(&self) {
+        let candidates = core::mem::take(&mut lock(&self.inner).candidates);
+        // Freeing a write buffer takes a while, so the lock is released first.
+        drop(candidates);
+    }
+
+    pub(super) fn drop_retained(&self) -> Result<(), StoreError> {
+        lock(&self.inner).retained = None;
+        let store = self.store().filter(|store| store.retained().is_some() && store.retain(None));
+        store.map_or(Ok(()), |store| self.persist(&store))
+    }
+
+    /// All bases by their index, including the empty state.
+    pub(super) fn all(&self) -> BTreeMap<LogIndex, Arc<dyn Reader>> {
+        let mut all = BTreeMap::from([(LogIndex::ZERO, MemoryStore::new().snapshot())]);
+        let retained = self.store().and_then(|store| store.retained());
+        all.extend(retained.and_then(|base| Some((index_of(Arc::clone(&base) as _)?, base as _))));
+        let inner = lock(&self.inner);
+        all.extend(inner.candidates.iter().map(|(index, base)| (*index, Arc::clone(base) as _)));
+        all
+    }
+}

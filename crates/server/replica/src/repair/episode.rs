@@ -1,0 +1,292 @@
+//! One repair, from the first damage until the whole file is verified and nothing is damaged.
+//!
+//! It works in rounds. A round holds the applier, fetches the damaged ranges at the applied index,
+//! stores what has arrived, and lets the applier continue. So a round that fails costs only a delay,
+//! and a member that can still apply entries passes the others and can then serve them.
+
+use std::collections::BTreeSet;
+
+use super::{
+    fetch::Fetch,
+    interface::{HoldJob, RepairJobs, RepairLimits, Resume, WorkerJob},
+    ranges,
+    reports::{Context, Reports},
+};
+use quorate_proto::raft::v1::repair_request::{Page, Signal};
+use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId};
+
+/// The interval at which the other members are asked for their condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause between two steps of the verification, in which the disk serves clients.
+const VERIFY_PAUSE: Duration = Duration::from_millis(20);
+/// The shortest pause between two rounds. It doubles after each round without progress.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// The longest pause if the applier is stuck anyway.
+const STUCK_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The longest pause otherwise.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The pause if all members have reported that they lack the damaged rows too.
+const LOST_PAUSE: Duration = Duration::from_secs(30);
+/// After this long without progress, the store tries to correct its blocks.
+const CORRECT_AFTER: Duration = Duration::from_secs(2);
+/// After this long without progress, a snapshot is preferred.
+const SNAPSHOT_AFTER: Duration = Duration::from_secs(15);
+/// The interval at which the request for a snapshot is repeated.
+const SNAPSHOT_ASK_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay after a snapshot has failed. A stuck applier waits a tenth of it.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(20);
+
+#[derive(Debug)]
+enum Stage {
+    /// The next round may begin at this time.
+    Waiting(Instant),
+    Holding,
+    Fetching(Fetch),
+    /// The applier is held until a snapshot of this member is installed.
+    Snapshot {
+        source: NodeId,
+        ask_at: Instant,
+    },
+    /// With the ranges that the store tries to correct.
+    Resuming(Vec<KeyRange>),
+}
+
+/// What a repair works with in a turn.
+pub(super) struct Inputs<'a> {
+    pub(super) context: &'a Context<'a>,
+    pub(super) limits: &'a RepairLimits,
+    pub(super) reports: &'a Reports,
+    /// The damaged ranges.
+    pub(super) damage: &'a [KeyRange],
+    /// The members from which an outvoted state is replaced.
+    pub(super) majority: &'a BTreeSet<NodeId>,
+}
+
+/// A repair in progress.
+#[derive(Debug)]
+pub(super) struct Episode {
+    pub(super) since: Instant,
+    pub(super) is_stuck: bool,
+    /// Since when the applier has been stopped at this index.
+    pub(super) held: Option<(Instant, LogIndex)>,
+    /// The ranges that neither a member nor a correction has repaired.
+    pub(super) unrepaired: Vec<KeyRange>,
+    /// The bytes of all fetched rows.
+    pub(super) fetched: u64,
+    /// The kind of the repair, for its metric.
+    pub(super) kind: &'static str,
+    stage: Stage,
+    /// The position and time of the next step of the verification.
+    verify: Option<(u64, Instant)>,
+    poll_at: Instant,
+    pause: Duration,
+    /// Since when damage has been known, and no round has made progress.
+    failing_since: Option<Instant>,
+    /// The applied index after the last round. The applier is not held for members behind it.
+    floor: LogIndex,
+    /// Whether the applier is stuck, and an intact member could not serve its index.
+    is_too_old: bool,
+    snapshot_at: Instant,
+}
+
+impl Episode {
+    pub(super) fn new(context: &Context<'_>) -> Self {
+        let now = context.now;
+        Self {
+            since: now,
+            is_stuck: false,
+            held: None,
+            unrepaired: Vec::new(),
+            fetched: 0,
+            kind: "local",
+            stage: Stage::Waiting(now),
+            verify: Some((0, now)),
+            poll_at: now,
+            pause: PAUSE_MIN,
+            failing_since: None,
+            floor: context.applied,
+            is_too_old: false,
+            snapshot_at: now,
+        }
+    }
+
+    /// The member from which a snapshot is awaited.
+    pub(super) const fn snapshot_source(&self) -> Option<NodeId> {
+        if let Stage::Snapshot { source, .. } = self.stage { Some(source) } else { None }
+    }
+
+    /// New damage is fetched at once, and may be a sign of more.
+    pub(super) fn on_new_damage(&mut self, now: Instant) {
+        self.verify.get_or_insert((0, now));
+        self.hurry(now);
+    }
+
+    /// Ends the pause, because the next round has become urgent or promising.
+    pub(super) fn hurry(&mut self, now: Instant) {
+        self.pause = PAUSE_MIN;
+        if let Stage::Waiting(until) = &mut self.stage {
+            *until = now.after(PAUSE_MIN).min(*until);
+        }
+    }
+
+    pub(super) fn on_verified(&mut self, now: Instant, next: Option<u64>) {
+        if self.verify.is_some_and(|(_, at)| at == Instant::FAR) {
+            self.verify = next.map(|next| (next, now.after(VERIFY_PAUSE)));
+        }
+    }
+
+    pub(super) fn on_held(&mut self, index: LogIndex, inputs: &Inputs<'_>) {
+        let now = inputs.context.now;
+        if matches!(self.stage, Stage::Holding) {
+            self.stage = match self.choose_source(inputs) {
+                Some(source) => {
+                    tracing::warn!(peer = source.value(), "replacing the state with a snapshot");
+                    Stage::Snapshot { source, ask_at: now }
+                }
+                None => Stage::Fetching(Fetch::new(now, index, inputs.damage.to_vec())),
+            };
+        }
+    }
+
+    pub(super) fn on_page(&mut self, now: Instant, from: NodeId, page: &Page) {
+        if let Stage::Fetching(fetch) = &mut self.stage {
+            fetch.on_page(now, from, page);
+        }
+    }
+
+    pub(super) fn on_resumed(&mut self, context: &Context<'_>, is_stuck: bool, is_lost: bool) {
+        let pause = match (is_stuck, is_lost) {
+            (true, _) => self.pause.min(STUCK_PAUSE_MAX),
+            (false, true) => LOST_PAUSE,
+            (false, false) => self.pause,
+        };
+        let waiting = Stage::Waiting(context.now.after(pause));
+        if let Stage::Resuming(corrected) = core::mem::replace(&mut self.stage, waiting)
+            && !corrected.is_empty()
+        {
+            self.unrepaired = corrected;
+        }
+        (self.is_stuck, self.floor) = (is_stuck, context.applied);
+        self.pause = PAUSE_MAX.min(2 * self.pause);
+    }
+
+    /// Rows of an earlier index are useless after any snapshot.
+    pub(super) fn on_installed(&mut self, is_whole: bool, jobs: &mut RepairJobs) {
+        (self.is_stuck, self.is_too_old) = (false, false);
+        if is_whole {
+            (self.kind, self.verify) = ("snapshot", None);
+        }
+        if matches!(self.stage, Stage::Holding | Stage::Fetching(_) | Stage::Snapshot { .. }) {
+            self.resume(Resume::default(), jobs);
+        }
+    }
+
+    pub(super) fn on_snapshot_failed(&mut self, now: Instant, from: NodeId, jobs: &mut RepairJobs) {
+        if self.snapshot_source() == Some(from) {
+            tracing::warn!(peer = from.value(), "the snapshot for a repair has failed");
+            let delay = SNAPSHOT_RETRY_DELAY / if self.is_stuck { 10 } else { 1 };
+            self.snapshot_at = now.after(delay);
+            self.resume(Resume::default(), jobs);
+        }
+    }
+
+    /// Does what is due. Returns whether the repair is complete.
+    pub(super) fn step(&mut self, inputs: &Inputs<'_>, jobs: &mut RepairJobs) -> bool {
+        let Inputs { context, reports, damage, .. } = *inputs;
+        let now = context.now;
+        if let Some((from, at)) = self.verify.as_mut().filter(|(_, at)| *at <= now) {
+            *at = Instant::FAR;
+            jobs.work.push(WorkerJob::Verify(*from));
+        }
+        if self.poll_at <= now {
+            self.poll_at = now.after(POLL_INTERVAL);
+            jobs.signal(context.others(), Signal::Poll);
+        }
+        let needs_rows = self.is_stuck || !damage.is_empty();
+        self.failing_since = needs_rows.then(|| self.failing_since.unwrap_or(now));
+        self.unrepaired = ranges::intersect(&self.unrepaired, damage);
+        match &mut self.stage {
+            Stage::Waiting(_) if !needs_rows && inputs.majority.is_empty() => {
+                self.held = None;
+                return self.verify.is_none();
+            }
+            Stage::Waiting(until) if *until <= now => self.begin_round(needs_rows, inputs, jobs),
+            Stage::Fetching(fetch) => {
+                let is_full = fetch.bytes >= inputs.limits.round_bytes;
+                if is_full || fetch.step(now, &reports.servers(now, self.floor), jobs) {
+                    self.end_round(inputs, jobs);
+                }
+            }
+            &mut Stage::Snapshot { source, .. } if !reports.is_intact(now, source) => {
+                self.on_snapshot_failed(now, source, jobs);
+            }
+            Stage::Snapshot { source, ask_at } if *ask_at <= now => {
+                *ask_at = now.after(SNAPSHOT_ASK_INTERVAL);
+                jobs.signal([*source], Signal::SendSnapshot);
+            }
+            _ => {}
+        }
+        let is_held = self.is_stuck || !matches!(self.stage, Stage::Waiting(_));
+        let unmoved = self.held.filter(|(_, index)| *index == context.applied);
+        self.held = is_held.then(|| unmoved.unwrap_or((now, context.applied)));
+        false
+    }
+
+    fn has_failed_for(&self, now: Instant, span: Duration) -> bool {
+        self.failing_since.is_some_and(|since| now.since(since) >= span)
+    }
+
+    fn begin_round(&mut self, needs_rows: bool, inputs: &Inputs<'_>, jobs: &mut RepairJobs) {
+        let (context, now) = (inputs.context, inputs.context.now);
+        let may_progress = !inputs.reports.servers(now, self.floor).is_empty()
+            || inputs.damage.is_empty()
+            || context.others().is_empty()
+            || self.has_failed_for(now, CORRECT_AFTER);
+        if (needs_rows && may_progress) || self.choose_source(inputs).is_some() {
+            self.stage = Stage::Holding;
+            jobs.applier.push(HoldJob::Hold);
+        }
+    }
+
+    /// The member from which to take a snapshot, if rows do not help.
+    fn choose_source(&self, inputs: &Inputs<'_>) -> Option<NodeId> {
+        let Inputs { context, limits, reports, majority, .. } = *inputs;
+        let now = context.now;
+        let is_wanted = !majority.is_empty()
+            || self.is_too_old
+            || self.fetched >= limits.snapshot_bytes
+            || self.has_failed_for(now, SNAPSHOT_AFTER);
+        let mut servers = reports.servers(now, self.floor).into_iter();
+        servers
+            .find(|id| {
+                reports.is_intact(now, *id) && (majority.is_empty() || majority.contains(id))
+            })
+            .filter(|_| is_wanted && self.snapshot_at <= now)
+    }
+
+    fn end_round(&mut self, inputs: &Inputs<'_>, jobs: &mut RepairJobs) {
+        let Stage::Fetching(fetch) = core::mem::replace(&mut self.stage, Stage::Holding) else {
+            return;
+        };
+        let (now, others) = (inputs.context.now, inputs.context.others());
+        if !fetch.parts.is_empty() {
+            let (index, ranges, bytes) = (fetch.index.value(), fetch.parts.len(), fetch.bytes);
+            tracing::info!(index, ranges, bytes, "fetched damaged rows from other members");
+            (self.kind, self.pause, self.failing_since) = ("rows", PAUSE_MIN, None);
+            self.fetched += bytes;
+        }
+        let has_refused =
+            |id: &NodeId| inputs.reports.is_intact(now, *id) && fetch.is_exhausted(*id);
+        self.is_too_old =
+            self.is_stuck && !fetch.missing.is_empty() && others.iter().any(has_refused);
+        let corrects = others.iter().all(|id| fetch.is_damaged_at(*id))
+            || self.has_failed_for(now, CORRECT_AFTER);
+        let correct = if corrects { fetch.missing } else { Vec::new() };
+        self.resume(Resume { index: fetch.index, parts: fetch.parts, correct }, jobs);
+    }
+
+    fn resume(&mut self, resume: Resume, jobs: &mut RepairJobs) {
+        self.stage = Stage::Resuming(resume.correct.clone());
+        jobs.applier.push(HoldJob::Resume(resume));
+    }
+}

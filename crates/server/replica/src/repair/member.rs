@@ -1,0 +1,411 @@
+//! A member's part in repairs: it repairs its own state, serves the others, and keeps bases for them.
+//!
+//! Every message carries its sender's condition. No leader and no log entry is needed, so members can
+//! repair each other while all their appliers are stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    episode::{Episode, Inputs},
+    fetch::{Fetch, RETRY_DELAY},
+    interface::{RepairEvent, RepairJobs, RepairLimits, RepairStatus, WorkerJob},
+    ranges,
+    reports::{Context, Reports},
+    retention::Retention,
+};
+use quorate_proto::raft::v1::{
+    RepairRequest,
+    repair_request::{self as wire, Condition, Content, Page, Signal, page::Outcome},
+};
+use quorate_raft::SendSnapshot;
+use quorate_state_machine::describe_rows;
+use quorate_store::Damage;
+use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId, plant};
+
+/// The interval of steps without an event, if nothing is being repaired.
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+/// The most requests of one member that wait for the worker: one for its state, one for its base.
+const SERVING_MAX: u32 = 2;
+/// The results of replays are dropped after this long without a request.
+const REPLAY_TTL: Duration = Duration::from_secs(10);
+/// How long a purge waits for the repairs of other members, because it drops all bases.
+const PURGE_DELAY_MAX: Duration = Duration::from_secs(30);
+/// A snapshot whose end was not reported is started again after this time.
+const SENDING_TTL: Duration = Duration::from_secs(30);
+/// The most unrepaired ranges in a message.
+const REPORTED_MAX: usize = 64;
+/// The most ranges that the status and the log name.
+const NAMED_MAX: usize = 3;
+
+/// All decisions of repairs on one member.
+#[derive(Debug, Default)]
+pub(crate) struct Repair {
+    limits: RepairLimits,
+    reports: Reports,
+    retention: Retention,
+    damage: Vec<KeyRange>,
+    episode: Option<Episode>,
+    is_outvoted: bool,
+    /// The members from which an outvoted state is replaced.
+    majority: BTreeSet<NodeId>,
+    /// The fetch of ranges of a base, and the one without which its replay cannot continue.
+    patch: Option<(Fetch, KeyRange)>,
+    /// The number of each member's requests that wait for the worker.
+    serving: BTreeMap<NodeId, u32>,
+    /// When a member last asked for rows, until the replays are dropped.
+    asked_at: Option<Instant>,
+    /// When each snapshot in flight was started.
+    sending: BTreeMap<NodeId, Instant>,
+    purge_delayed_since: Option<Instant>,
+    is_disk_short: bool,
+    /// Whether there are other members.
+    has_peers: bool,
+    /// The durable index that the other members know.
+    reported: LogIndex,
+    replacements: u64,
+    status: RepairStatus,
+    due: Instant,
+}
+
+impl Repair {
+    pub(crate) fn new(limits: RepairLimits, durable: LogIndex) -> Self {
+        let mut repair = Self { limits, has_peers: true, ..Self::default() };
+        repair.on_persisted(durable);
+        repair
+    }
+
+    pub(crate) const fn status(&self) -> &RepairStatus {
+        &self.status
+    }
+
+    pub(crate) fn next_deadline(&self) -> Instant {
+        if self.is_working() { self.due } else { Instant::FAR }
+    }
+
+    const fn is_working(&self) -> bool {
+        self.episode.is_some() || self.patch.is_some()
+    }
+
+    /// Whether the applier has met damage that is not repaired yet.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.episode.as_ref().is_some_and(|episode| episode.is_stuck)
+    }
+
+    /// Since when the applier has been stopped by the repair.
+    pub(crate) fn held_since(&self) -> Option<Instant> {
+        Some(self.episode.as_ref()?.held?.0)
+    }
+
+    /// When the repair began, while the state has known damage.
+    pub(crate) fn damaged_since(&self) -> Option<Instant> {
+        self.episode.as_ref().filter(|_| self.is_damaged()).map(|episode| episode.since)
+    }
+
+    fn is_damaged(&self) -> bool {
+        !self.damage.is_empty() || self.is_stuck()
+    }
+
+    /// The voter that has applied most, if it is ahead of this member and still applies entries.
+    pub(crate) fn better_voter(&self, context: &Context<'_>) -> Option<NodeId> {
+        let better = self.reports.recent(context.now).filter(|(id, peer)| {
+            let is_ahead = peer.applied_index > context.applied.value();
+            context.membership.is_voter(*id) && is_ahead && !peer.stuck && !peer.outvoted
+        });
+        better.max_by_key(|(_, peer)| peer.applied_index).map(|(id, _)| id)
+    }
+
+    /// The index after which replays need the log.
+    pub(crate) fn log_needed_after(&self, origin: LogIndex) -> Option<LogIndex> {
+        self.retention.oldest(origin).filter(|_| self.has_peers)
+    }
+
+    pub(crate) fn on_persisted(&mut self, index: LogIndex) {
+        (self.retention.durable, self.due) = (self.retention.durable.max(index), Instant::ZERO);
+    }
+
+    pub(crate) const fn set_disk_short(&mut self, is_short: bool) {
+        self.is_disk_short = is_short;
+    }
+
+    pub(crate) fn on_snapshot_sent(&mut self, peer: NodeId, is_done: bool, jobs: &mut RepairJobs) {
+        if self.sending.remove(&peer).is_some() && !is_done {
+            jobs.signal([peer], Signal::NoSnapshot);
+        }
+    }
+
+    /// Whether the store may do a step of its purge. That waits for all views, so they are dropped.
+    pub(crate) fn admit_purge(&mut self, now: Instant, jobs: &mut RepairJobs) -> bool {
+        let is_needed = self.reports.recent(now).any(|(_, peer)| peer.damaged);
+        let since = is_needed.then(|| *self.purge_delayed_since.get_or_insert(now));
+        if self.is_damaged() || since.is_some_and(|since| now.since(since) < PURGE_DELAY_MAX) {
+            return false;
+        }
+        jobs.work.push(WorkerJob::DropCandidates);
+        true
+    }
+
+    pub(crate) fn on_purged(&mut self, jobs: &mut RepairJobs) {
+        self.purge_delayed_since = None;
+        jobs.work.push(WorkerJob::Mark);
+    }
+
+    pub(crate) fn handle(
+        &mut self,
+        context: &Context<'_>,
+        event: RepairEvent,
+        jobs: &mut RepairJobs,
+    ) {
+        let now = context.now;
+        self.due = now;
+        match event {
+            RepairEvent::Damage(damage) => self.on_damage(context, damage),
+            RepairEvent::Rewritten => _ = self.begin(context),
+            RepairEvent::Stuck => {
+                let episode = self.begin(context);
+                if !core::mem::replace(&mut episode.is_stuck, true) {
+                    episode.hurry(now);
+                }
+            }
+            RepairEvent::Verdict { is_outvoted, sources } => {
+                if !sources.is_empty() {
+                    self.begin(context);
+                }
+                (self.is_outvoted, self.majority) = (is_outvoted, sources);
+            }
+            RepairEvent::Message { from, message } => self.on_message(context, from, message, jobs),
+            RepairEvent::Held(index) => {
+                _ = self.with_episode(context, |episode, inputs| episode.on_held(index, inputs));
+            }
+            RepairEvent::Resumed { is_stuck } => {
+                self.replacements += 1;
+                let is_lost = !self.damage.is_empty() && self.damage == self.status.lost;
+                self.episode
+                    .iter_mut()
+                    .for_each(|episode| episode.on_resumed(context, is_stuck, is_lost));
+            }
+            RepairEvent::Installed { is_whole } => {
+                (self.replacements, self.patch) = (self.replacements + 1, None);
+                if is_whole {
+                    (self.is_outvoted, self.majority) = (false, BTreeSet::new());
+                }
+                jobs.work.push(WorkerJob::DropReplays);
+                self.episode.iter_mut().for_each(|episode| episode.on_installed(is_whole, jobs));
+            }
+            RepairEvent::Bases { retained, candidates } => {
+                self.retention.on_bases(retained, candidates);
+            }
+            RepairEvent::Verified(next) => {
+                self.episode.iter_mut().for_each(|episode| episode.on_verified(now, next));
+            }
+            RepairEvent::Served { to, page, lacks } => {
+                self.serving.entry(to).and_modify(|count| *count = count.saturating_sub(1));
+                self.asked_at = Some(now);
+                jobs.send(to, Content::Page(page));
+                plant!(BaseNotPatched => return);
+                if let (Some((index, range)), None) = (lacks, &self.patch) {
+                    // The base shares most blocks with the state, and each patch restarts the replay.
+                    let mut missing = ranges::subtract(&self.damage, &range);
+                    missing.push(range.clone());
+                    missing.sort_by(|one, other| one.start.cmp(&other.start));
+                    self.patch = Some((Fetch::new(now, index, missing), range));
+                }
+            }
+        }
+    }
+
+    fn begin(&mut self, context: &Context<'_>) -> &mut Episode {
+        self.episode.get_or_insert_with(|| Episode::new(context))
+    }
+
+    fn with_episode<T>(
+        &mut self,
+        context: &Context<'_>,
+        work: impl FnOnce(&mut Episode, &Inputs<'_>) -> T,
+    ) -> Option<T> {
+        let Self { limits, reports, damage, majority, episode, .. } = self;
+        Some(work(episode.as_mut()?, &Inputs { context, limits, reports, damage, majority }))
+    }
+
+    fn on_damage(&mut self, context: &Context<'_>, damage: Vec<Damage>) {
+        let mut new = damage.iter().filter(|found| !ranges::covers(&self.damage, &found.range));
+        if let Some(Damage { reason, .. }) = new.next() {
+            tracing::warn!(ranges = 1 + new.count(), reason, "the state is damaged: repairing it");
+            self.begin(context).on_new_damage(context.now);
+        }
+        self.damage = damage.into_iter().map(|found| found.range).collect();
+    }
+
+    fn on_message(
+        &mut self,
+        context: &Context<'_>,
+        from: NodeId,
+        message: RepairRequest,
+        jobs: &mut RepairJobs,
+    ) {
+        let (now, others) = (context.now, context.others());
+        let Some(condition) = message.condition.filter(|_| others.contains(&from)) else { return };
+        let (is_trusted, their_index) = (!condition.outvoted, condition.applied_index);
+        self.reports.0.retain(|id, _| others.contains(id));
+        self.reports.0.insert(from, (now, condition));
+        match message.content {
+            Some(Content::Fetch(fetch)) => self.serve(context, from, fetch, jobs),
+            Some(Content::Page(page)) if is_trusted => {
+                self.episode.iter_mut().for_each(|episode| episode.on_page(now, from, &page));
+                self.patch.iter_mut().for_each(|(fetch, _)| fetch.on_page(now, from, &page));
+            }
+            Some(Content::Signal(signal)) => match Signal::try_from(signal).unwrap_or_default() {
+                Signal::Poll => jobs.signal([from], Signal::Report),
+                Signal::SendSnapshot if self.is_damaged() || self.is_outvoted => {
+                    jobs.signal([from], Signal::NoSnapshot);
+                }
+                Signal::SendSnapshot if context.applied.value() >= their_index => {
+                    if self.sending.get(&from).is_none_or(|at| now.since(*at) >= SENDING_TTL) {
+                        self.sending.insert(from, now);
+                        jobs.snapshots.push(SendSnapshot { to: from, term: context.term });
+                    }
+                }
+                Signal::NoSnapshot => {
+                    if let Some(episode) = &mut self.episode {
+                        episode.on_snapshot_failed(now, from, jobs);
+                    }
+                }
+                Signal::SendSnapshot | Signal::Report | Signal::Unspecified => {}
+            },
+            Some(Content::Page(_)) | None => {}
+        }
+    }
+
+    fn serve(
+        &mut self,
+        context: &Context<'_>,
+        to: NodeId,
+        fetch: wire::Fetch,
+        jobs: &mut RepairJobs,
+    ) {
+        let is_behind = context.applied.value() < fetch.index;
+        let outcome = if self.is_outvoted || (is_behind && self.is_stuck()) {
+            Outcome::Unable
+        } else if is_behind || self.serving.get(&to).is_some_and(|count| *count >= SERVING_MAX) {
+            Outcome::Later
+        } else {
+            *self.serving.entry(to).or_default() += 1;
+            self.asked_at = Some(context.now);
+            return jobs.work.push(WorkerJob::Serve { to, fetch, origin: context.origin });
+        };
+        let page = Page { index: fetch.index, outcome: outcome.into(), ..Page::default() };
+        jobs.send(to, Content::Page(page));
+    }
+
+    /// Does what is due. It must run after all events of a turn.
+    pub(crate) fn step(&mut self, context: &Context<'_>, jobs: &mut RepairJobs) {
+        let now = context.now;
+        if now < self.due && jobs.messages.is_empty() {
+            return;
+        }
+        if self.with_episode(context, |episode, inputs| episode.step(inputs, jobs)) == Some(true)
+            && let Some(Episode { kind, fetched, since, .. }) = self.episode.take()
+        {
+            let took_ms = now.since(since).as_millis();
+            tracing::info!(kind, bytes = fetched, took_ms, "repaired the state");
+            jobs.completed = Some(kind);
+        }
+        self.patch_base(context, jobs);
+        if self.asked_at.take_if(|at| now.since(*at) >= REPLAY_TTL).is_some() {
+            jobs.work.push(WorkerJob::DropReplays);
+        }
+        let others = context.others();
+        self.has_peers = !others.is_empty();
+        if !self.has_peers || (self.is_disk_short && self.asked_at.is_none()) {
+            self.retention.release(jobs);
+        } else {
+            self.retention.step(context, &self.reports, jobs);
+        }
+        if core::mem::replace(&mut self.reported, self.retention.durable) != self.reported {
+            jobs.signal(others.iter().copied(), Signal::Report);
+        }
+        for (_, message) in &mut jobs.messages {
+            message.condition = Some(self.condition(context));
+        }
+        self.update_status(now, &others, jobs);
+        self.due = now.after(if self.is_working() { RETRY_DELAY } else { IDLE_INTERVAL });
+    }
+
+    fn patch_base(&mut self, context: &Context<'_>, jobs: &mut RepairJobs) {
+        let (now, reports) = (context.now, &self.reports);
+        let has_ended = |(fetch, _): &mut (Fetch, KeyRange)| {
+            fetch.bytes >= self.limits.round_bytes
+                || fetch.step(now, &reports.servers(now, fetch.index), jobs)
+        };
+        if let Some((fetch, needed)) = self.patch.take_if(has_ended)
+            && ranges::intersect(&fetch.missing, &[needed]).is_empty()
+        {
+            jobs.work.push(WorkerJob::Patch(fetch.index, fetch.parts));
+        }
+    }
+
+    fn unrepaired(&self) -> &[KeyRange] {
+        self.episode.as_ref().map_or(&[], |episode| &episode.unrepaired)
+    }
+
+    fn condition(&self, context: &Context<'_>) -> Condition {
+        Condition {
+            applied_index: context.applied.value(),
+            durable_index: self.retention.durable.value(),
+            damaged: self.is_damaged(),
+            stuck: self.is_stuck(),
+            outvoted: self.is_outvoted,
+            unrepaired: self.unrepaired().iter().take(REPORTED_MAX).map(ranges::to_wire).collect(),
+        }
+    }
+
+    fn update_status(&mut self, now: Instant, others: &BTreeSet<NodeId>, jobs: &mut RepairJobs) {
+        // A member that does not answer may have a copy.
+        let lost = others.iter().fold(self.unrepaired().to_vec(), |lost, other| {
+            let report = self.reports.recent(now).filter(|(id, _)| id == other);
+            let theirs = report.flat_map(|(_, peer)| peer.unrepaired.iter().map(ranges::from_wire));
+            ranges::intersect(&lost, &Vec::from_iter(theirs))
+        });
+        let source = self.episode.as_ref().and_then(Episode::snapshot_source);
+        let text = match (source, self.unrepaired()) {
+            _ if self.episode.is_none() => String::new(),
+            (Some(source), _) => format!("replaces its state with that of node {source}"),
+            _ if !lost.is_empty() && !self.has_peers => {
+                format!("has damaged rows, and no peer to repair them from: {}", name(&lost))
+            }
+            _ if !lost.is_empty() => {
+                format!("has damaged rows of which no member has a copy: {}", name(&lost))
+            }
+            (_, []) if self.is_damaged() => "repairs damaged rows".to_owned(),
+            (_, []) if self.majority.is_empty() => "verifies its state after damage".to_owned(),
+            (_, []) => "waits for a member that can replace its state".to_owned(),
+            (_, rows) => format!("waits for a member that can repair its rows: {}", name(rows)),
+        };
+        if lost.len() < self.status.lost.len() {
+            self.episode.iter_mut().for_each(|episode| episode.hurry(now));
+        }
+        if !lost.is_empty() && lost != self.status.lost {
+            let next = "follow QuorateDataLost in docs/operations/runbook.md";
+            tracing::error!(problem = text, next, "the state cannot be repaired");
+        } else if !self.unrepaired().is_empty() && text != self.status.text {
+            tracing::warn!(problem = text, "the repair of the state is delayed");
+        }
+        let status = RepairStatus {
+            replacements: self.replacements,
+            is_active: self.episode.is_some(),
+            is_damaged: self.is_damaged() || self.is_outvoted,
+            wants_snapshot: source.is_some(),
+            lost,
+            text,
+        };
+        if status != self.status {
+            self.status = status.clone();
+            jobs.status = Some(status);
+        }
+    }
+}
+
+fn name(ranges: &[KeyRange]) -> String {
+    let more = ranges.len().saturating_sub(NAMED_MAX);
+    let more = (more > 0).then(|| format!("and {more} more ranges"));
+    Vec::from_iter(ranges.iter().take(NAMED_MAX).map(describe_rows).chain(more)).join("; ")
+}

@@ -1,0 +1,207 @@
+//! Repairs among members whose engines are damaged.
+
+mod group;
+
+use self::group::{Group, LAST, request, value};
+use super::{RepairEvent, RepairJobs, fetch::Fetch, ranges};
+use quorate_proto::raft::v1::{
+    RepairRequest,
+    repair_request::{self as wire, Condition, Content, Page, Part, Row, page::Outcome},
+};
+use quorate_store::Batch;
+use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId};
+
+fn text(group: &Group, id: u64) -> &str {
+    &group.members[&id].repair.status().text
+}
+
+fn retained(group: &Group) -> Vec<Option<u64>> {
+    group.members.values().map(group::Member::retained).collect()
+}
+
+#[test]
+fn members_that_all_stop_at_different_indexes_and_cannot_replay_repair_each_other() {
+    for indexes in [&[110, 125, 155][..], &[155, 104, 125, 140, 110]] {
+        let mut group = Group::of(indexes.len() as u64);
+        group.persist_at(indexes);
+        // No entry can be applied or replayed without the remembered requests.
+        for (id, member) in &mut group.members {
+            member.restart_damaged([request(15 * id), value(7 + 15 * id)]);
+        }
+        group.heals();
+        assert!(group.members.values().all(|member| member.completed == ["rows"]));
+    }
+}
+
+#[test]
+fn a_repair_continues_after_all_members_restart_in_the_middle() {
+    for turns in 1..12 {
+        let mut group = Group::of(3);
+        group.persist_at(&[110, 125, 155]);
+        for (id, member) in &mut group.members {
+            member.restart_damaged([request(15 * id)]);
+            member.commit = LAST;
+        }
+        group.pass_for(Duration::from_millis(40 * turns));
+        for (id, member) in &mut group.members {
+            member.restart_damaged([value(50 + 10 * id)]);
+        }
+        group.heals();
+    }
+}
+
+#[test]
+fn a_range_comes_in_pieces_from_the_members_that_can_read_them() {
+    let mut group = Group::of(3);
+    group.member(1).restart_damaged((20..60).map(value));
+    group.member(2).restart_damaged((20..35).map(value));
+    group.member(3).restart_damaged((45..60).map(value));
+    group.heals();
+    assert!(group.members.values().all(|member| member.completed == ["rows"]));
+}
+
+#[test]
+fn one_read_leads_to_the_repair_of_all_damage_in_few_rounds() {
+    let mut group = Group::of(3);
+    group.persist_at(&[110, 190, 190]);
+    group.member(1).restart_damaged((2..100).step_by(4).map(value));
+    group.until("it is repaired", |group| !group.members[&1].completed.is_empty());
+    assert!(group.member(1).rounds <= 2, "{} rounds", group.member(1).rounds);
+    assert_eq!(group.member(1).applied(), 110, "the rows are those of its own index");
+    group.heals();
+}
+
+#[test]
+fn rows_without_any_copy_are_named_and_never_invented() {
+    for (size, reason) in [(3, "no member has a copy: "), (1, "no peer to repair them from: ")] {
+        let mut group = Group::of(size);
+        group.persist_at(&[110, 125, 155]);
+        group.members.values_mut().for_each(|member| member.restart_damaged([value(40)]));
+        group.until("all report it", |group| (1..=size).all(|id| text(group, id).contains(reason)));
+        assert!(text(&group, 1).contains("revision"), "{}", text(&group, 1));
+        group.members.values_mut().for_each(|member| member.commit = LAST);
+        group.pass_for(Duration::from_secs(20));
+        for member in group.members.values() {
+            assert_eq!(member.applied(), LAST, "entries that do not need the rows are applied");
+            assert!(!member.repair.status().lost.is_empty() && member.completed.is_empty());
+            assert!(member.machine.store().scan(&[], None).any(|row| row.is_err()));
+        }
+    }
+}
+
+#[test]
+fn rows_are_not_lost_while_an_absent_member_may_have_them() {
+    let mut group = Group::of(3);
+    group.member(3).is_up = false;
+    (1..=2).for_each(|id| group.member(id).restart_damaged([request(40)]));
+    group.pass_for(Duration::from_secs(20));
+    assert!(text(&group, 1).starts_with("waits for a member"), "{}", text(&group, 1));
+    assert_eq!(group.member(1).repair.status().lost, []);
+    group.member(3).is_up = true;
+    group.heals();
+}
+
+#[test]
+fn a_member_that_is_older_than_all_bases_gets_a_snapshot_once_a_member_is_intact() {
+    let mut group = Group::of(3);
+    group.persist_at(&[110, 190, 190]);
+    for (id, member) in &mut group.members {
+        member.restart_damaged([request(15 * id)]);
+        member.origin = member.applied();
+    }
+    group.heals();
+    let kinds = Vec::from_iter(group.members.values().map(|member| &member.completed[..]));
+    assert_eq!(kinds, [["snapshot"], ["rows"], ["rows"]]);
+}
+
+#[test]
+fn an_outvoted_member_serves_no_rows_and_takes_the_state_of_the_majority() {
+    let mut group = Group::of(3);
+    let wrong = Batch { rows: vec![(b"\x14wrong"[..].into(), Some("row".into()))] };
+    group.member(2).machine.store().commit(wrong).unwrap();
+    let verdict = |sources: &[u64]| RepairEvent::Verdict {
+        is_outvoted: true,
+        sources: sources.iter().copied().map(NodeId::new).collect(),
+    };
+    group.member(2).events.push(verdict(&[]));
+    group.member(3).is_up = false;
+    group.member(1).restart_damaged([value(40)]);
+    group.pass_for(Duration::from_secs(20));
+    assert!(group.member(1).repair.status().is_damaged && group.member(2).completed.is_empty());
+    group.member(3).is_up = true;
+    group.member(2).events.push(verdict(&[3]));
+    group.until("it is replaced", |group| group.members[&2].completed == ["snapshot"]);
+    assert_eq!(group.member(2).applied(), 100, "the snapshot was not ahead");
+    group.heals();
+}
+
+#[test]
+fn all_members_retain_the_same_base_and_wait_a_while_for_one_that_lags() {
+    let mut group = Group::of(3);
+    assert_eq!(retained(&group), [Some(100); 3], "an idle cluster keeps no old rows");
+    group.persist_at(&[125, 131, 155]);
+    assert_eq!(retained(&group), [Some(119); 3]);
+    group.persist_at(&[125, 185, 190]);
+    group.pass_for(Duration::from_secs(30));
+    assert_eq!(retained(&group), [Some(119); 3]);
+    group.pass_for(Duration::from_secs(35));
+    assert_eq!(retained(&group), [Some(119), Some(179), Some(179)]);
+    group.member(2).repair.set_disk_short(true);
+    group.pass_for(Duration::from_secs(1));
+    assert_eq!(group.member(2).retained(), None);
+}
+
+#[test]
+fn a_purge_waits_only_briefly_for_the_bases_and_replays_of_another_members_repair() {
+    let mut group = Group::of(3);
+    group.member(3).is_up = false;
+    let store = std::sync::Arc::clone(group.member(2).machine.store());
+    let set = |value| store.commit(Batch { rows: vec![(b"\xf0"[..].into(), value)] }).unwrap();
+    set(Some("SECRET".into()));
+    group.persist_at(&[160, 160]);
+    set(None);
+    let began = group.now;
+    loop {
+        // The repair of member 3 never ends, and each request needs a base and a replay.
+        let condition = Some(Condition { damaged: true, ..Condition::default() });
+        let ranges = vec![ranges::to_wire(&KeyRange::prefix(b""))];
+        let content = Some(Content::Fetch(wire::Fetch { index: 155, ranges }));
+        let message = RepairRequest { condition, content, identity: None };
+        group.member(2).events.push(RepairEvent::Message { from: NodeId::new(3), message });
+        group.pass_for(Duration::from_millis(500));
+        let (now, member) = (group.now, group.member(2));
+        if member.repair.admit_purge(now, &mut member.jobs) && store.purge(1).unwrap() {
+            break;
+        }
+        assert!(now.since(began) < Duration::from_secs(60), "the purge does not end");
+    }
+    assert!(group.now.since(began) >= Duration::from_secs(30), "the other member had its chance");
+    assert!(!group.member(2).files.holds(b"SECRET"));
+}
+
+#[test]
+fn only_rows_of_the_asked_index_range_and_member_are_taken() {
+    let range = |start: &'static str, end: &'static str| KeyRange {
+        start: start.into(),
+        end: Some(end.into()),
+    };
+    let page = |index, range: KeyRange, key: &'static str| Page {
+        index,
+        outcome: Outcome::Read.into(),
+        parts: vec![Part {
+            range: Some(ranges::to_wire(&range)),
+            rows: vec![Row { key: key.into(), value: "v".into() }],
+        }],
+        next: "c".into(),
+    };
+    let (now, asked) = (Instant::ZERO, NodeId::new(2));
+    let mut fetch = Fetch::new(now, LogIndex::new(7), vec![range("b", "e")]);
+    assert!(!fetch.step(now, &[asked], &mut RepairJobs::default()));
+    fetch.on_page(now, asked, &page(8, range("b", "c"), "b"));
+    fetch.on_page(now, NodeId::new(3), &page(7, range("b", "c"), "b"));
+    fetch.on_page(now, asked, &page(7, range("a", "c"), "b"));
+    fetch.on_page(now, asked, &page(7, range("b", "c"), "d"));
+    assert_eq!(fetch.parts, []);
+    (0..2).for_each(|_| fetch.on_page(now, asked, &page(7, range("b", "c"), "b")));
+    assert_eq!((fetch.parts.len(), fetch.missing), (1, vec![range("c", "e")]));
+}

@@ -1,0 +1,85 @@
+//! The thread that executes the long jobs of repairs, and what the other threads need to know of them.
+
+use crate::{
+    repair::{RepairEvent, RepairStatus, Worker, WorkerJob},
+    replica::Event,
+    threads::shared::NodeShared,
+};
+use quorate_store::Damage;
+use quorate_types::{LogIndex, NodeId};
+
+/// Executes a job and reports its result.
+pub(crate) fn execute(worker: &mut Worker, job: WorkerJob, shared: &NodeShared) {
+    let read_log = |range: core::ops::RangeInclusive<LogIndex>, bytes_max| {
+        let from = *range.start();
+        shared
+            .log
+            .read(range, bytes_max)
+            .inspect_err(|error| shared.log_read_failed(from, error))
+            .ok()
+    };
+    match worker.execute(job, &read_log) {
+        Ok(event) => event.into_iter().for_each(|event| shared.send(Event::Repair(event))),
+        Err(error) => shared.fail(format!("the state cannot be made durable: {error}")),
+    }
+}
+
+impl NodeShared {
+    /// Wakes the driver, which starts the repair of the damage that a read has met.
+    pub(crate) fn notice_damage(&self) {
+        self.driver.offer(crate::threads::shared::DriverInput::Wake, 1);
+    }
+
+    /// Adds the events for what the store has found since the last call. `known` is its last damage.
+    pub(crate) fn collect_damage(&self, known: &mut Vec<Damage>, events: &mut Vec<Event>) {
+        let store = self.store.load();
+        for reason in store.take_rewritten() {
+            tracing::warn!(reason, "the store has rewritten damaged data");
+            events.push(Event::Repair(RepairEvent::Rewritten));
+        }
+        let damage = store.damage();
+        if damage != *known {
+            known.clone_from(&damage);
+            events.push(Event::Repair(RepairEvent::Damage(damage)));
+        }
+    }
+
+    /// Whether no snapshot can be made of the state, and no incremental one applied to it.
+    pub(crate) fn is_state_damaged(&self) -> bool {
+        self.repair.borrow().is_damaged || !self.store.load().damage().is_empty()
+    }
+
+    /// Whether a snapshot at `index` is to be installed. It never moves the state back.
+    ///
+    /// # Errors
+    /// If it is meant for a repair that cannot use it.
+    pub(crate) fn needs_snapshot(&self, leader: NodeId, index: LogIndex) -> Result<bool, String> {
+        let applied = self.feed.head().index;
+        match leader.is_zero() {
+            false => Ok(index > applied),
+            true if index >= applied && self.repair.borrow().wants_snapshot => Ok(true),
+            true => Err("the repair no longer waits for this snapshot".to_owned()),
+        }
+    }
+
+    pub(crate) fn publish_repair(&self, status: RepairStatus) {
+        self.metrics.set_repairing(status.is_active);
+        self.metrics.set_lost_ranges(status.lost.len());
+        self.repair.send_replace(status);
+    }
+
+    /// Counts a repair, also in the data directory. It waits for the disk.
+    pub(crate) fn record_repair(&self, kind: &'static str) {
+        self.metrics.record_repair(kind);
+        if let Err(error) = quorate_storage::record_repair(self.data.path(), self.time_of_day()) {
+            tracing::warn!(%error, "could not record a repair");
+        }
+        self.measure_repairs();
+    }
+
+    /// Updates the number of recent repairs. It reads the disk.
+    pub(crate) fn measure_repairs(&self) {
+        let recent = quorate_storage::recent_repairs(self.data.path(), self.time_of_day());
+        self.metrics.set_recent_repairs(recent.len());
+    }
+}
