@@ -16,7 +16,7 @@ const REDACTED: &str = "the number of a credit card";
 const KEPT: &str = "an order that is kept";
 
 /// The files in a directory that contain a text.
-fn files_with(directory: &Path, text: &str) -> String {
+pub(crate) fn files_with(directory: &Path, text: &str) -> String {
     let output =
         Command::new("grep").env("LC_ALL", "C").args(["-rlF", text]).arg(directory).output();
     String::from_utf8(output.expect("grep runs").stdout).expect("the paths are UTF-8")
