@@ -1,21 +1,26 @@
 //! The state store of a simulated node: the real engine, on a disk that tears, loses and damages
 //! data.
 //!
-//! It always has a hash of all rows, so that nodes can be compared after every commit. The hash
-//! follows from the commits alone. A start compares it with the rows that the engine returns.
+//! It also has the true rows in memory, which follow from the commits alone, and their hash. So nodes
+//! can be compared after every commit. Each start and each repair compares them with the file.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use quorate_store::{Batch, Reader, Rows, Store, StoreError};
+use crate::plan::Rot;
 use quorate_store::{
-    Engine, EngineOptions,
+    Batch, Checkpoint, Damage, Engine, EngineOptions, Found, MemoryStore, Reader, Replacement,
+    Rows, Store, StoreError,
     files::{Fault, MemoryFiles},
+    scan_readable,
 };
-use quorate_types::Rng;
+use quorate_types::{KeyRange, Rng, lock};
 
 const FILE: &str = "rows";
+/// The range of all rows.
+pub(crate) const ALL_ROWS: KeyRange = KeyRange { start: Bytes::new(), end: None };
 
 /// A store that can crash.
 #[derive(Debug)]
@@ -23,18 +28,24 @@ pub(crate) struct SimStore {
     /// Its disk.
     pub(crate) files: MemoryFiles,
     engine: Engine,
-    hashes: Mutex<Hashes>,
+    truth: Mutex<Truth>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Hashes {
-    now: u64,
-    /// At the last persist that succeeded.
-    durable: u64,
-    /// At a later one that failed.
-    attempted: Option<u64>,
+/// What the engine must return.
+#[derive(Debug, Default)]
+struct Truth {
+    rows: MemoryStore,
+    hash: u64,
+    /// The former value of each row that has changed since the last persist that succeeded.
+    undo: Vec<(Bytes, Option<Bytes>)>,
+    /// The lengths of `undo` at which the engine may have persisted since.
+    attempts: Vec<usize>,
     /// Whether the file was replaced by another valid one.
-    replaced: bool,
+    is_replaced: bool,
+    /// Whether a fault has ever damaged the file.
+    is_damaged: bool,
+    /// What a repair has got wrong.
+    wrong_repair: Option<String>,
 }
 
 /// Why a store does not open.
@@ -50,14 +61,27 @@ impl Default for SimStore {
     fn default() -> Self {
         let files = MemoryFiles::new();
         let engine = Engine::open(&files, FILE, EngineOptions::tiny()).expect("the disk is new");
-        Self { files, engine, hashes: Mutex::default() }
+        Self { files, engine, truth: Mutex::default() }
     }
 }
 
 impl SimStore {
-    /// A hash of all rows.
+    /// A hash of all true rows.
     pub(crate) fn hash(&self) -> u64 {
-        self.hashes().now
+        self.truth().hash
+    }
+
+    /// The rows for checks, which must neither fail at damage nor reveal it to the node.
+    pub(crate) fn readable(&self) -> Arc<dyn Reader> {
+        let truth = self.truth();
+        if truth.is_damaged { truth.rows.snapshot() } else { self.engine.snapshot() }
+    }
+
+    /// The rows for a client. Its read reveals damage to the node, and is then answered as by another
+    /// member.
+    pub(crate) fn served(&self) -> Arc<dyn Reader> {
+        let (own, truth) = (self.engine.snapshot(), self.truth());
+        if truth.is_damaged { Arc::new(Served { own, truth: truth.rows.snapshot() }) } else { own }
     }
 
     /// A store on a new disk with the same rows.
@@ -78,50 +102,204 @@ impl SimStore {
         failed
     }
 
-    /// Flips a bit of the file.
-    pub(crate) fn flip_bit(&self, rng: &mut Rng) {
-        // Most of the file is padding, which would hide nearly every flip.
+    /// Damages one place of the file.
+    pub(crate) fn rot(&self, how: Rot, rng: &mut Rng) {
+        // Most of the file is padding, which would hide nearly every damage.
         let bytes = self.files.read(FILE).unwrap_or_default();
-        let used: Vec<u64> = (0..).zip(bytes).filter(|at| at.1 != 0).map(|at| at.0).collect();
-        self.files.damage(FILE, used[rng.below(used.len() as u64) as usize], 1 << rng.below(8));
+        let used: Vec<u64> = (0..).zip(&bytes).filter(|at| *at.1 != 0).map(|at| at.0).collect();
+        let draw = || (used[rng.below(used.len() as u64) as usize], rng.below(8));
+        let spoil = |files: &MemoryFiles, (at, bit): (u64, u64)| match how {
+            Rot::Bit => files.damage(FILE, at, 1 << bit),
+            Rot::Byte => files.damage(FILE, at, u8::MAX),
+            Rot::Sector => files.make_unreadable(FILE, at),
+        };
+        // The list of segments is a far larger part of this file than of a real one, so most hits of it
+        // are drawn again.
+        let is_taken = |place: &(u64, u64)| {
+            let files = file_with(&bytes);
+            spoil(&files, *place);
+            place.1 == 0 || Engine::open(&files, FILE, EngineOptions::tiny()).is_ok()
+        };
+        if let Some(place) = core::iter::repeat_with(draw).take(used.len()).find(is_taken) {
+            self.expect_damage();
+            spoil(&self.files, place);
+        }
+    }
+
+    /// Records that a fault damages the file.
+    pub(crate) fn expect_damage(&self) {
+        self.truth().is_damaged = true;
+    }
+
+    /// Whether a fault has ever damaged the file.
+    pub(crate) fn was_damaged(&self) -> bool {
+        self.truth().is_damaged
     }
 
     /// Lets the next start find any rows, because the file was removed or replaced.
     pub(crate) fn accept_any_rows(&self) {
-        self.hashes().replaced = true;
+        self.truth().is_replaced = true;
     }
 
-    /// The store as the next process finds it. All rows are read, as by a scrub.
+    /// The ranges that the file cannot return, now or from its retained checkpoint.
+    pub(crate) fn unreadable(&self) -> Vec<KeyRange> {
+        let found = self.copy().and_then(|copy| {
+            let retained = copy.retained().map(|retained| scan(&*retained)).transpose()?;
+            Ok([scan(&copy)?, retained.unwrap_or_default()].concat())
+        });
+        found.map_or(vec![ALL_ROWS], |found| gaps(&found).cloned().collect())
+    }
+
+    /// What a repair has got wrong since the last call.
+    pub(crate) fn take_wrong_repair(&self) -> Option<String> {
+        self.truth().wrong_repair.take()
+    }
+
+    /// The store as the next process finds it.
     pub(crate) fn reopened(&self) -> Result<Self, Unopened> {
         let engine = Engine::open(&self.files, FILE, EngineOptions::tiny());
         let engine = engine.map_err(Unopened::Failed)?;
-        let now = hash_of(&engine).map_err(Unopened::Failed)?;
-        let Hashes { durable, attempted, replaced, .. } = *self.hashes();
-        if now != durable && Some(now) != attempted && !replaced {
-            return Err(Unopened::WrongRows);
-        }
-        let hashes = Hashes { now, durable: now, ..Hashes::default() };
-        Ok(Self { files: self.files.clone(), engine, hashes: hashes.into() })
+        let is_damaged = self.was_damaged();
+        let found = if is_damaged {
+            self.copy().and_then(|copy| scan(&copy))
+        } else {
+            engine.scan(&[], None).map(|row| row.map(Found::Row)).collect()
+        };
+        let rows = self.truth().persisted_as(&found.map_err(Unopened::Failed)?);
+        let truth = Truth { is_damaged, ..Truth::of(rows.ok_or(Unopened::WrongRows)?) };
+        Ok(Self { files: self.files.clone(), engine, truth: truth.into() })
     }
 
-    fn hashes(&self) -> MutexGuard<'_, Hashes> {
-        // No code leaves inconsistent data behind this lock, so poisoning is harmless.
-        self.hashes.lock().unwrap_or_else(PoisonError::into_inner)
+    /// An engine on a copy of the file, so that the node learns nothing of the damage that it meets.
+    fn copy(&self) -> Result<Engine, StoreError> {
+        let files = file_with(&self.files.read(FILE).unwrap_or_default());
+        Engine::open(&files, FILE, EngineOptions::tiny())
+    }
+
+    fn truth(&self) -> MutexGuard<'_, Truth> {
+        lock(&self.truth)
+    }
+
+    /// Runs an operation of the engine that may persist.
+    fn attempt<T>(&self, operation: impl FnOnce(&Engine) -> T) -> T {
+        let mut truth = self.truth();
+        let changes = truth.undo.len();
+        if truth.attempts.last() != Some(&changes) {
+            truth.attempts.push(changes);
+        }
+        operation(&self.engine)
+    }
+
+    /// Runs an operation of the engine that persists.
+    fn durably(
+        &self,
+        operation: impl FnOnce(&Engine) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        self.attempt(operation)?;
+        let mut truth = self.truth();
+        truth.undo.clear();
+        truth.attempts.clear();
+        Ok(())
     }
 }
 
-fn hash_of(rows: &dyn Reader) -> Result<u64, StoreError> {
-    rows.scan(&[], None).try_fold(0_u64, |hash, row| {
-        row.map(|(key, value)| hash.wrapping_add(hash_row(&key, &value)))
+impl Truth {
+    fn of(rows: MemoryStore) -> Self {
+        let hashes = rows.scan(&[], None).flatten().map(|(key, value)| hash_row(&key, &value));
+        Self { hash: hashes.fold(0, u64::wrapping_add), rows, ..Self::default() }
+    }
+
+    fn set(&mut self, key: &Bytes, value: Option<&Bytes>) -> Result<(), StoreError> {
+        let old = self.rows.get(key)?;
+        let hash = |value: Option<&Bytes>| value.map_or(0, |value| hash_row(key, value));
+        self.hash = self.hash.wrapping_sub(hash(old.as_ref())).wrapping_add(hash(value));
+        self.undo.push((key.clone(), old));
+        self.rows.commit(Batch { rows: vec![(key.clone(), value.cloned())] })
+    }
+
+    /// The rows of the last persist, or of a later attempt, that agree with what a scan has found.
+    fn persisted_as(&self, found: &[Found]) -> Option<MemoryStore> {
+        if self.is_replaced {
+            return Some(readable_rows(found));
+        }
+        self.attempts.iter().rev().chain(&[0]).find_map(|&changes| {
+            let rows = self.rows.fork();
+            let undone = Batch { rows: self.undo[changes..].iter().rev().cloned().collect() };
+            rows.commit(undone).ok()?;
+            agree(found, &rows).then_some(rows)
+        })
+    }
+}
+
+fn file_with(bytes: &[u8]) -> MemoryFiles {
+    let files = MemoryFiles::new();
+    files.put(FILE, bytes);
+    files
+}
+
+fn scan(rows: &dyn Reader) -> Result<Vec<Found>, StoreError> {
+    scan_readable(rows, &ALL_ROWS).collect()
+}
+
+fn gaps(found: &[Found]) -> impl Iterator<Item = &KeyRange> {
+    found.iter().filter_map(|found| match found {
+        Found::Unreadable(damage) => Some(&damage.range),
+        Found::Row(_) => None,
     })
+}
+
+fn rows(found: &[Found]) -> impl Iterator<Item = (Bytes, Bytes)> {
+    found.iter().filter_map(|found| match found {
+        Found::Row(row) => Some(row.clone()),
+        Found::Unreadable(_) => None,
+    })
+}
+
+fn readable_rows(found: &[Found]) -> MemoryStore {
+    let store = MemoryStore::new();
+    let rows = rows(found).map(|(key, value)| (key, Some(value))).collect();
+    store.commit(Batch { rows }).expect("memory takes it");
+    store
+}
+
+/// Whether a scan has found exactly these rows, outside of its unreadable ranges.
+fn agree(found: &[Found], truth: &MemoryStore) -> bool {
+    let (gaps, truth) = (Vec::from_iter(gaps(found)), truth.snapshot());
+    let expected = truth.scan(&[], None).flatten();
+    rows(found).eq(expected.filter(|(key, _)| !gaps.iter().any(|gap| gap.contains(key))))
 }
 
 fn hash_row(key: &[u8], value: &[u8]) -> u64 {
     xxh3_64_with_seed(value, xxh3_64(key))
 }
 
+/// Returns the true rows, and reads as far in a node's own.
+struct Served {
+    own: Arc<dyn Reader>,
+    truth: Arc<dyn Reader>,
+}
+
+fn alongside<'a>(truth: Rows<'a>, own: Rows<'a>) -> Rows<'a> {
+    let mut own = own.fuse();
+    Box::new(truth.inspect(move |_| drop(own.next())))
+}
+
+impl Reader for Served {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.own.get(key).or_else(|_| self.truth.get(key))
+    }
+
+    fn scan<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Rows<'a> {
+        alongside(self.truth.scan(start, end), self.own.scan(start, end))
+    }
+
+    fn scan_back<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Rows<'a> {
+        alongside(self.truth.scan_back(start, end), self.own.scan_back(start, end))
+    }
+}
+
 impl Reader for SimStore {
-    fn get(&self, key: &[u8]) -> Result<Option<bytes::Bytes>, StoreError> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.engine.get(key)
     }
 
@@ -136,21 +314,8 @@ impl Reader for SimStore {
 
 impl Store for SimStore {
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
-        let mut hashes = self.hashes();
-        for (at, (key, value)) in batch.rows.iter().enumerate() {
-            // A later change of a key in the same batch replaces an earlier one.
-            let before = batch.rows[..at].iter().rfind(|(earlier, _)| earlier == key);
-            let old = match before {
-                Some((_, value)) => value.clone(),
-                None => self.engine.get(key)?,
-            };
-            if let Some(old) = old {
-                hashes.now = hashes.now.wrapping_sub(hash_row(key, &old));
-            }
-            if let Some(new) = value {
-                hashes.now = hashes.now.wrapping_add(hash_row(key, new));
-            }
-        }
+        let mut truth = self.truth();
+        batch.rows.iter().try_for_each(|(key, value)| truth.set(key, value.as_ref()))?;
         self.engine.commit(batch)
     }
 
@@ -159,18 +324,61 @@ impl Store for SimStore {
     }
 
     fn persist(&self) -> Result<(), StoreError> {
-        let mut hashes = self.hashes();
-        // After a failure the engine writes nothing more.
-        hashes.attempted = hashes.attempted.or(Some(hashes.now));
-        self.engine.persist()?;
-        (hashes.durable, hashes.attempted) = (hashes.now, None);
-        Ok(())
+        self.durably(Engine::persist)
     }
 
     fn purge(&self, number: u64) -> Result<bool, StoreError> {
-        // Only some steps persist, and the hashes must know what is durable.
+        // Only some steps persist, and what is durable must be known.
         self.persist()?;
         self.engine.purge(number)
+    }
+
+    fn damage(&self) -> Vec<Damage> {
+        self.engine.damage()
+    }
+
+    fn verify(&self, from: u64, bytes: u64) -> Result<Option<u64>, StoreError> {
+        self.attempt(|engine| engine.verify(from, bytes))
+    }
+
+    fn replace(&self, parts: &[Replacement]) -> Result<(), StoreError> {
+        self.durably(|engine| engine.replace(parts))?;
+        // A copy does not open if its list of segments is damaged.
+        let found = self.copy().and_then(|copy| scan(&copy));
+        let mut truth = self.truth();
+        let is_wrong = |Replacement { range, rows }: &&Replacement| {
+            !truth.rows.scan(&range.start, range.end.as_deref()).flatten().eq(rows.iter().cloned())
+        };
+        if let Some(Replacement { range, .. }) = parts.iter().find(is_wrong) {
+            truth.wrong_repair = Some(format!("has received wrong rows for {range:?}"));
+        } else if found.is_ok_and(|found| !agree(&found, &truth.rows)) {
+            truth.wrong_repair = Some("has wrong rows after it has stored the right ones".into());
+        }
+        Ok(())
+    }
+
+    fn correct(&self, range: &KeyRange) -> Result<(), StoreError> {
+        self.attempt(|engine| engine.correct(range))
+    }
+
+    fn take_rewritten(&self) -> Vec<String> {
+        self.engine.take_rewritten()
+    }
+
+    fn checkpoint(&self) -> Option<Arc<dyn Checkpoint>> {
+        self.engine.checkpoint()
+    }
+
+    fn retain(&self, checkpoint: Option<&Arc<dyn Checkpoint>>) -> bool {
+        self.engine.retain(checkpoint)
+    }
+
+    fn retained(&self) -> Option<Arc<dyn Checkpoint>> {
+        self.engine.retained()
+    }
+
+    fn state_bytes(&self) -> u64 {
+        self.engine.state_bytes()
     }
 }
 
@@ -185,12 +393,16 @@ mod tests {
         store.commit(Batch { rows: rows.collect() }).expect("memory takes it");
     }
 
+    fn rows_of(store: &SimStore) -> MemoryStore {
+        readable_rows(&scan(store).unwrap())
+    }
+
     #[test]
     fn the_hash_is_that_of_the_rows() {
         let store = SimStore::default();
         put(&store, &[("a", Some("1")), ("b", Some("2"))]);
         put(&store, &[("a", Some("3")), ("a", Some("4")), ("b", None), ("c", None)]);
-        assert_eq!(store.hash(), hash_of(&store).unwrap());
+        assert_eq!(store.hash(), Truth::of(rows_of(&store)).hash);
         let other = SimStore::default();
         put(&other, &[("a", Some("4"))]);
         assert_eq!(store.hash(), other.hash());

@@ -22,6 +22,7 @@ export const FAULTS = {
   wipe: ['Wipe the disk', outage],
   bit_flip: ['Flip a bit of the log', outage],
   damage: ['Damage a file', { node: 0, file: 'newest_segment', how: 'truncated', for_ms: 2000 }],
+  rot: ['Damage rows', { node: 0, how: 'sector', places: 3 }],
   alarm: ['Fail a checksum', { node: 0 }],
   slow_apply: ['Slow apply', outage],
   panic: ['Panic in an entry', outage],

@@ -1,4 +1,4 @@
-//! Checks log time: it is never ahead of the clocks of a quorum, and it never stops.
+//! Checks log time: it is never ahead of the clocks of a quorum, it never stops, and it never leaps.
 
 use crate::invariants::Broken;
 use quorate_raft::{Append, Payload, Raft, RoleKind, quorum};
@@ -7,6 +7,9 @@ use quorate_types::{Duration, Instant, LogTime, NodeId, Term};
 /// The tolerance for rounding and for a node's longest sleep.
 const SLACK: Duration = Duration::from_secs(1);
 
+/// The largest step of the clocks that log time may follow, with a margin for the skew of clocks.
+const LEAP_MAX: Duration = Duration::from_secs(420);
+
 /// The observations of clocks and of log time.
 #[derive(Debug, Default)]
 pub(crate) struct LogTimes {
@@ -14,6 +17,10 @@ pub(crate) struct LogTimes {
     clocks: std::collections::BTreeMap<NodeId, (LogTime, Instant)>,
     /// The latest term, and the time and log time of its first command.
     began: Option<(Term, Instant, LogTime)>,
+    /// The latest log time of any entry.
+    latest: LogTime,
+    /// For each process that knows the cluster's time: the log time when it first did, and when that was.
+    known: std::collections::BTreeMap<usize, (LogTime, Instant)>,
 }
 
 /// The speed of a simulation's monotonic clocks, in parts per million of real time.
@@ -49,6 +56,37 @@ impl LogTimes {
     fn latest_clock(&self, node: NodeId, now: Instant, speeds: Speeds) -> LogTime {
         let Some(&(shown, at)) = self.clocks.get(&node) else { return LogTime::ZERO };
         shown.after(Speeds::span(now.since(at), speeds.fastest))
+    }
+
+    /// Checks that log time has not leapt since any running node learned the time. `time` is what this
+    /// node knows of it, as a log time.
+    pub(crate) fn check_leap(
+        &mut self,
+        (node, now): (usize, Instant),
+        time: Option<LogTime>,
+        raft: &Raft,
+        speeds: Speeds,
+    ) -> Result<(), Broken> {
+        self.latest = self.latest.max(raft.last_time());
+        let Some(time) = time else {
+            self.known.remove(&node);
+            return Ok(());
+        };
+        let start = (time.max(self.latest), now);
+        self.known.entry(node).or_insert(start);
+        let expected = |&(time, at): &(LogTime, Instant)| {
+            time.after(Speeds::span(now.since(at), speeds.fastest))
+        };
+        match self.known.values().map(expected).min() {
+            Some(expected) if self.latest > expected.after(LEAP_MAX) => {
+                let message = format!(
+                    "log time is {:?}; by the monotonic clocks it is {expected:?}",
+                    self.latest
+                );
+                Err(Broken::new("log-time-does-not-leap", message))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks a turn of a node; `offset` is how far log time is intentionally ahead.

@@ -56,6 +56,7 @@ pub fn draw(seed: u64) -> Plan {
     if settings.stored_log_bytes > Some(0) {
         settings.retained_log_bytes = settings.retained_log_bytes.min(1_000);
     }
+    super::rot::adjust(&mut settings);
     let slow = slow_disks(&mut settings, &mut root.stream("slow disks"));
     let families = families(&mut root.stream("families"));
     let mut faults = Vec::new();
@@ -101,6 +102,7 @@ pub fn draw(seed: u64) -> Plan {
         faults.extend(damage::draw(&settings, &mut root.stream("damage")));
     }
     faults.extend(super::panics::draw(&settings, &mut root.stream("panics")));
+    faults.extend(super::rot::draw(&settings, &mut root.stream("rot")));
     faults.sort_by_key(|timed| timed.at_ms);
     let mut intents =
         generate(&shape(&settings, &mut root.stream("shape")), &mut root.stream("intents"));
@@ -212,6 +214,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         transactions: false,
         shards: false,
         topics: false,
+        successors: false,
         owner_kills: 0,
         near_leader: rng.below(2) == 0,
         remembered_requests: 0,

@@ -48,6 +48,18 @@ pub enum Damage {
     OlderCopy,
 }
 
+/// How a place in the file of the state goes bad.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Rot {
+    /// A bit flips, which the engine can correct if no member has the rows.
+    Bit,
+    /// All bits of a byte flip.
+    Byte,
+    /// Reads of a sector fail.
+    Sector,
+}
+
 impl DataFile {
     /// All of them.
     pub const ALL: [Self; 4] = [Self::NewestSegment, Self::OlderSegment, Self::Spare, Self::State];
@@ -127,6 +139,16 @@ pub enum Fault {
         how: Damage,
         /// When it starts again.
         for_ms: u64,
+    },
+    /// Places in the file of the state go bad, whether the node runs or not. Any number of nodes may
+    /// have this fault.
+    Rot {
+        /// The node.
+        node: u64,
+        /// What happens to each place.
+        how: Rot,
+        /// The number of places.
+        places: u8,
     },
     /// The node raises its alarm, as after a read that met a wrong checksum, also after each restart.
     Alarm {
@@ -311,7 +333,7 @@ impl Fault {
 
     /// The names of all faults.
     #[must_use]
-    pub const fn names() -> [&'static str; 23] {
+    pub const fn names() -> [&'static str; 24] {
         [
             "crash",
             "kill",
@@ -320,6 +342,7 @@ impl Fault {
             "wipe",
             "bit_flip",
             "damage",
+            "rot",
             "alarm",
             "disk",
             "stall",
@@ -376,6 +399,7 @@ impl Fault {
             | Self::Reorder { for_ms, .. }
             | Self::Delay { for_ms, .. } => Some(for_ms),
             Self::Break { .. }
+            | Self::Rot { .. }
             | Self::Alarm { .. }
             | Self::Jump { .. }
             | Self::RepairTime { .. }
@@ -416,6 +440,7 @@ impl Fault {
             | Self::Wipe { node, .. }
             | Self::BitFlip { node, .. }
             | Self::Damage { node, .. }
+            | Self::Rot { node, .. }
             | Self::Alarm { node }
             | Self::Disk { node, .. }
             | Self::Stall { node, .. }

@@ -10,6 +10,7 @@ mod draw;
 mod fault;
 mod file;
 pub(crate) mod panics;
+pub(crate) mod rot;
 mod seeds;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 #[cfg(test)]
 pub(crate) use contenders::CONTENDERS_FROM;
 pub use draw::draw;
-pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER};
+pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER, Rot};
 pub use file::PlanError;
 pub(crate) use file::SPAN_MS_MAX;
 pub(crate) use seeds::{
@@ -33,8 +34,9 @@ pub(crate) use seeds::{
 };
 
 use crate::workload::Planned;
+use quorate_replica::repair::RepairLimits;
 use quorate_state_machine::{Limits, MachineConfig};
-use quorate_types::Duration;
+use quorate_types::{Duration, Rng};
 
 /// The version of the format of plans.
 pub const VERSION: u32 = 1;
@@ -48,6 +50,34 @@ pub struct Plan {
     pub faults: Vec<Timed>,
     /// The clients' intents, in the order of each client.
     pub intents: Vec<Planned>,
+}
+
+impl Plan {
+    /// Whether a fault may damage a state or a log.
+    pub(crate) fn has_damage(&self) -> bool {
+        self.faults.iter().any(|timed| {
+            matches!(timed.fault, Fault::Rot { .. } | Fault::BitFlip { .. } | Fault::Damage { .. })
+        })
+    }
+
+    /// The sizes of repairs. With damage they are so small that a run reaches them.
+    pub(crate) fn repair_limits(&self) -> RepairLimits {
+        let limits = RepairLimits::default();
+        if !self.has_damage() {
+            return limits;
+        }
+        let mut rng = Rng::new(self.settings.seed).stream("repair limits");
+        let mut one_of = |sizes: [u64; 3]| sizes[rng.below(3) as usize];
+        RepairLimits {
+            page_bytes: one_of([1, 200, 4_096]) as usize,
+            round_bytes: one_of([500, limits.round_bytes, limits.round_bytes]),
+            snapshot_bytes: one_of([300, limits.snapshot_bytes, limits.snapshot_bytes]),
+            verify_bytes: one_of([4_096, 65_536, limits.verify_bytes]),
+            anchor_bytes: one_of([2_000, 20_000, limits.anchor_bytes]),
+            anchor_period: Duration::from_secs(one_of([1, 3, 30])),
+            ..limits
+        }
+    }
 }
 
 /// The parameters of a simulation.
@@ -136,6 +166,10 @@ pub struct Settings {
     /// the limits of `transactions`, and no `transactions` or `shards`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub topics: bool,
+    /// Whether a member with a damaged log becomes its own successor. Such a plan has `founders`, but no
+    /// operator who changes the members.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub successors: bool,
     /// How often at most the owner of a query loses power, in addition to the faults.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub owner_kills: u64,

@@ -25,7 +25,7 @@ fn a_plan_is_read_back_as_it_was_written() {
 #[test]
 fn every_fault_is_drawn_and_a_majority_of_disks_spared() {
     let mut seen = BTreeSet::new();
-    for seed in (0..400).chain(panics::PANICS_FROM..panics::PANICS_FROM + 14) {
+    for seed in (0..400).chain(700..704).chain(panics::PANICS_FROM..panics::PANICS_FROM + 14) {
         let plan = draw(seed);
         let mut lost = BTreeSet::new();
         for timed in &plan.faults {

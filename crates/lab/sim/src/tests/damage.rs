@@ -73,10 +73,10 @@ fn a_damaged_leader_that_stays() {
 }
 
 /// Checks that a bug breaks one of the rules with some timing of a plan, and that nothing else does.
-fn finds_in(bug: Planted, rules: &[&str], plan: impl Fn(u64) -> Plan) {
+pub(super) fn finds_in(bug: Planted, rules: &[&str], plan: impl Fn(u64) -> Plan) {
     let broken = |seed| run(&plan(seed), false).broken;
     let planting = Planting::of(bug);
-    let found = (0..12).find_map(|seed| Some((seed, broken(seed)?)));
+    let found = (0..40).find_map(|seed| Some((seed, broken(seed)?)));
     drop(planting);
     let (seed, found) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
     println!("| `{bug:?}` | `{}` | {seed} |", found.rule);

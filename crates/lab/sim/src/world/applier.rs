@@ -10,20 +10,20 @@ use crate::{
 use quorate_proto::command::v1::{Outcome, command};
 use quorate_raft::{Entry, SendSnapshot};
 use quorate_replica::{
-    replica::{Event, Installed},
-    threads::complete::{Callers, Learned, complete, feed_head, learn},
+    replica::{Event, Installed, Loaded},
+    threads::complete::{self, Callers, Learned, complete, feed_head, learn},
 };
 use quorate_state_machine::{
-    ApplyError, Delta, DeltaWriter, Head, Machine, SnapshotError, SnapshotLoader, SnapshotWriter,
-    View, is_delta,
+    Applied, ApplyError, Delta, DeltaWriter, Head, Machine, SnapshotError, SnapshotLoader,
+    SnapshotWriter, View, is_delta,
 };
-use quorate_store::Store;
+use quorate_store::{Store, StoreError};
 use quorate_types::{Duration, NodeId};
 
 use super::{
     World, WorldEvent,
     links::Transfer,
-    node::{ApplyJob, Boot, place},
+    node::{ApplyJob, Boot, Process, place},
 };
 
 /// The maximum number of entries per batch of the store.
@@ -83,13 +83,17 @@ impl World {
                     entries.append(more);
                     process.jobs.pop_front();
                 }
-                if process.held.is_empty() {
-                    self.apply(node, &entries)?;
-                } else {
-                    process.held.append(&mut entries);
+                if let Some(run) = self.next_run(node, entries) {
+                    self.apply(node, &run)?;
                 }
             }
-            Some(ApplyJob::Send(send)) => self.send_snapshot(node, send),
+            Some(ApplyJob::Send(send)) => self.send_snapshot(node, send, false),
+            Some(ApplyJob::SendForRepair(send)) => self.send_snapshot(node, send, true),
+            Some(ApplyJob::Hold(job)) => self.hold_or_resume(node, job)?,
+            Some(ApplyJob::ReportResumed) => {
+                let event = process.repairs.hold.resumed();
+                self.give_repair(node, event);
+            }
             Some(ApplyJob::Install(transfer, store)) => self.install(node, *transfer, store)?,
             None => {}
         }
@@ -112,13 +116,18 @@ impl World {
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
         let before = process.machine.head().clone();
         let probed =
-            self.plan.settings.probes.then(|| Probed::of(&View::new(process.store.snapshot())));
+            self.plan.settings.probes.then(|| Probed::of(&View::new(process.store.readable())));
         let applied = match process.machine.apply(run) {
             Err(error @ ApplyError::Unknown { .. }) => {
                 return self.too_old(node, &error.to_string());
             }
             Err(ApplyError::Failed(failure)) => {
                 self.stop_applying(node, failure, rest);
+                return Ok(());
+            }
+            Err(ApplyError::Store(StoreError::Damaged(_))) => {
+                process.repairs.kept = run.to_vec();
+                self.stick(node, false);
                 return Ok(());
             }
             applied => applied.map_err(|error| {
@@ -133,18 +142,16 @@ impl World {
             }
             process.jobs.push_front(ApplyJob::Apply(rest.to_vec()));
         }
-        // Only a panic ends a simulated run early; the next one reports it.
+        // Only a panic or damage ends a simulated run early; the next one reports it.
         let done = entries.partition_point(|entry| entry.index <= applied.head.index);
         let (entries, left) = entries.split_at(done);
-        if !left.is_empty() {
-            process.jobs.push_front(ApplyJob::Apply(left.to_vec()));
-        }
+        process.apply_first(left.to_vec());
         if let Some(probed) = probed {
-            probed.check(&before, entries, &applied, &View::new(process.store.snapshot()))?;
+            probed.check(&before, entries, &applied, &View::new(process.store.readable()))?;
         }
         Checks::within_limits(entries, &applied, self.plan.settings.machine().limits)?;
         let (head, hash) = (applied.head.clone(), process.store.hash());
-        let view = View::new(process.store.snapshot());
+        let view = View::new(process.store.readable());
         self.checks.like_shadows(node, &before, &applied, &view)?;
         self.checks.applied(node, &head, hash)?;
         self.checks.locks.changed(entries, &applied, &view)?;
@@ -153,17 +160,30 @@ impl World {
         let retained = self.plan.settings.retained_revisions;
         crate::invariants::check_revisions(&before, &applied, &view, retained)?;
         self.checks.members_changed(&applied, &view)?;
-        let members = applied.members_changed || head.membership != before.membership;
         self.checks.appended_once(&applied)?;
         self.readers.replay.add(&crate::invariants::recorded::recorded(&applied));
         self.checks.groups.check(&before, entries, &applied, &view)?;
         self.promises.applied(self.now, entries, &applied)?;
+        self.report_applied(node, applied, &before)
+    }
+
+    /// Completes the calls of a run of entries, and notifies the replica.
+    fn report_applied(
+        &mut self,
+        node: usize,
+        applied: Applied,
+        before: &Head,
+    ) -> Result<(), Broken> {
+        let process = self.nodes[node].process.as_deref_mut().expect("it runs");
+        let index = applied.head.index;
+        let members = applied.members_changed || applied.head.membership != before.membership;
         let mut reported = Reported::default();
         reported.waiting.extend(process.pending.keys().chain(&process.of_tenants));
         let own = (NodeId::new(node as u64 + 1), process.name);
-        let mut report = complete(applied, &before, &process.feed, own, &mut reported);
-        let learned =
-            members.then(|| learn(&view, &process.directory).expect("memory is readable"));
+        let mut report = complete(applied, before, &process.feed, own, &mut reported);
+        let read = members.then(|| learn(&View::new(process.store.snapshot()), &process.directory));
+        let learned = read.and_then(|read| self.unless_damaged(node, read));
+        let process = self.nodes[node].process.as_deref_mut().expect("it runs");
         if let Some(Learned::Members { registered, .. }) = learned {
             report.roster = Some(process.directory.roster());
             (report.founded, report.registered) = (true, registered);
@@ -180,7 +200,7 @@ impl World {
         if let Some(Learned::Foreign(message)) = learned {
             return Err(Broken::new("one-cluster", message));
         }
-        self.trace_line(|| format!("n{}: applied through {:?}", node + 1, head.index));
+        self.trace_line(|| format!("n{}: applied through {index:?}", node + 1));
         self.give(node, Event::Applied(report));
         for (sequence, outcome) in reported.outcomes {
             self.settled(node, sequence, outcome);
@@ -194,30 +214,27 @@ impl World {
         Ok(())
     }
 
-    fn send_snapshot(&mut self, node: usize, send: SendSnapshot) {
-        let process = self.nodes[node].process.as_deref_mut().expect("it runs");
-        let reader = process.store.snapshot();
-        let head = View::new(Arc::clone(&reader)).head().expect("memory is readable");
+    fn send_snapshot(&mut self, node: usize, send: SendSnapshot, is_repair: bool) {
+        let process = self.nodes[node].process.as_deref().expect("it runs");
+        let Head { index, term: last_term, .. } = *process.machine.head();
         let receiver = self.nodes.get(place(send.to)).and_then(|node| node.process.as_deref());
-        let chunks = match receiver.filter(|_| self.plan.settings.deltas) {
-            Some(receiver)
-                if (1..head.index.value()).contains(&receiver.machine.head().index.value()) =>
-            {
-                self.counts.count("incremental snapshots sent");
-                let writer = DeltaWriter::new(reader, head.index.value());
-                writer.chunks_for(receiver.store.as_ref()).expect("memory is readable")
-            }
-            _ => SnapshotWriter::new(reader)
-                .map(|chunk| chunk.expect("memory is readable"))
-                .collect(),
+        let takes_delta = |receiver: &&Process| {
+            let is_behind = (1..index.value()).contains(&receiver.machine.head().index.value());
+            self.plan.settings.deltas && is_behind && !is_repair && !receiver.is_state_damaged()
         };
-        let transfer = Transfer {
-            from: node,
-            term: send.term,
-            index: head.index,
-            last_term: head.term,
-            chunks,
+        let delta = receiver.filter(takes_delta).and_then(|receiver| {
+            let writer = DeltaWriter::new(process.store.snapshot(), index.value());
+            writer.chunks_for(receiver.store.as_ref()).ok()
+        });
+        self.counts.add_events("incremental snapshots sent", delta.is_some().into());
+        let whole = || SnapshotWriter::new(process.store.snapshot()).map(Result::ok).collect();
+        let Some(chunks) = delta.or_else(whole).filter(|_| !process.is_state_damaged()) else {
+            assert!(process.store.was_damaged(), "an intact state is readable");
+            self.counts.count("snapshots that meet damage");
+            return self.give(node, Event::SnapshotSent { peer: send.to, installed: None });
         };
+        let transfer =
+            Transfer { from: node, term: send.term, index, last_term, is_repair, chunks };
         self.counts.count("snapshots sent");
         self.transfer(place(send.to), transfer);
     }
@@ -231,12 +248,15 @@ impl World {
         let Some(process) = self.nodes[node].process.as_deref_mut() else {
             return Ok(());
         };
-        if transfer.index <= process.feed.head().index {
-            self.transfer_ends(node, &transfer, true);
+        if !needs(process, &transfer) {
+            self.transfer_ends(node, &transfer, !transfer.is_repair);
             return Ok(());
         }
         let loaded = load(&transfer, &process.store);
-        if matches!(loaded, Err(SnapshotError::BaseChanged)) {
+        if matches!(
+            loaded,
+            Err(SnapshotError::BaseChanged | SnapshotError::Store(StoreError::Damaged(_)))
+        ) {
             self.transfer_ends(node, &transfer, false);
             return Ok(());
         }
@@ -261,10 +281,11 @@ impl World {
     ) -> Result<(), Broken> {
         let config = self.nodes[node].machine(&self.plan.settings);
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
-        if transfer.index <= process.machine.head().index {
-            self.transfer_ends(node, &transfer, true);
+        if !needs(process, &transfer) {
+            self.transfer_ends(node, &transfer, !transfer.is_repair);
             return Ok(());
         }
+        process.repairs.hold.before_install();
         // The new state replaces the old one durably.
         process.store = Arc::clone(&store);
         *process.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&store);
@@ -273,6 +294,10 @@ impl World {
             Ok(machine) => machine,
             Err(error) => return self.too_old(node, error.message()),
         };
+        let is_whole = !is_delta(&transfer.chunks[0]);
+        let events = process.repairs.hold.installed(Arc::clone(process.machine.store()), is_whole);
+        process.inbox.extend(events.map(Event::Repair));
+        process.apply_kept();
         if !process.held.is_empty() {
             self.counts.count("snapshots that end a panic");
             process.jobs.push_front(ApplyJob::Apply(core::mem::take(&mut process.held)));
@@ -281,31 +306,30 @@ impl World {
         let head = process.machine.head().clone();
         process.feed.installed(feed_head(&head));
         let view = View::new(store.snapshot());
-        let learned = learn(&view, &process.directory).expect("memory is readable");
-        let (founded, registered) = match learned {
-            Learned::Members { registered, .. } => (true, registered),
-            Learned::Nothing | Learned::Foreign(_) => (false, false),
-        };
+        let loaded = complete::load(&mut process.machine, &process.directory);
+        let (Loaded { roster, sessions, founded, registered, next_timer }, _) =
+            loaded.expect("the new disk is intact");
         let id = NodeId::new(node as u64 + 1);
         let installed = Installed {
-            from: NodeId::new(transfer.from as u64 + 1),
+            from: NodeId::new(if transfer.is_repair { 0 } else { transfer.from as u64 + 1 }),
             term: transfer.term,
             index: head.index,
             last_term: head.term,
             time: head.time,
             membership: head.membership.clone(),
-            roster: process.directory.roster(),
-            sessions: view.sessions().expect("memory is readable"),
+            roster,
+            sessions,
             waiting: view.waiting_calls(id, process.name).expect("memory is readable"),
             founded,
             registered,
-            next_timer: process.machine.next_timer(),
+            next_timer,
             feature_level: process.machine.feature_level(),
             time_offset: head.time_offset,
         };
         let cluster = process.directory.cluster_id();
         self.nodes[node].cluster = cluster;
         self.nodes[node].store = Arc::clone(&store);
+        self.nodes[node].persisted = self.nodes[node].persisted.max(head.index);
         self.checks.like_models(node, &view)?;
         self.checks.applied(node, &head, store.hash())?;
         self.counts.count("snapshots installed");
@@ -319,6 +343,15 @@ impl World {
     /// Whether this node would refuse a command because of too little disk space.
     pub(super) fn refuses_for_space(&self, node: usize, op: &command::Op) -> bool {
         self.now < self.nodes[node].short_until && quorate_state_machine::policy(op).needs_space()
+    }
+}
+
+/// Whether a snapshot is to be installed. It never moves the state back.
+fn needs(process: &Process, transfer: &Transfer) -> bool {
+    let applied = process.machine.head().index;
+    match transfer.is_repair {
+        true => transfer.index >= applied && process.replica.wants_snapshot(),
+        false => transfer.index > applied,
     }
 }
 

@@ -48,6 +48,7 @@ impl World {
             Cargo::Answer(_) => plain("forward_answer"),
             Cargo::Snapshot(_) => plain("snapshot"),
             Cargo::SnapshotDone(_) => plain("snapshot_answer"),
+            Cargo::Repair(_) => return,
         };
         let message = Message { from: from as u64 + 1, to: to as u64 + 1, lost, ..message };
         film.add(self.now, What::Message(message));

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::plan::{Damage, DataFile, Fault};
+use crate::plan::{Damage, DataFile, Fault, Rot};
 use quorate_replica::replica::Event;
 use quorate_storage::Wal;
 use quorate_store::files::{Files as _, MemoryFiles};
@@ -32,7 +32,9 @@ impl World {
     /// Copies the files of all nodes that have no copy yet.
     pub(super) fn copy_files(&mut self) {
         for me in &mut self.nodes {
-            for (name, bytes) in contents(&me.files).chain(contents(&me.store.files)) {
+            // The true rows of an older copy with damage would be unknown.
+            let state = contents(&me.store.files).filter(|_| !me.store.was_damaged());
+            for (name, bytes) in contents(&me.files).chain(state) {
                 me.copies.entry(name).or_insert(bytes);
             }
         }
@@ -42,7 +44,11 @@ impl World {
     pub(super) fn damage(&mut self, node: usize, file: DataFile, how: Damage, for_ms: u64) -> bool {
         let copies = core::mem::take(&mut self.nodes[node].copies);
         self.nodes.iter_mut().for_each(|other| other.copies.clear());
-        if self.nodes.iter().any(|other| other.lost || !other.disks.accepted) {
+        let can_spare = match self.plan.settings.successors {
+            true => self.can_spare_log(node),
+            false => self.nodes.iter().all(|other| !other.lost && other.disks.accepted),
+        };
+        if !can_spare {
             return false;
         }
         let me = &mut self.nodes[node];
@@ -65,13 +71,24 @@ impl World {
         if me.may_lack_tail {
             me.durable.may_lose_tail();
         }
-        if file == DataFile::State
-            && matches!(how, Damage::Deleted | Damage::Emptied | Damage::OlderCopy)
-        {
-            me.store.accept_any_rows();
+        match how {
+            _ if file != DataFile::State => {}
+            Damage::Deleted | Damage::Emptied | Damage::OlderCopy => me.store.accept_any_rows(),
+            Damage::Truncated | Damage::Zeroed | Damage::Flipped => me.store.expect_damage(),
         }
         (me.damaged, me.evicted) = (true, LogIndex::ZERO);
         self.start_again(node, for_ms, true, &format!("its file {name} is damaged: {how:?}"))
+    }
+
+    /// Damages places in the file of a node's state; `false` if it is no member yet, or no more.
+    pub(super) fn rot(&mut self, node: usize, how: Rot, places: u8) -> bool {
+        let me = &mut self.nodes[node];
+        if me.lost || me.cluster.is_none() {
+            return false;
+        }
+        (0..places).for_each(|_| me.store.rot(how, &mut me.state_rng));
+        self.note(Some(node), &format!("its state is damaged in {places} places: {how:?}"));
+        true
     }
 
     /// Raises a node's alarm.

@@ -135,6 +135,9 @@ impl World {
                 format!("n{}: {read:?}: {what}", boot.node + 1),
             ));
         }
+        if result.as_ref().is_err_and(|error| error.is_damage()) && read.from > raft.stored().0 {
+            self.give(boot.node, Event::LogDamaged);
+        }
         let mut entries = result.unwrap_or_default();
         entries.truncate(returned);
         self.counts.add_events("entries read from disk", entries.len() as u64);
@@ -163,7 +166,7 @@ impl World {
         store.persist().map_err(|error| self.state_failed(node, &error)).is_ok()
     }
 
-    fn state_failed(&mut self, node: usize, error: &StoreError) {
+    pub(super) fn state_failed(&mut self, node: usize, error: &StoreError) {
         if error.is_corruption() {
             let message = format!("n{} cannot read what it has written: {error}", node + 1);
             self.found.get_or_insert(Broken::new("state-is-kept", message));
@@ -174,9 +177,11 @@ impl World {
 
     /// Notifies the replica if the state asks its node for another purge.
     pub(super) fn notice_purge(&mut self, node: usize) {
-        let Some(process) = self.nodes[node].process.as_deref_mut() else { return };
+        let process = self.nodes[node].process.as_deref();
+        let Some(process) = process.filter(|process| !process.repairs.hold.is_on()) else { return };
         let due = View::new(process.store.snapshot()).purge_due(node as u64 + 1);
-        let due = due.expect("memory is readable");
+        let Some(due) = self.unless_damaged(node, due) else { return };
+        let process = self.nodes[node].process.as_deref_mut().expect("as just seen");
         if core::mem::replace(&mut process.purge_due, due) != due {
             self.give(node, Event::PurgeDue(due));
         }
@@ -214,6 +219,8 @@ impl World {
             return;
         }
         if runs && job.store.is_none_or(|store| self.write_state(boot.node, &store)) {
+            let me = &mut self.nodes[boot.node];
+            me.persisted = me.persisted.max(job.index);
             self.give(boot.node, Event::StatePersisted { index: job.index });
         }
     }

@@ -10,7 +10,6 @@ use crate::{
 };
 use quorate_raft::RoleKind;
 use quorate_state_machine::{View, catch_refusal};
-use quorate_store::Store as _;
 use quorate_types::{Duration, SessionId};
 
 use super::{World, WorldEvent, node::Node, state::Phase};
@@ -48,7 +47,8 @@ impl World {
                 if waited > LATE {
                     self.clients.hurry();
                 }
-                let done = self.clients.all_done()
+                let done = self.is_repaired(waited)?
+                    && self.clients.all_done()
                     && self.analyst.is_none()
                     && self.application.is_none()
                     && self.fleet.is_none()
@@ -100,7 +100,7 @@ impl World {
         Ok(())
     }
 
-    fn does_not_heal(&self, what: &str) -> Broken {
+    pub(super) fn does_not_heal(&self, what: &str) -> Broken {
         let stand = |(at, node): (usize, &Node)| match &node.process {
             Some(process) => {
                 let status = process.replica.status();
@@ -207,7 +207,7 @@ impl World {
     /// Ended sessions to which something is still bound, in the state of any node.
     fn bound_to_ended_sessions(&self) -> Vec<SessionId> {
         let process = self.nodes.iter().find_map(|node| node.process.as_ref());
-        let view = process.map(|process| View::new(process.store.snapshot()));
+        let view = process.map(|process| View::new(process.store.readable()));
         view.map_or_else(Vec::new, |view| view.ended_sessions().expect("memory is readable"))
     }
 
@@ -229,7 +229,7 @@ impl World {
         let whole = || self.nodes.iter().filter(|node| !node.lost);
         let mut hashes = whole().filter_map(|node| {
             let process = node.process.as_ref()?;
-            let view = View::new(process.store.snapshot());
+            let view = View::new(process.store.readable());
             let head = view.head().expect("memory is readable");
             let hash =
                 catch_refusal(view.state_hash(head.kv_revision())).expect("the store is in memory");
@@ -247,7 +247,7 @@ impl World {
         }
         drop(directories);
         if let Some(process) = self.nodes.iter().find_map(|node| node.process.as_ref()) {
-            let view = View::new(process.store.snapshot());
+            let view = View::new(process.store.readable());
             Checks::filters_agree(&view)?;
             let kept = view.counts().expect("memory is readable");
             let found = view.census().expect("memory is readable");

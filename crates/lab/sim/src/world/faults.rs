@@ -3,7 +3,7 @@
 
 use prost::Message as _;
 
-use crate::plan::{DiskFault, Fault, LEADER};
+use crate::plan::{DiskFault, Fault, LEADER, Rot};
 use quorate_proto::command::v1::{Command, command};
 use quorate_replica::calls::CallKind;
 use quorate_state_machine as machine;
@@ -59,6 +59,7 @@ impl World {
             Fault::Damage { node, file, how, for_ms } => {
                 self.damage(index(node), file, how, for_ms)
             }
+            Fault::Rot { node, how, places } => self.rot(index(node), how, places),
             Fault::Alarm { node } => self.raise_alarm(index(node)),
             Fault::Panic { node, .. } => self.plant_panic(index(node)),
             Fault::Pause { node, for_ms } => {
@@ -286,7 +287,7 @@ impl World {
             me.damaged = true;
             self.kill(node);
             let me = &mut self.nodes[node];
-            me.store.flip_bit(&mut me.state_rng);
+            me.store.rot(Rot::Bit, &mut me.state_rng);
             self.counts.count("bit of the state flipped");
             return self.start_again(node, for_ms, true, "a bit of its state flips");
         }

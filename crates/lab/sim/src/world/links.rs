@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse};
+use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse, RepairRequest};
 use quorate_raft::Message;
 use quorate_types::{Duration, Instant, LogIndex, Rng, Term};
 
@@ -17,6 +17,14 @@ pub(super) enum Cargo {
     Snapshot(Transfer),
     /// The result of a snapshot transfer, from its receiver to its sender.
     SnapshotDone(Option<LogIndex>),
+    Repair(RepairRequest),
+}
+
+impl Cargo {
+    /// Whether it can be lost, duplicated and reordered, unlike data on a stream.
+    pub(super) const fn is_loose(&self) -> bool {
+        matches!(self, Self::Message(_) | Self::Repair(_))
+    }
 }
 
 /// A snapshot in transit.
@@ -26,6 +34,8 @@ pub(super) struct Transfer {
     pub(super) term: Term,
     pub(super) index: LogIndex,
     pub(super) last_term: Term,
+    /// Whether the receiver has asked for it, to replace a damaged state.
+    pub(super) is_repair: bool,
     pub(super) chunks: Vec<Bytes>,
 }
 
@@ -144,5 +154,6 @@ pub(super) fn lane(cargo: &Cargo) -> u8 {
         Cargo::Forward(_) => 2,
         Cargo::Answer(_) => 3,
         Cargo::Snapshot(_) | Cargo::SnapshotDone(_) => 4,
+        Cargo::Repair(_) => 5,
     }
 }

@@ -15,6 +15,8 @@ mod links;
 mod net;
 mod node;
 mod panics;
+mod remedies;
+mod repair;
 mod service;
 mod state;
 mod turn;
@@ -75,6 +77,7 @@ impl World {
             unserved: None,
             trace: traced.then(Vec::new),
             film: None,
+            has_damage: plan.has_damage(),
             plan,
         };
         for node in 0..world.nodes.len() {
@@ -164,6 +167,8 @@ impl World {
             WorldEvent::Applied { boot } => self.applier_done(boot)?,
             WorldEvent::Persisted { boot, job } => self.state_persisted(boot, job),
             WorldEvent::Purged { boot, number } => self.state_purged(boot, number),
+            WorldEvent::RepairJob { boot } => self.repair_job_done(boot),
+            WorldEvent::SuccessorDue { node } => self.successor_due(node)?,
             WorldEvent::LogRead { boot, read } => self.log_read(boot, read)?,
             WorldEvent::Arrives(packet) => self.arrives(*packet)?,
             WorldEvent::ForwardsLeave { from, to } => self.forwards_leave(from, to),

@@ -28,7 +28,7 @@ impl World {
         if from == to || to >= self.nodes.len() {
             return;
         }
-        let loose = matches!(cargo, Cargo::Message(_));
+        let loose = cargo.is_loose();
         let link = self.net.link(from, to);
         let (Some(sender), receiver) = (&self.nodes[from].process, &self.nodes[to].process) else {
             return;
@@ -136,7 +136,7 @@ impl World {
 
     pub(super) fn arrives(&mut self, packet: Packet) -> Result<(), Broken> {
         let (from, to, epoch, boots) = (packet.from, packet.to, packet.epoch, packet.boots);
-        let stream = !matches!(packet.cargo, Cargo::Message(_));
+        let stream = !packet.cargo.is_loose();
         if !stream && self.net.is_cut(from, to) {
             self.counts.count("message cut off");
             self.film_message(from, to, &packet.cargo, true);
@@ -183,6 +183,7 @@ impl World {
                 self.trace_line(|| format!("n{} -> n{}: a snapshot", from + 1, to + 1));
                 self.snapshot_arrived(to, transfer)?;
             }
+            Cargo::Repair(message) => self.repair_message(from, to, message),
             Cargo::SnapshotDone(installed) => {
                 self.net.transfers.remove(&(to, from));
                 self.give(to, Event::SnapshotSent { peer, installed });

@@ -16,11 +16,12 @@ use crate::{
 use quorate_raft::{Entry, SendSnapshot};
 use quorate_replica::{
     Directory, Feed, Support,
+    repair::{Bases, Hold, HoldJob, RepairLimits, Worker, WorkerJob},
     replica::{Event, Replica, WalJob},
 };
 use quorate_state_machine::{Machine, MachineConfig, PlantedPanic};
-use quorate_storage::{Disks, Wal};
-use quorate_store::files::MemoryFiles;
+use quorate_storage::{Disks, Wal, WalOptions};
+use quorate_store::{Damage, files::MemoryFiles};
 use quorate_types::{ClusterId, Instant, LogIndex, NodeId, Rng};
 
 use super::{
@@ -43,12 +44,13 @@ pub(super) struct Node {
     pub(super) support: Support,
     /// The highest level that it has ever allowed in a handshake.
     pub(super) has_allowed: u32,
-    /// Random numbers for crashes, starts, thread wake-ups, the disk and the applier.
+    /// Random numbers for crashes, starts, thread wake-ups, the disk, the applier and repairs.
     pub(super) rng: Rng,
     pub(super) wake_rng: Rng,
     pub(super) sync_rng: Rng,
     pub(super) state_rng: Rng,
     pub(super) apply_rng: Rng,
+    pub(super) repair_rng: Rng,
     pub(super) files: MemoryFiles,
     pub(super) store: Arc<SimStore>,
     pub(super) incarnation: Uuid,
@@ -61,6 +63,8 @@ pub(super) struct Node {
     pub(super) in_flight: Vec<DurableChange>,
     /// The last entry that its previous process had removed from memory.
     pub(super) evicted: LogIndex,
+    /// The highest index up to which its state has ever been durable.
+    pub(super) persisted: LogIndex,
     /// The number of process starts.
     pub(super) boots: u64,
     pub(super) process: Option<Box<Process>>,
@@ -68,6 +72,8 @@ pub(super) struct Node {
     pub(super) lost: bool,
     /// Its disk was damaged by a fault.
     pub(super) damaged: bool,
+    /// The disk with which it asks to become its own successor, until that has taken over.
+    pub(super) successor_disk: Option<Uuid>,
     /// A fault has left a valid log that may lack its end, and the node has not started since.
     pub(super) may_lack_tail: bool,
     /// Whether each of its processes meets a wrong checksum.
@@ -120,6 +126,7 @@ pub(super) struct Process {
     pub(super) held: Vec<Entry>,
     /// Since when its replica knows that.
     pub(super) stopped_since: Option<Instant>,
+    pub(super) repairs: Repairs,
     /// The purge that its replica was last asked for.
     pub(super) purge_due: Option<u64>,
     /// The calls of clients.
@@ -142,12 +149,68 @@ pub(super) struct Process {
     pub(super) must_refuse: bool,
 }
 
+/// What the threads of a process keep for repairs.
+#[derive(Debug)]
+pub(super) struct Repairs {
+    pub(super) hold: Hold,
+    /// Whether the applier has met damage since it last continued.
+    pub(super) is_stuck: bool,
+    /// The entries that the applier has received during a hold.
+    pub(super) kept: Vec<Entry>,
+    pub(super) worker: Worker,
+    /// The queue of the repair thread.
+    pub(super) work: VecDeque<WorkerJob>,
+    pub(super) is_working: bool,
+    /// The damage that the replica knows.
+    pub(super) damage: Vec<Damage>,
+    /// The nodes that have sent rows in this round.
+    pub(super) sources: BTreeSet<usize>,
+    /// Whether the whole file was verified after the faults.
+    pub(super) is_scrubbed: bool,
+}
+
+impl Repairs {
+    pub(super) fn new(bases: Arc<Bases>, config: MachineConfig, limits: RepairLimits) -> Self {
+        Self {
+            hold: Hold::new(Arc::clone(&bases)),
+            is_stuck: false,
+            kept: Vec::new(),
+            worker: Worker::new(bases, config, limits),
+            work: VecDeque::new(),
+            is_working: false,
+            damage: Vec::new(),
+            sources: BTreeSet::new(),
+            is_scrubbed: false,
+        }
+    }
+}
+
+impl Process {
+    /// Makes these entries the applier's next job.
+    pub(super) fn apply_first(&mut self, entries: Vec<Entry>) {
+        if !entries.is_empty() {
+            self.jobs.push_front(ApplyJob::Apply(entries));
+        }
+    }
+
+    /// Continues with the entries that were kept during a hold.
+    pub(super) fn apply_kept(&mut self) {
+        self.repairs.is_stuck = false;
+        let kept = core::mem::take(&mut self.repairs.kept);
+        self.apply_first(kept);
+    }
+}
+
 /// Work for an applier, in order.
 #[derive(Debug)]
 pub(super) enum ApplyJob {
     Apply(Vec<Entry>),
     Install(Box<Transfer>, Arc<SimStore>),
     Send(SendSnapshot),
+    SendForRepair(SendSnapshot),
+    Hold(HoldJob),
+    /// The end of a [`HoldJob::Resume`], after the entries that were kept.
+    ReportResumed,
 }
 
 /// A state that is being persisted.
@@ -175,10 +238,12 @@ impl Node {
             durable: DurableLog::default(),
             in_flight: Vec::new(),
             evicted: LogIndex::ZERO,
+            persisted: LogIndex::ZERO,
             boots: 0,
             process: None,
             lost: id > settings.founding_nodes(),
             damaged: false,
+            successor_disk: None,
             may_lack_tail: false,
             has_alarm: false,
             panics_at: None,
@@ -195,6 +260,7 @@ impl Node {
             sync_rng: rng.stream("sync"),
             state_rng: rng.stream("state"),
             apply_rng: rng.stream("apply"),
+            repair_rng: rng.stream("repair"),
             rng,
         }
     }
@@ -207,6 +273,12 @@ impl Node {
             planted_panic,
             ..settings.machine()
         }
+    }
+
+    /// The options of its log.
+    pub(super) fn wal_options(&self, settings: &Settings) -> WalOptions {
+        let (segment_bytes, begun) = (settings.segment_bytes, self.log_begun);
+        WalOptions { segment_bytes, salt: 0x5eed, begun, ..WalOptions::default() }
     }
 
     /// The process, if this start of it is still running.

@@ -31,7 +31,12 @@ impl World {
         let config = self.nodes[node].machine(&self.plan.settings);
         if let Some(process) = self.nodes[node].process.as_deref_mut() {
             let store = Arc::clone(process.machine.store());
-            process.machine = Machine::open(store, config).expect("it is open already");
+            let Ok(machine) = Machine::open(store, config) else {
+                // The row of its head is damaged.
+                self.nodes[node].panics_at = None;
+                return false;
+            };
+            process.machine = machine;
         }
         self.note(Some(node), &format!("will panic in {index:?}"));
         true

@@ -49,6 +49,10 @@ pub(super) enum WorldEvent {
     Persisted { boot: Boot, job: Persist },
     /// A step of the purge of a node's state ends.
     Purged { boot: Boot, number: u64 },
+    /// A job of a node's repair thread ends.
+    RepairJob { boot: Boot },
+    /// A member with a damaged log asks for its successor.
+    SuccessorDue { node: usize },
     /// A read of old entries ends.
     LogRead { boot: Boot, read: quorate_raft::ReadLog },
     /// A packet arrives.
@@ -125,6 +129,8 @@ pub(super) struct Operator {
 #[derive(Debug)]
 pub(crate) struct World {
     pub(super) plan: Plan,
+    /// Whether the plan damages files. Otherwise the messages of repairs are dropped, which saves time.
+    pub(super) has_damage: bool,
     pub(super) now: Instant,
     /// The future events by their time, and at equal times in the order of scheduling.
     pub(super) queue: BTreeMap<(Instant, u64), WorldEvent>,

@@ -66,10 +66,13 @@ impl World {
         if let Some(stalled) = process.disk.check(shown, DISK_STALL) {
             events.push(Event::DiskStalled(stalled));
         }
+        process.collect_damage(&mut events);
+        let promised = process.promised(&events);
         let mut jobs = Jobs::default();
         let renewed = renewals(shown, &events);
         let before = process.replica.status().clone();
         process.replica.handle(shown, wall, events, &mut jobs);
+        promised.map_or(Ok(()), |promised| process.check_promised(promised))?;
         let after = process.replica.status();
         let leads = (before.role, before.term) == (RoleKind::Leader, after.term);
         let led_in = (leads && after.role == RoleKind::Leader).then_some(after.term);
@@ -87,6 +90,7 @@ impl World {
         self.check_turn(node, &jobs)?;
         self.check_levels(node, &jobs)?;
         self.check_stopped(node, &jobs)?;
+        self.check_retained(node, &jobs.repair)?;
         if let Some(term) = led_in {
             self.promises.led(now, (node, term), &renewed, &appends(&jobs))?;
         }
@@ -116,6 +120,9 @@ impl World {
                 .for_each(|entry| topics.erasures.appended(entry));
         }
         let offset = process.machine.head().time_offset;
+        let known = process.replica.cluster_time(self.nodes[node].clock.monotonic(self.now)).time;
+        let known = (known != quorate_types::LogTime::ZERO).then(|| known.after(offset));
+        self.checks.times.check_leap((node, self.now), known, raft, self.speeds)?;
         self.checks.times.proposed_at(self.now, raft, &appends, offset, self.speeds)?;
         let grown = self.checks.stepped(node, raft, status, &process.grown, &durable)?;
         self.nodes[node].process.as_deref_mut().expect("as above").grown = grown;
@@ -133,6 +140,7 @@ impl World {
         if !jobs.apply.is_empty() {
             process.jobs.push_back(ApplyJob::Apply(jobs.apply));
         }
+        self.carry_repairs_out(node, jobs.repair);
         for (to, message) in jobs.messages {
             self.send(node, place(to), Cargo::Message(message));
         }

@@ -19,7 +19,6 @@ use quorate_replica::{
     streaming::{Changes, CursorCore, Events, Local},
 };
 use quorate_state_machine::View;
-use quorate_store::Store;
 use quorate_types::{LogIndex, Rng};
 
 /// The prefix of the keys that a watch covers: all keys of a workload.
@@ -39,7 +38,7 @@ pub(in crate::world) struct NodeState {
 
 impl Local for NodeState {
     fn view(&self) -> View {
-        View::new(self.store.lock().unwrap_or_else(PoisonError::into_inner).snapshot())
+        View::new(self.store.lock().unwrap_or_else(PoisonError::into_inner).readable())
     }
 
     fn feed(&self) -> &Feed {

@@ -26,7 +26,6 @@ use quorate_replica::{
     replica::Event,
 };
 use quorate_state_machine::{View, cancellation};
-use quorate_store::Store;
 use quorate_types::{Duration, LogIndex, SessionId, Term};
 
 /// The time limit of a call, excluding the time in a lock's queue.
@@ -181,7 +180,7 @@ impl World {
         let at = Attempt { client, call: id, attempt };
         if answers::is_stale(&call) {
             let process = self.nodes[node].process.as_deref().expect("as just seen");
-            let view = View::new(process.store.snapshot());
+            let view = View::new(process.store.served());
             let answer = answers::read(&view, &call);
             let open = self.clients.clients[client].open.as_mut().expect("as above");
             open.at = Some((node, self.nodes[node].boots, 0));
@@ -357,7 +356,7 @@ impl World {
             let (call, grant) =
                 (open.call.clone(), open.confirming.as_ref().map(|held| held.grant.clone()));
             let process = self.nodes[node].process.as_deref().expect("it runs");
-            let view = View::new(process.store.snapshot());
+            let view = View::new(process.store.served());
             if let Some(grant) = grant {
                 self.look_for_grant(node, at, &grant, &view);
             } else if let Call::RenewLock { lock, fencing_token, .. } = &call {

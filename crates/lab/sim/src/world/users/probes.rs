@@ -11,7 +11,6 @@ use quorate_proto::{
     },
 };
 use quorate_state_machine::View;
-use quorate_store::Store as _;
 use quorate_types::{Duration, Rng};
 
 impl World {
@@ -21,7 +20,7 @@ impl World {
         }
         let node = rng.below(self.plan.settings.nodes) as usize;
         if let Some(process) = self.nodes[node].process.as_deref() {
-            let seen = Probed::of(&View::new(process.store.snapshot()));
+            let seen = Probed::of(&View::new(process.store.readable()));
             let op = Box::new(draw(&seen, &mut rng));
             let longest = Duration::from_millis(if rng.below(4) == 0 { 3_000 } else { 20 });
             let delay = rng.between(Duration::ZERO, longest);

@@ -21,7 +21,6 @@ use quorate_proto::{
 };
 use quorate_replica::calls::CallKind;
 use quorate_state_machine::{OFFER_TTL, View};
-use quorate_store::Store as _;
 use quorate_types::{Duration, Instant, NodeId, Rng};
 
 const READABLE: &str = "memory is readable";
@@ -77,7 +76,7 @@ impl World {
     fn view_of(&self, node: usize) -> Option<View> {
         let me = &self.nodes[node];
         let process = me.process.as_deref().filter(|_| me.paused_until.is_none())?;
-        Some(View::new(process.store.snapshot()))
+        Some(View::new(process.store.readable()))
     }
 
     fn run_share(&mut self, node: usize, rng: &mut Rng) {

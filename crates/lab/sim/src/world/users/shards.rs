@@ -19,7 +19,6 @@ use quorate_shard::Assignment;
 use quorate_state_machine::{
     ChangeFilter, ChangePosition, Keyspace, View, catch_refusal, shard_event, shard_rows,
 };
-use quorate_store::Store as _;
 use quorate_types::{Duration, Rng, SessionId};
 
 const READABLE: &str = "memory is readable";
@@ -125,7 +124,7 @@ impl World {
         let Some(process) = process.filter(|process| process.machine.head().revision > seen) else {
             return;
         };
-        let view = View::new(process.store.snapshot());
+        let view = View::new(process.store.readable());
         match catch_refusal(view.changes(&filter(), ChangePosition::after(seen), usize::MAX))
             .expect(READABLE)
         {
@@ -144,7 +143,7 @@ impl World {
     fn list_shards(&self, member: &mut Member, node: usize) {
         let process = self.nodes[node].process.as_deref().expect("the node runs");
         let (view, revision) =
-            (View::new(process.store.snapshot()), process.machine.head().revision);
+            (View::new(process.store.readable()), process.machine.head().revision);
         let list =
             view.rows(&filter(), SHARD_SET.as_bytes(), revision, usize::MAX).expect(READABLE);
         member.assignment = Assignment::default();

@@ -14,7 +14,6 @@ use crate::{
 use quorate_proto::{command::v1::outcome::Result as Done, kafka::v1::Group};
 use quorate_raft::Entry;
 use quorate_state_machine::View;
-use quorate_store::Store as _;
 use quorate_types::{Duration, Rng};
 
 /// The interval of the users' steps.
@@ -96,7 +95,7 @@ impl World {
     fn read_group(&self, outbox: &mut Outbox) -> Option<(Group, u64)> {
         let nodes = Some(self.led_nodes()).filter(|nodes| !nodes.is_empty())?;
         let process = self.nodes[outbox.pick(&nodes)].process.as_deref()?;
-        let stored = View::new(process.store.snapshot()).kafka_group(KAFKA_GROUPS[0]);
+        let stored = View::new(process.store.readable()).kafka_group(KAFKA_GROUPS[0]);
         let new = || (Group { name: KAFKA_GROUPS[0].to_owned(), ..Group::default() }, 0);
         Some(stored.expect("memory is readable").unwrap_or_else(new))
     }

@@ -17,7 +17,6 @@ use quorate_proto::{
 };
 use quorate_replica::calls::{CallKind, Reply as NodeReply};
 use quorate_state_machine::{View, catch_refusal};
-use quorate_store::Store as _;
 use quorate_types::{Duration, LogIndex, Planted, Rng, planted};
 
 const READABLE: &str = "memory is readable";
@@ -176,7 +175,7 @@ impl World {
             let running = self.nodes.iter().filter_map(|node| node.process.as_deref());
             process = running.min_by_key(|process| process.feed.head().index).unwrap_or(process);
         }
-        let view = View::new(process.store.snapshot());
+        let view = View::new(process.store.readable());
         let reply = match query {
             Query::List(request) => {
                 catch_refusal(view.transaction_list(&request)).expect(READABLE).map(Reply::Listed)

@@ -1,0 +1,151 @@
+//! Several members are damaged at once and repair each other; each planted bug in that is found.
+
+use crate::{
+    Counts,
+    plan::{Damage, DataFile, Fault, Plan, Rot, Timed, draw, rot::ROT_SEEDS},
+    run,
+    tests::damage::finds_in,
+};
+use quorate_types::Planted;
+
+/// When the damage of a short plan occurs.
+const AT_MS: u64 = 4_000;
+
+/// A short plan of three busy nodes without faults.
+fn short(seed: u64) -> Plan {
+    let mut plan = draw(0);
+    let settings = &mut plan.settings;
+    (settings.seed, settings.nodes, settings.faults_until_ms) = (seed, 3, 6_000);
+    (settings.sync_us, settings.drift_ppm, settings.skew_ms) = ((500, 2_000), vec![], vec![]);
+    (settings.retained_log_bytes, settings.stored_log_bytes) = (4_000, Some(1 << 30));
+    (settings.retained_revisions, settings.readers) = (10, 0);
+    plan.intents.truncate(100);
+    plan.faults.clear();
+    plan
+}
+
+/// All lose power one after the other, and their states are damaged while they are down. They restart
+/// without a network, so each applies its log up to its own damage.
+fn damaged_while_down(mut plan: Plan, places: u8) -> Plan {
+    for node in 1..=plan.settings.nodes {
+        let at_ms = AT_MS - 900 + 300 * node;
+        let faults = [
+            Fault::Crash { node, for_ms: 700 },
+            Fault::Rot { node, how: Rot::Byte, places },
+            Fault::Partition { side: vec![node], for_ms: 1_500, silent: false },
+        ];
+        plan.faults.extend(faults.map(|fault| Timed { at_ms, fault }));
+    }
+    plan
+}
+
+fn all_damaged(seed: u64) -> Plan {
+    damaged_while_down(short(seed), 4)
+}
+
+/// Each of two members has only one source, so a replay that fails cannot be avoided.
+fn both_damaged(seed: u64) -> Plan {
+    let mut plan = short(6 + seed);
+    (plan.settings.nodes, plan.settings.retained_log_bytes) = (2, 1_000);
+    damaged_while_down(plan, 6)
+}
+
+fn damaged_while_running(seed: u64, places: u8) -> Plan {
+    let rot = |node| Fault::Rot { node, how: Rot::Byte, places };
+    let faults = (1..=3).map(|node| Timed { at_ms: AT_MS, fault: rot(node) }).collect();
+    Plan { faults, ..short(seed) }
+}
+
+/// The damaged ranges of all three overlap in pairs.
+fn overlapping(seed: u64) -> Plan {
+    damaged_while_running(seed, 30)
+}
+
+/// Two of five members lose the ends of their logs at once.
+fn two_logs_lost(seed: u64) -> Plan {
+    let mut plan = short(seed);
+    (plan.settings.nodes, plan.settings.founders, plan.settings.successors) = (7, 5, true);
+    for (node, how) in [(1, Damage::Truncated), (2, Damage::Deleted)] {
+        let fault = Fault::Damage { node, file: DataFile::NewestSegment, how, for_ms: 100 };
+        plan.faults.push(Timed { at_ms: AT_MS, fault });
+    }
+    plan
+}
+
+/// A drawn plan with erasures, cut off after its first damage.
+fn with_erasures(number: u64) -> Plan {
+    let mut plans = ROT_SEEDS.skip(20).map(draw).filter(|plan| plan.settings.topics);
+    let mut plan = plans.nth(number as usize).expect("every ninth has them");
+    plan.settings.faults_until_ms = 13_000;
+    plan.faults.retain(|timed| timed.at_ms < 13_000);
+    plan
+}
+
+/// Runs plans until they have reached each of these cases, and checks that they break no rule.
+fn hold_and_reach(plans: impl IntoIterator<Item = Plan>, cases: &[&str]) {
+    let mut counts = Counts::default();
+    let has_reached = plans.into_iter().any(|plan| {
+        let report = run(&plan, false);
+        assert_eq!(report.broken, None, "seed {}", plan.settings.seed);
+        counts.add(&report.counts);
+        cases.iter().all(|case| counts.events.contains_key(*case))
+    });
+    assert!(has_reached, "not all of {cases:?} are in {:?}", counts.events);
+}
+
+#[test]
+fn members_that_are_all_damaged_repair_each_other_at_their_own_indexes() {
+    let cases = [
+        "appliers stopped at three indexes",
+        "rows of an earlier index read",
+        "bases patched",
+        "reloads after a repair",
+        "repairs by rows",
+    ];
+    hold_and_reach((0..60).map(all_damaged), &cases);
+}
+
+#[test]
+fn ranges_that_overlap_are_put_together_from_several_peers() {
+    hold_and_reach((1..30).map(overlapping), &["rows from several peers"]);
+}
+
+#[test]
+fn damage_among_all_other_faults_is_repaired() {
+    let cases = ["ended in a repair", "repairs by rows", "repairs by snapshot"];
+    hold_and_reach(ROT_SEEDS.take(30).map(draw), &cases);
+}
+
+#[test]
+fn members_with_lost_logs_become_their_own_successors_in_turn() {
+    hold_and_reach((0..12).map(two_logs_lost), &["successors", "successors that wait"]);
+}
+
+#[test]
+fn rows_that_no_member_can_read_are_named_and_not_invented() {
+    let cases = ["lost rows named", "ended with a row damaged on a quorum"];
+    hold_and_reach((0..12).map(|seed| damaged_while_running(seed, 100)), &cases);
+}
+
+macro_rules! planted {
+    ($($name:ident: $bug:ident in $plan:ident by $($rule:literal)|+;)*) => {
+        $(
+            #[test]
+            fn $name() {
+                finds_in(Planted::$bug, &[$($rule),+], $plan);
+            }
+        )*
+    };
+}
+
+planted! {
+    rows_of_another_index: RowsOfAnotherIndex in all_damaged by "repaired-rows-are-true";
+    a_range_that_is_replaced_in_one_run: ReplaceKeepsNewerRuns in all_damaged by "repaired-rows-are-true" | "damage-is-repaired";
+    a_repair_that_drops_other_damage: ReplaceDropsOtherDamage in overlapping by "repaired-rows-are-true";
+    a_scan_that_skips_damage: ScanSkipsDamage in all_damaged by "state-is-kept";
+    a_base_that_is_retained_early: BaseRetainedEarly in all_damaged by "retained-behind-a-quorum";
+    a_damaged_base_that_is_not_patched: BaseNotPatched in both_damaged by "damage-is-repaired";
+    an_erasure_that_keeps_the_retained_checkpoint: PurgeKeepsRetained in with_erasures by "erased-from-disks";
+    a_repaired_log_without_its_end: SalvageAcceptsShortLog in two_logs_lost by "durable-is-kept";
+    two_successors_at_once: SuccessorsAtOnce in two_logs_lost by "one-successor-at-a-time";
+}
