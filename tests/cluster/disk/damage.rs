@@ -356,6 +356,7 @@ async fn a_leader_that_cannot_read_its_state_for_a_snapshot_repairs_it_and_block
             && !cluster.log(2).contains("cluster replace")
     );
     cluster.restart(2).await;
+    cluster.wait_until_ready().await;
     let is_counted = async || (metric(&cluster, 2, "repairs_recent") == 1).then_some(());
     eventually("the count to survive a restart", is_counted).await;
 }
