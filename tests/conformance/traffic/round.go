@@ -57,7 +57,7 @@ func (s *Traffic) startRound(number int) *round {
 		}
 		r.clients.repeat(client{"native calls on keys", node}, 200*time.Millisecond, r.useKeys(node, s.sendNative))
 		r.clients.repeat(client{"etcd calls on keys", node}, 200*time.Millisecond, r.useKeys(node, s.sendEtcd))
-		r.clients.repeat(client{"locks held", node}, 600*time.Millisecond, r.useLock(node))
+		r.clients.repeat(client{lockHolder, node}, 600*time.Millisecond, r.useLock(node))
 	}
 	return r
 }

@@ -31,8 +31,6 @@ import (
 
 const (
 	callTimeout = 2 * time.Second
-	// A client has made progress once it has succeeded so many times.
-	successesForProgress = 5
 	// SparePrefix begins the keys and locks that both users may use, and that the traffic leaves to its caller.
 	SparePrefix = "/spare/"
 )
@@ -142,7 +140,7 @@ func (s *Traffic) Note(node *cluster.Node, text string) {
 // Count adds to a line of the report.
 func (s *Traffic) Count(name string, count int) { s.totals.add(name, count) }
 
-// AwaitProgress waits until each client has succeeded several times from now on.
+// AwaitProgress waits until each client has made progress from now on.
 func (s *Traffic) AwaitProgress() {
 	s.t.Helper()
 	s.AwaitProgressAt(len(s.cluster.Nodes), s.cluster.Nodes)
@@ -156,7 +154,7 @@ func (s *Traffic) AwaitProgressAt(count int, nodes []*cluster.Node) {
 		stalled := map[int]bool{}
 		for client, successes := range s.successes.snapshot() {
 			isAwaited := client.node == anyNode || slices.Contains(nodes, s.cluster.Nodes[client.node])
-			if successes -= before[client]; isAwaited && successes < successesForProgress {
+			if successes -= before[client]; isAwaited && successes < client.successesForProgress() {
 				stalled[client.node], err = true, errors.Join(err, fmt.Errorf("%s: %d successes", client, successes))
 			}
 		}

@@ -27,7 +27,15 @@ type client struct {
 	node int
 }
 
-const anyNode = -1
+const anyNode, lockHolder = -1, "locks held"
+
+// successesForProgress is lower for the clients of the lock, because each success of one delays the others.
+func (c client) successesForProgress() int {
+	if c.name == lockHolder {
+		return 1
+	}
+	return 5
+}
 
 func (c client) String() string {
 	if c.node == anyNode {
