@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 use quorate::{
     client::Client,
     pb::{
-        cluster::v1::{ObserveRequest, ObserveResponse},
+        cluster::v1::{ObserveRequest, ObserveResponse, RepairTimeRequest},
         event::v1::{self as event, AppendRequest, ReadRequest},
     },
     testing::Cluster,
@@ -296,6 +296,9 @@ async fn wrong_clocks_of_all_nodes_leave_nothing_broken() {
         })
         .await;
     };
+    let accept = RepairTimeRequest { accept_jump: true };
+    eventually("the jump", async || client.cluster().repair_time(accept).await.ok()?.accepted_jump)
+        .await;
     ahead(true).await;
     // The nodes forget that they had faults.
     for node in 1..=3 {

@@ -48,6 +48,7 @@ fn answer(term: u64, granted: bool, pre_vote: bool) -> Message {
     Message::VoteResponse(VoteResponse {
         unverified: false,
         outranks: false,
+        time: Default::default(),
         committed: Default::default(),
         term: t(term),
         granted,
@@ -94,6 +95,7 @@ pub(crate) fn heartbeat_response(term: u64, round: u64) -> Message {
         round,
         clock: LogTime::ZERO,
         damaged: false,
+        reach: Default::default(),
     })
 }
 

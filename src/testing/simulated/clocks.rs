@@ -12,7 +12,7 @@ const YEAR: Duration = Duration::from_secs(365 * 86_400);
 
 /// How far log time was ahead, as reported by the repair.
 async fn repaired(client: &Client) -> Duration {
-    let answer = client.cluster().repair_time(RepairTimeRequest {}).await;
+    let answer = client.cluster().repair_time(RepairTimeRequest::default()).await;
     let lead = answer.expect("the clocks agree").lead.expect("it is reported");
     Duration::try_from(lead).expect("it is not negative")
 }
@@ -34,8 +34,15 @@ async fn deviation(client: &Client, name: &str) -> Duration {
 fn an_operator_repairs_log_time_after_all_clocks_were_wrong() {
     simulate(Setup::new(12, 3), async |world: World| {
         let client = world.client();
-        set_clocks_ahead(YEAR);
         soon("the first put", client.kv().set("k", "1")).await.expect("put");
+        set_clocks_ahead(YEAR);
+        pause(Duration::from_secs(2)).await;
+        let status = world.status(world.leader(&[]).await).await.expect("it answers");
+        assert_eq!(Vec::from_iter(status.alarms()), [Alarm::ClockJump]);
+        assert!(deviation(&client, "held").await < Duration::from_secs(3));
+        let accepted = client.cluster().repair_time(RepairTimeRequest { accept_jump: true }).await;
+        assert!(accepted.expect("it is accepted").accepted_jump.is_some());
+        client.kv().set("k", "2").await.expect("put");
         set_clocks_ahead(Duration::ZERO);
         // In an idle log, only the next entry shows how far log time is ahead.
         pause(Duration::from_secs(100)).await;

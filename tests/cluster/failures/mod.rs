@@ -6,6 +6,7 @@ pub(crate) mod circuits;
 pub(crate) mod drain;
 pub(crate) mod failover;
 pub(crate) mod forwarded_reads;
+pub(crate) mod host;
 pub(crate) mod moves;
 pub(crate) mod pauses;
 pub(crate) mod restarts;

@@ -77,6 +77,8 @@ const ALARMS = {
   ALARM_NO_SPACE: () => 'Its disk is nearly full, so requests that need space are rejected. Free some space.',
   ALARM_LOG_TIME_AHEAD: () => 'Log time is ahead of the clocks, and runs at half speed. Check the clocks of the nodes.',
   ALARM_STATE_DIFFERS: (node) => node.stateDifference,
+  ALARM_CLOCK_JUMP: () => 'The clocks have jumped ahead, and log time does not follow. Correct them, or accept the jump.',
+  ALARM_CANNOT_STORE: (node) => `The node cannot store: ${node.storageProblem}.`,
   ALARM_INDEX_FULL: () => 'Its index of keys exceeds --index-memory, so it rejects new keys.',
 };
 

@@ -12,6 +12,8 @@ use prometheus_client::{
 pub(super) struct Clocks {
     pub(super) deviation: Gauge<f64, AtomicU64>,
     pub(super) lead: Gauge<f64, AtomicU64>,
+    /// This one is set on all nodes.
+    pub(super) jump: Gauge<f64, AtomicU64>,
 }
 
 impl Clocks {
@@ -26,6 +28,11 @@ impl Clocks {
                 "log_time_lead",
                 "Time by which log time is ahead of the clocks of a quorum",
                 &self.lead,
+            ),
+            (
+                "clock_jump",
+                "Jump of the clocks of a quorum that log time has not followed",
+                &self.jump,
             ),
         ] {
             registry.register_with_unit(name, help, Unit::Seconds, gauge.clone());

@@ -12,7 +12,6 @@ mod discovery;
 mod histogram;
 mod index;
 mod levels;
-mod links;
 mod methods;
 mod metrics;
 mod outputs;

@@ -289,6 +289,7 @@ impl Raft {
             call: request.call,
             committed: self.last_committed(),
             clock: self.clocks.of(self.config.id, self.now),
+            time: crate::TimeReport::default(),
         });
         let binds = granted && !request.pre_vote;
         plant!(VoteSentBeforeDurable => let binds = false);

@@ -32,7 +32,7 @@ pub use log::entry::{Entry, HardMark, HardState, LogMark, LogStart, Membership, 
 pub use log::restored::{Restored, Stored};
 pub use message::{
     AppendRequest, AppendResponse, AppendResult, Heartbeat, HeartbeatResponse, Message, Needed,
-    TimeoutNow, VoteRequest, VoteResponse,
+    Reach, TimeReport, TimeoutNow, VoteRequest, VoteResponse,
 };
 pub use peers::Peer;
 pub use ready::{

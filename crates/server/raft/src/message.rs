@@ -1,7 +1,7 @@
 //! The messages between members of a cluster, one struct for each.
 
 use crate::Entry;
-use quorate_types::{LogIndex, LogTime, Term};
+use quorate_types::{Duration, LogIndex, LogTime, Term};
 
 /// A message within one cluster. Sender and receiver are next to it, in the input or in
 /// [`Ready`](crate::Ready).
@@ -63,6 +63,8 @@ pub struct VoteResponse {
     pub call: u64,
     /// The voter's wall clock; zero if unknown.
     pub clock: LogTime,
+    /// The cluster's time, as the voter knows it.
+    pub time: TimeReport,
     /// The index and term of the sender's last committed entry (rule 31); zero if unknown.
     pub committed: (LogIndex, Term),
 }
@@ -131,6 +133,19 @@ pub struct Heartbeat {
     pub needed: Needed,
     /// Whether the leader has had no response from this follower for an election timeout.
     pub unheard: bool,
+    /// The cluster's time.
+    pub time: TimeReport,
+}
+
+/// The cluster's time of day. The core only carries it: its driver fills it in and reads it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TimeReport {
+    /// The time; zero if unknown.
+    pub time: LogTime,
+    /// How far the clocks of a quorum have jumped ahead of it; zero if they have not.
+    pub jump: Duration,
+    /// How long ago they jumped.
+    pub jump_age: Duration,
 }
 
 /// The first entry that any member needs, for each [`Need`](crate::Need); zero if there is none.
@@ -156,6 +171,20 @@ pub struct HeartbeatResponse {
     /// Whether the follower's data is damaged or its state machine has stopped, so that it should not
     /// lead (rules 35 and 36).
     pub damaged: bool,
+    /// Which quorum the follower could lead.
+    pub reach: Reach,
+}
+
+/// The quorum to which a follower has connections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Reach {
+    /// None, so it could not be elected.
+    NoQuorum,
+    /// Only one that includes the present leader.
+    WithLeader,
+    /// One that outlasts the present leader.
+    #[default]
+    WithoutLeader,
 }
 
 /// Asks the receiver to campaign at once (thesis §3.10).

@@ -182,8 +182,10 @@ impl Raft {
     ) {
         if self.accept_member_response(from, response.term, response.round, ready) {
             self.clocks.report(from, response.clock, self.now);
-            if let Role::Leader(leading) = &mut self.role {
-                leading.progress.entry(from).and_modify(|peer| peer.intact = !response.damaged);
+            if let Role::Leader(leading) = &mut self.role
+                && let Some(peer) = leading.progress.get_mut(&from)
+            {
+                (peer.intact, peer.reach) = (!response.damaged, response.reach);
             }
             self.confirm_rounds(ready);
         }
@@ -227,6 +229,7 @@ impl Raft {
             plant!(HeartbeatCommitsBlindly => let commit = self.hard.commit);
             let unheard = !self.is_recent(progress.contact);
             let heartbeat = Heartbeat {
+                time: crate::TimeReport::default(),
                 term: self.hard.term,
                 commit,
                 round: self.round,
@@ -258,6 +261,7 @@ impl Raft {
             round: heartbeat.round,
             clock,
             damaged: self.is_damaged(),
+            reach: self.reach(),
         };
         ready.messages.push((from, Message::HeartbeatResponse(response)));
     }

@@ -23,6 +23,8 @@ pub struct Tuning {
     pub leader_wait_timeout: Duration,
     /// How long a write to the log may take before this node stops leading.
     pub disk_stall_timeout: Duration,
+    /// How long log time waits before it follows a jump of the clocks.
+    pub clock_jump_delay: Duration,
     /// The cluster's feature level is not raised above this; 0 is no limit.
     pub feature_level_max: u32,
     /// The size of one segment of the log on disk, in bytes.
@@ -61,6 +63,7 @@ impl Default for Tuning {
             waiters_max: 16_384,
             leader_wait_timeout: Duration::from_secs(2),
             disk_stall_timeout: Duration::from_secs(2),
+            clock_jump_delay: Duration::from_secs(3_600),
             feature_level_max: 0,
             segment_bytes: 16 << 20,
             min_free_disk: 256 << 20,

@@ -29,7 +29,12 @@ fn outcomes(status: &NodeStatus, registered: bool, has_expired: bool) -> [Outcom
     let lag = status.commit_index.saturating_sub(status.applied_index);
     let short = (1..status.disk_min_free_bytes).contains(&status.disk_free_bytes);
     [
-        (status.leader_id == 0).then(|| Outcome::failing("no leader is known")),
+        match status.leader_id {
+            0 => Some(Outcome::failing("no leader is known")),
+            _ => status
+                .leader_unreachable
+                .then(|| Outcome::failing("this node hears its leader, and cannot reach it")),
+        },
         match &*status.problem {
             "" => (!registered).then(|| {
                 Outcome::failing(
@@ -157,6 +162,7 @@ mod tests {
         assert_eq!(problems(good(), false), [("member", Verdict::Failing)]);
         for (status, problem) in [
             (NodeStatus { leader_id: 0, ..good() }, ("leader", Verdict::Failing)),
+            (NodeStatus { leader_unreachable: true, ..good() }, ("leader", Verdict::Failing)),
             (NodeStatus { problem: "is stuck".into(), ..good() }, ("member", Verdict::Failing)),
             (NodeStatus { commit_index: 2_000, ..good() }, ("applied", Verdict::Failing)),
             (NodeStatus { disk_free_bytes: 99, ..good() }, ("disk", Verdict::Degraded)),

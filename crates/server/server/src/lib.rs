@@ -16,7 +16,6 @@ mod health;
 mod issuer_keys;
 mod join;
 mod listeners;
-mod log_queue;
 mod log_time;
 mod queries;
 mod registration;

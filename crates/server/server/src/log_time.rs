@@ -1,6 +1,7 @@
-//! Repairs log time in a laboratory, whose faults move clocks.
+//! The tasks that deal with wrong clocks.
 
 use tokio::time::{Instant, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
 
 use quorate_proto::{
     cluster::v1::Alarm,
@@ -14,7 +15,20 @@ use quorate_types::Duration;
 const REPAIR_INTERVAL: Duration = Duration::from_millis(500);
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Repairs log time after the clocks of a majority were ahead; never returns.
+/// How often the checks of certificates get the cluster's time.
+const SHARE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Lets the whole process check certificates by the cluster's time if its own clock is wrong.
+pub(crate) fn share_with_tls(node: Handle) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        loop {
+            quorate_net::set_time_of_day(Duration::from_millis(node.time_of_day().as_millis()));
+            sleep_until(Instant::now() + SHARE_INTERVAL).await;
+        }
+    }))
+}
+
+/// Repairs log time in a laboratory, after the clocks of a majority were ahead; never returns.
 ///
 /// Log time cannot go back, so it would otherwise stay wrong long after the faults. The leader does
 /// this, because the nodes that had the faults may have been killed. It can trust its real clock:

@@ -2,14 +2,31 @@
 //!
 //! The process sets it up once; an existing subscriber of a library user is not replaced.
 
-use std::{io::IsTerminal as _, sync::OnceLock};
+mod queue;
 
-use tracing_subscriber::{EnvFilter, Registry, fmt, prelude::*, reload};
+use std::{
+    backtrace::{Backtrace, BacktraceStatus},
+    io::{IsTerminal as _, Write as _},
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
-use crate::{ConfigError, LogFormat};
+use tracing_subscriber::{
+    EnvFilter, Registry,
+    fmt::{self, writer::BoxMakeWriter},
+    prelude::*,
+    reload,
+};
+
+use crate::{ConfigError, LogFormat, telemetry::queue::LogQueue};
 
 /// Replaces the filter, if the subscriber of this process is ours.
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
+
+/// The lines of a node that wait for standard error.
+static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
+/// How long the last lines may take when a node ends.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Logs to standard error. `level` is a level or directives such as `info,quorate_raft=debug`. If
 /// a subscriber is already installed, it stays.
@@ -17,9 +34,42 @@ static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 /// # Errors
 /// If `level` is invalid.
 pub fn init(format: LogFormat, level: &str) -> Result<(), ConfigError> {
+    install(format, level, BoxMakeWriter::new(std::io::stderr)).map(drop)
+}
+
+/// Like [`init`], but a blocked standard error loses lines instead of stopping the threads that log or panic.
+pub(crate) fn init_queued(format: LogFormat, level: &str) -> Result<(), ConfigError> {
+    let Ok(queue) = LogQueue::start(std::io::stderr()) else { return init(format, level) };
+    if install(format, level, BoxMakeWriter::new(Arc::clone(&queue)))? {
+        QUEUE.get_or_init(|| Arc::clone(&queue));
+        std::panic::set_hook(Box::new(move |panic| {
+            let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+            let mut text = format!("thread '{}' {panic}\n", thread.name().unwrap_or("<unnamed>"));
+            if backtrace.status() == BacktraceStatus::Captured {
+                text += &backtrace.to_string();
+            }
+            let _ = (&*queue).write_all(text.as_bytes());
+            queue.drain(DRAIN_TIMEOUT);
+        }));
+    }
+    Ok(())
+}
+
+/// How many log lines this process has dropped.
+pub(crate) fn dropped_lines() -> u64 {
+    QUEUE.get().map_or(0, |queue| queue.dropped())
+}
+
+/// Waits for the last lines. Returns `false` if standard error is blocked.
+pub(crate) fn drain() -> bool {
+    QUEUE.get().is_none_or(|queue| queue.drain(DRAIN_TIMEOUT))
+}
+
+/// Returns whether the subscriber of this process is now this one.
+fn install(format: LogFormat, level: &str, writer: BoxMakeWriter) -> Result<bool, ConfigError> {
     let (filter, handle) = reload::Layer::new(filter(level)?);
     let filtered = Registry::default().with(filter);
-    let lines = fmt::layer().with_writer(std::io::stderr);
+    let lines = fmt::layer().with_writer(writer);
     let installed = match format {
         LogFormat::Text => {
             filtered.with(lines.with_ansi(std::io::stderr().is_terminal())).try_init()
@@ -29,7 +79,7 @@ pub fn init(format: LogFormat, level: &str) -> Result<(), ConfigError> {
     if installed.is_ok() {
         FILTER.get_or_init(|| handle);
     }
-    Ok(())
+    Ok(installed.is_ok())
 }
 
 /// Changes the level to one that [`filter`] has accepted.

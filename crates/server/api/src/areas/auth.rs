@@ -20,14 +20,9 @@ use quorate_replica::to_refusal;
 use quorate_state_machine::{Rights, View};
 
 impl Api {
-    /// Keeps the keys of issuers and the time for their tokens current, until the future is dropped.
+    /// Keeps the keys of issuers current, until the future is dropped.
     pub async fn refresh_keys(self: Arc<Self>, source: Arc<dyn KeySource>) {
-        let (api, jwts) = (&*self, &self.auth.jwts);
-        let measure = |deadline| async move {
-            let clock = api.clocks(Some(deadline)).await;
-            api.node.view().head().ok()?.agreed_time(clock)
-        };
-        tokio::join!(jwts.refreshes.run(&api.node, source), jwts.clock.run(&api.node, measure));
+        self.auth.jwts.refreshes.run(&self.node, source).await;
     }
 
     pub(crate) async fn propose_issuer(

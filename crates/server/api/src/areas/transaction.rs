@@ -73,6 +73,6 @@ impl Read for ListResourcesRequest {
 
 /// Log time does not advance in an idle cluster, but the ages of branches must.
 fn advance(read_time: &mut Option<Timestamp>, api: &Api) {
-    *read_time =
-        read_time.map(|time| LogTime::from_timestamp(time).max(api.node.wall()).to_timestamp());
+    *read_time = read_time
+        .map(|time| LogTime::from_timestamp(time).max(api.node.time_of_day()).to_timestamp());
 }

@@ -82,9 +82,7 @@ impl Authorizer {
 
     /// The log time by this node's clock, unless that is known to be wrong. Log time does not advance while the cluster is idle.
     pub(crate) fn now(&self, rights: &Rights) -> LogTime {
-        rights
-            .expires()
-            .map_or(LogTime::ZERO, |_| rights.log_time(self.jwts.clock.read(self.node.wall())))
+        rights.expires().map_or(LogTime::ZERO, |_| rights.log_time(self.node.time_of_day()))
     }
 
     pub(crate) fn authorize(
@@ -128,7 +126,7 @@ impl Authorizer {
                     denial.metadata.get("token").map(String::as_str),
                     Some("expired" | "early")
                 ) {
-                    let now = self.jwts.clock.read(self.node.wall()).to_timestamp();
+                    let now = self.node.time_of_day().to_timestamp();
                     denial.message = format!("{}; the node's time is {now}", denial.message);
                 }
                 Err(denial)

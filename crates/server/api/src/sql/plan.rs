@@ -61,7 +61,7 @@ pub(super) fn plan(
     let view = &api.authorized_view(api.node.view(), call, request)?;
     let mut definitions = Definitions::read(view).map_err(to_refusal)?.paced(lease.pace());
     // The last entry of an idle log is old, and this node's clock may be behind the log.
-    let now = view.head().map_err(to_refusal)?.time_of_day().max(api.node.wall());
+    let now = view.head().map_err(to_refusal)?.time_of_day().max(api.node.time_of_day());
     definitions.set_now(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
     temporaries::load(&mut definitions, request)?;
     let streams = Streams { view, proceed: &|| lease.yield_if_due() };

@@ -21,7 +21,9 @@ pub fn join(batch: &mut ForwardRequest, later: ForwardRequest) -> Option<Forward
         transfer_target,
         transfer_sequence,
         space,
+        accepts_clock_jump,
     } = later;
+    batch.accepts_clock_jump |= accepts_clock_jump;
     batch.identity = identity.or_else(|| batch.identity.take());
     batch.proposals.append(&mut proposals);
     batch.reads.append(&mut reads);
@@ -53,6 +55,7 @@ mod tests {
             reads: vec![ReadIndex { sequence, term: 1 }],
             renewals: vec![Renew { sequence, session_id: 7, only_asks: true }],
             transfer_target: 2,
+            accepts_clock_jump: true,
             transfer_sequence,
             space: Some(Space { needed_bytes: sequence, ..Space::default() }),
         }

@@ -51,6 +51,11 @@ impl LogClock {
         self.read(now, clocks, last).since(clocks.after(self.offset))
     }
 
+    /// The time of day that the log has reached, whatever the clocks show.
+    pub(crate) fn time_of_day(&self, now: Instant, last: LogTime) -> LogTime {
+        last.max(self.slow(now)).before(self.offset)
+    }
+
     /// The smallest possible log time now.
     fn slow(&self, now: Instant) -> LogTime {
         self.anchor.map_or(LogTime::ZERO, |(time, at)| time.after(now.since(at) / SLOWDOWN_FACTOR))

@@ -8,9 +8,9 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use quorate_proto::raft::v1 as pb;
 use quorate_raft::{
     AppendRequest, AppendResponse, AppendResult, Entry, Heartbeat, HeartbeatResponse, Membership,
-    Message, Needed, Payload, TimeoutNow, VoteRequest, VoteResponse,
+    Message, Needed, Payload, Reach, TimeReport, TimeoutNow, VoteRequest, VoteResponse,
 };
-use quorate_types::{LogIndex, LogTime, NodeId, Term};
+use quorate_types::{Duration, LogIndex, LogTime, NodeId, Term};
 
 /// Payloads smaller than this are copied out of the receive buffer. Otherwise they would keep the
 /// whole buffer in memory for as long as the log holds them.
@@ -76,6 +76,7 @@ pub fn vote_response_to_pb(
         reason: response.reason.to_owned(),
         unverified: response.unverified,
         outranks: response.outranks,
+        time: Some(time_to_pb(response.time)),
         commit_index: response.committed.0.value(),
         commit_term: response.committed.1.value(),
         clock_ms: response.clock.as_millis(),
@@ -93,6 +94,7 @@ pub fn vote_response_from_pb(response: &pb::RequestVoteResponse, call: u64) -> V
         reason: if response.vote_granted { "" } else { "refused by the peer" },
         unverified: response.unverified,
         outranks: response.outranks,
+        time: time_from_pb(response.time),
         committed: (LogIndex::new(response.commit_index), Term::new(response.commit_term)),
         call,
         clock: LogTime::from_millis(response.clock_ms),
@@ -119,6 +121,22 @@ pub fn append_request_to_pb(
     }
 }
 
+fn time_to_pb(report: TimeReport) -> pb::TimeReport {
+    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+    let TimeReport { time, jump, jump_age } = report;
+    pb::TimeReport {
+        time_ms: time.as_millis(),
+        jump_ms: millis(jump),
+        jump_age_ms: millis(jump_age),
+    }
+}
+
+fn time_from_pb(report: Option<pb::TimeReport>) -> TimeReport {
+    let pb::TimeReport { time_ms, jump_ms, jump_age_ms } = report.unwrap_or_default();
+    let [jump, jump_age] = [jump_ms, jump_age_ms].map(Duration::from_millis);
+    TimeReport { time: LogTime::from_millis(time_ms), jump, jump_age }
+}
+
 /// Encodes a heartbeat.
 #[must_use]
 pub fn heartbeat_to_pb(
@@ -137,6 +155,7 @@ pub fn heartbeat_to_pb(
         needed_by_absent: heartbeat.needed.by_absent.value(),
         needed_by_catching_up: heartbeat.needed.by_catching_up.value(),
         unheard: heartbeat.unheard,
+        time: Some(time_to_pb(heartbeat.time)),
         needed_after_snapshot: heartbeat.needed.after_snapshot.value(),
         ..Default::default()
     }
@@ -166,6 +185,7 @@ pub fn append_request_from_pb(request: &pb::AppendEntriesRequest) -> Result<Mess
             known_commit,
             needed,
             unheard: request.unheard,
+            time: time_from_pb(request.time),
         };
         return Ok(Message::Heartbeat(heartbeat));
     }
@@ -220,6 +240,8 @@ pub fn heartbeat_response_to_pb(
         heartbeat: true,
         clock_ms: response.clock.as_millis(),
         damaged: response.damaged,
+        reaches_no_quorum: response.reach == Reach::NoQuorum,
+        reaches_no_other_quorum: response.reach != Reach::WithoutLeader,
         ..Default::default()
     }
 }
@@ -241,7 +263,12 @@ pub fn append_response_from_pb(response: &pb::AppendEntriesResponse) -> Result<M
     let (term, round) = (Term::new(response.term), response.round);
     if response.heartbeat {
         let clock = LogTime::from_millis(response.clock_ms);
-        let response = HeartbeatResponse { term, round, clock, damaged: response.damaged };
+        let reach = match (response.reaches_no_quorum, response.reaches_no_other_quorum) {
+            (true, _) => Reach::NoQuorum,
+            (false, true) => Reach::WithLeader,
+            (false, false) => Reach::WithoutLeader,
+        };
+        let response = HeartbeatResponse { term, round, clock, damaged: response.damaged, reach };
         return Ok(Message::HeartbeatResponse(response));
     }
     let result = if response.success {
@@ -426,8 +453,17 @@ mod tests {
         let [commit, known_commit, by_absent, by_catching_up, after_snapshot] =
             [2, 9, 4, 5, 6].map(LogIndex::new);
         let needed = Needed { by_absent, by_catching_up, after_snapshot };
-        let beat =
-            Heartbeat { term: Term::new(3), commit, round: 8, known_commit, needed, unheard: true };
+        let [jump, jump_age] = [7, 8].map(Duration::from_millis);
+        let time = TimeReport { time: LogTime::from_millis(6), jump, jump_age };
+        let beat = Heartbeat {
+            term: Term::new(3),
+            commit,
+            round: 8,
+            known_commit,
+            needed,
+            time,
+            unheard: true,
+        };
         let read = append_request_from_pb(&heartbeat_to_pb(identity(), NODE, &beat));
         assert_eq!(read, Ok(Message::Heartbeat(beat)));
 
@@ -467,7 +503,13 @@ mod tests {
             assert_eq!(read, Ok(Message::AppendResponse(response)));
         }
         let clock = LogTime::from_millis(1_700_000_000_000);
-        let beat = HeartbeatResponse { term: Term::new(3), round: 8, clock, damaged: true };
+        let beat = HeartbeatResponse {
+            term: Term::new(3),
+            round: 8,
+            clock,
+            damaged: true,
+            reach: Reach::NoQuorum,
+        };
         let read = append_response_from_pb(&heartbeat_response_to_pb(identity(), &beat));
         assert_eq!(read, Ok(Message::HeartbeatResponse(beat)));
         let refused = append_refusal_to_pb(identity(), "another cluster".to_owned());
@@ -481,6 +523,7 @@ mod tests {
             reason: "",
             unverified: true,
             outranks: true,
+            time: TimeReport { time: clock, ..TimeReport::default() },
             call: 5,
             clock,
         };

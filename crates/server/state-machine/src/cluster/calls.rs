@@ -22,7 +22,9 @@ impl Command for RecordCall {
             Some(Call::TransferLeadership(_)) => {
                 Requirement::write(Kind::Cluster, cluster_names::LEADERSHIP)
             }
-            Some(Call::SaveSnapshot(_)) | None => Requirement::ADMINISTRATOR,
+            Some(Call::SaveSnapshot(_) | Call::AcceptClockJump(_)) | None => {
+                Requirement::ADMINISTRATOR
+            }
         });
     }
 
@@ -31,6 +33,7 @@ impl Command for RecordCall {
             Some(Call::TransferLeadership(transfer)) => {
                 vec![Record::new("TransferLeadership", transfer.target_id, "")]
             }
+            Some(Call::AcceptClockJump(_)) => vec![Record::new("AcceptClockJump", "", "")],
             Some(Call::SaveSnapshot(_)) | None => vec![Record::new("SaveSnapshot", "", "")],
         }
     }

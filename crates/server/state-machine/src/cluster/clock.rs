@@ -37,7 +37,7 @@ impl Head {
 
     /// The time on which the clocks of a majority agree. `clock` returns a node's wall clock, zero if
     /// unknown.
-    pub fn agreed_time(&self, clock: impl Fn(NodeId) -> LogTime) -> Option<LogTime> {
+    fn agreed_time(&self, clock: impl Fn(NodeId) -> LogTime) -> Option<LogTime> {
         let time = quorum::reached(&self.membership, &clock).unwrap_or_default();
         let agrees = |node| {
             let shown = clock(node);

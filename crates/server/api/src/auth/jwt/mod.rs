@@ -1,6 +1,5 @@
 //! Verifies the JWTs that this node receives, and keeps their issuers' keys current (decision 58).
 
-pub(crate) mod clock;
 mod limits;
 pub(crate) mod precheck;
 mod recent;

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use crate::auth::{
     jwt::{
-        clock::ClusterClock,
         limits::{Limits, Sender},
         recent::Recent,
         refresh::Refreshes,
@@ -43,7 +42,6 @@ pub(crate) struct Verifier {
     issuers: Mutex<(u64, Arc<[IssuerRow]>)>,
     limits: Limits,
     pub(crate) refreshes: Refreshes,
-    pub(crate) clock: ClusterClock,
 }
 
 impl Default for Verifier {
@@ -54,7 +52,6 @@ impl Default for Verifier {
             issuers: Mutex::default(),
             limits: Limits::default(),
             refreshes: Refreshes::default(),
-            clock: ClusterClock::default(),
         }
     }
 }
@@ -149,7 +146,7 @@ impl Verifier {
             );
             return Err(refusal(Reason::Unauthenticated, message));
         };
-        let now = self.clock.read(attempt.node.wall());
+        let now = attempt.node.time_of_day();
         let Claims { subject, groups, expires } = jwt.claims(&row.issuer, now)?;
         let sha256 = token_sha256(text);
         let key_fingerprint = self.find_signer(attempt, row, &jwt, sha256)?;

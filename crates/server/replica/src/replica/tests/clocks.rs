@@ -120,3 +120,42 @@ fn after_a_repair_times_are_right_and_waits_take_their_time() {
         assert!(about.contains(&waited), "{waited:?}");
     }
 }
+
+/// All clocks jump a year ahead while node 1 leads.
+fn jumped() -> World {
+    let mut world = World::new();
+    world.wait_until_led_by(n(1));
+    assert!(is_right(&mut world, n(1)));
+    world.pass_for(Duration::from_secs(1));
+    world.clocks_ms.extend((1..=3).map(|id| (n(id), YEAR_MS)));
+    world.pass_for(Duration::from_secs(1));
+    world
+}
+
+#[test]
+fn log_time_ignores_a_jump_of_all_clocks_under_every_leader() {
+    let mut world = jumped();
+    hold(&mut world, n(1));
+    for leader in [1, 2, 3].map(n) {
+        world.wait_until_led_by(leader);
+        let waited = wait_in_vain(&mut world, leader);
+        let about = Duration::from_millis(1_900)..Duration::from_millis(2_500);
+        assert!(about.contains(&waited), "{waited:?}");
+        assert!(is_right(&mut world, leader));
+    }
+    world.clocks_ms.clear();
+    world.pass_for(Duration::from_secs(1));
+    assert_eq!(world.nodes[&n(1)].replica.cluster_time(world.now).jump, Duration::ZERO);
+}
+
+#[test]
+fn a_clock_that_is_behind_at_the_start_is_not_taken_for_a_jump_later() {
+    let mut world = World::new();
+    world.clocks_ms.insert(n(1), -YEAR_MS);
+    world.crash(n(3));
+    let leader = world.wait_for_leader();
+    assert!(!is_right(&mut world, leader), "the earlier of two clocks counts");
+    world.restart(n(3), false);
+    world.pass_for(Duration::from_secs(2));
+    assert!(is_right(&mut world, leader));
+}
