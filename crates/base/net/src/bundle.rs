@@ -204,7 +204,7 @@ fn date_problem(fields: &Fields, now: OffsetDateTime) -> Option<String> {
 
 /// The time by the clock that rustls uses.
 pub(crate) fn now() -> OffsetDateTime {
-    OffsetDateTime::UNIX_EPOCH + crate::clock::since_epoch()
+    OffsetDateTime::UNIX_EPOCH + crate::validity::since_epoch()
 }
 
 pub(crate) fn unix(at: OffsetDateTime) -> UnixTime {

@@ -64,7 +64,7 @@ pub(super) fn client_config_of(
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = vec![ALPN_H2.to_vec()];
-    config.time_provider = Arc::new(crate::clock::TlsClock);
+    config.time_provider = Arc::new(crate::validity::TlsClock);
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
 }

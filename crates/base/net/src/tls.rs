@@ -430,7 +430,7 @@ impl Purpose {
         // A resumed session is not verified again, so an expired certificate would stay usable.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        server.time_provider = Arc::new(crate::clock::TlsClock);
+        server.time_provider = Arc::new(crate::validity::TlsClock);
         let client = trusted.as_ref().filter(|_| self.mutual).map(|trusted| {
             client_config_of(Arc::clone(&trusted.roots), Some(own.identity())).map_err(unfit)
         });
