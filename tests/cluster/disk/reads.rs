@@ -286,7 +286,7 @@ async fn a_read_that_meets_damage_is_answered_through_every_protocol_although_al
 }
 
 #[tokio::test]
-async fn damaged_permissions_deny_nobody_and_only_lost_rows_are_data_loss_without_names() {
+async fn damaged_permissions_deny_no_user_and_only_lost_rows_are_data_loss_without_names() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(CALM).auth().start().await;
     let secret = std::fs::read_to_string(cluster.token_file()).expect("it exists");
     let admin = Caller::new(&cluster.endpoint(1)).with(Some(secret.trim()));

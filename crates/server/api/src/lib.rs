@@ -19,7 +19,6 @@ mod change;
 mod documents;
 mod fetch_locks;
 mod forward;
-mod intact;
 pub mod joining;
 mod leader;
 mod limits;

@@ -1,5 +1,7 @@
 //! Reads of the replicated state that have one response. Any node can serve them.
 
+mod intact;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
