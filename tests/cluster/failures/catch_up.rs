@@ -5,7 +5,7 @@ use std::{fs, process::Stdio};
 use quorate::{
     client::Client,
     pb::{
-        cluster::v1::{StatusRequest, TransferLeadershipRequest},
+        cluster::v1::{ScrubRequest, StatusRequest, TransferLeadershipRequest},
         lock::v1::{AcquireRequest, DescribeRequest, ReleaseRequest},
     },
     testing::Cluster,
@@ -184,6 +184,57 @@ async fn a_snapshot_continues_after_its_receiver_was_paused() {
     written.check(&cluster.client_at(away)).await;
     assert_eq!(range(&cluster.client_at(away), b"bulk/").await.len(), VALUES);
     same_state(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_new_leader_completes_the_snapshot_that_its_quorum_waits_for() {
+    let (mut cluster, away) =
+        with_a_follower_behind(&format!("{SETTINGS}snapshot_rate = 1048576\n")).await;
+    let leader = cluster.wait_for_leader().await;
+    cluster.restart(away).await;
+    eventually("some chunks to be kept", async || {
+        (count(&cluster, away, "snapshot_received_chunks") >= Some(8)).then_some(())
+    })
+    .await;
+    cluster.kill(leader).await;
+    let client = cluster.client();
+    eventually("a write", async || client.kv().set("after", "1").await.ok()).await;
+    let reused = count(&cluster, away, "snapshot_reused_bytes").expect("a metric");
+    // On a busy machine, the first snapshot may have ended before its sender.
+    let received = count(&cluster, away, "snapshot_received_bytes").expect("a metric");
+    assert!(received < ((VALUES + 2) * VALUE_BYTES) as u64, "{received} bytes, {reused} reused");
+    cluster.restart(leader).await;
+    same_state(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_member_that_no_peer_can_dial_catches_up_serves_and_is_named_in_the_status() {
+    let mut cluster = Cluster::builder(3).program(PROGRAM).tls().settings(SETTINGS).start().await;
+    let away = a_follower(&mut cluster).await;
+    cluster.kill(away).await;
+    write_bulk(&cluster.client(), VALUES).await;
+    let closed = format!("{}:1", cluster.peer_address(away).ip());
+    cluster.restart_as(away, PROGRAM, &["--peer-advertise", &closed]).await;
+    snapshot_installed(&cluster, away).await;
+    let nodes = cluster.client().cluster();
+    let request = TransferLeadershipRequest { target_id: away };
+    eventually("it to lead", async || nodes.transfer_leadership(request).await.ok()).await;
+    let other = cluster.ids().into_iter().find(|id| *id != away).expect("three nodes");
+    let client = cluster.client_at(other);
+    client.kv().set("forwarded", "1").await.expect("written");
+    assert!(client.kv().get("forwarded").await.expect("read").is_some());
+    eventually("a scrub of all members", async || {
+        let scrub = client.cluster().scrub(ScrubRequest::default()).await.ok()?;
+        (scrub.skipped.is_empty() && scrub.differences.is_empty()).then_some(())
+    })
+    .await;
+    eventually("the reason in the status and the log", async || {
+        let status = client.cluster().status(StatusRequest::default()).await.ok()?;
+        let mut links = status.nodes.iter().flat_map(|node| &node.failing_links);
+        let is_named = links.any(|link| link.connected && link.reason.contains(&closed));
+        (is_named && cluster.log(other).contains("cannot resolve or dial a peer")).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 //! A release build has tokio's sockets and tonic's connector here. The build of the unit tests uses
 //! the same, or the sockets of a simulated network while a simulation runs.
 
-use std::io;
+use std::{io, net::SocketAddr};
 
 use http::uri::Authority;
 use hyper_util::rt::TokioIo;
@@ -49,6 +49,20 @@ pub async fn connect(endpoint: &Endpoint) -> Result<Channel, Error> {
         return endpoint.connect_with_connector(crate::simulated::connector()).await;
     }
     endpoint.connect().await
+}
+
+/// The addresses of a `host:port`. A name is looked up on a blocking thread, which nothing cancels.
+///
+/// # Errors
+/// If the host is not found.
+pub async fn lookup(address: &str) -> io::Result<Vec<SocketAddr>> {
+    #[cfg(feature = "simulated")]
+    if crate::simulated::is_on() {
+        let (host, port) = address.rsplit_once(':').ok_or(io::ErrorKind::InvalidInput)?;
+        let port = port.parse().map_err(io::Error::other)?;
+        return Ok(vec![SocketAddr::new(turmoil::lookup(host), port)]);
+    }
+    Ok(tokio::net::lookup_host(address).await?.collect())
 }
 
 /// Opens a connection to `host:port`, to the first of the host's addresses that accepts it.

@@ -96,3 +96,19 @@ impl Connections {
         );
     }
 }
+
+/// The links to the peers, and whether they leave a leader without a quorum.
+#[derive(Debug, Default)]
+pub(super) struct Links {
+    pub(super) failing: Gauge,
+    pub(super) cannot_commit: Gauge,
+}
+
+impl Links {
+    pub(super) fn register(&self, registry: &mut Registry) {
+        let help = "Peers that this node cannot resolve or dial";
+        registry.register("peer_links_failing", help, self.failing.clone());
+        let help = "1 while this node leads and cannot commit";
+        registry.register("raft_cannot_commit", help, self.cannot_commit.clone());
+    }
+}

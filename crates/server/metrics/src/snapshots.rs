@@ -22,6 +22,8 @@ pub(super) struct Snapshots {
     pub(super) needs: Gauge,
     /// Resumed after a stream broke.
     pub(super) resumed: Counter,
+    /// The bytes of interrupted snapshots that a later one could use.
+    pub(super) reused: Counter,
     /// Sent by this node.
     pub(super) out: Traffic,
     /// Received by this node.
@@ -63,6 +65,11 @@ impl Snapshots {
                 "snapshot_compared_bytes",
                 "Bytes exchanged to find what this node lacks",
                 &self.compared,
+            ),
+            (
+                "snapshot_reused_bytes",
+                "Bytes of interrupted snapshots kept for the next one",
+                &self.reused,
             ),
             ("log_received_bytes", "Bytes of commands received from leaders", &self.log_received),
             (

@@ -4,13 +4,18 @@
 //! connection if many small frames are unread. A channel is one connection; the lanes reconnect
 //! when it breaks, with an increasing pause.
 
-use std::sync::Arc;
+pub(crate) mod names;
 
-use tokio::time::timeout;
+use std::{future::ready, io, net::SocketAddr, sync::Arc};
+
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use tokio::{io::DuplexStream, task::JoinSet, time::timeout};
 use tonic::{
     Status,
     transport::{Channel, Endpoint, Server},
 };
+use tower::service_fn;
 
 use quorate_net::{Dial, Fault, Tls};
 use quorate_proto::raft::v1::raft_service_client::RaftServiceClient;
@@ -33,29 +38,52 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// After a partition has healed, TCP alone would take much longer.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Connects to a peer's listener at `host:port`, with TLS if certificates are configured.
+/// The time limit for looking up a name in [`connect`].
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Connects to a peer listener at `host:port`, with TLS if certificates are configured. It is for a
+/// node that is no member yet: it waits for DNS, and accepts any of the host's addresses.
 ///
 /// # Errors
-/// A description of the failure.
-pub async fn connect(address: &str, tls: Option<&Arc<Tls>>) -> Result<Channel, String> {
-    let mut endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|error| format!("{address:?} is not an address: {error}"))?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .http2_keep_alive_interval(KEEP_ALIVE_TIMEOUT)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .keep_alive_while_idle(true);
+/// A description of the failure, within 12 s.
+pub async fn connect(name: &str, tls: Option<&Arc<Tls>>) -> Result<Channel, String> {
+    let addresses = timeout(LOOKUP_TIMEOUT, names::lookup(name)).await;
+    let mut attempts = JoinSet::new();
+    for address in addresses.map_err(|_| names::too_slow(name))?? {
+        let (name, tls) = (name.to_owned(), tls.cloned());
+        attempts.spawn(async move { connect_to(address, &name, tls.as_ref()).await });
+    }
+    let mut reasons = Vec::new();
+    while let Some(Ok(attempt)) = attempts.join_next().await {
+        match attempt {
+            Ok(channel) => return Ok(channel),
+            Err(reason) => reasons.push(reason),
+        }
+    }
+    Err(reasons.join("; "))
+}
+
+/// Connects to one address of `host:port`. With TLS, the certificate must be valid for that host.
+pub(crate) async fn connect_to(
+    address: SocketAddr,
+    name: &str,
+    tls: Option<&Arc<Tls>>,
+) -> Result<Channel, String> {
+    let invalid = |error: &dyn std::fmt::Display| format!("{name:?} is not an address: {error}");
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    let origin: Uri = format!("{scheme}://{name}").parse().map_err(|error| invalid(&error))?;
+    let endpoint = Endpoint::from_shared(format!("http://{address}"));
+    let endpoint = configured(endpoint.map_err(|error| invalid(&error))?).origin(origin.clone());
     let connected = match tls {
-        None => timeout(CONNECT_TIMEOUT * 2, tcp::connect(&endpoint)).await,
+        None => {
+            let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
+            timeout(CONNECT_TIMEOUT * 2, tcp::connect(&endpoint)).await
+        }
         Some(tls) => {
-            let origin = format!("https://{address}").parse();
-            endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT * 2);
-            endpoint =
-                endpoint.origin(origin.expect("an address after http:// is one after https://"));
-            let connecting = endpoint.connect_with_connector(Dial::peer(Arc::clone(tls)));
-            timeout(CONNECT_TIMEOUT * 3, connecting).await
+            let dial =
+                Dial::peer(Arc::clone(tls)).called(&origin).map_err(|error| invalid(&error))?;
+            let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT * 2);
+            timeout(CONNECT_TIMEOUT * 3, endpoint.connect_with_connector(dial)).await
         }
     };
     match connected {
@@ -63,6 +91,27 @@ pub async fn connect(address: &str, tls: Option<&Arc<Tls>>) -> Result<Channel, S
         Ok(Err(error)) => Err(format!("cannot connect to {address}: {}", causes(&error))),
         Err(_) => Err(format!("cannot connect to {address}: timed out")),
     }
+}
+
+/// Connects through a tunnel, which has the security of the connection that carries it.
+pub(crate) async fn connect_over(tunnel: DuplexStream) -> Result<Channel, String> {
+    let mut unused = Some(TokioIo::new(tunnel));
+    let connector = service_fn(move |_: Uri| {
+        ready(unused.take().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
+    });
+    let endpoint = configured(Endpoint::from_static("http://tunnel"));
+    let connected = endpoint.connect_with_connector(connector).await;
+    connected.map_err(|error| format!("the tunnel broke: {}", causes(&error)))
+}
+
+fn configured(endpoint: Endpoint) -> Endpoint {
+    endpoint
+        .tcp_nodelay(true)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .http2_keep_alive_interval(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_while_idle(true)
 }
 
 /// The client of a connection, with the message limit set.

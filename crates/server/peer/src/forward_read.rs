@@ -3,6 +3,8 @@
 //!
 //! Connections are opened when the first read needs them, and are then kept.
 
+mod connector;
+
 use std::{
     fmt,
     sync::{Arc, OnceLock},
@@ -17,7 +19,7 @@ use tokio::{
 use tonic::{Code, Status};
 
 use quorate_api::{PeerReads, PeerResponse, Principal};
-use quorate_balance::{Avoid, Balancer, Endpoint, Error, Http2Connector, Picked, Resolver};
+use quorate_balance::{Avoid, Balancer, Endpoint, Error, Picked, Resolver};
 use quorate_proto::{
     NODE_SERVICE,
     command::v1::{Reason, Refusal},
@@ -34,19 +36,17 @@ use quorate_replica::{
 };
 use quorate_resilience::{backoff, outlier};
 use quorate_state_machine::{ChangePosition, Keyspace, View};
-use quorate_types::{Duration, KeyRange, NodeId};
+use quorate_types::{Duration, KeyRange};
 
 use crate::{
     channel::{MESSAGE_BYTES_MAX, text},
     faults::{Flow, Kind, MessagePath},
+    forward_read::connector::{Connector, node_of},
     shared::TransportShared,
 };
 
 /// The time limit of one node before the next one is tried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The time limit for connecting, including TLS.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The maximum number of concurrent forwarded reads; further ones wait, so that a cluster that is
 /// only slow does not have to process every read twice.
@@ -57,9 +57,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The metadata key of a node's address for peers in its registration.
 const PEER_ADDRESS: &str = "peer_address";
-
-/// The instance id of a node begins with this, followed by its number.
-const INSTANCE_PREFIX: &str = "node-";
 
 /// Forwards reads to the other nodes.
 pub(crate) struct Reads {
@@ -77,10 +74,7 @@ impl Reads {
 
     fn balance(&self) -> &Balancer {
         self.balance.get_or_init(|| {
-            let mut connect = Http2Connector::new().connect_timeout(CONNECT_TIMEOUT);
-            if let Some(tls) = &self.shared.options.tls {
-                connect = connect.peers(Arc::clone(tls));
-            }
+            let connect = Connector(Arc::clone(&self.shared));
             let backoff = backoff::Config {
                 base: Duration::from_millis(50),
                 max: Duration::from_secs(1),
@@ -227,11 +221,6 @@ const fn is_request_error(code: Code) -> bool {
     )
 }
 
-/// The node that an instance represents.
-fn node_of(instance_id: &str) -> Option<NodeId> {
-    instance_id.strip_prefix(INSTANCE_PREFIX)?.parse().ok().map(NodeId::new)
-}
-
 /// The other nodes as registered in the local state. Needs no request, which a node that is cut
 /// off could not send.
 #[derive(Debug)]
@@ -300,6 +289,7 @@ fn endpoint_of(instance: &Instance) -> Option<Endpoint> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_types::NodeId;
 
     fn instance(id: &str, peer_address: Option<&str>) -> Instance {
         let metadata =

@@ -1,41 +1,53 @@
 //! The client side of a peer's long-lived streams. Each lane has a task and a connection: it
 //! connects, sends queued messages, delivers responses, and reconnects after errors.
 //!
-//! The control lane performs the handshake first, and reports to the node when the connection
-//! opens and closes. The connections of a killed process close at once, so this is noticed within
-//! milliseconds.
+//! The control lane finds the peer, and the other lanes follow it. It reports to the node when the
+//! connection opens and closes, and to the operator why the peer cannot be dialled. The connections of
+//! a killed process close at once, so this is noticed within milliseconds.
 
-use std::{future::Future, sync::Arc};
+mod trouble;
+
+use std::{
+    convert::Infallible,
+    future::{Future, pending},
+    sync::{Arc, Mutex},
+};
 
 use tokio::{
     select,
     sync::mpsc,
-    time::{Instant, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
-use tonic::{Code, Request, Response, Status, Streaming, transport::Channel};
+use tonic::{Request, Response, Status, Streaming, transport::Channel};
 use tracing::{debug, info, warn};
 
-use quorate_proto::raft::v1::{
-    AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, HandshakeRequest,
-    raft_service_client::RaftServiceClient,
+use quorate_proto::{
+    cluster::v1::FailingLink,
+    raft::v1::{AppendEntriesRequest, AppendEntriesResponse, ForwardRequest},
 };
 use quorate_raft::Message;
 use quorate_replica::wire::raft as wire;
-use quorate_types::{Duration, NodeId, Rng, lock};
+use quorate_types::{Duration, Rng, lock};
 
 use crate::{
     batch::Batches,
-    channel::{backoff, client, connect, text},
-    faults::{Flow, Kind, MessagePath},
+    channel::{backoff, client, text},
+    dial::{
+        self,
+        handshake::{OPEN_TIMEOUT, introduce},
+        tunnel::serve_callbacks,
+    },
+    faults::Flow,
     inbox::Inbox,
+    lanes::trouble::{REPORT_DELAY, Report, Trouble},
     link::{APPENDS_MAX, FORWARDS_MAX, HEARTBEATS_MAX, Link},
     responses::numbers,
     shared::TransportShared,
 };
 
-/// The time limit for a handshake and for opening a stream.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval at which a connected peer is resolved and dialled again, while that fails.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A connection that stayed open this long resets the backoff.
 const STABLE_CONNECTION_TIME: Duration = Duration::from_secs(1);
@@ -63,6 +75,8 @@ pub(crate) struct LaneTask {
     inbox: Arc<dyn Inbox>,
     link: Arc<Link>,
     lane: Lane,
+    /// Only the control lane reports its failures.
+    trouble: Mutex<Trouble>,
 }
 
 impl LaneTask {
@@ -72,11 +86,21 @@ impl LaneTask {
         link: Arc<Link>,
         lane: Lane,
     ) -> Self {
-        Self { shared, inbox, link, lane }
+        Self { shared, inbox, link, lane, trouble: Mutex::default() }
     }
 
     /// Keeps the lane connected until the link ends.
-    pub(crate) async fn run(self, mut rng: Rng) {
+    pub(crate) async fn run(self, rng: Rng) {
+        if self.lane == Lane::Forward {
+            self.inbox.reachable(self.link.peer, false);
+        }
+        self.reconnect(rng).await;
+        if self.lane == Lane::Control {
+            self.set_failing(None);
+        }
+    }
+
+    async fn reconnect(&self, mut rng: Rng) {
         let mut backoff = backoff();
         loop {
             let (mut up, began) = (false, Instant::now());
@@ -102,32 +126,35 @@ impl LaneTask {
 
     /// Connects and transfers messages until an error; sets `up` once the lane is connected.
     async fn attempt(&self, up: &mut bool) -> Result<(), String> {
-        let address = match self.shared.directory.peers().get(&self.link.peer) {
-            Some(peer) if !peer.peer_address.is_empty() => peer.peer_address.clone(),
-            _ => return Err("its address is unknown".to_owned()),
-        };
-        let channel = connect(&address, self.shared.options.tls.as_ref()).await?;
-        match self.lane {
-            Lane::Control => self.control(channel, up).await,
-            Lane::Append => self.append(channel, up).await,
-            Lane::Forward => self.forward(channel, up).await,
+        if self.lane == Lane::Control {
+            return self.control(up).await;
+        }
+        // The link keeps the sender.
+        let _ = self.link.control.subscribe().wait_for(Option::is_some).await;
+        let channel = dial::open(&self.shared, self.link.peer).await?;
+        if self.lane == Lane::Append {
+            self.append(channel, up).await
+        } else {
+            self.forward(channel, up).await
         }
     }
 
-    async fn control(&self, channel: Channel, up: &mut bool) -> Result<(), String> {
-        let mut client = client(channel.clone());
-        let mut levels = self.shared.levels_changed.subscribe();
-        self.handshake(&mut client).await?;
+    async fn control(&self, up: &mut bool) -> Result<(), String> {
+        let Self { shared, inbox, link, .. } = self;
+        let mut levels = shared.levels_changed.subscribe();
+        let channel = dial::find(shared, inbox, link).await?;
         let (sender, queue) = mpsc::channel(HEARTBEATS_MAX);
-        self.link.heartbeats.open(sender);
-        let responses = opened(client.append_entries(self.named(queue))).await?;
-        self.link.set_control(Some(channel));
+        link.heartbeats.open(sender);
+        let responses = opened(client(channel.clone()).append_entries(self.named(queue))).await?;
+        link.control.send_replace(Some(channel.clone()));
+        link.reconnect.notify_waiters();
         *up = true;
-        info!(node = %self.shared.directory.node_id, peer = %self.link.peer, "peer connected");
-        self.inbox.connected(self.link.peer);
+        info!(node = %shared.directory.node_id, peer = %link.peer, "peer connected");
+        inbox.connected(link.peer);
         let announce = async {
             while levels.changed().await.is_ok() {
-                self.handshake(&mut client).await?;
+                let introduced = introduce(shared, &**inbox, link, channel.clone()).await;
+                introduced.map_err(|failure| failure.reason)?;
             }
             Ok(())
         };
@@ -135,7 +162,44 @@ impl LaneTask {
             biased;
             ended = announce => ended,
             ended = self.deliver(responses) => ended,
+            never = serve_callbacks(shared, link, channel.clone()) => match never {},
+            never = self.check_name() => match never {},
         }
+    }
+
+    /// Reports that the peer cannot be resolved or dialled, although it is connected, until it can.
+    async fn check_name(&self) -> Infallible {
+        self.set_failing(None);
+        let mut pause = REPORT_DELAY;
+        while let Err(reason) = dial::check(&self.shared, &self.inbox, &self.link).await {
+            self.report(true, &reason);
+            sleep_until(Instant::now() + pause).await;
+            pause = CHECK_INTERVAL;
+        }
+        self.set_failing(None);
+        pending().await
+    }
+
+    /// Reports a failure to resolve or dial the peer.
+    fn report(&self, connected: bool, reason: &str) {
+        let (node, peer) = (self.shared.directory.node_id, self.link.peer);
+        let report = lock(&self.trouble).failed(self.shared.clock.now(), reason);
+        if report == Report::StatusAndLog {
+            let address = self.shared.address_of(peer).unwrap_or_default();
+            warn!(%node, %peer, address, connected, reason, "cannot resolve or dial a peer");
+        }
+        if report != Report::Nowhere {
+            let reason = reason.to_owned();
+            self.set_failing(Some(FailingLink { node_id: peer.value(), connected, reason }));
+        }
+    }
+
+    fn set_failing(&self, failing: Option<FailingLink>) {
+        if failing.is_none() {
+            lock(&self.trouble).end();
+        }
+        let count = self.shared.directory.set_failing_link(self.link.peer, failing);
+        self.shared.options.metrics.set_failing_links(count);
     }
 
     async fn append(&self, channel: Channel, up: &mut bool) -> Result<(), String> {
@@ -155,6 +219,7 @@ impl LaneTask {
         let mut responses = opened(client(channel).forward(requests)).await?;
         // The queue opens last, so that a request that is refused here was certainly not sent.
         self.link.forwards.open(sender);
+        self.inbox.reachable(self.link.peer, true);
         *up = true;
         while let Some(response) = responses.message().await.map_err(|status| text(&status))? {
             match &self.shared.options.lab {
@@ -162,46 +227,6 @@ impl LaneTask {
                 Some(lab) => lab.answered(&self.inbox, self.link.peer, response),
             }
         }
-        Ok(())
-    }
-
-    /// Introduces this node and checks the peer's identity.
-    async fn handshake(&self, client: &mut RaftServiceClient<Channel>) -> Result<(), String> {
-        let announced_before = *lock(&self.link.announcements);
-        let (directory, peer) = (&self.shared.directory, self.link.peer);
-        let request = HandshakeRequest {
-            identity: Some(directory.identity(peer)),
-            client_address: directory.client_address.clone(),
-            peer_address: directory.peer_address.clone(),
-            levels: Some(self.inbox.levels()),
-        };
-        if !self.shared.hold(MessagePath::to(peer, Kind::Control)).await {
-            return Err("the lab dropped the handshake".to_owned());
-        }
-        let response = match timeout(OPEN_TIMEOUT, client.handshake(request)).await {
-            Ok(Ok(response)) => response.into_inner(),
-            Ok(Err(status)) => {
-                if status.code() == Code::FailedPrecondition {
-                    self.shared.identity_refused(peer, &status);
-                }
-                return Err(text(&status));
-            }
-            Err(_) => return Err("no response to the handshake".to_owned()),
-        };
-        if let Err(reason) = self.shared.expect(peer, response.identity.as_ref()) {
-            if self.shared.should_log(peer.value(), &reason) {
-                warn!(node = %directory.node_id, %peer, reason, "peer has a different identity");
-            }
-            return Err(reason);
-        }
-        // A handshake that the peer has sent meanwhile may be newer than this response.
-        let announcements = lock(&self.link.announcements);
-        if *announcements == announced_before {
-            self.inbox.announced(peer, response.levels.into());
-        }
-        drop(announcements);
-        self.shared.identity_accepted(peer);
-        learn_client_address(&self.shared, peer, &response.client_address);
         Ok(())
     }
 
@@ -264,7 +289,8 @@ impl LaneTask {
         match self.lane {
             Lane::Control => {
                 self.link.heartbeats.close();
-                self.link.set_control(None);
+                self.link.control.send_replace(None);
+                self.link.set_address(None);
                 if was_up {
                     self.inbox.disconnected(self.link.peer);
                 }
@@ -273,6 +299,7 @@ impl LaneTask {
             Lane::Forward => {
                 self.link.forwards.close();
                 if was_up {
+                    self.inbox.reachable(self.link.peer, false);
                     self.inbox.forward_broken(self.link.peer);
                 }
             }
@@ -283,18 +310,12 @@ impl LaneTask {
         let (node, peer, lane) = (self.shared.directory.node_id, self.link.peer, self.lane);
         if was_up && lane == Lane::Control {
             info!(%node, %peer, reason, "peer disconnected");
+            self.set_failing(None);
+        } else if lane == Lane::Control {
+            self.report(false, reason);
         } else {
             debug!(%node, %peer, ?lane, reason, "lane disconnected");
         }
-    }
-}
-
-/// Records the client address of a member whose identity was checked.
-pub(crate) fn learn_client_address(shared: &TransportShared, peer: NodeId, address: &str) {
-    let known = shared.directory.peers();
-    let changed = known.get(&peer).is_none_or(|known| known.client_address != address);
-    if changed && !address.is_empty() {
-        shared.directory.learn(peer, |known| address.clone_into(&mut known.client_address));
     }
 }
 

@@ -9,11 +9,9 @@
 mod batch;
 mod calls;
 mod channel;
-mod connector;
 mod dial;
 mod faults;
 mod forward_read;
-mod handshake;
 mod inbound;
 mod inbox;
 mod lab;
@@ -22,7 +20,6 @@ mod lanes;
 mod link;
 mod listener;
 mod members;
-mod names;
 mod peers;
 mod responses;
 mod scrub;
@@ -33,8 +30,6 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod transport;
-mod trouble;
-mod tunnel;
 
 pub use channel::{connect, text};
 pub use lab::LinkLab;

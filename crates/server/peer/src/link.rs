@@ -5,15 +5,21 @@
 //! receive outdated messages.
 
 use std::{
+    collections::BTreeMap,
     fmt,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
 };
 
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::{
+    io::DuplexStream,
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
+};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
+use tonic::{Status, transport::Channel};
 
-use quorate_proto::raft::v1::ForwardRequest;
+use crate::channel::names::Lookups;
+use quorate_proto::raft::v1::{AwaitCallbacksResponse, ForwardRequest};
 use quorate_raft::Message;
 use quorate_types::{NodeId, lock};
 
@@ -28,6 +34,11 @@ const CALLS_MAX: usize = 16;
 /// The maximum number of connections that have named a peer and shown no identity: its idle lane of
 /// appends, and an earlier one that has not timed out yet.
 const NAMED_MAX: usize = 2;
+/// The maximum number of tunnels that this node opens for a peer: twice the connections that it needs.
+pub(crate) const TUNNELS_MAX: usize = 16;
+
+/// The sending end of a stream of `AwaitCallbacks`.
+pub(crate) type Callbacks = mpsc::Sender<Result<AwaitCallbacksResponse, Status>>;
 
 /// The connections to one peer.
 #[derive(Debug)]
@@ -43,7 +54,18 @@ pub(crate) struct Link {
     /// Permits for incoming connections that have only named the peer.
     pub(crate) named: Arc<Semaphore>,
     /// The control connection, for unary calls.
-    control: Mutex<Option<Channel>>,
+    pub(crate) control: watch::Sender<Option<Channel>>,
+    /// Where the peer has answered a handshake since the control lane last broke.
+    address: Mutex<Option<SocketAddr>>,
+    /// The address from which the peer's last handshake came.
+    pub(crate) source: Mutex<Option<IpAddr>>,
+    pub(crate) lookups: Lookups,
+    /// Asks the peer for tunnels, while it is connected to this node.
+    pub(crate) callbacks: watch::Sender<Option<Callbacks>>,
+    /// The callers that wait for a tunnel, by its token.
+    pub(crate) requested_tunnels: Mutex<BTreeMap<u64, oneshot::Sender<DuplexStream>>>,
+    /// Permits for the tunnels that this node opens.
+    pub(crate) tunnels: Arc<Semaphore>,
     /// Ends the backoff between attempts, because the peer has contacted this node.
     pub(crate) reconnect: Notify,
     /// How many handshakes the peer has sent. It sends one after each change of its feature levels.
@@ -62,7 +84,13 @@ impl Link {
             forwards: Slot::default(),
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
             named: Arc::new(Semaphore::new(NAMED_MAX)),
-            control: Mutex::default(),
+            control: watch::Sender::new(None),
+            address: Mutex::default(),
+            source: Mutex::default(),
+            lookups: Lookups::default(),
+            callbacks: watch::Sender::new(None),
+            requested_tunnels: Mutex::default(),
+            tunnels: Arc::new(Semaphore::new(TUNNELS_MAX)),
             reconnect: Notify::new(),
             announcements: Mutex::new(0),
             snapshot: Arc::new(Semaphore::new(1)),
@@ -71,11 +99,16 @@ impl Link {
 
     /// The control connection, if it is open.
     pub(crate) fn control(&self) -> Option<Channel> {
-        lock(&self.control).clone()
+        self.control.borrow().clone()
     }
 
-    pub(crate) fn set_control(&self, channel: Option<Channel>) {
-        *lock(&self.control) = channel;
+    /// The address at which this node can dial the peer, if it knows one.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        *lock(&self.address)
+    }
+
+    pub(crate) fn set_address(&self, address: Option<SocketAddr>) {
+        *lock(&self.address) = address;
     }
 
     /// The permit to send a snapshot, unless one is already being sent.

@@ -35,15 +35,17 @@ use quorate_types::{Duration, NodeId, lock};
 
 use crate::{
     batch::Batches,
+    dial::{
+        handshake::learn_client_address,
+        tunnel::{self, Responses},
+    },
     faults::{Flow, Kind, MessagePath},
-    handshake::learn_client_address,
     inbound::{self, RESPONSES_MAX},
     inbox::Inbox,
     lanes::NODE_METADATA,
     members, serve_read,
     shared::{CLUSTER_ID_METADATA, TransportShared},
     snapshot::receive,
-    tunnel::{self, Responses},
 };
 
 /// How long a voter may take to write its vote to disk.

@@ -6,12 +6,18 @@ pub(crate) mod pace;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    net::SocketAddr,
     path::PathBuf,
     sync::{Arc, Mutex, OnceLock, Weak},
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use tokio::{runtime, sync::watch};
+use tokio::{
+    io::DuplexStream,
+    runtime,
+    sync::{mpsc, watch},
+    time::Instant,
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::Status;
 use tracing::{error, warn};
@@ -41,6 +47,10 @@ pub(crate) const CLUSTER_ID_METADATA: &str = "quorate-cluster-id";
 /// The number of remembered refusals, so that each is logged only once.
 const LOGGED_REFUSALS_MAX: usize = 64;
 
+/// How long nodes of another cluster must answer at the peers' addresses before this node stops. DNS
+/// may be stale, and the real peers then dial this node within a second or two.
+const FOREIGN_REFUSAL_DELAY: Duration = Duration::from_secs(3);
+
 /// The options of a transport.
 #[derive(Clone, Debug)]
 pub struct PeerOptions {
@@ -68,14 +78,22 @@ pub(crate) struct TransportShared {
     pub(crate) activity: Arc<Activity>,
     /// The rate limit of outgoing snapshots.
     pub(crate) snapshot_pace: ArcSwap<SnapshotPace>,
+    /// The members whose snapshots the quorum waits for.
+    pub(crate) awaited: watch::Sender<BTreeSet<NodeId>>,
+    /// Where the peers with DNS names have last answered a handshake.
+    pub(crate) last_good: Mutex<BTreeMap<NodeId, SocketAddr>>,
+    /// Held while those addresses are written to disk.
+    pub(crate) recording: Mutex<()>,
+    /// Takes the tunnels on which this node serves.
+    pub(crate) tunnel_server: OnceLock<mpsc::Sender<DuplexStream>>,
     /// The snapshot that is being received.
     pub(crate) incoming: IncomingSnapshots,
     pub(crate) started: ArcSwapOption<Started>,
     pub(crate) response_streams: ResponseStreams,
     pub(crate) votes: Votes,
     pub(crate) levels_changed: watch::Sender<()>,
-    /// The peers that reject this node's identity.
-    pub(crate) refusals: Mutex<BTreeSet<NodeId>>,
+    /// The peers that reject this node's identity, and since when.
+    pub(crate) refusals: Mutex<BTreeMap<NodeId, Instant>>,
     pub(crate) logged: Mutex<BTreeSet<(u64, String)>>,
     pub(crate) refused: watch::Sender<Option<String>>,
     pub(crate) removed: CancellationToken,
@@ -103,6 +121,14 @@ impl fmt::Debug for Started {
 impl TransportShared {
     pub(crate) fn link(&self, peer: NodeId) -> Option<Arc<Link>> {
         self.started.load().as_ref()?.links.load().get(&peer).cloned()
+    }
+
+    /// A peer's `host:port`.
+    pub(crate) fn address_of(&self, peer: NodeId) -> Result<String, String> {
+        let address = self.directory.peers().get(&peer).map(|peer| peer.peer_address.clone());
+        address
+            .filter(|address| !address.is_empty())
+            .ok_or_else(|| "its address is unknown".to_owned())
     }
 
     /// Delivers a received message to the node.
@@ -202,6 +228,13 @@ impl TransportShared {
         lock(&self.logged).retain(|(refused, _)| *refused != peer.value());
     }
 
+    /// Whether a refused handshake was answered by a member of this node's cluster.
+    pub(crate) fn is_from_own_cluster(&self, refusal: &Status) -> bool {
+        let ours = self.directory.cluster_id();
+        members::is_removal(&self.directory, refusal)
+            || (ours.is_some() && cluster_of(refusal) == ours)
+    }
+
     /// Records that a peer rejects this node's identity with FAILED_PRECONDITION.
     pub(crate) fn identity_refused(&self, peer: NodeId, refusal: &Status) {
         if members::is_removal(&self.directory, refusal) {
@@ -211,15 +244,11 @@ impl TransportShared {
         let reason = refusal.message();
         let refusing = {
             let mut refusals = lock(&self.refusals);
-            refusals.insert(peer);
-            refusals.len()
+            refusals.entry(peer).or_insert_with(Instant::now);
+            refusals.values().filter(|since| since.elapsed() >= FOREIGN_REFUSAL_DELAY).count()
         };
         let ours = self.directory.cluster_id();
-        let theirs = refusal
-            .metadata()
-            .get(CLUSTER_ID_METADATA)
-            .and_then(|value| value.to_str().ok())
-            .and_then(ClusterId::parse);
+        let theirs = cluster_of(refusal);
         // A node outside the cluster at a peer's address must not be able to stop a healthy node.
         let same_cluster = theirs.is_some() && (ours.is_none() || theirs == ours);
         let majority = refusing > self.directory.peers().len() / 2;
@@ -231,4 +260,9 @@ impl TransportShared {
             self.refused.send_replace(Some(format!("node {peer} rejects this node: {reason}")));
         }
     }
+}
+
+/// The cluster of the node that has refused a handshake.
+fn cluster_of(refusal: &Status) -> Option<ClusterId> {
+    ClusterId::parse(refusal.metadata().get(CLUSTER_ID_METADATA)?.to_str().ok()?)
 }

@@ -8,7 +8,7 @@
 use std::cmp::Reverse;
 
 use crate::{
-    Raft, Ready,
+    Raft, Reach, Ready,
     quorum::{self, VoteResult},
     state::{Role, Verification},
 };
@@ -84,6 +84,7 @@ impl Raft {
         let fit = leading.progress.iter().filter(|(id, member)| {
             self.membership.voters.contains(id)
                 && member.intact
+                && member.reach != Reach::NoQuorum
                 && self.is_recent(member.contact)
                 && member.matched >= self.hard.commit
         });

@@ -4,7 +4,7 @@
 //! permit what Raft forbids.
 
 use crate::{
-    Raft, Ready,
+    Raft, Reach, Ready,
     progress::ProgressState,
     quorum::{self, VoteResult},
     state::Role,
@@ -26,14 +26,45 @@ impl Raft {
         self.unheard && !self.is_leader() && self.leader().is_some()
     }
 
+    /// Records whether this member can send requests to another. At first it can to all.
+    pub fn set_reachable(&mut self, peer: NodeId, is_reachable: bool) {
+        if is_reachable {
+            self.unreachable.remove(&peer);
+        } else {
+            self.unreachable.insert(peer);
+        }
+    }
+
+    /// Whether this follower knows a leader, and cannot send requests to it.
+    #[must_use]
+    pub fn is_leader_unreachable(&self) -> bool {
+        self.leader().is_some_and(|leader| self.unreachable.contains(&leader))
+    }
+
+    /// The quorum that this member could ask for votes.
+    pub(crate) fn reach(&self) -> Reach {
+        let reaches = |id| !self.unreachable.contains(&id);
+        if self.unreachable.is_empty()
+            || self.is_quorum(|id| reaches(id) && Some(id) != self.leader())
+        {
+            Reach::WithoutLeader
+        } else if self.is_quorum(reaches) {
+            Reach::WithLeader
+        } else {
+            Reach::NoQuorum
+        }
+    }
+
+    /// Whether the members that count are a quorum.
+    pub(crate) fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        quorum::vote_result(&self.membership, |id| Some(counts(id))) == VoteResult::Won
+    }
+
     /// Whether entries have not reached a quorum for long, although enough other voters answer
     /// heartbeats to elect a leader among themselves. Call it for each heartbeat.
     pub(crate) fn cannot_replicate(&mut self) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
         let (own_id, commit) = (self.config.id, self.hard.commit);
-        let is_quorum = |counts: &dyn Fn(NodeId) -> bool| {
-            quorum::vote_result(&self.membership, |id| Some(counts(id))) == VoteResult::Won
-        };
         let responses =
             |id| leading.progress.get(&id).is_some_and(|progress| self.is_recent(progress.contact));
         let receives = |id| {
@@ -44,8 +75,8 @@ impl Raft {
             })
         };
         let is_stuck = commit < self.log.last_index()
-            && !is_quorum(&|id| id == own_id || receives(id))
-            && is_quorum(&responses);
+            && !self.is_quorum(|id| id == own_id || receives(id))
+            && self.is_quorum(responses);
         let since = is_stuck.then(|| leading.unreplicated_since.unwrap_or(self.now));
         if let Role::Leader(leading) = &mut self.role {
             leading.unreplicated_since = since;

@@ -1,6 +1,8 @@
 //! A leader's view of the other members.
 
-use crate::{Raft, progress::ProgressState, state::Role};
+use std::collections::BTreeSet;
+
+use crate::{Raft, Reach, progress::ProgressState, state::Role};
 use quorate_types::{LogIndex, NodeId};
 
 /// What a leader knows of another member.
@@ -27,6 +29,30 @@ impl Raft {
         let Role::Leader(leading) = &self.role else { return false };
         let progress = leading.progress.get(&member);
         progress.is_some_and(|progress| matches!(progress.state, ProgressState::Snapshot { .. }))
+    }
+
+    /// The voters that [need a snapshot](Raft::needs_snapshot).
+    #[must_use]
+    pub fn voters_needing_snapshots(&self) -> BTreeSet<NodeId> {
+        let Role::Leader(leading) = &self.role else { return BTreeSet::new() };
+        let members = leading.progress.keys().copied();
+        members.filter(|&id| self.needs_snapshot(id) && self.membership.is_voter(id)).collect()
+    }
+
+    /// Whether this node leads, and is a quorum with the members that respond and need no snapshot.
+    #[must_use]
+    pub fn has_quorum_without_snapshots(&self) -> bool {
+        let Role::Leader(leading) = &self.role else { return false };
+        let responds =
+            |id| leading.progress.get(&id).is_some_and(|peer| self.is_recent(peer.contact));
+        self.is_quorum(|id| id == self.config.id || (responds(id) && !self.needs_snapshot(id)))
+    }
+
+    /// Whether a member has reported that it reaches no quorum.
+    #[must_use]
+    pub fn is_isolated(&self, member: NodeId) -> bool {
+        let Role::Leader(leading) = &self.role else { return false };
+        leading.progress.get(&member).is_some_and(|peer| peer.reach == Reach::NoQuorum)
     }
 
     /// What a leader knows of the other members; empty for any other role.

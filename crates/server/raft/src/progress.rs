@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use crate::{Config, log::Log};
+use crate::{Config, Reach, log::Log};
 use quorate_types::{Duration, Instant, LogIndex, Term};
 
 /// How often a snapshot in flight is requested again, in case the report of its end was lost. The
@@ -22,6 +22,8 @@ pub(crate) struct Progress {
     matched_round: u64,
     /// Whether the member's last heartbeat response reported no damage.
     pub(crate) intact: bool,
+    /// The quorum that the member reaches, according to the same response.
+    pub(crate) reach: Reach,
     /// The next index to send.
     pub(crate) next: LogIndex,
     /// The highest commit index sent with an append.
@@ -69,6 +71,7 @@ impl Progress {
             matched: LogIndex::ZERO,
             matched_round: 0,
             intact: false,
+            reach: Reach::WithoutLeader,
             next,
             commit_sent: LogIndex::ZERO,
             round: 0,

@@ -355,6 +355,8 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// Whether this leader has committed an entry of its own term.
     pub leader_ready: bool,
+    /// Whether this member has no connection to its leader.
+    pub leader_unreachable: bool,
     /// The first index that the log still holds, in memory or on disk.
     pub first: LogIndex,
     /// The last index.

@@ -34,6 +34,8 @@ pub struct Raft {
     pub(crate) deadline: Instant,
     /// Members whose connection broke, and when.
     pub(crate) lost: BTreeMap<NodeId, Instant>,
+    /// Members to which this one cannot send requests.
+    pub(crate) unreachable: BTreeSet<NodeId>,
     /// Whether the local disk makes no durable progress.
     pub(crate) stalled: bool,
     /// Whether this member's data has failed a checksum or differs from that of the others.

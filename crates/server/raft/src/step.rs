@@ -4,7 +4,7 @@
 //! batch of committed entries, and messages. The handlers are in the other files of this folder,
 //! one for each part of the algorithm.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     Append, Apply, Config, Entry, HardMark, HardState, Input, LogMark, LogStart, Message, Needed,
@@ -52,6 +52,7 @@ impl Raft {
             durable_hard,
             deadline: now.after(timeout),
             lost: BTreeMap::new(),
+            unreachable: BTreeSet::new(),
             stalled: false,
             damaged: false,
             apply_failed: false,
@@ -143,6 +144,7 @@ impl Raft {
             term: self.hard.term,
             leader: self.leader(),
             leader_ready: self.leader_ready(),
+            leader_unreachable: self.is_leader_unreachable(),
             first: self.log.first_index(),
             last: self.log.last_index(),
             commit: self.hard.commit,

@@ -7,7 +7,8 @@
 use std::cmp::Reverse;
 
 use crate::{
-    Message, Raft, ReadOutcome, Ready, Ticket, TimeoutNow, TransferOutcome,
+    Message, Raft, Reach, ReadOutcome, Ready, Ticket, TimeoutNow, TransferOutcome,
+    progress::ProgressState,
     state::{Handover, LeaderState, Role, Transfer},
 };
 use quorate_types::{NodeId, plant};
@@ -35,12 +36,14 @@ impl Raft {
         }
     }
 
-    /// Whether this follower's disk works, and it has all that its leader has reported as committed.
+    /// Whether this follower's disk works, it reaches a quorum, and it has all that its leader has
+    /// reported as committed.
     #[must_use]
     pub fn is_fit_to_lead(&self) -> bool {
         !self.stalled
             && !self.is_damaged()
             && !self.is_lagging
+            && self.reach() != Reach::NoQuorum
             && self.accepted.leader_term == self.hard.term
     }
 
@@ -105,7 +108,8 @@ impl Raft {
         self.send_timeout_now_if_ready(ready);
     }
 
-    /// Sends TimeoutNow once the target has the whole log.
+    /// Sends TimeoutNow once the target has the whole log, and reaches a quorum. Otherwise its
+    /// campaign would depose this leader and then fail.
     pub(crate) fn send_timeout_now_if_ready(&mut self, ready: &mut Ready) {
         let last = self.log.last_index();
         let Role::Leader(leading) = &mut self.role else { return };
@@ -115,7 +119,8 @@ impl Raft {
             return;
         };
         let progress = leading.progress.get(&transfer.target);
-        if progress.is_some_and(|progress| progress.matched == last) {
+        if progress.is_some_and(|target| target.matched == last && target.reach != Reach::NoQuorum)
+        {
             transfer.timeout_now_sent = true;
             let timeout = TimeoutNow { term: self.hard.term };
             ready.messages.push((transfer.target, Message::TimeoutNow(timeout)));
@@ -196,17 +201,25 @@ impl Raft {
     }
 
     /// The remaining voter with the longest matching log; of equals, an intact one, the one that
-    /// answered last, then the one with the smallest id.
+    /// answered last, then the one with the smallest id. Before all that comes whether a voter reaches
+    /// a quorum, and one without this leader, which may be about to stop.
     fn best_target(&self, recent_only: bool) -> Option<NodeId> {
         let Role::Leader(leading) = &self.role else { return None };
-        let voters = leading.progress.iter().filter(|(id, progress)| {
-            let recent = progress.has_responded && self.is_recent(progress.contact);
-            self.membership.voters.contains(*id) && (recent || !recent_only)
+        let voters = leading.progress.iter().filter_map(|(&id, progress)| {
+            let is_usable = progress.has_responded
+                && self.is_recent(progress.contact)
+                && progress.reach != Reach::NoQuorum;
+            let is_independent = is_usable
+                && progress.reach == Reach::WithoutLeader
+                && !matches!(progress.state, ProgressState::Snapshot { .. });
+            let log = (progress.matched, progress.intact, progress.contact);
+            (self.membership.voters.contains(&id) && (is_usable || !recent_only)).then_some((
+                is_independent,
+                is_usable,
+                log,
+                Reverse(id),
+            ))
         });
-        voters
-            .max_by_key(|(id, progress)| {
-                (progress.matched, progress.intact, progress.contact, Reverse(**id))
-            })
-            .map(|(&id, _)| id)
+        voters.max().map(|(.., Reverse(id))| id)
     }
 }

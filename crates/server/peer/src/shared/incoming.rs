@@ -17,6 +17,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use quorate_state_machine::ReceivedRows;
 use quorate_types::{Duration, LogIndex, NodeId, Term, lock};
 
 /// A transfer without a chunk for this long is replaced by another node's.
@@ -57,7 +58,7 @@ impl IncomingSnapshots {
     pub(crate) fn enter(
         &self,
         key: SnapshotKey,
-        term: Term,
+        (term, is_awaited): (Term, bool),
         dir: &Path,
     ) -> Result<Arc<IncomingSnapshot>, BeginError> {
         let mut current = lock(&self.0);
@@ -69,7 +70,9 @@ impl IncomingSnapshots {
             // too, no snapshot could take longer than a term.
             let moves = transfer.outcome.borrow().is_some()
                 || lock(&transfer.progress_at).elapsed() < STALL_TIMEOUT;
-            if transfer.key.from != key.from && transfer.is_busy() && moves {
+            // But a deposed leader does not know that the quorum waits, and keeps its rate limit.
+            let yields = is_awaited && transfer.term < term && transfer.outcome.borrow().is_none();
+            if transfer.key.from != key.from && transfer.is_busy() && moves && !yields {
                 return Err(BeginError::Busy(transfer.key));
             }
             lock(&transfer.turn).cancel();
@@ -84,12 +87,17 @@ impl IncomingSnapshots {
             turn: Mutex::default(),
             progress_at: Mutex::new(Instant::now()),
             outcome: watch::Sender::new(None),
+            replaced: Mutex::new(current.take()),
+            kept: watch::Sender::new(Some(None)),
         });
-        let replaced = current.replace(Arc::clone(&transfer));
-        // Its file is deleted without the lock.
-        drop(current);
-        drop(replaced);
+        *current = Some(Arc::clone(&transfer));
         Ok(transfer)
+    }
+
+    /// The rows of interrupted snapshots that this sender's transfer builds on.
+    pub(crate) async fn kept_for(&self, from: NodeId) -> Option<Arc<Kept>> {
+        let transfer = lock(&self.0).clone().filter(|transfer| transfer.key.from == from)?;
+        transfer.kept().await
     }
 
     pub(crate) fn leave(&self, transfer: &Arc<IncomingSnapshot>) {
@@ -115,6 +123,19 @@ pub(crate) struct IncomingSnapshot {
     pub(crate) progress_at: Mutex<Instant>,
     /// The result of the installation; `Some(None)` while it is in progress.
     pub(crate) outcome: watch::Sender<Option<Option<Result<(), String>>>>,
+    /// The transfer that this one has replaced, until its rows are collected.
+    pub(crate) replaced: Mutex<Option<Arc<Self>>>,
+    /// Those rows, if there are any; `None` while they are collected.
+    pub(crate) kept: watch::Sender<Option<Option<Arc<Kept>>>>,
+}
+
+/// The rows of interrupted snapshots, and their file.
+#[derive(Debug)]
+pub(crate) struct Kept {
+    pub(crate) rows: ReceivedRows,
+    /// The size of the chunks in which they arrived.
+    pub(crate) bytes: u64,
+    pub(crate) _file: SpoolFile,
 }
 
 #[derive(Debug, Default)]
@@ -135,6 +156,12 @@ impl IncomingSnapshot {
         (self.stream_count.fetch_add(1, Ordering::AcqRel) + 1, turn.clone())
     }
 
+    /// The rows that this transfer builds on, once they are collected.
+    pub(crate) async fn kept(&self) -> Option<Arc<Kept>> {
+        let mut kept = self.kept.subscribe();
+        kept.wait_for(Option::is_some).await.ok()?.clone()?
+    }
+
     fn is_busy(&self) -> bool {
         self.spool.try_lock().is_err() || self.outcome.borrow().is_some()
     }
@@ -145,7 +172,7 @@ impl IncomingSnapshot {
 pub(crate) struct SpoolFile(pub(crate) PathBuf);
 
 impl SpoolFile {
-    fn new(dir: &Path) -> std::io::Result<Self> {
+    pub(crate) fn new(dir: &Path) -> std::io::Result<Self> {
         quorate_runtime::private::create_dir_all(dir)?;
         Ok(Self(dir.join(format!("{}.{EXTENSION}", quorate_runtime::random()))))
     }

@@ -2,4 +2,5 @@
 
 pub(crate) mod chunks;
 pub(crate) mod receive;
+mod resume;
 pub(crate) mod send;

@@ -189,7 +189,7 @@ pub enum Event {
     Leaving,
     /// An operator accepts the jump of the clocks.
     AcceptClockJump,
-    /// The machine was suspended for this long, while the monotonic clock stood still.
+    /// The machine was suspended for this long, while the monotonic clock was paused.
     Suspended(Duration),
 }
 

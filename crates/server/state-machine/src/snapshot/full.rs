@@ -12,7 +12,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::core::rows::head::{self, Head};
-use quorate_store::{Batch, Reader, Store, StoreError};
+use quorate_store::{Batch, Reader, Row, Store, StoreError};
 use quorate_types::{plant, planted_helper};
 
 /// The first bytes of every snapshot.
@@ -320,6 +320,35 @@ impl<'a> SnapshotLoader<'a> {
     fn corrupt(&self, what: impl Into<String>) -> SnapshotError {
         SnapshotError::Corrupt { offset: self.offset, what: what.into() }
     }
+}
+
+/// The rows that are complete in the first chunks of a snapshot, unverified.
+pub(super) fn complete_rows(
+    mut chunks: impl Iterator<Item = Result<Bytes, StoreError>>,
+) -> impl Iterator<Item = Result<Row, StoreError>> {
+    let (mut buffer, opening) = (BytesMut::new(), [&MAGIC[..], &VERSION.to_be_bytes()].concat());
+    let mut is_opened = false;
+    core::iter::from_fn(move || {
+        loop {
+            if !is_opened && buffer.len() >= opening.len() {
+                is_opened = (buffer.split_to(opening.len()) == opening).then_some(true)?;
+            }
+            if is_opened && buffer.len() >= 9 {
+                let (key, value) = (u32_at(&buffer, 1) as usize, u32_at(&buffer, 5) as usize);
+                if buffer[0] != ROW || key > KEY_BYTES_MAX || value > VALUE_BYTES_MAX {
+                    return None;
+                }
+                if buffer.len() >= 9 + key + value {
+                    let row = buffer.split_to(9 + key + value).freeze();
+                    return Some(Ok((row.slice(9..9 + key), row.slice(9 + key..))));
+                }
+            }
+            match chunks.next()? {
+                Ok(chunk) => buffer.extend_from_slice(&chunk),
+                Err(error) => return Some(Err(error)),
+            }
+        }
+    })
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {

@@ -7,6 +7,7 @@
 
 mod format;
 mod read;
+mod resume;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -14,5 +15,6 @@ mod write;
 
 pub use format::is_delta;
 pub use read::{Chunks, Delta};
+pub use resume::{ChunkIter, ReceivedRows};
 pub use summary::summarize;
 pub use write::{DeltaStep, DeltaWriter};

@@ -59,7 +59,7 @@ pub struct Delta {
     /// The first key and the chunks of each block.
     blocks: Arc<[(Bytes, Range<usize>)]>,
     base: LogIndex,
-    state_hash: u128,
+    pub(super) state_hash: u128,
 }
 
 impl Delta {
@@ -173,7 +173,7 @@ impl Delta {
     }
 
     /// The changes in a range of keys, ascending.
-    fn changes<'a>(
+    pub(super) fn changes<'a>(
         &'a self,
         start: &[u8],
         end: Option<&[u8]>,
@@ -192,7 +192,10 @@ impl Delta {
     }
 }
 
-fn read_block(chunks: &dyn Chunks, numbers: Range<usize>) -> Result<Vec<RowChange>, StoreError> {
+pub(super) fn read_block(
+    chunks: &dyn Chunks,
+    numbers: Range<usize>,
+) -> Result<Vec<RowChange>, StoreError> {
     let mut bytes = Vec::new();
     for number in numbers {
         bytes.extend_from_slice(chunks.read(number)?.get(1..).unwrap_or_default());

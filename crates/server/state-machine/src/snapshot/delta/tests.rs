@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::*;
 use crate::{
-    MachineConfig, SnapshotError, View,
+    MachineConfig, SnapshotError, SnapshotWriter, View,
     testing::{Harness, MapStore},
 };
 use quorate_fuzz::{self as fuzz, Target};
@@ -84,6 +84,53 @@ fn after_random_commands_the_result_equals_the_senders_state() {
         let mut rng = Rng::new(seed);
         let [old, new] = states(&mut rng);
         catch_up(&old, &new, &mut rng);
+    }
+}
+
+#[test]
+fn snapshots_of_several_senders_that_break_off_anywhere_add_up_to_the_last_state() {
+    let store = |chunks: ChunkIter<'_>| chunks.collect::<Result<Vec<_>, _>>();
+    for seed in 0..12 {
+        let (mut rng, is_full) = (Rng::new(seed), seed % 2 == 0);
+        let [old, new] = states(&mut rng);
+        let (mut received, mut sizes) = (None::<ReceivedRows>, Vec::new());
+        for is_last in [false, false, true] {
+            // Each sender has changed or deleted a few rows; the first has all of them.
+            for number in (0..30_u8).filter(|_| received.is_none() || rng.below(10) == 0) {
+                let value = vec![sizes.len() as u8; if number == 9 { 300_000 } else { 30_000 }];
+                let value = (received.is_none() || number % 2 == 0).then(|| value.into());
+                new.commit(Batch { rows: vec![(vec![0xf0, number].into(), value)] }).unwrap();
+            }
+            let mut sent = match &received {
+                None if is_full => {
+                    SnapshotWriter::new(new.snapshot()).map(Result::unwrap).collect()
+                }
+                None => chunks(&old, &new),
+                Some(rows) => {
+                    let base = rows.alone().unwrap_or_else(|| rows.over(old.snapshot()));
+                    DeltaWriter::new(new.snapshot(), seed).chunks_for(&*base).unwrap()
+                }
+            };
+            sizes.push(sent.iter().map(Bytes::len).sum::<usize>());
+            if !is_last {
+                sent.truncate(sent.len() / 2 + rng.below(sent.len() as u64 / 2 + 1) as usize);
+                received = Some(ReceivedRows::collect(received.as_ref(), &sent, store).unwrap());
+                continue;
+            }
+            let rows = received.as_ref().unwrap();
+            let combined = rows.complete(sent.clone(), store).unwrap();
+            if is_full {
+                assert!(combined == store(&mut SnapshotWriter::new(new.snapshot())).unwrap());
+                let nothing = ReceivedRows::collect(None, &combined[..1].to_vec(), store).unwrap();
+                assert!(nothing.complete(sent, store).is_err(), "the result is verified");
+            } else {
+                let mut delta = Delta::open(combined).unwrap();
+                delta.verify(old.snapshot()).unwrap();
+                delta.merge(&old, || {}).unwrap();
+                assert!(old.rows() == new.rows());
+            }
+        }
+        assert!(sizes[2] < sizes[0], "{sizes:?}");
     }
 }
 

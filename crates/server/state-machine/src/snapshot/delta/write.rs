@@ -8,17 +8,13 @@ use core::{fmt, mem};
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
-use prost::Message as _;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{
-    format::{BLOCK_BYTES, BLOCK_END, Block, CONTINUED, MAGIC, RowChange},
+    format::Encoder,
     summary::{self, BUCKET_ROWS_MAX, Bucket, rows_in},
 };
-use crate::{
-    core::rows::view::update,
-    snapshot::{CHUNK_BYTES_MAX, SnapshotError},
-};
+use crate::{core::rows::view::update, snapshot::SnapshotError};
 use quorate_proto::raft::v1::{
     SummarizeStateRequest, SummarizeStateResponse, summarize_state_request::Range,
 };
@@ -50,10 +46,7 @@ pub struct DeltaWriter {
     /// The receiver's single rows in the parts of the page that differ.
     receiver_rows: VecDeque<Bucket>,
     state_hash: Xxh3,
-    block: Block,
-    block_bytes: usize,
-    chunks: VecDeque<Bytes>,
-    chunks_hash: Xxh3,
+    encoder: Encoder,
     ended: bool,
 }
 
@@ -74,10 +67,7 @@ impl DeltaWriter {
             page: Range::default(),
             receiver_rows: VecDeque::new(),
             state_hash: Xxh3::new(),
-            block: Block::default(),
-            block_bytes: 0,
-            chunks: [Bytes::from_static(MAGIC)].into(),
-            chunks_hash: Xxh3::new(),
+            encoder: Encoder::new(),
             ended: false,
         };
         writer.next_page();
@@ -93,17 +83,12 @@ impl DeltaWriter {
             if !self.request.ranges.is_empty() {
                 return Ok(DeltaStep::Ask(self.request.clone()));
             }
-            if let Some(chunk) = self.chunks.pop_front() {
-                self.chunks_hash.update(&chunk);
+            if let Some(chunk) = self.encoder.pop() {
                 return Ok(DeltaStep::Chunk(chunk));
             }
             if self.ended {
-                assert!(self.block.changes.is_empty(), "the trailer follows the last change");
-                let mut trailer = self.base.unwrap_or_default().to_be_bytes().to_vec();
-                trailer.extend(self.state_hash.digest128().to_be_bytes());
-                self.chunks_hash.update(&trailer);
-                trailer.extend(self.chunks_hash.digest128().to_be_bytes());
-                return Ok(DeltaStep::Last(trailer.into()));
+                let (base, hash) = (self.base.unwrap_or_default(), self.state_hash.digest128());
+                return Ok(DeltaStep::Last(self.encoder.trailer(base, hash)));
             }
             self.write_page()?;
         }
@@ -178,7 +163,7 @@ impl DeltaWriter {
             let (key, value) = row?;
             update(&mut self.state_hash, &key, &value);
             while let Some(deleted) = self.take_receiver_row(|last| *last < key) {
-                self.push(deleted.last, None);
+                self.encoder.push(deleted.last, None);
             }
             let is_lacking = match self.take_receiver_row(|last| *last == key) {
                 Some(receiver_rows) => {
@@ -187,18 +172,18 @@ impl DeltaWriter {
                 None => is_last || self.receiver_rows.front().is_some_and(|next| next.after < key),
             };
             if is_lacking {
-                self.push(key.clone(), Some(value));
+                self.encoder.push(key.clone(), Some(value));
             }
-            if !self.chunks.is_empty() {
+            if self.encoder.has_chunk() {
                 self.page.after = key;
                 return Ok(());
             }
         }
         while let Some(deleted) = self.receiver_rows.pop_front() {
-            self.push(deleted.last, None);
+            self.encoder.push(deleted.last, None);
         }
         if is_last {
-            self.end_block();
+            self.encoder.end_block();
             self.ended = true;
         } else {
             self.next_page();
@@ -209,24 +194,5 @@ impl DeltaWriter {
     fn take_receiver_row(&mut self, fits: impl Fn(&Bytes) -> bool) -> Option<Bucket> {
         self.receiver_rows.front().filter(|row| fits(&row.last))?;
         self.receiver_rows.pop_front()
-    }
-
-    fn push(&mut self, key: Bytes, value: Option<Bytes>) {
-        let change = RowChange { key, value };
-        self.block_bytes += change.encoded_len();
-        self.block.changes.push(change);
-        if self.block_bytes >= BLOCK_BYTES {
-            self.end_block();
-        }
-    }
-
-    fn end_block(&mut self) {
-        self.block_bytes = 0;
-        let block = mem::take(&mut self.block).encode_to_vec();
-        let mut parts = block.chunks(CHUNK_BYTES_MAX - 1);
-        while let Some(part) = parts.next() {
-            let tag = if parts.len() == 0 { BLOCK_END } else { CONTINUED };
-            self.chunks.push_back([&[tag], part].concat().into());
-        }
     }
 }
