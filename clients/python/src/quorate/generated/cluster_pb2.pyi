@@ -69,13 +69,27 @@ class _AlarmEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumType
     at half speed until the clocks have caught up, or until RepairTime.
     """
     ALARM_STATE_DIFFERS: _Alarm.ValueType  # 100
-    """A scrub found that the node's state differs from that of other members, or its data has failed
-    a checksum. A leader with this alarm hands over.
+    """A scrub found that the node's state differs from that of other members.
+    A leader with this alarm hands over.
     """
     ALARM_INDEX_FULL: _Alarm.ValueType  # 101
     """The node's index of keys takes more memory than `--index-memory`: it rejects new keys."""
     ALARM_SETTINGS_INVALID: _Alarm.ValueType  # 102
     """The node's settings file is invalid. It runs with the earlier settings, and would not start again."""
+    ALARM_CLOCK_JUMP: _Alarm.ValueType  # 110
+    """The node is the leader, and the clocks of a quorum have jumped ahead by more than 5 minutes. Log time
+    does not follow until RepairTime accepts the jump, or until `--clock-jump-delay` has passed.
+    """
+    ALARM_CANNOT_STORE: _Alarm.ValueType  # 111
+    """The node's next write or start would fail; `storage_problem` says why. A leader with this alarm
+    hands over.
+    """
+    ALARM_ROWS_SAVED: _Alarm.ValueType  # 120
+    """A majority has outvoted the node's state, and the node has saved the rows that differed. The alarm stays until
+    an operator removes the files in `saved-rows/` of its data directory.
+    """
+    ALARM_DATA_LOST: _Alarm.ValueType  # 200
+    """The node has damaged rows of which no member has a copy; `repair` names them."""
 
 class Alarm(_Alarm, metaclass=_AlarmEnumTypeWrapper):
     """A condition that needs an operator's attention."""
@@ -89,13 +103,27 @@ ALARM_LOG_TIME_AHEAD: Alarm.ValueType  # 2
 at half speed until the clocks have caught up, or until RepairTime.
 """
 ALARM_STATE_DIFFERS: Alarm.ValueType  # 100
-"""A scrub found that the node's state differs from that of other members, or its data has failed
-a checksum. A leader with this alarm hands over.
+"""A scrub found that the node's state differs from that of other members.
+A leader with this alarm hands over.
 """
 ALARM_INDEX_FULL: Alarm.ValueType  # 101
 """The node's index of keys takes more memory than `--index-memory`: it rejects new keys."""
 ALARM_SETTINGS_INVALID: Alarm.ValueType  # 102
 """The node's settings file is invalid. It runs with the earlier settings, and would not start again."""
+ALARM_CLOCK_JUMP: Alarm.ValueType  # 110
+"""The node is the leader, and the clocks of a quorum have jumped ahead by more than 5 minutes. Log time
+does not follow until RepairTime accepts the jump, or until `--clock-jump-delay` has passed.
+"""
+ALARM_CANNOT_STORE: Alarm.ValueType  # 111
+"""The node's next write or start would fail; `storage_problem` says why. A leader with this alarm
+hands over.
+"""
+ALARM_ROWS_SAVED: Alarm.ValueType  # 120
+"""A majority has outvoted the node's state, and the node has saved the rows that differed. The alarm stays until
+an operator removes the files in `saved-rows/` of its data directory.
+"""
+ALARM_DATA_LOST: Alarm.ValueType  # 200
+"""The node has damaged rows of which no member has a copy; `repair` names them."""
 global___Alarm = Alarm
 
 class _MemberState:
@@ -173,6 +201,11 @@ class NodeStatus(google.protobuf.message.Message):
     STATE_DIFFERENCE_FIELD_NUMBER: builtins.int
     PROBLEM_FIELD_NUMBER: builtins.int
     CLOCK_FIELD_NUMBER: builtins.int
+    CLOCK_JUMP_FIELD_NUMBER: builtins.int
+    STORAGE_PROBLEM_FIELD_NUMBER: builtins.int
+    LEADER_UNREACHABLE_FIELD_NUMBER: builtins.int
+    FAILING_LINKS_FIELD_NUMBER: builtins.int
+    REPAIR_FIELD_NUMBER: builtins.int
     node_id: builtins.int
     """The node's id."""
     client_address: builtins.str
@@ -235,6 +268,14 @@ class NodeStatus(google.protobuf.message.Message):
     """Why it cannot serve or vote, as text: it has known no leader for some election timeouts, does not
     catch up, or waits for its first contact with other members. Empty if none of these applies.
     """
+    storage_problem: builtins.str
+    """With ALARM_CANNOT_STORE: the reason."""
+    leader_unreachable: builtins.bool
+    """Whether it knows a leader, and has no connection to it."""
+    repair: builtins.str
+    """What the node does to repair its state, or why it cannot; the text follows the node's name. Empty
+    if nothing is damaged.
+    """
     @property
     def alarms(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Alarm.ValueType]:
         """Conditions that need an operator's attention."""
@@ -242,6 +283,14 @@ class NodeStatus(google.protobuf.message.Message):
     @property
     def clock(self) -> google.protobuf.timestamp_pb2.Timestamp:
         """The time of its wall clock."""
+
+    @property
+    def clock_jump(self) -> google.protobuf.duration_pb2.Duration:
+        """With ALARM_CLOCK_JUMP: how far the clocks have jumped."""
+
+    @property
+    def failing_links(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FailingLink]:
+        """The peers that it has failed to resolve or dial for a second or more."""
 
     def __init__(
         self,
@@ -275,11 +324,42 @@ class NodeStatus(google.protobuf.message.Message):
         state_difference: builtins.str = ...,
         problem: builtins.str = ...,
         clock: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        clock_jump: google.protobuf.duration_pb2.Duration | None = ...,
+        storage_problem: builtins.str = ...,
+        leader_unreachable: builtins.bool = ...,
+        failing_links: collections.abc.Iterable[global___FailingLink] | None = ...,
+        repair: builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["clock", b"clock"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "allowed_feature_level", b"allowed_feature_level", "applied_index", b"applied_index", "catch_up_needs_bytes", b"catch_up_needs_bytes", "client_address", b"client_address", "clock", b"clock", "commit_index", b"commit_index", "coordination_revision", b"coordination_revision", "disk_free_bytes", b"disk_free_bytes", "disk_min_free_bytes", b"disk_min_free_bytes", "draining", b"draining", "error", b"error", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_id", b"leader_id", "node_id", b"node_id", "peer_address", b"peer_address", "position", b"position", "problem", b"problem", "reachable", b"reachable", "replaceable_state_bytes", b"replaceable_state_bytes", "revision", b"revision", "role", b"role", "state_bytes", b"state_bytes", "state_difference", b"state_difference", "supported_feature_level", b"supported_feature_level", "term", b"term", "version", b"version"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["clock", b"clock", "clock_jump", b"clock_jump"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "allowed_feature_level", b"allowed_feature_level", "applied_index", b"applied_index", "catch_up_needs_bytes", b"catch_up_needs_bytes", "client_address", b"client_address", "clock", b"clock", "clock_jump", b"clock_jump", "commit_index", b"commit_index", "coordination_revision", b"coordination_revision", "disk_free_bytes", b"disk_free_bytes", "disk_min_free_bytes", b"disk_min_free_bytes", "draining", b"draining", "error", b"error", "failing_links", b"failing_links", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_id", b"leader_id", "leader_unreachable", b"leader_unreachable", "node_id", b"node_id", "peer_address", b"peer_address", "position", b"position", "problem", b"problem", "reachable", b"reachable", "repair", b"repair", "replaceable_state_bytes", b"replaceable_state_bytes", "revision", b"revision", "role", b"role", "state_bytes", b"state_bytes", "state_difference", b"state_difference", "storage_problem", b"storage_problem", "supported_feature_level", b"supported_feature_level", "term", b"term", "version", b"version"]) -> None: ...
 
 global___NodeStatus = NodeStatus
+
+@typing.final
+class FailingLink(google.protobuf.message.Message):
+    """A peer that a node cannot resolve or dial."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: builtins.int
+    CONNECTED_FIELD_NUMBER: builtins.int
+    REASON_FIELD_NUMBER: builtins.int
+    node_id: builtins.int
+    """The peer."""
+    connected: builtins.bool
+    """Whether the node has a connection anyway: to the last good address, or one that the peer has opened."""
+    reason: builtins.str
+    """The cause, as text."""
+    def __init__(
+        self,
+        *,
+        node_id: builtins.int = ...,
+        connected: builtins.bool = ...,
+        reason: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["connected", b"connected", "node_id", b"node_id", "reason", b"reason"]) -> None: ...
+
+global___FailingLink = FailingLink
 
 @typing.final
 class StatusRequest(google.protobuf.message.Message):
@@ -743,6 +823,7 @@ class ScrubResponse(google.protobuf.message.Message):
     EQUAL_NODE_IDS_FIELD_NUMBER: builtins.int
     DIFFERENCES_FIELD_NUMBER: builtins.int
     SKIPPED_FIELD_NUMBER: builtins.int
+    DAMAGE_FIELD_NUMBER: builtins.int
     revision: builtins.int
     """The revision of keys at which the scrub began."""
     rows: builtins.int
@@ -761,6 +842,10 @@ class ScrubResponse(google.protobuf.message.Message):
     def skipped(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SkippedNode]:
         """The members that were not compared to the end, which says nothing about their states."""
 
+    @property
+    def damage(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FoundDamage]:
+        """The data that failed a checksum or could not be read."""
+
     def __init__(
         self,
         *,
@@ -769,10 +854,37 @@ class ScrubResponse(google.protobuf.message.Message):
         equal_node_ids: collections.abc.Iterable[builtins.int] | None = ...,
         differences: collections.abc.Iterable[global___StateDifference] | None = ...,
         skipped: collections.abc.Iterable[global___SkippedNode] | None = ...,
+        damage: collections.abc.Iterable[global___FoundDamage] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["differences", b"differences", "equal_node_ids", b"equal_node_ids", "revision", b"revision", "rows", b"rows", "skipped", b"skipped"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["damage", b"damage", "differences", b"differences", "equal_node_ids", b"equal_node_ids", "revision", b"revision", "rows", b"rows", "skipped", b"skipped"]) -> None: ...
 
 global___ScrubResponse = ScrubResponse
+
+@typing.final
+class FoundDamage(google.protobuf.message.Message):
+    """Damage that a scrub has found on a member."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: builtins.int
+    MESSAGE_FIELD_NUMBER: builtins.int
+    REPAIRED_FIELD_NUMBER: builtins.int
+    node_id: builtins.int
+    """The member."""
+    message: builtins.str
+    """What is damaged, as text."""
+    repaired: builtins.bool
+    """Whether the member has repaired it."""
+    def __init__(
+        self,
+        *,
+        node_id: builtins.int = ...,
+        message: builtins.str = ...,
+        repaired: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["message", b"message", "node_id", b"node_id", "repaired", b"repaired"]) -> None: ...
+
+global___FoundDamage = FoundDamage
 
 @typing.final
 class StateDifference(google.protobuf.message.Message):
@@ -886,9 +998,17 @@ class RepairTimeRequest(google.protobuf.message.Message):
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
+    ACCEPT_JUMP_FIELD_NUMBER: builtins.int
+    accept_jump: builtins.bool
+    """Instead lets log time follow a jump of the clocks (ALARM_CLOCK_JUMP). All that is due by the new time
+    expires, which cannot be undone.
+    """
     def __init__(
         self,
+        *,
+        accept_jump: builtins.bool = ...,
     ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["accept_jump", b"accept_jump"]) -> None: ...
 
 global___RepairTimeRequest = RepairTimeRequest
 
@@ -899,17 +1019,23 @@ class RepairTimeResponse(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     LEAD_FIELD_NUMBER: builtins.int
+    ACCEPTED_JUMP_FIELD_NUMBER: builtins.int
     @property
     def lead(self) -> google.protobuf.duration_pb2.Duration:
         """How far log time was ahead of the clocks; zero if there was nothing to repair."""
+
+    @property
+    def accepted_jump(self) -> google.protobuf.duration_pb2.Duration:
+        """The jump that was accepted; unset if there was none."""
 
     def __init__(
         self,
         *,
         lead: google.protobuf.duration_pb2.Duration | None = ...,
+        accepted_jump: google.protobuf.duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["lead", b"lead"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["lead", b"lead"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["accepted_jump", b"accepted_jump", "lead", b"lead"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["accepted_jump", b"accepted_jump", "lead", b"lead"]) -> None: ...
 
 global___RepairTimeResponse = RepairTimeResponse
 

@@ -208,6 +208,7 @@ class Refusal(google.protobuf.message.Message):
         OUT_OF_RANGE: Refusal._Code.ValueType  # 11
         INTERNAL: Refusal._Code.ValueType  # 13
         UNAVAILABLE: Refusal._Code.ValueType  # 14
+        DATA_LOSS: Refusal._Code.ValueType  # 15
         UNAUTHENTICATED: Refusal._Code.ValueType  # 16
 
     class Code(_Code, metaclass=_CodeEnumTypeWrapper):
@@ -227,6 +228,7 @@ class Refusal(google.protobuf.message.Message):
     OUT_OF_RANGE: Refusal.Code.ValueType  # 11
     INTERNAL: Refusal.Code.ValueType  # 13
     UNAVAILABLE: Refusal.Code.ValueType  # 14
+    DATA_LOSS: Refusal.Code.ValueType  # 15
     UNAUTHENTICATED: Refusal.Code.ValueType  # 16
 
     class _Finality:
