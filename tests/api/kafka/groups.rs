@@ -1,9 +1,10 @@
 //! Consumer groups and their offsets.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate::testing::Cluster;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::client::{
     DELETE_GROUPS, DESCRIBE_GROUPS, FIND_COORDINATOR, HEARTBEAT, JOIN_GROUP, Kafka, LEAVE_GROUP,
