@@ -55,6 +55,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/operations/install.md", "needs the artifacts; tests/conformance/release installs them"),
     ("docs/guides/eventsourcing.md", "needs cargo"),
     ("docs/guides/resilience.md", "needs cargo"),
+    ("docs/operations/regions.md", "needs machines in several regions"),
     ("docs/operations/memory.md", "needs a full index"),
     (
         "docs/operations/cluster.md",

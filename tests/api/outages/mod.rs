@@ -93,6 +93,8 @@ async fn clients_leave_and_return(cluster: &mut Cluster, victim: u64, fault: Fau
         let client = client.expect("it is an address");
         let mut watch = client.kv().watch(Watch::key(NAME)).await.expect("the node serves");
         all_see(followers, "to begin", |seen, _| seen >= version).await;
+        eventually("the other addresses", async || (client.endpoints().len() == 3).then_some(()))
+            .await;
         match fault {
             Fault::Cut(directions) => {
                 for direction in directions {

@@ -32,6 +32,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The delay after all members were tried is as long as that took, within these bounds.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3);
+/// How often a node checks whether its admin port is free again.
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often the reasons for waiting are logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -142,7 +144,7 @@ impl Node<'_> {
             }
         };
         reporter.report(Outcome::failing(problem));
-        let (listener, _) = listeners::bind(self.config.admin_listen).await?;
+        let (listener, admin_address) = listeners::bind(self.config.admin_listen).await?;
         let options = listeners::admin_options(&self.config.connections, self.metrics, admin_tls);
         let pages =
             admin::serve_waiting(listener, options, health.clone(), self.metrics.clone(), node);
@@ -170,9 +172,12 @@ impl Node<'_> {
             sleep_until(Instant::now() + delay).await;
         }
         self.metrics.set_repairing(false);
-        // The next attempt binds the same port.
-        pages.abort();
-        let _aborted = pages.await;
+        // The next attempt binds the same port, which an aborted task releases only when it runs again.
+        drop(pages);
+        let until = Instant::now() + RESPONSE_TIMEOUT;
+        while listeners::bind(admin_address).await.is_err() && Instant::now() < until {
+            sleep_until(Instant::now() + RELEASE_POLL_INTERVAL).await;
+        }
         Ok(())
     }
 
