@@ -78,6 +78,9 @@ async fn a_new_leader_continues_the_snapshot_of_its_predecessor() {
         assert!(file == snapshots::file_of(&chunks), "it is the new leader's state");
         let sent = counter(&two, "sent_bytes");
         assert!(sent < (usize::from(ROWS - 4) * ROW_BYTES) as u64, "{sent} bytes");
-        until("removal", || is_empty(three.incoming_dir.path())).await;
+        // A predecessor that runs may begin again, because this node's applied index never moves.
+        if is_killed {
+            until("removal", || is_empty(three.incoming_dir.path())).await;
+        }
     }
 }
