@@ -316,5 +316,6 @@ fn a_row_that_is_newer_than_the_state_is_damage() {
     let (version, origin) = (COMMAND_VERSION, Some(harness.next_origin()));
     let command = Command { version, origin, op: Some(delete("a", "")), ..Default::default() };
     let applied = harness.try_apply(Payload::Command(command.encode_to_vec().into()));
-    assert!(applied.unwrap_err().to_string().ends_with("revision 2 replaces revision 9"));
+    let Err(crate::ApplyError::Failed(failure)) = applied else { panic!("the entry must fail") };
+    assert!(failure.panic_message.ends_with("revision 2 replaces revision 9"), "{failure:?}");
 }
