@@ -135,7 +135,9 @@ impl Inbox for Recorder {
         self.note(Event::ForwardBroken(leader));
     }
     fn status(&self) -> NodeStatus {
-        NodeStatus { node_id: 99, term: TERM.value(), ..Default::default() }
+        let installed = self.snapshots.lock().unwrap();
+        let applied_index = installed.last().map_or(0, |(offer, _)| offer.index.value());
+        NodeStatus { node_id: 99, term: TERM.value(), applied_index, ..Default::default() }
     }
 }
 

@@ -74,13 +74,10 @@ async fn a_new_leader_continues_the_snapshot_of_its_predecessor() {
         two.transport.send_snapshot(three.id, source(TERM.next(), state.snapshot()));
         assert_eq!(snapshot_end(&mut two).await, Some(LogIndex::new(50)));
         let chunks = Vec::from_iter(SnapshotWriter::new(state.snapshot()).map(Result::unwrap));
-        let (_, file) = three.recorder.snapshots.lock().unwrap().pop().unwrap();
+        let file = three.recorder.snapshots.lock().unwrap().last().unwrap().1.clone();
         assert!(file == snapshots::file_of(&chunks), "it is the new leader's state");
         let sent = counter(&two, "sent_bytes");
         assert!(sent < (usize::from(ROWS - 4) * ROW_BYTES) as u64, "{sent} bytes");
-        // A predecessor that runs may begin again, because this node's applied index never moves.
-        if is_killed {
-            until("removal", || is_empty(three.incoming_dir.path())).await;
-        }
+        until("removal", || is_empty(three.incoming_dir.path())).await;
     }
 }
