@@ -154,7 +154,7 @@ func (s *Traffic) AwaitProgressAt(count int, nodes []*cluster.Node) {
 		stalled := map[int]bool{}
 		for client, successes := range s.successes.snapshot() {
 			isAwaited := client.node == anyNode || slices.Contains(nodes, s.cluster.Nodes[client.node])
-			if successes -= before[client]; isAwaited && successes < client.successesForProgress() {
+			if successes -= before[client]; isAwaited && successes < successesForProgress {
 				stalled[client.node], err = true, errors.Join(err, fmt.Errorf("%s: %d successes", client, successes))
 			}
 		}

@@ -29,13 +29,8 @@ type client struct {
 
 const anyNode, lockHolder = -1, "locks held"
 
-// successesForProgress is lower for the clients of the lock, because each success of one delays the others.
-func (c client) successesForProgress() int {
-	if c.name == lockHolder {
-		return 1
-	}
-	return 5
-}
+// After each fault, each client must succeed so many times before the next fault begins.
+const successesForProgress = 5
 
 func (c client) String() string {
 	if c.node == anyNode {
