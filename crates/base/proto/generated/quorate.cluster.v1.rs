@@ -1622,6 +1622,7 @@ pub mod cluster_service_client {
         /// were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
         /// repair itself makes nothing expire or age. Changes nothing if log time is correct. Safe to
         /// repeat. FAILED_PRECONDITION if there is no majority whose clocks agree within 10 s.
+        /// With `accept_jump` it moves log time forward instead, and all that is due then expires.
         pub async fn repair_time(
             &mut self,
             request: impl tonic::IntoRequest<super::RepairTimeRequest>,
@@ -1776,6 +1777,7 @@ pub mod cluster_service_server {
         /// were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
         /// repair itself makes nothing expire or age. Changes nothing if log time is correct. Safe to
         /// repeat. FAILED_PRECONDITION if there is no majority whose clocks agree within 10 s.
+        /// With `accept_jump` it moves log time forward instead, and all that is due then expires.
         async fn repair_time(
             &self,
             request: tonic::Request<super::RepairTimeRequest>,

@@ -211,6 +211,7 @@ class ClusterServiceServicer(object):
         were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
         repair itself makes nothing expire or age. Changes nothing if log time is correct. Safe to
         repeat. FAILED_PRECONDITION if there is no majority whose clocks agree within 10 s.
+        With `accept_jump` it moves log time forward instead, and all that is due then expires.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

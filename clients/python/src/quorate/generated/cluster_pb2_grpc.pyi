@@ -127,6 +127,7 @@ class ClusterServiceStub:
     were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
     repair itself makes nothing expire or age. Changes nothing if log time is correct. Safe to
     repeat. FAILED_PRECONDITION if there is no majority whose clocks agree within 10 s.
+    With `accept_jump` it moves log time forward instead, and all that is due then expires.
     """
 
 class ClusterServiceAsyncStub:
@@ -238,6 +239,7 @@ class ClusterServiceAsyncStub:
     were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
     repair itself makes nothing expire or age. Changes nothing if log time is correct. Safe to
     repeat. FAILED_PRECONDITION if there is no majority whose clocks agree within 10 s.
+    With `accept_jump` it moves log time forward instead, and all that is due then expires.
     """
 
 class ClusterServiceServicer(metaclass=abc.ABCMeta):
@@ -375,6 +377,7 @@ class ClusterServiceServicer(metaclass=abc.ABCMeta):
         were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
         repair itself makes nothing expire or age. Changes nothing if log time is correct. Safe to
         repeat. FAILED_PRECONDITION if there is no majority whose clocks agree within 10 s.
+        With `accept_jump` it moves log time forward instead, and all that is due then expires.
         """
 
 def add_ClusterServiceServicer_to_server(servicer: ClusterServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
