@@ -1,9 +1,15 @@
 //! The time of proposals, and what the members tell each other about the time of day.
 
-use crate::replica::{Jobs, Replica};
+use crate::{
+    replica::{Jobs, Replica},
+    time::cluster_clock::{DEVIATION_MAX, JUMP_MIN},
+};
 use quorate_proto::raft::v1::ForwardRequest;
-use quorate_raft::{Message, Ready, RoleKind, TimeReport, quorum};
-use quorate_types::{Duration, Instant, LogTime, NodeId};
+use quorate_raft::{
+    Message, Ready, RoleKind, TimeReport,
+    quorum::{self, VoteResult},
+};
+use quorate_types::{Duration, Instant, LogTime};
 
 /// Clocks that differ by no more than this confirm each other.
 const AGREEMENT_MAX: Duration = Duration::from_secs(60);
@@ -14,9 +20,35 @@ impl Replica {
         self.cluster_clock.report(now)
     }
 
+    /// The time that the clocks of a quorum have reached. With few responding voters, a single clock can
+    /// hold that back. So the cluster's time counts instead while a clock confirms it, and no majority is behind.
+    pub(crate) fn quorum_clock(&self, now: Instant) -> LogTime {
+        let clocks = self.raft.quorum_clock(now);
+        let Some(known) = self.cluster_clock.read(now) else { return clocks };
+        let is_behind = |shown: LogTime| known.since(shown) > DEVIATION_MAX;
+        if clocks == LogTime::ZERO || !is_behind(clocks) {
+            return clocks;
+        }
+        // A node that was cut off may know a time that was repaired since, so a large step needs the log's support.
+        let logged = self.log_clock.time_of_day(now, self.raft.last_time());
+        let is_safe = known.since(clocks) <= JUMP_MIN || known.since(logged) < logged.since(clocks);
+        let confirms = |(_, shown)| !is_behind(shown) && shown <= known.after(DEVIATION_MAX);
+        let holds = is_safe
+            && self.raft.voter_clocks(now).any(confirms)
+            && self.clock_vote(now, is_behind) != VoteResult::Won;
+        if holds { known } else { clocks }
+    }
+
+    /// Whether the clocks of a quorum meet a condition.
+    fn clock_vote(&self, now: Instant, meets: impl Fn(LogTime) -> bool) -> VoteResult {
+        quorum::vote_result(&self.status.membership, |node| {
+            self.raft.voter_clocks(now).find(|(id, _)| *id == node).map(|(_, shown)| meets(shown))
+        })
+    }
+
     /// The time that the clocks of a quorum have reached, without a jump that is not accepted.
     fn clocks(&self, now: Instant) -> LogTime {
-        self.cluster_clock.limit(now, self.raft.quorum_clock(now))
+        self.cluster_clock.limit(now, self.quorum_clock(now))
     }
 
     /// The log time that an entry proposed now would have.
@@ -26,7 +58,7 @@ impl Replica {
 
     /// How far log time is ahead of the clocks of a quorum, as the leader sees it.
     pub(crate) fn log_time_lead(&self, now: Instant) -> Duration {
-        self.log_clock.lead(now, self.raft.quorum_clock(now), self.raft.last_time())
+        self.log_clock.lead(now, self.quorum_clock(now), self.raft.last_time())
     }
 
     /// The time for proposals. Only a leader knows it: what another member knows of the others'
@@ -37,18 +69,12 @@ impl Replica {
             self.log_clock.follow();
             return last;
         }
-        let (raft, membership) = (&self.raft, &self.status.membership);
-        let clocks = raft.quorum_clock(now);
-        let is_certain = || {
-            let clock = |node: NodeId| raft.voter_clocks(now).find(|(id, _)| *id == node);
-            let agrees = |node| {
-                let deviation = |shown: LogTime| shown.since(clocks).max(clocks.since(shown));
-                clock(node).map(|(_, shown)| deviation(shown) <= AGREEMENT_MAX)
-            };
-            // If it is lost, too many clocks differ for any further report to help.
-            quorum::vote_result(membership, agrees) != quorum::VoteResult::Pending
-        };
+        let clocks = self.quorum_clock(now);
         if clocks != LogTime::ZERO {
+            let agrees =
+                |shown: LogTime| shown.since(clocks).max(clocks.since(shown)) <= AGREEMENT_MAX;
+            // If the vote is lost, too many clocks differ for any further report to help.
+            let is_certain = self.clock_vote(now, agrees) != VoteResult::Pending;
             let logged = self.log_clock.time_of_day(now, last);
             self.cluster_clock.observe(now, (clocks, logged), is_certain);
         }

@@ -45,7 +45,7 @@ impl ClockMonitor {
             shared.metrics.set_clocks(Duration::ZERO, Duration::ZERO);
             return;
         }
-        let quorum = replica.raft().quorum_clock(now);
+        let quorum = replica.quorum_clock(now);
         let mut worst = Duration::ZERO;
         for (node, clock) in replica.raft().voter_clocks(now) {
             let deviation = clock.since(quorum).max(quorum.since(clock));

@@ -8,7 +8,7 @@ use quorate_raft::TimeReport;
 use quorate_types::{Duration, Instant, LogTime, plant};
 
 /// The clocks may step forward by this much, in sum, before the cluster's time stops following.
-const JUMP_MIN: Duration = Duration::from_secs(300);
+pub(crate) const JUMP_MIN: Duration = Duration::from_secs(300);
 /// Smaller differences come from messages in transit and from drift.
 pub(crate) const DEVIATION_MAX: Duration = Duration::from_secs(5);
 /// The sum of recent steps falls by one second in this many: by [`JUMP_MIN`] in an hour.
@@ -73,15 +73,15 @@ impl ClusterClock {
         &mut self,
         now: Instant,
         (clocks, logged): (LogTime, LogTime),
-        is_certain: impl FnOnce() -> bool,
+        is_certain: bool,
     ) {
         let Some(expected) = self.read(now) else {
-            self.reading = is_certain().then_some((clocks, now));
+            self.reading = is_certain.then_some((clocks, now));
             return;
         };
         let size = clocks.since(expected.max(logged));
         if size <= DEVIATION_MAX || size.saturating_add(self.recent_steps(now)) <= JUMP_MIN {
-            if expected.since(clocks) <= DEVIATION_MAX || is_certain() {
+            if expected.since(clocks) <= DEVIATION_MAX || is_certain {
                 self.jump = None;
                 self.follow(now, clocks);
             }
@@ -151,7 +151,11 @@ impl ClusterClock {
             let sum = self.recent_steps(now).saturating_add(forward);
             self.steps = (if sum > JUMP_MIN { Duration::ZERO } else { sum }, now);
         }
-        (self.reading, self.behind_since) = (Some((sample, now)), None);
+        // A reading that confirms itself would lose a fraction of a millisecond each time.
+        if self.read(now) != Some(sample) {
+            self.reading = Some((sample, now));
+        }
+        self.behind_since = None;
     }
 }
 
@@ -177,7 +181,7 @@ mod tests {
     fn lead(clock: &mut ClusterClock, seconds: u64, ahead: i64) -> i64 {
         let truth = START + seconds;
         let clocks = LogTime::from_millis(1_000 * truth.saturating_add_signed(ahead));
-        clock.observe(at(seconds), (clocks, LogTime::ZERO), || true);
+        clock.observe(at(seconds), (clocks, LogTime::ZERO), true);
         (clock.limit(at(seconds), clocks).as_millis() / 1_000).cast_signed() - truth.cast_signed()
     }
 
@@ -218,9 +222,9 @@ mod tests {
         // The next one has just started, so the jump is older than its monotonic clock.
         next.hear_leader(at(1), old.report(at(HOUR - 9)));
         let clocks = |seconds| LogTime::from_millis(1_000 * (START + HOUR - 10 + 400 + seconds));
-        next.observe(at(10), (clocks(10), LogTime::ZERO), || true);
+        next.observe(at(10), (clocks(10), LogTime::ZERO), true);
         assert!(next.limit(at(10), clocks(10)) < clocks(10));
-        next.observe(at(11), (clocks(11), LogTime::ZERO), || true);
+        next.observe(at(11), (clocks(11), LogTime::ZERO), true);
         assert_eq!(next.limit(at(11), clocks(11)), clocks(11));
     }
 
@@ -247,7 +251,7 @@ mod tests {
         assert_eq!(clock.read(at(10)), Some(LogTime::from_millis(1_000 * (START - 89_990))));
         let (logged, truth) = (1_000 * (START + 10), 1_000 * (START + 20));
         let times = (LogTime::from_millis(truth), LogTime::from_millis(logged));
-        clock.observe(at(20), times, || true);
+        clock.observe(at(20), times, true);
         assert_eq!(clock.read(at(20)), Some(times.0));
     }
 }

@@ -78,6 +78,22 @@ fn a_member_that_fell_silent_still_counts_against_a_wrong_clock() {
     }
 }
 
+#[test]
+fn one_clock_that_is_behind_changes_nothing_after_the_leader_has_died() {
+    for off in [-YEAR_MS, -30_000] {
+        let mut world = World::new();
+        world.wait_until_led_by(n(1));
+        world.clocks_ms.insert(n(2), off);
+        assert!(is_right(&mut world, n(1)));
+        world.pass_for(Duration::from_secs(1));
+        world.crash(n(1));
+        world.pass_for(Duration::from_secs(10));
+        let leader = world.wait_for_leader();
+        assert!(is_right(&mut world, leader), "off by {off} ms");
+        assert!(world.nodes[&leader].replica.log_time_lead(world.now) < NEARLY);
+    }
+}
+
 /// All clocks are a year ahead, and then they are right.
 fn ahead() -> World {
     let mut world = World::new();
