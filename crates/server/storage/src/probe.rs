@@ -4,7 +4,7 @@
 //! permissions were changed. The node would notice only at its next segment, or at its next start.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, Metadata},
     io::{self, Write as _},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
@@ -23,7 +23,7 @@ const FILE_SIZE_MARGIN: u64 = 64 << 20;
 /// Why a node cannot store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StorageProblem {
-    /// The log was deleted or replaced, so a start would not find what the node writes.
+    /// The log was deleted, replaced or truncated, so a start would not find what the node writes.
     LogLost(String),
     /// The file system has no space or inode for a new file.
     Full(String),
@@ -40,15 +40,23 @@ pub struct StorageProbe {
     path: PathBuf,
     /// The log's directory at the start.
     log: Option<FileId>,
-    /// The last segment that was checked.
-    segment: Option<(String, FileId)>,
+    /// The last segment that was checked, and its size, which is fixed.
+    segment: Option<(String, FileId, u64)>,
+    /// The state's file.
+    state: Option<FileId>,
 }
 
 impl StorageProbe {
     /// Remembers which directory has the log.
     #[must_use]
     pub fn new(path: &Path) -> Self {
-        Self { path: path.into(), log: file_id(&path.join(WAL_DIRECTORY)).ok(), segment: None }
+        let log = fs::metadata(path.join(WAL_DIRECTORY)).ok().as_ref().map(file_id);
+        Self { path: path.into(), log, segment: None, state: None }
+    }
+
+    /// Reports that the node itself has replaced the state's file.
+    pub const fn forget_state(&mut self) {
+        self.state = None;
     }
 
     /// Checks that the files are in place and that new ones can be created; with `syncs`, also that they can be
@@ -60,18 +68,27 @@ impl StorageProbe {
         let (log, state) = (self.path.join(WAL_DIRECTORY), self.path.join(STATE_DIRECTORY));
         check_in_place(&log, self.log)?;
         if let Some(name) = segment {
-            let known = self.segment.as_ref().filter(|(known, _)| *known == name);
-            let id = check_in_place(&log.join(&name), known.map(|(_, id)| *id))?;
-            self.segment = Some((name, id));
+            let known = self.segment.as_ref().filter(|(known, ..)| *known == name);
+            let path = log.join(&name);
+            let file = check_in_place(&path, known.map(|(_, id, _)| *id))?;
+            if known.is_some_and(|(.., bytes)| file.len() < *bytes) {
+                return Err(StorageProblem::LogLost(format!("{} was truncated", path.display())));
+            }
+            self.segment = Some((name, file_id(&file), file.len()));
+        }
+        let find = |path: &Path| fs::metadata(path).map_err(|error| failed("find", path, &error));
+        find(&self.path.join(IDENTITY_FILE))?;
+        let path = state.join(STATE_FILE);
+        let rows = find(&path)?;
+        if *self.state.get_or_insert(file_id(&rows)) != file_id(&rows) {
+            let text = format!("{} was replaced; restart the node", path.display());
+            return Err(StorageProblem::Other(text));
         }
         let limit = getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX);
-        for file in [self.path.join(IDENTITY_FILE), state.join(STATE_FILE)] {
-            let bytes = fs::metadata(&file).map_err(|error| failed("find", &file, &error))?.len();
-            if bytes.saturating_add(FILE_SIZE_MARGIN) > limit {
-                return Err(StorageProblem::Other(format!(
-                    "its files are close to the process's limit of {limit} bytes (ulimit -f)"
-                )));
-            }
+        if rows.len().saturating_add(FILE_SIZE_MARGIN) > limit {
+            return Err(StorageProblem::Other(format!(
+                "its files are close to the process's limit of {limit} bytes (ulimit -f)"
+            )));
         }
         for directory in [&state, &self.path] {
             unnamed_file(directory)
@@ -87,15 +104,15 @@ impl StorageProbe {
     }
 }
 
-fn file_id(path: &Path) -> io::Result<FileId> {
-    fs::metadata(path).map(|file| (file.dev(), file.ino()))
+fn file_id(file: &Metadata) -> FileId {
+    (file.dev(), file.ino())
 }
 
-fn check_in_place(path: &Path, known: Option<FileId>) -> Result<FileId, StorageProblem> {
+fn check_in_place(path: &Path, known: Option<FileId>) -> Result<Metadata, StorageProblem> {
     let lost = |how| StorageProblem::LogLost(format!("{} was {how}", path.display()));
-    match file_id(path) {
-        Ok(id) if known.is_some_and(|known| known != id) => Err(lost("replaced")),
-        Ok(id) => Ok(id),
+    match fs::metadata(path) {
+        Ok(file) if known.is_some_and(|known| known != file_id(&file)) => Err(lost("replaced")),
+        Ok(file) => Ok(file),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(lost("deleted or moved")),
         Err(error) => Err(failed("find", path, &error)),
     }
@@ -152,17 +169,25 @@ mod tests {
         probe.check(Some("1.wal".into()), true)
     }
 
+    fn replace(file: &Path) -> io::Result<()> {
+        fs::copy(file, file.with_extension("copy"))?;
+        fs::rename(file.with_extension("copy"), file)
+    }
+
     #[test]
-    fn a_log_that_is_deleted_moved_or_replaced_is_noticed() {
-        let replace = |path: &Path| {
-            fs::copy(path.join(SEGMENT), path.join("copy"))?;
-            fs::rename(path.join("copy"), path.join(SEGMENT))
-        };
+    fn a_replaced_state_is_noticed() {
+        let found = after(|path| replace(&path.join("state/rows")));
+        assert!(matches!(found, Err(StorageProblem::Other(_))), "{found:?}");
+    }
+
+    #[test]
+    fn a_log_that_is_deleted_moved_replaced_or_truncated_is_noticed() {
         for found in [
             after(|path| fs::remove_dir_all(path)),
             after(|path| fs::rename(path, path.with_extension("old"))),
             after(|path| fs::remove_file(path.join(SEGMENT))),
-            after(replace),
+            after(|path| replace(&path.join(SEGMENT))),
+            after(|path| fs::write(path.join(SEGMENT), "")),
         ] {
             assert!(matches!(found, Err(StorageProblem::LogLost(_))), "{found:?}");
         }

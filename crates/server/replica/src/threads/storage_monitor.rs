@@ -1,10 +1,14 @@
 //! Runs the probe of the data directory, and reports what it finds. Each probe has a thread of its
 //! own, because a disk may hang.
 
-use std::{sync::Arc, thread::JoinHandle};
+use std::{
+    sync::{Arc, Weak},
+    thread::JoinHandle,
+};
 
 use crate::threads::shared::NodeShared;
 use quorate_storage::{LogReader, StorageProbe, StorageProblem};
+use quorate_store::Store;
 
 /// A probe begins at every second tick, and writes and syncs at every tenth.
 const TICKS_PER_PROBE: u64 = 2;
@@ -18,6 +22,8 @@ type Probed = (StorageProbe, Result<(), StorageProblem>);
 pub(crate) struct StorageMonitor {
     probe: StorageProbe,
     log: LogReader,
+    /// The store of the last probe. The installation of a snapshot replaces it, and its file.
+    store: Weak<Arc<dyn Store>>,
     /// The running probe, and the tick at which it began.
     running: Option<(JoinHandle<Probed>, u64)>,
     /// What the last probe found.
@@ -26,7 +32,8 @@ pub(crate) struct StorageMonitor {
 
 impl StorageMonitor {
     pub(crate) fn new(shared: &NodeShared, log: LogReader) -> Self {
-        Self { probe: StorageProbe::new(shared.data.path()), log, running: None, found: None }
+        let probe = StorageProbe::new(shared.data.path());
+        Self { probe, log, store: Weak::new(), running: None, found: None }
     }
 
     /// Must be called once a second, with consecutive numbers.
@@ -46,6 +53,10 @@ impl StorageMonitor {
                 report(shared, Some(StorageProblem::Other(text)));
             }
         } else if self.found.is_some() || tick.is_multiple_of(TICKS_PER_PROBE) {
+            let store = Arc::downgrade(&shared.store.load_full());
+            if !core::mem::replace(&mut self.store, store).ptr_eq(&self.store) {
+                self.probe.forget_state();
+            }
             let is_suspect = self.found.is_some() || shared.storage_problem.load().is_some();
             let syncs = is_suspect || tick % TICKS_PER_SYNC == TICKS_PER_SYNC - TICKS_PER_PROBE;
             let (mut probe, segment) = (self.probe.clone(), self.log.newest_segment());
