@@ -196,7 +196,17 @@ async fn a_new_leader_completes_the_snapshot_that_its_quorum_waits_for() {
         (count(&cluster, away, "snapshot_received_chunks") >= Some(8)).then_some(())
     })
     .await;
+    let readiness = |cluster: &Cluster, id: u64| -> Option<serde_json::Value> {
+        serde_json::from_str(&page(cluster.admin_address(id), "/readyz")?.1).ok()
+    };
+    let commit = |cluster: &Cluster, id: u64| readiness(cluster, id)?["commit_index"].as_u64();
+    let before = commit(&cluster, leader).expect("it runs");
     cluster.kill(leader).await;
+    let serves = |id: &u64| {
+        readiness(&cluster, *id).is_some_and(|page| page["ready"] == true && page["leads"] == true)
+    };
+    let next = eventually("a ready leader", async || (1..=3).find(serves)).await;
+    assert!(commit(&cluster, next) > Some(before), "it is ready before its first commit");
     let client = cluster.client();
     eventually("a write", async || client.kv().set("after", "1").await.ok()).await;
     let reused = count(&cluster, away, "snapshot_reused_bytes").expect("a metric");

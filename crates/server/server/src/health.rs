@@ -109,7 +109,10 @@ impl NodeHealth {
         let registered = directory.is_registered() && !is_catching_up(directory);
         let has_expired = self.tls.as_deref().is_some_and(Tls::has_expired);
         let mut outcomes = outcomes(&status, registered, has_expired);
-        let [_, member, ..] = &mut outcomes;
+        let [leader, member, ..] = &mut outcomes;
+        if status.problem.is_empty() && self.handle.awaits_first_commit() {
+            *leader = Outcome::failing("this node leads, and has not committed an entry yet");
+        }
         if *member == Outcome::passing() && self.awaits_users.load(Ordering::Relaxed) {
             *member = Outcome::failing("the cluster has no administrator yet (--admin-token-file)");
         }
