@@ -91,7 +91,11 @@ async fn a_salvage_skips_unreadable_keys_and_events_and_a_new_cluster_imports_th
     old.stop(1).await;
     make_unreadable(&old, 1, "value-b.");
     make_unreadable(&old, 1, "event-b.");
+    let (output, _) = salvage(old.data_dir(1), &[]);
+    assert_eq!(column(&output, "keys.jsonl", "key"), ["a", "b", "c"], "the log has all");
+    assert_eq!(column(&output, "events.jsonl", "stream").len(), 3);
 
+    fs::remove_dir_all(old.data_dir(1).join("wal")).expect("removed");
     let (output, code) = salvage(old.data_dir(1), &[]);
     let skipped = Value::from(column(&output, "skipped.jsonl", "what")).to_string();
     assert!(skipped.contains(r#"key \"b\""#), "{skipped}");

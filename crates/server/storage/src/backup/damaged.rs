@@ -16,8 +16,11 @@ use quorate_raft::{Entry, LogStart};
 use quorate_state_machine::{
     ApplyError, Delta, Machine, MachineConfig, Skipped, SnapshotError, View,
 };
-use quorate_store::{MemoryStore, Overlay, Reader, Store, StoreError, files::DiskFiles, read_only};
-use quorate_types::LogIndex;
+use quorate_store::{
+    Found, MemoryStore, Overlay, Reader, Store, StoreError, files::DiskFiles, read_only,
+    scan_readable,
+};
+use quorate_types::{KeyRange, LogIndex};
 
 /// The state of a stopped member, with damaged ranges. No node can start in the directory meanwhile.
 #[derive(Debug)]
@@ -62,9 +65,11 @@ impl DamagedMember {
             Err(error) if error.is_corruption() => (MemoryStore::new().snapshot(), Some(error)),
             rows => (rows?, None),
         };
+        let log = path.join(WAL_DIRECTORY);
+        let rows = rebuilt(&rows, &log, config.clone()).unwrap_or(rows);
         let store: Arc<dyn Store> = Arc::new(Overlay::new(rows));
         let replayed = match Machine::open(Arc::clone(&store), config) {
-            Ok(machine) => tail(&path.join(WAL_DIRECTORY), &machine).map(|tail| (machine, tail)),
+            Ok(machine) => tail(&log, &machine).map(|tail| (machine, tail)),
             Err(error) if error.is_corruption() => Err(error.message().to_owned()),
             Err(error) => return Err(error.into()),
         };
@@ -97,6 +102,20 @@ fn state(directory: &Path) -> Result<Arc<dyn Reader>, StoreError> {
         Ok(_) | Err(SnapshotError::Store(StoreError::Damaged(_))) => Ok(delta.over(rows)),
         Err(error) => Err(damaged(error)),
     }
+}
+
+/// Computes a state with unreadable rows again, if the log still has all its entries.
+fn rebuilt(rows: &Arc<dyn Reader>, log: &Path, config: MachineConfig) -> Option<Arc<dyn Reader>> {
+    let head = View::new(Arc::clone(rows)).head().ok()?;
+    let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
+    let machine = Machine::open(Arc::clone(&store), config).ok()?;
+    let tail = tail(log, &machine).ok()?;
+    scan_readable(rows.as_ref(), &KeyRange::prefix(&[]))
+        .map_while(Result::ok)
+        .find(|found| matches!(found, Found::Unreadable(_)))?;
+    replay(machine, tail, Some(head.index)).ok()?;
+    // The replay may have ended early, and a snapshot may have replaced this log.
+    (View::new(store.snapshot()).head().ok()? == head).then(|| store.snapshot())
 }
 
 /// Finds the entries after a machine's state, or returns why that is not possible.
@@ -158,6 +177,9 @@ fn replay(
                 continue;
             }
             Ok(Err(ApplyError::Store(error))) if !error.is_corruption() => return Err(error.into()),
+            Ok(Err(ApplyError::Store(error))) => {
+                format!("the first of them needs damaged rows: {}", error.message())
+            }
             Ok(Err(error)) => format!("the first of them cannot be applied: {error}"),
             Err(error) => without_advice(&error),
         };
