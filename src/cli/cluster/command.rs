@@ -61,9 +61,9 @@ pub enum ClusterCommand {
     /// The same as `quorate backup`
     #[command(subcommand, hide = true)]
     Snapshot(SnapshotCommand),
-    /// Repair log time after wrong clocks moved it ahead
+    /// Repair log time after wrong clocks moved it ahead, or accept a jump of the clocks
     #[command(
-        after_help = "Example:\n  quorate cluster repair-time\n\nCorrect the nodes' clocks first: the repair uses the clocks of a majority. It changes nothing if\nlog time is correct."
+        after_help = "Examples:\n  quorate cluster repair-time                 # the status shows `log time ahead`\n  quorate cluster repair-time --accept-jump   # it shows `clocks jumped`, and they are right\n\nCorrect the nodes' clocks first: the repair uses the clocks of a majority. It changes nothing unless\nlog time is ahead of them."
     )]
     RepairTime {
         /// Instead let log time follow clocks that have jumped ahead; all that is due by then expires
@@ -117,7 +117,7 @@ async fn repair_time(context: &Context, accept_jump: bool) -> Result<(), Error> 
                 "repaired log time: it was {} ahead of the clocks",
                 output::duration(Some(&lead))
             ),
-            (None, None) => "log time is correct, nothing to repair".to_owned(),
+            (None, None) => "log time is not ahead of the clocks, nothing to repair".to_owned(),
         }
         .into()
     })
@@ -129,7 +129,7 @@ async fn scrub(context: &Context) -> Result<(), Error> {
         let equal: Vec<_> = answer.equal_node_ids.iter().map(u64::to_string).collect();
         let (nodes, rows, revision) = (equal.join(", "), answer.rows, answer.revision);
         let verdict = match equal.len() {
-            0 => "too few members could be read to the end".to_owned(),
+            0 => "too few members could be compared".to_owned(),
             1 => format!("node {nodes} has an intact state: {rows} rows, revision {revision}"),
             _ => format!("nodes {nodes} have the same state: {rows} rows, revision {revision}"),
         };
@@ -139,15 +139,14 @@ async fn scrub(context: &Context) -> Result<(), Error> {
         String::from_iter(repaired.chain([verdict])).into()
     });
     shown.or_else(Error::unless_closed)?;
-    let skipped = answer
-        .skipped
-        .iter()
-        .map(|node| format!("node {} was not compared: {}", node.node_id, node.reason));
+    let skipped = answer.skipped.iter();
+    let skipped = skipped.map(|node| (node.node_id, format!("was not compared: {}", node.reason)));
     let damaged = answer.damage.iter().filter(|found| !found.repaired);
     let damaged =
-        damaged.map(|found| format!("node {} could not repair {}", found.node_id, found.message));
+        damaged.map(|found| (found.node_id, format!("could not repair {}", found.message)));
     let differences = answer.differences.iter().map(|found| found.message.clone());
-    let all = Vec::from_iter(damaged.chain(differences).chain(skipped));
+    let all =
+        Vec::from_iter(status::grouped(damaged).chain(differences).chain(status::grouped(skipped)));
     if all.is_empty() { Ok(()) } else { Err(Error::failed(all.join("; "))) }
 }
 

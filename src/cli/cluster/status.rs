@@ -1,6 +1,6 @@
 //! `quorate status`: the state of all nodes, in one response for the whole cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use tokio::time::{Instant, interval_at};
@@ -8,8 +8,9 @@ use tokio::time::{Instant, interval_at};
 use crate::cli::{
     Error, OutputFormat,
     cluster::members::state_name,
+    common::DATA_LOST_HINT,
     context::Context,
-    output::{Cell, Paint, Table, fields, id, optional, say},
+    output::{Cell, Paint, Table, fields, id, optional, say, span_text},
 };
 use quorate_proto::{
     NODE_SERVICE,
@@ -20,7 +21,7 @@ use quorate_proto::{
     discovery::v1::{Instance, ResolveRequest},
 };
 use quorate_state_machine::ApplyFailure;
-use quorate_types::Duration;
+use quorate_types::{Duration, LogTime};
 
 /// The refresh interval of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,13 +29,16 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The share of the largest replaceable state from which on there is a warning, in percent.
 const STATE_WARNING_PERCENT: u64 = 80;
 
+/// A larger difference between two clocks causes a warning, as it does in the leader's log.
+const CLOCK_DEVIATION_MAX: Duration = Duration::from_secs(5);
+
 /// Clears a terminal and moves the cursor to the top.
 const CLEAR: &[u8] = b"\x1b[2J\x1b[H";
 
 /// Flags of `status`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate status\n  quorate status --watch\n\nBEHIND is the number of committed entries that a node has not applied. `quorate cluster describe ID`\nshows more of one node.\n\nExit code: 0 if there is a leader and all nodes answer, reach each other, can vote, keep up and have valid settings, 1 if not, 78 if no node can be reached."
+    after_help = "Examples:\n  quorate status\n  quorate status --watch\n\nBEHIND is the number of committed entries that a node has not applied. `quorate cluster describe ID`\nshows more of one node.\n\nExit code: 0 if there is a leader and all nodes answer, reach each other, can vote, keep up and have no urgent alarm, such as lost data or invalid settings; 1 if not; 78 if no node can be reached."
 )]
 pub struct StatusArgs {
     /// Refresh every second
@@ -56,6 +60,9 @@ impl StatusArgs {
                     what,
                     "keep the data directories, and follow QuorateApplyFailed in docs/operations/runbook.md",
                 )),
+                Some(what) if answer.nodes.iter().any(has_lost_data) => {
+                    Err(Error::with_hint(what, DATA_LOST_HINT))
+                }
                 Some(what) => Err(Error::failed(what)),
             };
         }
@@ -132,9 +139,11 @@ pub(super) async fn describe(context: &Context, node_id: u64) -> Result<(), Erro
         ("etcd", roster.etcd_url(node).to_owned()),
     ];
     if node.reachable {
+        let own = Some(node.problem.clone()).filter(|problem| !problem.is_empty());
+        let alarms = node.alarms().filter_map(|alarm| urgent(node, alarm));
         facts.extend([
             ("role", role(node, &roster.members).0),
-            ("problem", node.problem.clone()),
+            ("problem", Vec::from_iter(own.into_iter().chain(alarms)).join(", ")),
             ("repair", node.repair.clone()),
             ("version", node.version.clone()),
             ("feature level", level(node)),
@@ -161,10 +170,6 @@ fn urgent(node: &NodeStatus, alarm: Alarm) -> Option<String> {
         Alarm::SettingsInvalid => {
             format!("node {id} would not start again: see `quorate node --check` there")
         }
-        Alarm::DataLost => format!(
-            "node {id} {} (follow QuorateDataLost in docs/operations/runbook.md)",
-            node.repair
-        ),
         Alarm::RowsSaved => format!(
             "node {id} was outvoted, and has saved the rows that differed: examine and remove the files in saved-rows/ of its data directory"
         ),
@@ -194,15 +199,29 @@ fn trouble(answer: &StatusResponse) -> Option<String> {
         answering().filter(|node| (is_led && !node.problem.is_empty()) || cannot_apply(node));
     let unfit = unfit.map(|node| format!("node {} {}", node.node_id, node.problem));
     let alarms = answering().flat_map(|node| node.alarms().filter_map(|alarm| urgent(node, alarm)));
+    let lost = answering().filter(|node| has_lost_data(node));
     let all = leaderless
         .into_iter()
         .chain(silent)
         .chain(separated(answer))
         .chain(unfit)
         .chain(damaged)
-        .chain(alarms);
+        .chain(alarms)
+        .chain(grouped(lost.map(|node| (node.node_id, node.repair.clone()))));
     let all = Vec::from_iter(all);
     (!all.is_empty()).then(|| all.join(", "))
+}
+
+/// Puts the nodes' names before texts. A text that several nodes have appears once.
+pub(super) fn grouped(texts: impl Iterator<Item = (u64, String)>) -> impl Iterator<Item = String> {
+    let mut nodes = BTreeMap::<_, Vec<_>>::new();
+    for (node_id, text) in BTreeSet::from_iter(texts) {
+        nodes.entry(text).or_default().push(node_id.to_string());
+    }
+    nodes.into_iter().map(|(text, ids)| {
+        let subject = if ids.len() == 1 { "node" } else { "each of the nodes" };
+        format!("{subject} {} {text}", ids.join(", "))
+    })
 }
 
 /// The pairs of answering nodes that have no connection in either direction.
@@ -232,15 +251,39 @@ fn warn(answer: &StatusResponse) {
         let but = if *connected { ", but cannot dial its address" } else { "" };
         format!("warning: node {from} {what} node {node_id}{but}: {reason}")
     });
-    answer.nodes.iter().filter_map(size_warning).chain(links).for_each(|warning| say(&warning));
+    let sizes = answer.nodes.iter().filter_map(size_warning);
+    sizes.chain(links).chain(clock_warnings(&answer.nodes)).for_each(|warning| say(&warning));
     answer.nodes.iter().filter_map(repair_note).for_each(|note| say(&note));
+}
+
+/// Names the clocks that are far from the middle one, and log time if it is ahead.
+fn clock_warnings(nodes: &[NodeStatus]) -> Vec<String> {
+    let clock = |node: &NodeStatus| Some((LogTime::from_timestamp(node.clock?), node.node_id));
+    let clocks = BTreeSet::from_iter(nodes.iter().filter_map(clock));
+    let Some(&(middle, other)) = clocks.iter().nth(clocks.len() / 2) else { return Vec::new() };
+    let wrong = clocks.iter().filter_map(|&(clock, id)| {
+        let deviation = clock.since(middle).max(middle.since(clock));
+        let (span, side) =
+            (span_text(deviation), if clock > middle { "ahead of" } else { "behind" });
+        (deviation > CLOCK_DEVIATION_MAX).then(|| {
+            format!("warning: the clock of node {id} is {span} {side} that of node {other}")
+        })
+    });
+    let is_ahead =
+        nodes.iter().flat_map(NodeStatus::alarms).any(|alarm| alarm == Alarm::LogTimeAhead);
+    let ahead =
+        "warning: log time is ahead: correct the clocks, then run `quorate cluster repair-time`";
+    wrong.chain(is_ahead.then(|| ahead.to_owned())).collect()
 }
 
 /// Describes a repair that needs no operator.
 fn repair_note(node: &NodeStatus) -> Option<String> {
-    let is_lost = node.alarms().any(|alarm| alarm == Alarm::DataLost);
-    (!node.repair.is_empty() && !is_lost)
+    (!node.repair.is_empty() && !has_lost_data(node))
         .then(|| format!("note: node {} {}", node.node_id, node.repair))
+}
+
+fn has_lost_data(node: &NodeStatus) -> bool {
+    node.alarms().any(|alarm| alarm == Alarm::DataLost)
 }
 
 /// Whether a node has stopped at an entry.
@@ -347,9 +390,7 @@ fn role(node: &NodeStatus, members: &[Member]) -> (String, Paint) {
         Alarm::DataLost => Some("data lost"),
         Alarm::Unspecified => None,
     });
-    let is_repairing =
-        !node.repair.is_empty() && !node.alarms().any(|alarm| alarm == Alarm::DataLost);
-    let alarms = alarms.chain(is_repairing.then_some("repairing"));
+    let alarms = alarms.chain(repair_note(node).map(|_| "repairing"));
     let problems = Vec::from_iter(short.as_deref().into_iter().chain(alarms));
     let paint = if problems.is_empty() { paint } else { Paint::Bad };
     let parts = [&*text].into_iter().chain(node.draining.then_some("draining")).chain(problems);
@@ -447,6 +488,24 @@ mod tests {
         assert_eq!(of([&[], &[(3, true)], &[(2, true)]]), None);
         let separated = of([&[], &[(3, false)], &[(2, false)]]);
         assert_eq!(separated.as_deref(), Some("nodes 2 and 3 cannot reach each other"));
+    }
+
+    #[test]
+    fn a_wrong_clock_is_named_and_lost_rows_are_named_once() {
+        let node = |(node_id, seconds)| NodeStatus {
+            node_id,
+            reachable: true,
+            role: Role::Leader.into(),
+            clock: Some(prost_types::Timestamp { seconds, nanos: 0 }),
+            alarms: vec![Alarm::DataLost.into()],
+            repair: "has lost rows".to_owned(),
+            ..Default::default()
+        };
+        let nodes = Vec::from([(1, 3_700), (2, 100), (3, 99)].map(node));
+        let expected = "warning: the clock of node 1 is 1h ahead of that of node 2";
+        assert_eq!(clock_warnings(&nodes), [expected]);
+        let lost = trouble(&StatusResponse { nodes, ..Default::default() });
+        assert_eq!(lost.as_deref(), Some("each of the nodes 1, 2, 3 has lost rows"));
     }
 
     #[test]

@@ -154,6 +154,10 @@ impl Error {
     }
 }
 
+/// What the user can do about rows that are damaged on all members.
+pub(crate) const DATA_LOST_HINT: &str =
+    "keep the data directories, and follow QuorateDataLost in docs/operations/runbook.md";
+
 /// The exit code of a refused call.
 pub(crate) const fn refused(code: Code) -> u8 {
     64 + code as u8
@@ -235,6 +239,11 @@ fn hint_of(error: &client::Error) -> Option<String> {
         (Some(Reason::NoQuorum), _) if error.message().contains(ApplyFailure::PREFIX) => {
             "follow QuorateApplyFailed in docs/operations/runbook.md; reads and `backup save` work \
              with --stale"
+        }
+        (Some(Reason::NoQuorum | Reason::DataLost), _)
+            if error.message().contains("intact copy") =>
+        {
+            DATA_LOST_HINT
         }
         (Some(Reason::NoQuorum | Reason::NotLeader), _) => {
             "a majority of the nodes must be running; see `quorate status`"

@@ -6,7 +6,7 @@ mod flags;
 mod globals;
 
 pub use error::Error;
-pub(crate) use error::refused;
+pub(crate) use error::{DATA_LOST_HINT, refused};
 pub(crate) use file::{BYTE_ORDER_MARK, Input, Output, Stored, blocking};
 pub(crate) use flags::{
     Fence, NameOrPrefix, Prefix, parse_address, parse_peer_address, parse_proto_duration, whoami,
