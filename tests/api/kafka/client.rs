@@ -67,8 +67,8 @@ impl Kafka {
         encode("224s", &json!([key, version, self.sent, "test"]), &mut frame);
         encode(request, &body, &mut frame);
         let frame = [&(frame.len() as u32).to_be_bytes()[..], &frame].concat();
-        self.socket.write_all(&frame).await.expect("the connection is open");
-        self.socket.flush().await.expect("the connection is open");
+        // If the node has reset the connection, the response is null.
+        let _reset = self.socket.write_all(&frame).await.and(self.socket.flush().await);
     }
 
     /// The next response; null if the node has closed the connection.

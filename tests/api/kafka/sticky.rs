@@ -1,6 +1,6 @@
 //! What the tests of outages ask a broker.
 
-use std::net::SocketAddr;
+use std::{io::ErrorKind::ConnectionReset, net::SocketAddr};
 
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -12,7 +12,10 @@ pub(crate) struct Broker(Kafka);
 
 impl Broker {
     pub(crate) async fn at(address: SocketAddr) -> Self {
-        Self(Kafka::over(TcpStream::connect(address).await.expect("it listens")))
+        Self(match TcpStream::connect(address).await {
+            Err(error) if error.kind() == ConnectionReset => Kafka::over(tokio::io::empty()),
+            socket => Kafka::over(socket.expect("it listens")),
+        })
     }
 
     /// The last record of a topic as text; `null` after an error code.

@@ -4,7 +4,7 @@
 
 mod clients;
 
-use std::cell::Cell;
+use std::{cell::Cell, io::ErrorKind::ConnectionReset};
 
 use futures_util::future::join_all;
 use quorate::{
@@ -14,7 +14,7 @@ use quorate::{
     testing::{Cluster, ClusterBuilder},
 };
 use quorate_etcd_proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{io::AsyncReadExt as _, net::TcpStream, time::timeout};
 
 use self::clients::{
     Follower, NAME, NO_TIMEOUT, SHORT_TIMEOUT, connect, listeners, publish, resolve, version_in,
@@ -191,6 +191,19 @@ async fn an_election_closes_no_connection() {
         cluster.kill(leader).await;
         cluster.wait_for_leader().await;
     }
+}
+
+/// After an orderly end without a response, franz-go fails its records.
+#[tokio::test]
+async fn kafka_connections_that_have_had_no_response_are_reset_in_an_outage() {
+    let mut cluster = Cluster::builder(2).kafka().start().await;
+    let address = cluster.kafka_address(1);
+    let first_read = async |socket: std::io::Result<TcpStream>| socket?.read_u8().await;
+    let earlier = TcpStream::connect(address).await;
+    cluster.kill(2).await;
+    let earlier = timeout(LIMIT, first_read(earlier)).await.expect("the node ends it");
+    let later = first_read(TcpStream::connect(address).await).await;
+    assert_eq!([earlier, later].map(|read| read.unwrap_err().kind()), [ConnectionReset; 2]);
 }
 
 #[tokio::test]

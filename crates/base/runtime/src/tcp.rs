@@ -29,6 +29,16 @@ pub fn keep_alive(tcp: &TcpStream, idle: Duration, interval: Duration) -> io::Re
     SockRef::from(tcp).set_tcp_keepalive(&probes)
 }
 
+/// Makes the closing of a socket reset its connection, and discard unsent data.
+///
+/// # Errors
+/// If the socket is closed.
+pub fn reset_on_close(tcp: &TcpStream) -> io::Result<()> {
+    #[cfg(feature = "simulated")]
+    let TcpStream::Real(tcp) = tcp else { return Ok(()) };
+    SockRef::from(tcp).set_linger(Some(Duration::ZERO))
+}
+
 /// Sets how many connections the system queues for a listener, as far as it allows.
 ///
 /// # Errors

@@ -48,14 +48,14 @@ type Queued = (ResponseFuture, OwnedSemaphorePermit);
 /// Serves a connection until it ends or `stop` is cancelled, which must be a token of its own. The
 /// client may be idle for `login_timeout` before it has shown a credential that it needs.
 pub(crate) async fn serve(
-    socket: Connection,
+    mut socket: Connection,
     shared: Arc<ListenerShared>,
     login_timeout: Duration,
     stop: CancellationToken,
 ) {
     let caller = socket.caller().clone();
     let (from, connection) = (caller.address(), caller.clone());
-    let (input, mut output) = tokio::io::split(socket);
+    let (input, mut output) = tokio::io::split(&mut socket);
     let (responses, queued) = mpsc::channel(PIPELINED_MAX as usize);
     let mut requests = Requests {
         input: BufReader::with_capacity(READ_BYTES, input),
@@ -70,8 +70,10 @@ pub(crate) async fn serve(
         login_timeout,
         responses,
     };
+    let (mut is_ended_by_client, mut answered) = (false, 0);
     let reading = async {
         let ended = stop.run_until_cancelled(requests.run()).await;
+        is_ended_by_client = ended.is_some();
         // What was read is still answered, except for requests that wait.
         stop.cancel();
         drop(requests);
@@ -83,32 +85,40 @@ pub(crate) async fn serve(
     tokio::select! {
         biased;
         () = reading => {}
-        written = write(&mut output, queued) => if let Err(Malformed(reason)) = written {
+        written = write(&mut output, queued, &mut answered) => if let Err(Malformed(reason)) = written {
             tracing::debug!(?from, reason, "closing a Kafka connection");
         },
         () = connection.closed() => {}
     }
+    drop(output);
+    // The first response is that to ApiVersions. After an orderly end before the next one, franz-go
+    // assumes that TLS or SASL is missing, and fails its records.
+    if !is_ended_by_client && answered <= 1 {
+        return socket.reset();
+    }
     // Without TLS's close_notify, clients report a truncated stream.
-    let _closed = timeout(CLOSE_TIMEOUT, output.shutdown()).await;
+    let _closed = timeout(CLOSE_TIMEOUT, socket.shutdown()).await;
 }
 
 async fn write(
-    output: &mut WriteHalf<Connection>,
+    output: &mut WriteHalf<&mut Connection>,
     mut queued: mpsc::Receiver<Queued>,
+    answered: &mut u64,
 ) -> Decoded<()> {
     let broken = |_| Malformed("a response could not be sent");
     while let Some((answer, _permit)) = queued.recv().await {
         let response = answer.await?;
         output.write_all(&response.bytes).await.map_err(broken)?;
         output.flush().await.map_err(broken)?;
+        *answered += 1;
     }
     Ok(())
 }
 
 /// The reading side of a connection.
-struct Requests {
+struct Requests<'a> {
     shared: Arc<ListenerShared>,
-    input: BufReader<ReadHalf<Connection>>,
+    input: BufReader<ReadHalf<&'a mut Connection>>,
     caller: Caller,
     memory: Memory,
     login: Login,
@@ -122,7 +132,7 @@ struct Requests {
     stop: CancellationToken,
 }
 
-impl Requests {
+impl Requests<'_> {
     async fn run(&mut self) -> Decoded<()> {
         while !self.login.has_failed() && self.has_input().await? {
             let (limit, slow) = (Instant::now() + REQUEST_READ_TIMEOUT, |_| TOO_SLOW);

@@ -126,7 +126,9 @@ impl Listener {
                     Some(_) = open.tasks.join_next() => {}
                     next = incoming.next() => {
                         let Some(Ok(connection)) = next else { break };
-                        if !has_sticky_clients || closed.is_none() {
+                        if has_sticky_clients && closed.is_some() {
+                            connection.reset();
+                        } else {
                             open.tasks.spawn(serve(connection, open.end.clone()));
                         }
                     }

@@ -36,7 +36,7 @@ use super::{
     waiting::Waiting,
 };
 use crate::{Caller, ConnectionLimits, Fault, x509::Fields};
-use quorate_runtime::tcp::{TcpListener, TcpStream, keep_alive, set_backlog};
+use quorate_runtime::tcp::{TcpListener, TcpStream, keep_alive, reset_on_close, set_backlog};
 use quorate_types::Duration;
 
 /// The maximum number of accepted connections in the queue.
@@ -435,12 +435,22 @@ impl Connection {
     /// Makes the system probe the connection while it is idle, and close it if the other side has
     /// vanished.
     pub fn keep_alive(&self, limits: &ConnectionLimits) {
-        let tcp = match &self.io {
+        // This fails only on a closed socket.
+        let _gone = keep_alive(self.tcp(), limits.keepalive_interval, limits.keepalive_timeout);
+    }
+
+    /// Resets the connection. Clients retry after that, whereas some take an orderly end before the
+    /// first response for a fault of their settings, and give up.
+    pub fn reset(self) {
+        // This fails only on a closed socket.
+        let _gone = reset_on_close(self.tcp());
+    }
+
+    fn tcp(&self) -> &TcpStream {
+        match &self.io {
             Io::Plain(tcp) => tcp,
             Io::Tls(tls) => tls.get_ref().0,
-        };
-        // This fails only on a closed socket.
-        let _gone = keep_alive(tcp, limits.keepalive_interval, limits.keepalive_timeout);
+        }
     }
 
     /// Overwrites the `:authority` of requests, so that h2 accepts any, also a list of addresses.
