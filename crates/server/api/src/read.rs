@@ -216,7 +216,7 @@ impl Api {
                 "a forwarded read has at most {FORWARDED_BYTES_MAX} bytes"
             )));
         }
-        if !self.node.status().state_difference.is_empty() {
+        if self.node.state_difference().is_some() {
             return Err(refusal(
                 Reason::NotLeader,
                 "the state of the fallback node differs from the others",

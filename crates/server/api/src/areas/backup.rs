@@ -60,8 +60,7 @@ impl Watch for SaveSnapshotRequest {
                 "this node already streams two snapshots; retry later or use another node";
             refusal(Reason::Overloaded, description).with("limit", BACKUPS_MAX)
         })?;
-        let difference = api.node.status().state_difference;
-        if !difference.is_empty() && !self.stale {
+        if let Some(difference) = api.node.state_difference().filter(|_| !self.stale) {
             let description = format!("use another node for the backup, because {difference}");
             return Err(refusal(Reason::NoQuorum, description));
         }

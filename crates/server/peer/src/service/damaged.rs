@@ -97,7 +97,7 @@ pub(crate) fn copy_state(
     let identity = check_cluster(&shared.directory, request.identity.as_ref())?;
     succession::member(&shared.directory.roster(), identity).map_err(refuse)?;
     let node = running(inbox)?.clone();
-    if !node.status().state_difference.is_empty() {
+    if node.state_difference().is_some() {
         return Err(Status::unavailable("its state differs from that of the others"));
     }
     let view = node.view();

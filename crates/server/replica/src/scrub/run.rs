@@ -110,6 +110,12 @@ impl Handle {
         Ok(ScrubStepResponse::default())
     }
 
+    /// How this node's state differs from the others, if a scrub has found that.
+    #[must_use]
+    pub fn state_difference(&self) -> Option<Arc<String>> {
+        self.shared.scrub.difference.load_full()
+    }
+
     /// Raises the alarm, or clears it if `difference` is empty.
     pub(super) fn record_comparison(&self, difference: String) {
         let differs = !difference.is_empty();
