@@ -134,6 +134,27 @@ fn every_sector_of_the_only_segment_may_be_unreadable_unless_it_has_the_last_vot
 }
 
 #[test]
+fn a_write_that_fails_at_an_unreadable_page_is_repeated_and_mends_that_page() {
+    for sectors in 0..8 {
+        let (files, whole, _) = ending_with(false);
+        let (mut wal, _) = Wal::open(files.clone(), BEGUN).expect("it is intact");
+        let mut write = || {
+            wal.purge(LogIndex::ZERO, Default::default(), Default::default())?;
+            wal.sync().map(|()| wal.proven().1)
+        };
+        let last = (0..=sectors).map(|_| write().expect("the disk is well")).last();
+        let next = last.expect("it has written") + 512;
+        for offset in [next - next % 4_096, next | 4_095] {
+            files.make_unreadable(&segments(&files)[0], offset);
+        }
+        files.fail(Fault::Write, 0);
+        write().expect("it writes the whole page");
+        let (_, found) = Wal::open(files, BEGUN).expect("no damage is left");
+        assert!(found.entries == whole.entries);
+    }
+}
+
+#[test]
 fn the_segment_of_another_member_is_never_taken_for_the_end_of_the_log() {
     let (files, whole) = closed(1);
     let mut other = Model::new(2);

@@ -120,8 +120,9 @@ pub trait Store: Reader + fmt::Debug + 'static {
         Ok(None)
     }
 
-    /// Persists, and then replaces ranges atomically and durably, whether they are damaged or not.
-    /// Damage outside of them remains. No batch may be committed meanwhile.
+    /// Persists, and then replaces ascending ranges, each atomically and durably, whether they are damaged
+    /// or not. Damage outside of them remains, and so do the ranges for which the disk has no space. No
+    /// batch may be committed meanwhile.
     ///
     /// # Errors
     /// If the store cannot be written, or rows are out of order or outside of their range.

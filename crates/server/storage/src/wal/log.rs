@@ -1,7 +1,7 @@
 //! Writes the log: one buffer, one write and one sync for everything that was appended.
 //!
-//! The writer never reads and never retries. After a failed write or sync the content of the disk
-//! is unknown, so the log accepts nothing more (rule 26) and the process must end.
+//! After a failed write or sync the content of the disk is unknown, so the log accepts nothing more
+//! (rule 26) and the process must end. Only a write into an unreadable page is repeated.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -367,11 +367,11 @@ impl Wal {
         assert_eq!(self.buffer.len() as u64, bytes, "a batch fills whole sectors");
         let file =
             |error| Error::io("write", self.files.path_of(&segment_name(place.sequence)), error);
-        write_durably(tail.file.as_mut(), &self.buffer, place.offset).map_err(file)?;
+        write_durably(tail, &self.buffer).map_err(file)?;
         if let Some(previous) = self.full.back().filter(|_| is_full) {
             previous.close(self.files.as_ref(), tail.salt)?;
         }
-        (tail.offset, tail.chain) = (place.offset + bytes, chain);
+        tail.chain = chain;
         self.proven = self.durable;
         self.durable = SegmentOffset { offset: tail.offset, ..place };
         tail.segment.note(std::mem::take(&mut self.buffered));
@@ -498,7 +498,7 @@ impl SegmentStart {
     fn write(
         &self,
         files: &dyn Files,
-        mut file: Box<dyn File>,
+        file: Box<dyn File>,
         bytes: u64,
         mut batch: Vec<u8>,
     ) -> Result<Tail, Error> {
@@ -509,15 +509,16 @@ impl SegmentStart {
         start.extend_from_slice(&batch);
         assert!(bytes.is_multiple_of(SECTOR), "a segment has whole sectors");
         assert!(start.len() as u64 + SECTOR <= bytes, "the first batch spares the closing mark");
-        file.write_at(&start, 0)
-            .map_err(|error| Error::io("write", files.path_of(&segment_name(sequence)), error))?;
         let segment = Segment { sequence, bytes, last: LogIndex::ZERO };
-        Ok(Tail { segment, salt: id.salt, file, offset: start.len() as u64, chain })
+        let mut tail = Tail { segment, salt: id.salt, file, offset: 0, chain, page: Vec::new() };
+        tail.write(&start)
+            .map_err(|error| Error::io("write", files.path_of(&segment_name(sequence)), error))?;
+        Ok(tail)
     }
 }
 
-fn write_durably(file: &mut dyn File, batch: &[u8], offset: u64) -> std::io::Result<()> {
-    file.write_at(batch, offset)?;
+fn write_durably(tail: &mut Tail, batch: &[u8]) -> std::io::Result<()> {
+    tail.write(batch)?;
     plant!(AcknowledgedBeforeSync => return Ok(()));
-    file.sync_data()
+    tail.file.sync_data()
 }

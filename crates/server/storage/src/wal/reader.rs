@@ -128,7 +128,7 @@ impl LogReader {
         Ok(entries)
     }
 
-    /// Verifies the batches around an entry: about 256 KiB, or one larger batch. Returns the entry to
+    /// Verifies the batches around an entry on the disk: about 256 KiB, or one larger batch. Returns the entry to
     /// continue with and the bytes that were read; `None` at the end of the log.
     ///
     /// # Errors
@@ -138,6 +138,9 @@ impl LogReader {
         let Some((span, next)) = found else {
             return Ok(self.extents().0.front().map(|&(first, _)| (first, 0)));
         };
+        if let Ok(file) = self.files.open(&segment_name(span.id.sequence)) {
+            file.drop_cache(span.start, span.end - span.start);
+        }
         match self.load(span) {
             // Otherwise the segment was freed meanwhile.
             Err(error) if self.extents().find(index).is_some_and(|now| now.0.id == span.id) => {

@@ -16,7 +16,7 @@ use crate::{
             SegmentOffset, check_record,
         },
         reader::{Extents, Span},
-        segment::{Segment, Spare, Tail, segment_name},
+        segment::{PAGE, Segment, Spare, Tail, segment_name},
         state::{Loaded, Replay},
     },
 };
@@ -375,7 +375,8 @@ impl Reader<'_> {
         };
         let file = open().map_err(|error| Error::io("cut the torn tail of", path, error))?;
         let ValidPrefix { segment, offset, chain, .. } = reached;
-        Ok(Tail { segment, salt: id.salt, file, offset, chain })
+        let page = opened.bytes[index(offset - offset % PAGE)..index(offset)].to_vec();
+        Ok(Tail { segment, salt: id.salt, file, offset, chain, page })
     }
 
     fn load(&self, sequence: u64) -> Result<Vec<u8>, Error> {

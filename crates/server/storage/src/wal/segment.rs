@@ -1,11 +1,17 @@
 //! The files of the log: full segments, the one that is written to, and spare files.
 
+use std::{io, ops::Range};
+
 use crate::{
     Error,
+    error::is_unreadable,
     wal::format::{SECTOR, SegmentId},
 };
 use quorate_store::files::{File, Files};
 use quorate_types::LogIndex;
+
+/// The system reads a page of this many bytes before it writes a part of it.
+pub(super) const PAGE: u64 = 4096;
 
 /// A segment, with the index of the last entry in it; 0 if it has none.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +31,36 @@ pub(super) struct Tail {
     pub(super) offset: u64,
     /// The CRC of the last record.
     pub(super) chain: u32,
+    /// The bytes before the offset in its page.
+    pub(super) page: Vec<u8>,
+}
+
+impl Tail {
+    /// Writes bytes at the offset, without a sync, and advances it. If that fails because a page cannot
+    /// be read, it writes whole pages, for which the system reads nothing.
+    pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let end = self.offset + bytes.len() as u64;
+        if let Err(error) = self.file.write_at(bytes, self.offset) {
+            let start = self.offset - self.page.len() as u64;
+            let pages = start..end.next_multiple_of(PAGE).min(self.segment.bytes);
+            if !cannot_read(self.file.as_ref(), &pages) {
+                return Err(error);
+            }
+            let zeroes = vec![0; (pages.end - end) as usize];
+            self.file.write_at(&[&self.page[..], bytes, &zeroes[..]].concat(), start)?;
+        }
+        match bytes.len().checked_sub((end % PAGE) as usize) {
+            Some(last_page) => bytes[last_page..].clone_into(&mut self.page),
+            None => self.page.extend_from_slice(bytes),
+        }
+        self.offset = end;
+        Ok(())
+    }
+}
+
+fn cannot_read(file: &dyn File, range: &Range<u64>) -> bool {
+    let mut bytes = vec![0; (range.end - range.start) as usize];
+    file.read_at(&mut bytes, range.start).is_err_and(|error| is_unreadable(&error))
 }
 
 /// A file for recycling.
@@ -46,8 +82,12 @@ impl Segment {
         let close = || {
             let mut file = files.open(&name)?;
             let mark = SegmentId { sequence: self.sequence, salt }.closing_mark();
-            file.write_at(&mark, self.limit())?;
-            file.sync_data()
+            let page = self.limit() - self.limit() % PAGE..self.bytes;
+            match file.write_at(&mark, self.limit()) {
+                // A start takes no segment whose end it cannot read for the end of the log.
+                Err(_) if cannot_read(file.as_ref(), &page) => Ok(()),
+                written => written.and_then(|()| file.sync_data()),
+            }
         };
         match close() {
             // The file was deleted under the node. A start notices the gap.

@@ -16,7 +16,7 @@ use super::{
     space::{LIST_SEARCH_MAX, Result, correct_bit, unless_damaged},
     writer::Writer,
 };
-use crate::{Damage, Replacement, Row, damage::intersection};
+use crate::{Damage, Replacement, damage::intersection};
 use quorate_types::{KeyRange, lock, plant};
 
 /// The largest block in which a flipped bit is searched, in bytes. A larger one usually has one row.
@@ -122,29 +122,58 @@ pub(super) fn correct<'a>(
     Ok(())
 }
 
-/// Gives a range exactly these rows.
+/// Whether the ranges and their rows ascend, and each row is in its range.
+pub(super) fn are_valid(parts: &[Replacement]) -> bool {
+    let is_valid = |Replacement { range, rows }: &Replacement| {
+        rows.is_sorted_by(|a, b| a.0 < b.0) && rows.iter().all(|row| range.contains(&row.0))
+    };
+    let ranges = parts.iter().map(|part| &part.range).filter(|range| !range.is_empty());
+    ranges.is_sorted_by(|a, b| a.end.as_ref().is_some_and(|end| *end <= b.start))
+        && parts.iter().all(is_valid)
+}
+
+/// The first parts for which `bytes` of disk space are enough. Each writes its rows, and the segments
+/// at its ends.
+pub(super) fn fitting<'a>(
+    tables: &Tables,
+    parts: &'a [Replacement],
+    bytes: u64,
+) -> &'a [Replacement] {
+    let cut_at = |key: &Bytes| -> usize {
+        let runs = tables.get(&table_of(key)).into_iter().flat_map(|table| &table.runs);
+        let cut = runs.filter_map(|run| run.segments.get(ending_below(&run.segments, key)));
+        cut.map(|segment| segment.extent.len()).sum()
+    };
+    let mut needed = 0;
+    let fits = |Replacement { range, rows }: &&Replacement| {
+        needed += cut_at(&range.start) + range.end.as_ref().map_or(0, cut_at);
+        needed += rows.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+        needed as u64 <= bytes
+    };
+    &parts[..parts.iter().take_while(fits).count()]
+}
+
+/// Gives ranges exactly these rows. It writes each segment once, and corrects no block that it replaces.
 pub(super) fn replace(
     context: &Arc<Context>,
     tables: &mut Tables,
-    part: &Replacement,
+    parts: &[Replacement],
 ) -> Result<()> {
-    let Replacement { range, rows } = part;
-    if !rows.is_sorted_by(|a, b| a.0 < b.0) || !rows.iter().all(|row| range.contains(&row.0)) {
-        return Err(context.space.error("the rows for a range are out of order, or outside of it"));
-    }
-    for (key, _) in rows {
+    for (key, _) in parts.iter().flat_map(|part| &part.rows) {
         tables
             .entry(table_of(key))
             .or_insert_with(|| Table { runs: vec![Run::default()], ..Table::default() });
     }
-    let (ids, mut rest) =
-        (table_of(&range.start)..=range.end.as_deref().map_or(u8::MAX, table_of), &rows[..]);
-    for (id, table) in tables.iter_mut().filter(|(id, _)| ids.contains(id) && !range.is_empty()) {
-        let (rows, later) = rest.split_at(rest.partition_point(|row| table_of(&row.0) == *id));
-        table.replace(context, range, rows)?;
-        rest = later;
+    for (id, table) in tables {
+        let is_in_table = |Replacement { range, .. }: &&Replacement| {
+            let last = range.end.as_deref().map_or(u8::MAX, table_of);
+            !range.is_empty() && (table_of(&range.start)..=last).contains(id)
+        };
+        let parts = Vec::from_iter(parts.iter().filter(is_in_table));
+        if !parts.is_empty() {
+            table.replace(context, *id, &parts)?;
+        }
     }
-    assert!(rest.is_empty(), "each row has a table");
     Ok(())
 }
 
@@ -153,25 +182,22 @@ impl Table {
         Writer::new(context, (run > 0).then(|| &*self.runs[0].segments))
     }
 
-    fn replace(&mut self, context: &Arc<Context>, range: &KeyRange, rows: &[Row]) -> Result<()> {
+    fn replace(&mut self, context: &Arc<Context>, id: u8, parts: &[&Replacement]) -> Result<()> {
         for run in 0..self.runs.len() {
             plant!(ReplaceKeepsNewerRuns if run > 0 => continue);
             let (segments, mut writer) = (&self.runs[run].segments, self.writer(context, run));
-            let (below, rest) = segments.split_at(ending_below(segments, &range.start));
-            let (inside, above) = rest.split_at(rest.partition_point(|segment| {
-                range.end.as_ref().is_none_or(|end| segment.meta.first < *end)
-            }));
-            writer.reuse(below)?;
-            if let Some(first) = inside.first() {
-                copy(first, &KeyRange { end: Some(range.start.clone()), ..ALL }, &mut writer)?;
+            let mut kept_from = Some(Bytes::new());
+            for Replacement { range, rows } in parts {
+                let start = kept_from.expect("only the last range has no end");
+                keep(segments, &KeyRange { start, end: Some(range.start.clone()) }, &mut writer)?;
+                for (key, value) in rows.iter().filter(|row| run == 0 && table_of(&row.0) == id) {
+                    writer.push((key, Some(value)))?;
+                }
+                kept_from = range.end.clone();
             }
-            for (key, value) in rows.iter().filter(|_| run == 0) {
-                writer.push((key, Some(value)))?;
+            if let Some(start) = kept_from {
+                keep(segments, &KeyRange { start, end: None }, &mut writer)?;
             }
-            if let Some((last, start)) = inside.last().zip(range.end.clone()) {
-                copy(last, &KeyRange { start, end: None }, &mut writer)?;
-            }
-            writer.reuse(above)?;
             self.runs[run].segments = writer.finish()?;
         }
         Ok(())
@@ -190,6 +216,20 @@ impl Table {
         }
         Ok(false)
     }
+}
+
+/// Keeps what a run has in a range, and copies only the segments that reach beyond it.
+fn keep(segments: &[Arc<Segment>], range: &KeyRange, writer: &mut Writer<'_>) -> Result<()> {
+    for segment in &segments[ending_below(segments, &range.start)..] {
+        match intersection(&segment.range(), range) {
+            None => break,
+            Some(kept) if kept == segment.range() => {
+                writer.reuse(core::slice::from_ref(segment))?
+            }
+            Some(kept) => copy(segment, &kept, writer)?,
+        }
+    }
+    Ok(())
 }
 
 /// Writes the changes that a segment has in a range, and the parts that are lost.

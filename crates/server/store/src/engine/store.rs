@@ -370,19 +370,27 @@ impl Store for Engine {
         self.persist_for_flaws().map(|()| next)
     }
 
-    fn replace(&self, parts: &[Replacement]) -> Result<()> {
+    fn replace(&self, mut parts: &[Replacement]) -> Result<()> {
+        if !repair::are_valid(parts) {
+            let what = "the rows for a range are out of order, or outside of it";
+            return Err(self.context.space.error(what));
+        }
         self.with_manifest(|manifest| {
             // The rows belong to the last batch, so no checkpoint may have them without it.
             self.persist_with(manifest, Merges::Due)?;
-            let mut tables = Tables::clone(&manifest.tables);
-            match parts
-                .iter()
-                .try_for_each(|part| repair::replace(&self.context, &mut tables, part))
+            // On a short disk, each checkpoint frees the space for the next parts.
+            while let first @ [_, ..] =
+                repair::fitting(&manifest.tables, parts, self.available.load(Relaxed) / 2)
             {
-                Ok(()) => self.save(manifest, &tables, false).map(Ok),
-                // Only free pages were written, so the store remains usable.
-                failed => Ok(failed),
+                let mut tables = Tables::clone(&manifest.tables);
+                if let failed @ Err(_) = repair::replace(&self.context, &mut tables, first) {
+                    // Only free pages were written, so the store remains usable.
+                    return Ok(failed);
+                }
+                self.save(manifest, &tables, false)?;
+                parts = &parts[first.len()..];
             }
+            Ok(Ok(()))
         })?
     }
 

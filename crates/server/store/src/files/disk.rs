@@ -18,6 +18,9 @@ use quorate_runtime::private;
 
 /// How much is written at a time while a new file is filled, in bytes.
 const FILL_BYTES: usize = 64 << 10;
+/// The largest unit of Linux's page cache, a folio, in bytes. It is read and dropped only as a whole.
+#[cfg(target_os = "linux")]
+const FOLIO_BYTES_MAX: u64 = 2 << 20;
 
 /// The files of one directory.
 #[derive(Clone, Debug)]
@@ -152,19 +155,37 @@ impl DiskFile {
         }
         self.0.read_exact_at(buffer, offset)
     }
+
+    /// Repeats a failed read in single pages. One unreadable sector fails its whole folio, and so would
+    /// hide rows of which this may be the last copy. The handle reads nothing ahead from then on.
+    #[cfg(target_os = "linux")]
+    fn fill_by_pages(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        // If this fails, so does the read.
+        let _ = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::Random);
+        self.drop_cache(offset, buffer.len() as u64);
+        self.0.read_exact_at(buffer, offset)
+    }
 }
 
 impl File for DiskFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.fill(buffer, offset)?;
+        match self.fill(buffer, offset) {
+            #[cfg(target_os = "linux")]
+            Err(error) if error.raw_os_error().is_some() => {
+                quorate_runtime::aside(|| self.fill_by_pages(buffer, offset))?;
+            }
+            read => read?,
+        }
         if cfg!(feature = "simulated") { unreadable::check(buffer, offset) } else { Ok(()) }
     }
 
     #[cfg(target_os = "linux")]
     fn drop_cache(&self, offset: u64, len: u64) {
-        if let len @ Some(_) = core::num::NonZeroU64::new(len) {
+        let start = offset - offset % FOLIO_BYTES_MAX;
+        let end = (offset + len).next_multiple_of(FOLIO_BYTES_MAX);
+        if let len @ Some(_) = core::num::NonZeroU64::new(end - start) {
             // If this fails, the cache is read.
-            let _ = rustix::fs::fadvise(&self.0, offset, len, rustix::fs::Advice::DontNeed);
+            let _ = rustix::fs::fadvise(&self.0, start, len, rustix::fs::Advice::DontNeed);
         }
     }
 

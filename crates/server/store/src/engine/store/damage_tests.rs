@@ -198,6 +198,25 @@ fn a_replacement_revives_no_row_that_a_damaged_run_had_deleted_and_keeps_other_d
 }
 
 #[test]
+fn many_ranges_are_replaced_at_once_and_on_a_short_disk_in_steps_that_fit() {
+    for (step, free) in [(80, 10_000_000), (240, 250_000), (240, 0)] {
+        let (files, engine, model) = filled(9);
+        for at in (0..3_000).step_by(step) {
+            files.damage("rows", offset_of_row(&files, &engine, &key(9, at)), BYTE);
+        }
+        let len = || files.read("rows").unwrap().len() as u64;
+        let (capacity, engine) = (len() + free, reopen(&files));
+        files.set_capacity(capacity);
+        verify(&engine);
+        let (damage, syncs) = (engine.damage(), files.syncs());
+        let parts = Vec::from_iter(damage.iter().map(|damage| part_of(&model, &damage.range)));
+        engine.replace(&parts).unwrap();
+        assert!(len() <= capacity && (free < 1_000_000 || files.syncs() - syncs < 10));
+        assert_eq!(unreadable(&reopen(&files), &model, &ALL).is_empty(), free > 0, "{free}");
+    }
+}
+
+#[test]
 fn rows_outside_of_their_range_are_refused_and_change_nothing() {
     let (_, engine, model) = filled(9);
     let wrong = Replacement { range: KeyRange::single(&key(9, 1)), ..part_of(&model, &ALL) };
