@@ -43,3 +43,24 @@ fn entries_are_read_as_last_written_and_a_start_loads_only_the_newest() {
         assert_readable(&wal, &now);
     }
 }
+
+#[test]
+fn a_damaged_batch_leaves_other_entries_readable_and_never_revives_one_that_it_has_replaced() {
+    let (mut readable, mut all) = (0, 0);
+    for seed in 0..8 {
+        let Model { files, wal, now, .. } = written(seed);
+        let Some(name) = wal.reader().newest_segment() else { continue };
+        for offset in (0..files.read(&name).expect("it exists").len() as u64).step_by(512) {
+            files.damage(&name, offset + 8, 1);
+            for entry in now.entries.iter().rev().take(20) {
+                match wal.reader().read(entry.index..=entry.index, 0) {
+                    Ok(read) if read[0] == *entry => readable += 1,
+                    other => assert!(other.is_err_and(|error| error.is_damage()), "seed {seed}"),
+                }
+                all += 1;
+            }
+            files.damage(&name, offset + 8, 1);
+        }
+    }
+    assert!(all / 2 < readable && readable < all, "{readable} of {all}");
+}

@@ -93,7 +93,8 @@ pub enum RepairEvent {
         to: NodeId,
         /// The response.
         page: Page,
-        /// The index of the oldest base and its damaged range, if the replay has met that.
+        /// What the replay must fetch, and at which index: a damaged range of the oldest base, or the key
+        /// of an entry that the log cannot read.
         lacks: Option<(LogIndex, KeyRange)>,
     },
 }
@@ -160,7 +161,7 @@ pub enum WorkerJob {
         /// The last entry that the log no longer has.
         origin: LogIndex,
     },
-    /// Replaces damaged ranges of the base at this index, in memory.
+    /// Replaces damaged ranges of the base at this index, or damaged entries, in memory.
     Patch(LogIndex, Vec<Replacement>),
     /// Retains the newest base up to this index, which may be the current state.
     Retain(LogIndex),

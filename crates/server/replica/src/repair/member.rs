@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
+    entries,
     episode::{Episode, Inputs},
     fetch::{Fetch, RETRY_DELAY},
     interface::{RepairEvent, RepairJobs, RepairLimits, RepairStatus, WorkerJob},
@@ -203,9 +204,13 @@ impl Repair {
                 jobs.send(to, Content::Page(page));
                 plant!(BaseNotPatched => return);
                 if let (Some((index, range)), None) = (lacks, &self.patch) {
-                    // The base shares most blocks with the state, and each patch restarts the replay.
-                    let mut missing = ranges::subtract(&self.damage, &range);
-                    missing.push(range.clone());
+                    let mut missing = match entries::index(&range.start) {
+                        Some(first) => vec![entries::range(first, index)],
+                        // The base shares most blocks with the state, and each patch restarts the replay.
+                        None => {
+                            [ranges::subtract(&self.damage, &range), vec![range.clone()]].concat()
+                        }
+                    };
                     missing.sort_by(|one, other| one.start.cmp(&other.start));
                     self.patch = Some((Fetch::new(now, index, missing), range));
                 }

@@ -6,9 +6,11 @@
 //! | `member`, `episode`, `fetch`, `retention`, `reports` | all decisions; the replica runs them |
 //! | `hold` | the applier's jobs |
 //! | `worker`, `patched` | the jobs of the repair thread: verifying, retaining, and serving rows |
+//! | `entries` | the entries that a replay fetches, because its log is damaged |
 //! | `bases` | the older states from which the log is replayed |
 
 mod bases;
+mod entries;
 mod episode;
 mod fetch;
 mod hold;

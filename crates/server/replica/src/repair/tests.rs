@@ -34,6 +34,17 @@ fn members_that_all_stop_at_different_indexes_and_cannot_replay_repair_each_othe
 }
 
 #[test]
+fn stopped_members_repair_each_other_although_each_log_has_unreadable_entries() {
+    let mut group = Group::of(3);
+    group.persist_at(&[118, 125, 155]);
+    for (id, member) in &mut group.members {
+        member.restart_damaged([request(15 * id)]);
+        member.unreadable = (0..LAST).filter(|index| index % 7 == *id).collect();
+    }
+    group.heals();
+}
+
+#[test]
 fn a_repair_continues_after_all_members_restart_in_the_middle() {
     for turns in 1..12 {
         let mut group = Group::of(3);

@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::{
     bases::{Bases, index_of},
+    entries,
     interface::{RepairEvent, RepairLimits, WorkerJob},
     patched::Patched,
     ranges,
@@ -37,6 +38,8 @@ enum Unserved {
     Unable,
     /// The replay needs this damaged range of the base at this index.
     Lacks(LogIndex, KeyRange),
+    /// The replay needs this entry, which the log cannot read.
+    LacksEntry(LogIndex),
 }
 
 struct Replay {
@@ -53,6 +56,8 @@ struct Cache {
     /// The bases in which a replay has met damage.
     damaged: BTreeSet<LogIndex>,
     patched: BTreeMap<LogIndex, Arc<dyn Reader>>,
+    /// The entries that were last fetched from other members.
+    entries: BTreeMap<LogIndex, Entry>,
 }
 
 /// What the repair thread owns.
@@ -96,7 +101,10 @@ impl Worker {
                 return Ok(Some(self.serve(to, &fetch, origin, read_log)));
             }
             WorkerJob::Patch(index, parts) => {
-                if let Some(base) = self.bases.all().remove(&index) {
+                if let fetched @ [_, ..] = &entries::from_parts(&parts)[..] {
+                    self.cache.entries =
+                        fetched.iter().map(|entry| (entry.index, entry.clone())).collect();
+                } else if let Some(base) = self.bases.all().remove(&index) {
                     let base = self.cache.patched.remove(&index).unwrap_or(base);
                     self.cache.patched.insert(index, Arc::new(Patched { base, parts }));
                 }
@@ -128,16 +136,28 @@ impl Worker {
         origin: LogIndex,
         log: ReadLog<'_>,
     ) -> RepairEvent {
-        let rows = self.rows_at(LogIndex::new(fetch.index), to, origin, log);
-        let read = rows.and_then(|rows| {
-            read_page(rows.as_ref(), fetch, self.limits.page_bytes).map_err(|_| Unserved::Unable)
-        });
+        let (index, bytes_max) = (LogIndex::new(fetch.index), self.limits.page_bytes);
+        let read = match fetch.ranges.first().and_then(|range| entries::index(&range.start)) {
+            Some(first) => {
+                let read =
+                    (origin < first && first <= index).then(|| log(first..=index, bytes_max));
+                let part = entries::to_part(&read.flatten().unwrap_or_default());
+                Ok(Page { parts: part.into_iter().collect(), ..Page::default() })
+            }
+            None => self.rows_at(index, to, origin, log).and_then(|rows| {
+                read_page(rows.as_ref(), fetch, bytes_max).map_err(|_| Unserved::Unable)
+            }),
+        };
         let (outcome, page, lacks) = match read {
             Ok(page) => (Outcome::Read, page, None),
             Err(Unserved::Later) => (Outcome::Later, Page::default(), None),
             Err(Unserved::Unable) => (Outcome::Unable, Page::default(), None),
             Err(Unserved::Lacks(base, range)) => {
                 (Outcome::Later, Page::default(), Some((base, range)))
+            }
+            // Another member may serve the rows at once. Otherwise the next round finds the entry.
+            Err(Unserved::LacksEntry(first)) => {
+                (Outcome::Unable, Page::default(), Some((index, entries::range(first, first))))
             }
         };
         let page = Page { index: fetch.index, outcome: outcome.into(), ..page };
@@ -171,17 +191,20 @@ impl Worker {
             let fits = |replay: &Replay| (at..=index).contains(&replay.machine.head().index);
             let cached = self.cache.replays.remove(&asker).filter(fits);
             let from = cached.as_ref().map_or(at, |replay| replay.base);
-            let replay = cached.map_or_else(|| self.begin(at, base), Ok);
-            match replay.and_then(|replay| self.advance(replay, index, log)) {
-                Ok(replay) => {
-                    let rows = replay.overlay.snapshot();
-                    self.cache.replays.insert(asker, replay);
-                    return Ok(rows);
-                }
+            let replayed =
+                cached.map_or_else(|| self.begin(at, base), Ok).and_then(|mut replay| {
+                    let rows =
+                        self.advance(&mut replay, index, log).map(|()| replay.overlay.snapshot());
+                    if matches!(rows, Ok(_) | Err(Unserved::LacksEntry(_))) {
+                        self.cache.replays.insert(asker, replay);
+                    }
+                    rows
+                });
+            match replayed {
                 Err(Unserved::Lacks(..)) if !bases.is_empty() => {
                     _ = self.cache.damaged.insert(from)
                 }
-                Err(unserved) => return Err(unserved),
+                rows => return rows,
             }
         }
         Err(Unserved::Unable)
@@ -193,17 +216,16 @@ impl Worker {
         Ok(Replay { base, overlay, machine: machine.map_err(|error| unserved(base, &error))? })
     }
 
-    fn advance(
-        &self,
-        mut replay: Replay,
-        to: LogIndex,
-        log: ReadLog<'_>,
-    ) -> Result<Replay, Unserved> {
+    fn advance(&self, replay: &mut Replay, to: LogIndex, log: ReadLog<'_>) -> Result<(), Unserved> {
         while replay.machine.head().index < to {
-            let entries = log(replay.machine.head().index.next()..=to, READ_BYTES);
-            let fits = replay.overlay.bytes() < self.limits.replay_bytes;
-            let entries = entries.filter(|entries| fits && !entries.is_empty());
-            match replay.machine.apply(&entries.ok_or(Unserved::Unable)?) {
+            if replay.overlay.bytes() >= self.limits.replay_bytes {
+                return Err(Unserved::Unable);
+            }
+            let next = replay.machine.head().index.next();
+            let fetched = self.cache.entries.get(&next).map(|entry| vec![entry.clone()]);
+            let entries = fetched.or_else(|| log(next..=to, READ_BYTES));
+            let entries = entries.filter(|entries| !entries.is_empty());
+            match replay.machine.apply(&entries.ok_or(Unserved::LacksEntry(next))?) {
                 Ok(_) => {}
                 Err(ApplyError::Store(error)) => return Err(unserved(replay.base, &error)),
                 Err(ApplyError::Unknown { .. } | ApplyError::Failed(_)) => {
@@ -211,7 +233,7 @@ impl Worker {
                 }
             }
         }
-        Ok(replay)
+        Ok(())
     }
 }
 

@@ -4,7 +4,7 @@
 //! recycled during a read; the checksums, which cover its sequence number, then fail the read.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::RangeInclusive,
     sync::{Arc, Mutex, MutexGuard},
 };
@@ -12,7 +12,8 @@ use std::{
 use crate::{
     Error,
     wal::{
-        format::{BATCH_HEADER, BatchHeader, Record, SegmentId, check_record},
+        format::{BATCH_HEADER, BatchHeader, Record, SECTOR, SegmentId, check_record},
+        salvage::read_sectors,
         segment::segment_name,
         state::memory_bytes,
     },
@@ -99,11 +100,11 @@ impl LogReader {
         lock(&self.extents)
     }
 
-    /// The first entries of a range, up to the one that reaches `bytes_max`. The range must be synced
-    /// and must not be replaced meanwhile. Needs memory for one batch of the log, twice.
+    /// The first entries of a range, up to the one that reaches `bytes_max` or the last readable one. The
+    /// range must be synced and must not be replaced meanwhile. Needs memory for one batch of the log, twice.
     ///
     /// # Errors
-    /// If the entries were removed, a checksum is wrong, or the disk fails.
+    /// If the first entry was removed or is damaged, or the disk fails.
     pub fn read(
         &self,
         range: RangeInclusive<LogIndex>,
@@ -114,9 +115,12 @@ impl LogReader {
         let missing = |index| Error::Missing { what: format!("entry {index} of the log") };
         while index <= through {
             let (span, next) = self.extents().find(index).ok_or_else(|| missing(index))?;
-            let mut found = self.load(span)?;
+            let (mut found, damage) = self.load(span);
             while index <= through && next != Some(index) {
-                let entry = found.remove(&index).ok_or_else(|| missing(index))?;
+                let Some(entry) = found.remove(&index) else {
+                    let error = damage.unwrap_or_else(|| missing(index));
+                    return if entries.is_empty() { Err(error) } else { Ok(entries) };
+                };
                 bytes += memory_bytes(&entry);
                 entries.push(entry);
                 if bytes >= bytes_max as u64 {
@@ -141,46 +145,70 @@ impl LogReader {
         if let Ok(file) = self.files.open(&segment_name(span.id.sequence)) {
             file.drop_cache(span.start, span.end - span.start);
         }
-        match self.load(span) {
+        match self.load(span).1 {
             // Otherwise the segment was freed meanwhile.
-            Err(error) if self.extents().find(index).is_some_and(|now| now.0.id == span.id) => {
+            Some(error) if self.extents().find(index).is_some_and(|now| now.0.id == span.id) => {
                 Err(error)
             }
             _ => Ok(next.map(|next| (next, span.end - span.start))),
         }
     }
 
-    fn load(&self, span: Span) -> Result<BTreeMap<LogIndex, Entry>, Error> {
+    /// The entries of a span that are certain to be the last ones written, and its first damage.
+    fn load(&self, span: Span) -> (BTreeMap<LogIndex, Entry>, Option<Error>) {
         let name = segment_name(span.id.sequence);
         let place = |offset| usize::try_from(offset - span.start).expect("a batch fits in memory");
-        let mut bytes = vec![0; place(span.end)];
-        let read = self.files.open(&name).and_then(|file| file.read_at(&mut bytes, span.start));
-        read.map_err(|error| Error::io("read", self.files.path_of(&name), error))?;
-        let (mut found, mut offset) = (BTreeMap::new(), span.start);
-        while offset < span.end {
-            let corrupt = || Error::Corrupt {
-                file: self.files.path_of(&name),
-                offset,
-                what: "a batch is damaged".into(),
-            };
-            let batch = &bytes[place(offset)..];
-            let header = BatchHeader::decode_first(batch, span.id, offset).ok_or_else(corrupt)?;
-            let mut records =
-                batch[BATCH_HEADER..].get(..header.records_bytes).ok_or_else(corrupt)?;
-            let mut chain = header.crc;
-            while !records.is_empty() {
-                let (length, crc) = check_record(records, chain).ok_or_else(corrupt)?;
-                let record = Record::decode(&records[..length]).ok_or_else(corrupt)?;
-                if let Record::Append { entries, .. } = record {
-                    plant!(ReplacedEntryRead => let entries = not_in(&found, entries));
-                    found.extend(entries.into_iter().map(|entry| (entry.index, entry)));
-                }
-                (records, chain) = (&records[length..], crc);
-            }
-            offset = header.end(offset);
+        let (mut bytes, mut unreadable) = (vec![0; place(span.end)], BTreeSet::new());
+        let file = self.files.open(&name);
+        let read =
+            file.and_then(|file| read_sectors(&*file, &mut bytes, span.start, &mut unreadable));
+        if let Err(error) = read {
+            return (BTreeMap::new(), Some(Error::io("read", self.files.path_of(&name), error)));
         }
-        Ok(found)
+        let (mut found, mut doubtful) = (BTreeMap::new(), BTreeMap::new());
+        let (mut offset, mut damage) = (span.start, None);
+        while offset < span.end {
+            let Some((entries, end)) = batch_entries(&bytes[place(offset)..], span.id, offset)
+            else {
+                let what = if unreadable.is_empty() { "is damaged" } else { "cannot be read" };
+                damage.get_or_insert_with(|| Error::Corrupt {
+                    file: self.files.path_of(&name),
+                    offset,
+                    what: format!("a batch {what}"),
+                });
+                // That batch may have replaced earlier entries.
+                doubtful.append(&mut found);
+                offset += SECTOR;
+                continue;
+            };
+            // A later entry confirms those of its own term before it (Raft §5.3).
+            if let Some(later) = entries.first() {
+                let is_confirmed = |(index, entry): &(LogIndex, Entry)| {
+                    *index < later.index && entry.term == later.term
+                };
+                found.extend(core::mem::take(&mut doubtful).into_iter().filter(is_confirmed));
+            }
+            plant!(ReplacedEntryRead => let entries = not_in(&found, entries));
+            found.extend(entries.into_iter().map(|entry| (entry.index, entry)));
+            offset = end;
+        }
+        (found, damage)
     }
+}
+
+/// The entries of the batch at an offset as they were written, and its end; `None` if it is damaged.
+fn batch_entries(batch: &[u8], id: SegmentId, offset: u64) -> Option<(Vec<Entry>, u64)> {
+    let header = BatchHeader::decode_first(batch, id, offset)?;
+    let mut records = batch[BATCH_HEADER..].get(..header.records_bytes)?;
+    let (mut chain, mut all) = (header.crc, Vec::new());
+    while !records.is_empty() {
+        let (length, crc) = check_record(records, chain)?;
+        if let Record::Append { mut entries, .. } = Record::decode(&records[..length])? {
+            all.append(&mut entries);
+        }
+        (records, chain) = (&records[length..], crc);
+    }
+    Some((all, header.end(offset)))
 }
 
 planted_helper! {

@@ -135,7 +135,7 @@ impl ReadableSegment {
 }
 
 /// Fills `bytes`, and halves a read that fails until it has found the unreadable sectors.
-fn read_sectors(
+pub(super) fn read_sectors(
     file: &dyn File,
     bytes: &mut [u8],
     offset: u64,

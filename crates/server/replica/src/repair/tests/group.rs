@@ -61,6 +61,8 @@ pub(super) struct Member {
     pub(super) commit: u64,
     /// The last entry that its log no longer has.
     pub(super) origin: u64,
+    /// The entries that its log cannot read.
+    pub(super) unreadable: Vec<u64>,
     pub(super) is_up: bool,
     pub(super) rounds: usize,
     pub(super) completed: Vec<&'static str>,
@@ -85,6 +87,7 @@ impl Member {
             events: vec![bases.report()],
             commit: machine.head().index.value(),
             origin: 0,
+            unreadable: Vec::new(),
             machine,
             is_up: true,
             rounds: 0,
@@ -168,7 +171,9 @@ impl Member {
         }
         let read = |range: core::ops::RangeInclusive<LogIndex>, _| {
             assert!(*range.start() > context.origin, "the log no longer has these entries");
-            Some(log.iter().filter(|entry| range.contains(&entry.index)).take(7).cloned().collect())
+            let asked = log.iter().filter(|entry| range.contains(&entry.index)).take(7);
+            let is_readable = |entry: &&Entry| !self.unreadable.contains(&entry.index.value());
+            Some(asked.take_while(is_readable).cloned().collect())
         };
         for job in jobs.work.drain(..) {
             self.events.extend(self.worker.execute(job, &read).unwrap());
