@@ -121,8 +121,8 @@ pub trait Store: Reader + fmt::Debug + 'static {
     }
 
     /// Persists, and then replaces ascending ranges, each atomically and durably, whether they are damaged
-    /// or not. Damage outside of them remains, and so do the ranges for which the disk has no space. No
-    /// batch may be committed meanwhile.
+    /// or not. Damage outside of them remains, and so do the ranges for which the disk has no space. While
+    /// the disk fails all reads, nothing is replaced. No batch may be committed meanwhile.
     ///
     /// # Errors
     /// If the store cannot be written, or rows are out of order or outside of their range.

@@ -75,6 +75,8 @@ pub(super) struct Episode {
     pub(super) fetched: u64,
     /// The kind of the repair, for its metric.
     pub(super) kind: &'static str,
+    /// The ranges of the last round that fetched any.
+    last_fetched: Vec<KeyRange>,
     stage: Stage,
     /// The position and time of the next step of the verification.
     verify: Option<(u64, Instant)>,
@@ -99,6 +101,7 @@ impl Episode {
             unrepaired: Vec::new(),
             fetched: 0,
             kind: "local",
+            last_fetched: Vec::new(),
             stage: Stage::Waiting(now),
             verify: Some((0, now)),
             poll_at: now,
@@ -269,7 +272,10 @@ impl Episode {
             return;
         };
         let (now, others) = (inputs.context.now, inputs.context.others());
-        if !fetch.parts.is_empty() {
+        // The same ranges again are no progress: the store could not take them.
+        let fetched = Vec::from_iter(fetch.parts.iter().map(|part| part.range.clone()));
+        if !fetched.is_empty() && fetched != self.last_fetched {
+            self.last_fetched = fetched;
             let (index, ranges, bytes) = (fetch.index.value(), fetch.parts.len(), fetch.bytes);
             tracing::info!(index, ranges, bytes, "fetched damaged rows from other members");
             (self.kind, self.pause, self.failing_since) = ("rows", PAUSE_MIN, None);

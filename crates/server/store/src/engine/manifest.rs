@@ -236,6 +236,12 @@ impl Manifest {
         all_segments(&self.tables).chain(retained).map(|segment| &segment.extent).chain(lists)
     }
 
+    /// Whether the disk fails all reads, not only those of some sectors. Such an outage may end.
+    pub(super) fn is_disk_down(&self, space: &Space) -> bool {
+        let root = self.root.as_ref().map(|root| root.extent.offset());
+        [0, PAGE].into_iter().chain(root).all(|offset| space.is_unreadable(offset))
+    }
+
     /// Reads the superblocks and the lists from the disk. It rewrites a damaged superblock, and records
     /// the flaws of the lists.
     pub(super) fn verify(&mut self, context: &Context) -> Result<()> {

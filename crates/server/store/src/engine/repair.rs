@@ -209,9 +209,11 @@ impl Table {
             let (segments, mut writer) = (&self.runs[run].segments, self.writer(context, run));
             let Some(index) = segments.iter().position(is_rewritable) else { continue };
             writer.reuse(&segments[..index])?;
-            copy(&segments[index], &ALL, &mut writer)?;
-            writer.reuse(&segments[index + 1..])?;
-            self.runs[run].segments = writer.finish()?;
+            // A segment with new damage stays, because a read may have failed only for a moment.
+            if unless_damaged(copy_rows(&segments[index], &ALL, &mut writer))?.is_some() {
+                writer.reuse(&segments[index + 1..])?;
+                self.runs[run].segments = writer.finish()?;
+            }
             return Ok(true);
         }
         Ok(false)

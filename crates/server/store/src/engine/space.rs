@@ -56,7 +56,11 @@ pub(super) fn correct_bit(mut bytes: Vec<u8>, checksum: u64, len_max: usize) -> 
     if xxh3_64(&bytes) == checksum {
         return Some(bytes);
     }
-    for bit in 0..if bytes.len() <= len_max { 8 * bytes.len() } else { 0 } {
+    // Nothing that is stored is one bit away from zeroes, and a lost part of a file has many such blocks.
+    if bytes.len() > len_max || bytes.iter().all(|byte| *byte == 0) {
+        return None;
+    }
+    for bit in 0..8 * bytes.len() {
         bytes[bit / 8] ^= 1 << (bit % 8);
         if xxh3_64(&bytes) == checksum {
             return Some(bytes);
@@ -139,6 +143,12 @@ impl Space {
             page.fill(0);
         }
         Ok(page)
+    }
+
+    /// Whether the disk fails a read of this page.
+    pub(super) fn is_unreadable(&self, offset: u64) -> bool {
+        self.reader.drop_cache(offset, PAGE);
+        self.reader.read_at(&mut [0; PAGE as usize], offset).is_err_and(|error| is_damage(&error))
     }
 
     /// Runs `work` with the handle for writing.

@@ -382,10 +382,17 @@ impl Store for Engine {
             while let first @ [_, ..] =
                 repair::fitting(&manifest.tables, parts, self.available.load(Relaxed) / 2)
             {
+                // Unreadable blocks beside a range are given up, which is wrong if they are intact.
+                if manifest.is_disk_down(&self.context.space) {
+                    break;
+                }
                 let mut tables = Tables::clone(&manifest.tables);
                 if let failed @ Err(_) = repair::replace(&self.context, &mut tables, first) {
                     // Only free pages were written, so the store remains usable.
                     return Ok(failed);
+                }
+                if manifest.is_disk_down(&self.context.space) {
+                    break;
                 }
                 self.save(manifest, &tables, false)?;
                 parts = &parts[first.len()..];

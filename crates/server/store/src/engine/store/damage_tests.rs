@@ -217,6 +217,30 @@ fn many_ranges_are_replaced_at_once_and_on_a_short_disk_in_steps_that_fit() {
 }
 
 #[test]
+fn neither_a_replacement_nor_a_rewrite_loses_rows_while_the_disk_fails_its_reads() {
+    for replaces in [true, false] {
+        let (files, engine, model) = filled(9);
+        let (segment, intact) = (segment_of(&engine, &key(9, 1_500)), files.read("rows").unwrap());
+        let failing = if replaces {
+            Vec::from_iter((0..intact.len() as u64).step_by(512))
+        } else {
+            files.damage("rows", offset_of(&segment, 0), 1);
+            crate::engine::repair::correct([&segment].into_iter(), &ALL).unwrap();
+            vec![offset_of(&segment, 10_000) / 512 * 512]
+        };
+        failing.iter().for_each(|offset| files.make_unreadable("rows", *offset));
+        let range = KeyRange { start: key(9, 1_500), end: Some(key(9, 1_501)) };
+        engine.replace(&Vec::from_iter(replaces.then(|| part_of(&model, &range)))).unwrap();
+        let mut file = files.open("rows").unwrap();
+        for offset in failing {
+            file.write_at(&intact[offset as usize..][..512], offset).unwrap();
+        }
+        engine.correct(&ALL).unwrap();
+        assert_eq!(unreadable(&engine, &model, &ALL), []);
+    }
+}
+
+#[test]
 fn rows_outside_of_their_range_are_refused_and_change_nothing() {
     let (_, engine, model) = filled(9);
     let wrong = Replacement { range: KeyRange::single(&key(9, 1)), ..part_of(&model, &ALL) };
