@@ -89,6 +89,19 @@ fn no_damage_of_old_segments_stops_a_start_if_the_state_contains_them() {
     }
 }
 
+#[test]
+fn bytes_that_were_appended_to_segments_cost_no_entry_and_no_vote() {
+    for seed in 0..8 {
+        let (files, whole) = closed(seed);
+        for name in segments(&files) {
+            let bytes = files.read(&name).expect("it exists");
+            files.put(&name, &[bytes, vec![seed as u8; 256 << seed]].concat());
+        }
+        let (found, _) = open(&files, LogStart::default()).expect("it is repaired");
+        assert_keeps_promises(&found, &whole, LogStart::default());
+    }
+}
+
 /// A log of one large segment that ends with entries, and then perhaps with a vote.
 fn ending_with(vote: bool) -> (MemoryFiles, RecoveredLog, Vec<u64>) {
     let (_, mut whole) = closed(1);

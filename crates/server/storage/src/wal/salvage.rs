@@ -90,7 +90,7 @@ impl ReadableSegment {
             let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
             read_sectors(file.as_ref(), &mut bytes, 0, &mut unreadable).map(|()| bytes)
         };
-        let bytes = match read() {
+        let mut bytes = match read() {
             Err(error) if is_unreadable(&error) => Vec::new(),
             bytes => bytes.map_err(|error| Error::io("read", files.path_of(&name), error))?,
         };
@@ -102,6 +102,9 @@ impl ReadableSegment {
                 return Err(Error::UnknownVersion { file, version });
             }
         };
+        // The log never writes beyond the length in the header, so appended bytes hide nothing.
+        let stated = header.and_then(|header| usize::try_from(header.file_bytes).ok());
+        bytes.truncate(stated.unwrap_or(usize::MAX));
         Ok(Self { sequence, bytes, unreadable, header })
     }
 
