@@ -101,11 +101,15 @@ impl Replica {
         }
     }
 
-    /// A follower reports its damage at once, so that it is not chosen as the next leader.
+    /// A follower is not chosen as the next leader until its repair has ended, because the verification
+    /// may find more damage at any moment.
     fn report_fitness(&mut self, now: Instant, jobs: &mut Jobs) {
-        let counts =
-            |since| self.status.role != RoleKind::Leader || now.since(since) >= HAND_OVER_AFTER;
-        let is_unfit = self.service.has_alarm || self.repair.damaged_since().is_some_and(counts);
+        let is_repairing = if self.status.role == RoleKind::Leader {
+            self.repair.damaged_since().is_some_and(|since| now.since(since) >= HAND_OVER_AFTER)
+        } else {
+            self.repair.status().is_active
+        };
+        let is_unfit = self.service.has_alarm || is_repairing;
         if core::mem::replace(&mut self.service.is_unfit, is_unfit) != is_unfit {
             self.step(now, Input::Damaged(is_unfit), jobs);
         }

@@ -70,6 +70,18 @@ fn a_long_hold_is_an_outage_in_which_the_member_votes_and_stores_entries() {
 }
 
 #[test]
+fn a_damaged_leader_does_not_hand_over_to_a_member_that_still_verifies_its_state() {
+    let mut world = led_by_one();
+    let term = world.nodes[&n(1)].replica.status().term;
+    (2..=3).for_each(|id| world.input(n(id), Event::Repair(RepairEvent::Rewritten)));
+    stick(&mut world, n(1));
+    world.pass_for(Duration::from_secs(3));
+    assert_eq!(world.nodes[&n(1)].replica.status().term, term);
+    world.input(n(3), Event::Repair(RepairEvent::Verified(None)));
+    world.until("it hands over", |world| world.leader() == Some(n(3)));
+}
+
+#[test]
 fn a_stuck_leader_hands_over_only_to_a_member_that_is_better_off() {
     let mut world = led_by_one();
     let term = world.nodes[&n(1)].replica.status().term;
