@@ -47,8 +47,10 @@ impl LogTimes {
     /// Records that a node read its wall clock.
     pub(crate) fn clock_read(&mut self, node: usize, now: Instant, shown: LogTime, speeds: Speeds) {
         let node = NodeId::new(node as u64 + 1);
-        let latest = self.latest_clock(node, now, speeds).max(shown);
-        self.clocks.insert(node, (latest, now));
+        // Storing the estimate again would lose a fraction of a millisecond in each turn.
+        if shown >= self.latest_clock(node, now, speeds) {
+            self.clocks.insert(node, (shown, now));
+        }
     }
 
     /// The latest time that the others may assume for a node's clock. If the clock was set back in
